@@ -22,7 +22,7 @@ use super::fetch::FetchPart;
 use super::{Life, Shard, StoreCall};
 use crate::error::WireError;
 use crate::event::Outbox;
-use crate::native::{FetchPartition, FetchedPartition};
+use crate::native::{Ack, FetchPartition, FetchedPartition};
 use crate::replica::leader::Asker;
 use crate::replica::throttle::Throttle;
 
@@ -335,6 +335,19 @@ impl Shard {
         feed.make_room();
         for asked in asked {
             self.take_question(now, asker, asked, out);
+        }
+    }
+
+    /// What a follower has synced since.
+    pub(super) fn on_acks(&mut self, now: Now, asker: Asker, acks: Vec<Ack>, out: &mut Outbox) {
+        for ack in acks {
+            let leader = self.partitions.get_mut(&ack.partition);
+            let leader = leader.and_then(|state| state.leader_mut());
+            let moved =
+                leader.is_some_and(|leader| leader.acked(now.mono, asker, ack.epoch, ack.durable_end));
+            if moved {
+                self.advanced(now, ack.partition, moved, out);
+            }
         }
     }
 

@@ -16,7 +16,7 @@ use super::{Shard, StoreCall, Task};
 use crate::canary::{self, Canary};
 use crate::error::WireError;
 use crate::event::{CallRef, Outbox, WorkResult};
-use crate::native::{Ack, FetchPartition, FetchedPartition};
+use crate::native::{FetchPartition, FetchedPartition};
 use crate::replica::leader::{Asker, divergence};
 
 /// For less room a fetch that has something already is not read on for.
@@ -212,19 +212,6 @@ impl Shard {
         let moved = leader.is_some_and(|leader| leader.fetched(now.mono, asker, part.next, synced));
         if moved {
             self.advanced(now, part.partition, moved, out);
-        }
-    }
-
-    /// What a follower has synced since.
-    pub(super) fn on_acks(&mut self, now: Now, asker: Asker, acks: Vec<Ack>, out: &mut Outbox) {
-        for ack in acks {
-            let leader = self.partitions.get_mut(&ack.partition);
-            let leader = leader.and_then(|state| state.leader_mut());
-            let moved =
-                leader.is_some_and(|leader| leader.acked(now.mono, asker, ack.epoch, ack.durable_end));
-            if moved {
-                self.advanced(now, ack.partition, moved, out);
-            }
         }
     }
 

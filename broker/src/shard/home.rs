@@ -493,7 +493,8 @@ impl Shard {
     fn deletions(&mut self, now: Now, asker: &Asker, cuts: Vec<RecordsCut>, out: &mut Outbox) {
         let call = self.open_call(now, asker, CallKind::DeleteRecords(vec![None; cuts.len()]));
         let shares = self.shares(cuts, |cut| (cut.partition, ITEM_BYTES));
-        self.dispatch(now, call, u64::MAX, shares, WorkKind::DeleteRecords, out);
+        let deadline = self.trim_deadline(now, asker.form);
+        self.dispatch(now, call, deadline, shares, WorkKind::DeleteRecords, out);
     }
 
     fn producers(&mut self, now: Now, asker: &Asker, partitions: Vec<PartitionId>, out: &mut Outbox) {

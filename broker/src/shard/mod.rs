@@ -569,8 +569,9 @@ impl Shard {
                 task.hurry();
                 self.pump_fetch(now, key, None, out);
             }
+            Some(Task::Trim(_)) => self.finish_trim(now, key, out),
             // These wait for the disk only, whose answer always comes.
-            Some(Task::Lookup(_) | Task::Repair(_) | Task::Trim(_)) | None => {}
+            Some(Task::Lookup(_) | Task::Repair(_)) | None => {}
         }
     }
 
@@ -600,7 +601,7 @@ impl Shard {
                 parts,
             } => self.answer_inspection(now, call, inspection, since_ms, parts, out),
             WorkKind::Repair(orders) => self.begin_repair(now, call, orders, out),
-            WorkKind::DeleteRecords(cuts) => self.begin_trim(now, call, cuts, out),
+            WorkKind::DeleteRecords(cuts) => self.begin_trim(now, call, deadline, cuts, out),
             WorkKind::Producers(partitions) => self.answer_producers(now, call, partitions, out),
         }
     }

@@ -315,6 +315,13 @@ impl Shard {
         question
     }
 
+    /// Takes over a request's deadline: the caller times its partitions out one by one.
+    pub(super) fn take_kafka_deadline(&mut self, key: u64) -> Option<u64> {
+        let deadline = self.home.questions.get_mut(key)?.asked.deadline.take()?;
+        self.home.overdue.remove(&(deadline, key));
+        Some(deadline)
+    }
+
     /// Answers what took longer than its client gave it: with what is known, and that the rest timed out.
     pub(super) fn hurry_kafka(&mut self, now: Now, out: &mut Outbox) {
         while let Some((_, key)) = self
