@@ -102,3 +102,31 @@ pub(crate) fn has(canary: Canary) -> bool {
 pub(crate) const fn has(_: Canary) -> bool {
     false
 }
+
+/// The canaries that [`Canary`] cannot take: it is exhaustive, so a new variant would break its users.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Mutant {}
+
+#[cfg(feature = "canary")]
+thread_local! {
+    static MUTANT: std::cell::Cell<Option<Mutant>> = const { std::cell::Cell::new(None) };
+}
+
+impl Mutant {
+    /// Gives all code on this thread the bug, or takes it away.
+    #[cfg(feature = "canary")]
+    pub fn set(mutant: Option<Mutant>) {
+        MUTANT.set(mutant);
+    }
+
+    /// Whether this bug is switched on; never without the feature `canary`.
+    #[inline(always)]
+    #[must_use]
+    pub fn is_on(self) -> bool {
+        #[cfg(feature = "canary")]
+        return MUTANT.get() == Some(self);
+        #[cfg(not(feature = "canary"))]
+        false
+    }
+}

@@ -120,7 +120,17 @@ pub struct Metric {
 macro_rules! figures {
     (@by_shard) => { false };
     (@by_shard shard) => { true };
-    ($($kind:ident $field:ident $(by $scope:ident)? $help:literal;)*) => {
+    (
+        $($kind:ident $field:ident $(by $scope:ident)? $help:literal;)*
+        @private
+        $($pkind:ident $pfield:ident $(by $pscope:ident)? $phelp:literal;)*
+    ) => {
+        /// Metrics that are exported like the others, but are not part of the Rust API.
+        #[derive(Debug, Default)]
+        pub(crate) struct PrivateStats {
+            $(#[doc = $phelp] pub(crate) $pfield: Figure,)*
+        }
+
         /// Figures of one shard.
         #[derive(Debug, Default)]
         pub struct ShardStats {
@@ -154,6 +164,12 @@ macro_rules! figures {
             kind: Kind::$kind,
             by_shard: figures!(@by_shard $($scope)?),
             get: |stats| stats.$field.get(),
+        },)* $(Metric {
+            name: stringify!($pfield),
+            help: $phelp,
+            kind: Kind::$pkind,
+            by_shard: figures!(@by_shard $($pscope)?),
+            get: |stats| stats.private().$pfield.get(),
         }),*];
     };
 }
@@ -239,6 +255,9 @@ figures! {
     Gauge fault_injection "Shards that take a fault plan: the broker runs with --enable-fault-injection.";
     Gauge fault_rules "Rules of the fault plan, summed over the shards that they hold on.";
     Counter faults_fired "Disk operations struck by a fault of the plan.";
+    // New metrics go below: another public field would break programs that construct `ShardStats`.
+    @private
+    Counter connections_drained "Connections whose peer closed them while requests were still to be processed.";
 }
 
 /// What a node lacks of the partitions that a shard leads.
@@ -301,9 +320,10 @@ impl FollowerLag {
     }
 }
 
-/// Lags by node, as their shard told them last.
+/// Lags by node, as their shard published them last.
+// Also holds the private metrics: it is the only field of `ShardStats` whose layout may change.
 #[derive(Debug, Default)]
-pub struct Followers(Mutex<Arc<[FollowerLag]>>);
+pub struct Followers(Mutex<Arc<[FollowerLag]>>, PrivateStats);
 
 impl Followers {
     /// Takes newer ones over. The shard never waits for a reader: it will tell the next ones soon.
@@ -355,6 +375,10 @@ impl Histogram {
 }
 
 impl ShardStats {
+    pub(crate) fn private(&self) -> &PrivateStats {
+        &self.followers.1
+    }
+
     /// Counts a request.
     pub fn request(&self, api: Api) {
         if let Some(at) = Api::ALL.iter().position(|known| *known == api) {
