@@ -106,7 +106,14 @@ pub(crate) const fn has(_: Canary) -> bool {
 /// The canaries that [`Canary`] cannot take: it is exhaustive, so a new variant would break its users.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Mutant {}
+pub enum Mutant {
+    /// Producer ids derive from the data directory alone, so a restored one repeats them.
+    ProducerIdsFromDisk,
+    /// A start without a clean shutdown is trusted unless the machine rebooted, though the directory may be a snapshot.
+    SnapshotTrusted,
+    /// A clone of a running broker's directory passes for a restart of that broker.
+    CloneDisplacesOwner,
+}
 
 #[cfg(feature = "canary")]
 thread_local! {

@@ -50,7 +50,7 @@ keys! {
         |d, v| put(&mut d.etcd_tls[2], Some(PathBuf::from(v)));
     "broker.session.timeout.ms", "A broker that the controller does not hear of for so long is gone. The same on all brokers.",
         |d, v| put(&mut d.config.cluster.session_ms, number(v, 1_000, 60_000)?);
-    "unclean.recovery.wait.ms", "With durability=memory: when all who were in sync started anew, the replica with most leads, once all are back or after this time.",
+    "unclean.recovery.wait.ms", "With durability=memory: when all who were in sync started anew, the replica with most leads, once all are back or after this time. Also caps the wait for missing replicas (three session timeouts) before the logs of crashed ones are compared.",
         |d, v| put(&mut d.config.cluster.recovery_wait_ms, number(v, 0, 86_400_000)?);
     "broker.rack", "Where this broker stands: replicas of a partition go to different racks.",
         |d, v| put(&mut d.config.cluster.rack, v.to_owned());
