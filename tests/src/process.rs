@@ -449,7 +449,9 @@ pub fn skip(test: &str, reason: &str) {
         return;
     };
     let file = File::options().append(true).create(true).open(path);
-    let written = file.and_then(|mut file| file.write_all(format!("{test}: {reason}\n").as_bytes()));
+    // The test harness names the thread after the test, which it will report as passed.
+    let line = format!("{test}: {reason}\t{}\n", thread::current().name().unwrap_or(test));
+    let written = file.and_then(|mut file| file.write_all(line.as_bytes()));
     written.expect("the list of skipped tests is writable");
 }
 
@@ -472,7 +474,7 @@ pub fn target_dir() -> PathBuf {
     dir
 }
 
-/// The `ringfence` program of this build, built first when it is missing or stale.
+/// The `ringfence` program of this build, built first unless `RINGFENCE_BUILT` says that the caller did.
 ///
 /// # Panics
 /// When it does not build.
@@ -480,11 +482,15 @@ pub fn program() -> &'static Path {
     static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
     PROGRAM.get_or_init(|| {
         let dir = target_dir();
+        if std::env::var_os("RINGFENCE_BUILT").is_some() {
+            return dir.join("ringfence");
+        }
         let mut build = cargo_build();
-        // With the tests: on its own it would have other features of its libraries, and be compiled again for minutes.
+        build.args(["--workspace", "--bin", "ringfence"]);
         match dir.ends_with("release") {
-            true => build.args(["--release", "--bin", "ringfence"]),
-            false => build.args(["--workspace", "--bins", "--tests"]),
+            true => build.arg("--release"),
+            // One small test selects the dependency features of the test build, so nothing is compiled twice.
+            false => build.args(["--test", "descriptors"]),
         };
         let built = build.output().expect("cargo runs");
         assert!(
