@@ -25,7 +25,7 @@ const PACED_BYTES: usize = 4096;
 /// Options of `disk`.
 #[derive(Debug, Clone, Args)]
 pub struct DiskArgs {
-    /// Directory on the device to measure; a test file is made in it and removed
+    /// Directory on the device to measure; holds a temporary file
     #[arg(long, default_value = ".")]
     pub data_dir: PathBuf,
     /// Size of the test file, in MiB; writes wrap around in it, as in a journal

@@ -30,7 +30,7 @@ pub enum AcksArg {
     /// Synced on the leader.
     #[value(name = "1")]
     Leader,
-    /// No answer.
+    /// No acknowledgement.
     #[value(name = "0")]
     None,
 }
@@ -53,16 +53,16 @@ pub struct LoadArgs {
     /// Bytes of a record's value.
     #[arg(long, default_value_t = 1024)]
     pub record_bytes: usize,
-    /// Bytes of a batch, about.
+    /// Approximate batch size in bytes.
     #[arg(long, default_value_t = 1 << 20)]
     pub batch_bytes: usize,
     /// Partitions of the topic.
     #[arg(long, default_value_t = 16)]
     pub partitions: u32,
-    /// When a batch counts.
+    /// Acknowledgement to wait for.
     #[arg(long, value_enum, default_value_t = AcksArg::All)]
     pub acks: AcksArg,
-    /// Batches per second in all; without it, as many as --window allows.
+    /// Total batches per second; default: as many as --window allows.
     #[arg(long)]
     pub rate: Option<f64>,
     /// Batches in flight per connection, without --rate.
@@ -74,10 +74,10 @@ pub struct LoadArgs {
     /// Length of the run in bytes of batches, instead.
     #[arg(long)]
     pub bytes: Option<u64>,
-    /// Setting of the topic.
+    /// Topic setting.
     #[arg(long, value_name = "KEY=VALUE")]
     pub topic_config: Vec<String>,
-    /// Setting of the broker to start; the value in TOML.
+    /// Setting for the broker that is started, with a TOML value.
     #[arg(long, value_name = "KEY=VALUE", conflicts_with = "bootstrap")]
     pub config: Vec<String>,
     /// Print JSON.

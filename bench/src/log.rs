@@ -22,7 +22,7 @@ const FRAME: usize = 512 << 10;
 /// Writes in flight of the device's stream: as many as the journal has.
 const DEPTH: usize = 8;
 
-/// Which figures to take.
+/// Which scenario to measure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Scenario {
     /// 1 GiB at once into a journal that holds it.
@@ -38,10 +38,10 @@ pub enum Scenario {
 /// Options of `log`.
 #[derive(Debug, Clone, Args)]
 pub struct LogArgs {
-    /// Directory on the device to measure; a folder is made in it and removed.
+    /// Directory on the device to measure; holds a temporary directory.
     #[arg(long, default_value = ".")]
     pub data_dir: PathBuf,
-    /// Only these figures; default: all.
+    /// Only these scenarios; default: all.
     #[arg(long, value_enum)]
     pub only: Vec<Scenario>,
     /// Laps of the journal that count as sustained.

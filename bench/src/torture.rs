@@ -50,18 +50,18 @@ use marks::Marks;
       --mend-command 'ringfence serve --data-dir ./data >>broker.log 2>&1 &' \\
       --final-command 'pkill -9 -x ringfence; ringfence serve --data-dir ./data >>broker.log 2>&1 &'
 
-  A disk that hesitates now and then, on a broker under --enable-fault-injection:
+  A disk that stalls occasionally, on a broker under --enable-fault-injection:
     ringfence-bench torture --break-every 5 --break-command \\
       'ringfence fault add stall --class journal --operation write --stall-ms 800 --times 1'
 
-  Judge a saved history again, without a broker:
+  Check a saved history again, without a broker:
     ringfence-bench torture check torture-1764600000.history
 
 Exit status: 0 everything acknowledged was read back, in order, once; 3 a promise is broken; 4 no promise is broken, but \
 acknowledged records are refused with a typed error; 1 the run could not be finished (no broker, no final read, a \
 command failed), so it proves nothing; 2 wrong usage.
 
-Put the history on a disk that you do not break. Mend commands must return: put a broker into the background."
+Put the history on a disk that you do not break. Commands must return: put a broker into the background."
 )]
 pub struct TortureArgs {
     #[command(subcommand)]
@@ -72,7 +72,7 @@ pub struct TortureArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 enum Action {
-    /// Write into the history of the run in this directory what you have just done
+    /// Add a note to the history of the run in this directory
     Mark {
         /// What you did
         #[arg(required = true)]
@@ -81,7 +81,7 @@ enum Action {
         #[arg(long, default_value = "torture.marks")]
         marks: PathBuf,
     },
-    /// Judge a saved history again
+    /// Check a saved history again
     Check {
         /// The history
         file: PathBuf,
@@ -93,7 +93,7 @@ enum Action {
 
 #[derive(Debug, Clone, Args)]
 struct RunArgs {
-    /// Brokers to ask first
+    /// Bootstrap brokers
     #[arg(
         long,
         value_name = "HOST:PORT,...",
@@ -102,16 +102,16 @@ struct RunArgs {
         env = "RINGFENCE_BOOTSTRAP"
     )]
     bootstrap: Vec<String>,
-    /// Length of the load
+    /// Duration of the load
     #[arg(long, default_value_t = 1.0, value_parser = positive)]
     minutes: f64,
     /// End the load after this many records, if that comes first
     #[arg(long)]
     records: Option<u64>,
-    /// Records per second in all; 0 for as many as --window allows
+    /// Total records per second; 0 for as many as --window allows
     #[arg(long, default_value_t = 5000.0, value_parser = not_negative)]
     rate: f64,
-    /// Records of one producer that wait for their acknowledgement at most
+    /// Maximum unacknowledged records per producer
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     window: u32,
     /// Largest value of a record; each is from 32 bytes to this
@@ -120,7 +120,7 @@ struct RunArgs {
     /// Partitions of the topic
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     partitions: u32,
-    /// Producers, each of all partitions with connections of its own
+    /// Producers; each writes to all partitions over its own connections
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     producers: u32,
     /// Consumers that follow all partitions during the load
@@ -129,16 +129,16 @@ struct RunArgs {
     /// Name of the topic, which must not exist; default: `torture-TIME`
     #[arg(long)]
     topic: Option<String>,
-    /// Copies of each partition; 0 for the broker's default
+    /// Replication factor; 0 for the broker's default
     #[arg(long, default_value_t = 0)]
     replication: u16,
     /// Setting of the topic. Retention stays off: what it deletes would count as lost
     #[arg(long, value_name = "KEY=VALUE", value_parser = setting)]
     topic_config: Vec<(String, String)>,
-    /// Seed of the load's and the breaking's choices; default: from the clock
+    /// Seed for the load and the fault schedule; default: from the clock
     #[arg(long)]
     seed: Option<u64>,
-    /// How long a producer goes on with a record before its fate is "unknown", in seconds
+    /// How long a producer retries a record before its outcome counts as unknown, in seconds
     #[arg(long, default_value_t = 120.0, value_parser = positive)]
     delivery_timeout: f64,
     /// Pause between the load and the final read, in seconds
@@ -147,10 +147,10 @@ struct RunArgs {
     /// How long the final read waits for a broker that makes no progress, in seconds
     #[arg(long, default_value_t = 120.0, value_parser = positive)]
     ready_timeout: f64,
-    /// Command that breaks something; run by sh again and again
+    /// Shell command that causes a fault; run repeatedly
     #[arg(long, value_name = "COMMAND", alias = "kill-command")]
     break_command: Option<String>,
-    /// Command that mends it
+    /// Shell command that fixes the fault
     #[arg(
         long,
         value_name = "COMMAND",
@@ -158,16 +158,16 @@ struct RunArgs {
         alias = "restart-command"
     )]
     mend_command: Option<String>,
-    /// Mean pause before the next breaking, in seconds
+    /// Mean time until the next fault, in seconds
     #[arg(long, default_value_t = 20.0, value_parser = positive)]
     break_every: f64,
-    /// Mean pause between breaking and mending, in seconds
+    /// Mean duration of a fault, in seconds
     #[arg(long, default_value_t = 2.0, value_parser = not_negative)]
     break_for: f64,
-    /// Command before the final read: restart the broker, and the read must come from its disk
+    /// Shell command before the final read; restart the broker here to read from its disk
     #[arg(long, value_name = "COMMAND")]
     final_command: Option<String>,
-    /// Where the history goes; never written over. Default: `torture-TIME.history`
+    /// History file; never overwritten. Default: `torture-TIME.history`
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
     /// File that marks are appended to

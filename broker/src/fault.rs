@@ -43,7 +43,7 @@ pub enum RuleError {
 /// Why a plan is refused.
 #[derive(Debug, Error)]
 pub enum PlanError {
-    #[error("the plan is no TOML of a fault plan: {0}")]
+    #[error("invalid TOML for a fault plan: {0}")]
     Syntax(#[from] toml::de::Error),
     #[error("fault {number} of the plan: {source}")]
     Rule { number: usize, source: RuleError },
@@ -82,7 +82,7 @@ impl Default for Plan {
     }
 }
 
-/// The file as written; README.md of this crate describes it.
+/// The file as written; `docs/fault-injection.md` describes it.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct PlanFile {

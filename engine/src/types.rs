@@ -32,7 +32,7 @@ number! {
     Lsn(u64)
 }
 number! {
-    /// Life of the process on a data directory; strictly higher at every start (STORAGE.md section 2).
+    /// Life of the process on a data directory; strictly higher at every start (`docs/storage.md`).
     Term(u64)
 }
 number! {

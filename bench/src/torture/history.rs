@@ -60,7 +60,7 @@ pub enum HistoryError {
     #[error("line {line} of the history is malformed: {cause}")]
     Malformed { line: u64, cause: String },
     /// The bytes are not those that were written.
-    #[error("the history was changed after it was written: its checksum does not fit")]
+    #[error("the history was changed after it was written: checksum mismatch")]
     Changed,
 }
 

@@ -242,7 +242,7 @@ impl Partition {
         let record = self.record(label.producer, label.number);
         let record = record.ok_or_else(|| format!("{label} was not sent"))?;
         if std::mem::replace(&mut record.settled, true) {
-            return Err(format!("the fate of {label} is told twice"));
+            return Err(format!("the outcome of {label} is recorded twice"));
         }
         Ok(record)
     }
@@ -514,7 +514,7 @@ impl Partition {
         let Some(acked) = acked else {
             return;
         };
-        let what = format!("{label} stands behind a record that its producer sent later");
+        let what = format!("{label} is stored after a record that its producer sent later");
         violations.add(
             Kind::Reorder,
             self.index,

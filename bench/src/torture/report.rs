@@ -133,7 +133,7 @@ pub fn of(path: &Path) -> Result<Report, HistoryError> {
     let header = scanned.header;
     let mut survey = survey.unwrap_or_else(|| Survey::new(header.partitions));
     if !scanned.whole {
-        let cut = "the history has no end: torture was killed, or the file was cut";
+        let cut = "the history has no end: torture was killed, or the file was truncated";
         survey.problems.push(cut.into());
     }
     let (verdict, summary, marks) = judge(path, &header, &survey)?;
@@ -214,7 +214,7 @@ fn report(
     let mut problems = survey.problems;
     if !verdict.unread.is_empty() {
         problems.push(format!(
-            "partitions {:?} were not read to their end, so losses there cannot be told",
+            "partitions {:?} were not read to their end, so losses there cannot be detected",
             verdict.unread
         ));
     }

@@ -60,7 +60,7 @@ impl Kind {
         match self {
             Kind::LostAck => "acknowledged records are not there",
             Kind::LostRead => "records that a consumer was given are not there any more",
-            Kind::Misplaced => "acknowledged records are at other offsets than was told",
+            Kind::Misplaced => "records are not at their acknowledged offsets",
             Kind::Phantom => "records that nobody sent",
             Kind::Corrupt => "records whose bytes are not those that were sent",
             Kind::Duplicate => "records that were sent once and are there twice",

@@ -59,7 +59,7 @@ macro_rules! answer {
             $pattern => Ok($value),
             _ => Err(ClientError::Protocol {
                 address: $client.config().bootstrap.join(","),
-                cause: "the answer is of another kind than the request".to_owned(),
+                cause: "the response type does not match the request".to_owned(),
             }),
         }
     }};
@@ -242,7 +242,7 @@ impl Client {
         let mut answers = answer!(self, Request::Repair(vec![order]), Response::Repair(answers) => answers)?;
         answers.pop().ok_or_else(|| ClientError::Protocol {
             address: self.config().bootstrap.join(","),
-            cause: "an order to repair was not answered".to_owned(),
+            cause: "no response to a repair request".to_owned(),
         })
     }
 

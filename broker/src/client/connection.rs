@@ -210,7 +210,7 @@ impl Connection {
             Response::Refused(refusal) => refusal.clone().into(),
             _ => ClientError::Protocol {
                 address: self.link.address.clone(),
-                cause: "the answer is of another kind than the request".to_owned(),
+                cause: "the response type does not match the request".to_owned(),
             },
         }
     }
@@ -218,7 +218,7 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        self.link.end("closed here".to_owned());
+        self.link.end("closed by the client".to_owned());
     }
 }
 
@@ -241,7 +241,7 @@ impl Link {
         let ended = self.ended.borrow();
         ended
             .clone()
-            .unwrap_or_else(|| self.disconnected("closed here".to_owned()))
+            .unwrap_or_else(|| self.disconnected("closed by the client".to_owned()))
     }
 
     fn disconnected(&self, cause: String) -> ClientError {
@@ -279,11 +279,11 @@ impl Link {
         let frame = Frame::open(Bytes::from(bytes), self.max_frame)
             .map_err(|error| ClientError::framing(&self.address, &error))?;
         let request = self.waiting.borrow_mut().pop_front();
-        let request = request.ok_or_else(|| protocol("an answer without a request"))?;
+        let request = request.ok_or_else(|| protocol("a response without a request"))?;
         let decoded = if request.correlation == frame.header.correlation {
             Response::decode(request.api, &frame).map_err(|error| ClientError::layout(&self.address, &error))
         } else {
-            Err(protocol("answers are out of order"))
+            Err(protocol("responses are out of order"))
         };
         let failed = decoded.as_ref().err().cloned();
         (request.done)(decoded);
@@ -364,7 +364,9 @@ async fn read_frames(link: &Link, socket: &mut OwnedReadHalf) -> Result<(), Clie
             at += have;
             while frame.len() < len {
                 if read_some(link, socket, &mut frame, len).await? == 0 {
-                    return Err(link.disconnected("the broker closed it inside an answer".to_owned()));
+                    return Err(
+                        link.disconnected("the broker closed it in the middle of a response".to_owned())
+                    );
                 }
             }
             link.answer(frame)?;

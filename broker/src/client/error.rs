@@ -31,7 +31,7 @@ pub enum ClientError {
     #[error("{}: {message}", error.name())]
     Refused { error: WireError, message: String },
     /// The topic does not exist.
-    #[error("topic '{0}' does not exist; `ringfence topics create {0}` makes it")]
+    #[error("topic '{0}' does not exist; `ringfence topics create {0}` creates it")]
     UnknownTopic(String),
     /// The partition does not exist.
     #[error("topic '{topic}' has no partition {partition}; it has {count}, numbered from 0")]
@@ -69,7 +69,7 @@ pub enum ClientError {
     #[error("the producer was closed before the batch was acknowledged")]
     Closed,
     /// A batch failed, and whether it is stored is not known. After any other error of a delivery it is not.
-    #[error("{0}; yet the batch may be stored: an answer is missing")]
+    #[error("{0}; the batch may be stored, because a response is missing")]
     InDoubt(Box<ClientError>),
 }
 

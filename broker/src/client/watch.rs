@@ -44,8 +44,8 @@ impl Client {
         };
         for (node, connection) in silent {
             if !live.contains(&node) {
-                tracing::info!(%node, "a broker is silent, and its cluster has lost it");
-                connection.end("the cluster has lost this broker");
+                tracing::info!(%node, "an unresponsive broker has left the cluster");
+                connection.end("this broker has left the cluster");
             }
         }
     }

@@ -1,4 +1,4 @@
-//! States of a partition, and which may follow which (REPLICATION.md section 5).
+//! States of a partition, and which may follow which.
 
 use crate::metadata::records::PartitionRecord;
 

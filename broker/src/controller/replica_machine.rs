@@ -1,4 +1,4 @@
-//! States of a replica on one broker, and which may follow which (REPLICATION.md section 5).
+//! States of a replica on one broker, and which may follow which.
 //!
 //! Of a partition's replica the record tells the stage, and no change is written that takes one where it may not go. The replicas of a deleted
 //! topic have no record: [`super::deletion`] moves them.

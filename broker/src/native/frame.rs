@@ -41,7 +41,7 @@ const KNOWN_FLAGS: u16 = FLAG_ANSWER | FLAG_REFUSED;
 pub enum FrameError {
     #[error("a frame of {length} bytes exceeds the limit of {max}")]
     TooLong { length: u64, max: usize },
-    #[error("a frame of {0} bytes is too short to be one")]
+    #[error("a frame of {0} bytes is too short")]
     TooShort(u32),
     #[error("the head of {head} bytes is longer than the frame's {body}")]
     Head { head: u32, body: usize },
@@ -53,7 +53,7 @@ pub enum FrameError {
     #[error("unknown api {0}")]
     Api(u8),
     /// Answered with `UnsupportedVersion`.
-    #[error("version {version} of {} is not spoken here", api.name())]
+    #[error("version {version} of {} is not supported", api.name())]
     Version { api: Api, version: u8 },
 }
 

@@ -167,7 +167,7 @@ impl<B: Records> Response<B> {
         let flags = frame.header.flags;
         if flags & FLAG_ANSWER == 0 {
             return Err(DecodeError::Value {
-                what: "answer flag",
+                what: "response flag",
                 value: flags.into(),
             });
         }

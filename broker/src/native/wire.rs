@@ -24,7 +24,7 @@ pub enum DecodeError {
     LongString(u16),
     #[error("a string is not UTF-8")]
     Utf8,
-    #[error("{value} is no valid {what}")]
+    #[error("{value} is not a valid {what}")]
     Value { what: &'static str, value: i64 },
     #[error("{0} bytes too many at the end")]
     Trailing(usize),
@@ -124,7 +124,7 @@ impl Wire for bool {
             0 => Ok(false),
             1 => Ok(true),
             other => Err(DecodeError::Value {
-                what: "truth value",
+                what: "boolean",
                 value: other.into(),
             }),
         }

@@ -1,6 +1,6 @@
 //! Messages between shards and from the control thread: a bounded queue per pair of endpoints, and a bell per receiver.
 //!
-//! No wake-up is lost (F42): a sender pushes first and then moves the receiver's bell to `RUNG`; a receiver falls
+//! No wake-up is lost: a sender pushes first and then moves the receiver's bell to `RUNG`; a receiver falls
 //! asleep only by moving its bell from `AWAKE` to `SLEEPING`, which fails when it was rung, and looks into the queues
 //! only after moving it back to `AWAKE`. All three are read-modify-writes of one atomic, so each message is either
 //! seen by the look that follows or leaves the bell rung for the next. Only the sender that finds the bell
@@ -67,7 +67,7 @@ impl Bell {
     pub(super) fn wake_by_event(&self) {
         // The counter cannot overflow within 2^64 wakes, and nothing else makes the write fail.
         if let Err(error) = (&self.event).write_all(&1u64.to_ne_bytes()) {
-            tracing::error!(%error, "a mailbox bell cannot be rung");
+            tracing::error!(%error, "cannot wake the receiver of a mailbox");
         }
     }
 

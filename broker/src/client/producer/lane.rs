@@ -386,7 +386,7 @@ impl Lane {
         };
         let last = self.last_error.clone().unwrap_or_else(|| ClientError::Refused {
             error: crate::error::WireError::RequestTimedOut,
-            message: "the broker did not answer".to_owned(),
+            message: "the broker did not respond".to_owned(),
         });
         self.fail_from(at, last.gave_up(self.config.delivery_timeout));
     }

@@ -366,7 +366,7 @@ fn outcome(partition: PartitionId, answer: Result<Response<Bytes>, ClientError>)
         // Whether the batch is stored is unknown; it can be sent again.
         _ => Outcome::Again(ClientError::refused(
             WireError::UnknownServerError,
-            "the answer does not fit the request",
+            "the response does not match the request",
         )),
     }
 }

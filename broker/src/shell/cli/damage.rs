@@ -99,7 +99,7 @@ pub(super) fn text(found: &[(Named, Inspected)]) -> String {
         }
     }
     if damaged(found) > 0 {
-        text += "`ringfence repair TOPIC --partition P --skip-range FROM..TO` tells what is lost, and leads readers past it\n";
+        text += "`ringfence repair TOPIC --partition P --skip-range FROM..TO` reports what is lost, and lets consumers skip it\n";
     }
     text
 }

@@ -14,7 +14,7 @@ pub(super) async fn all(client: &Client) -> Vec<TopicDeletion> {
     let why = match tokio::time::timeout(PATIENCE, client.deletions()).await {
         Ok(Ok(deletions)) => return deletions,
         Ok(Err(error)) => error.to_string(),
-        Err(_) => "no controller answers".to_owned(),
+        Err(_) => "no controller responds".to_owned(),
     };
     eprintln!("Topics that are being deleted are not shown: {why}");
     Vec::new()

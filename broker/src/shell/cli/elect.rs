@@ -17,11 +17,11 @@ use crate::native::{ElectionKind, ElectionResult, NodeId, PartitionStanding};
   ringfence elect --type unclean --topic orders --partition 3
   ringfence elect --type unclean --topic orders --partition 3 --confirm
 
-preferred: the first assigned replica leads, if it is in sync; nothing is lost. A cluster does that by itself after a while.
-unclean: a partition that nobody leads is led by the live replica with the longest log. What the others had more is lost, so
-without --confirm it only tells what that may be. Bring the others back instead, if there is a way.")]
+preferred: elects the first assigned replica, if it is in the ISR. Nothing is lost. The cluster also does this periodically.
+unclean: elects the live replica with the longest log for an offline partition. Records that it lacks are lost, so
+without --confirm this only reports. Restart the missing replicas instead, if you can.")]
 pub(super) struct Elect {
-    /// Who shall lead
+    /// Election type
     #[arg(long = "type", value_name = "TYPE")]
     kind: Kind,
     /// The topic
@@ -30,7 +30,7 @@ pub(super) struct Elect {
     /// Only this partition; may be given more than once
     #[arg(long, value_name = "P")]
     partition: Vec<u32>,
-    /// Do an unclean election; there is no way back
+    /// Perform the unclean election; this cannot be undone
     #[arg(long)]
     confirm: bool,
     #[command(flatten)]
@@ -41,7 +41,7 @@ pub(super) struct Elect {
 enum Kind {
     /// The first assigned replica, if it is in sync
     Preferred,
-    /// Where nobody leads: the live replica with the longest log
+    /// For an offline partition: the live replica with the longest log
     Unclean,
 }
 
@@ -120,7 +120,7 @@ impl Elect {
         match failed.count() {
             0 => Ok(()),
             failed => Err(CliError::failed(format!(
-                "{failed} of {} partition(s) could not be led as asked for; `ringfence cluster --topic {}` shows who is missing",
+                "the election failed for {failed} of {} partition(s); `ringfence cluster --topic {}` shows which replicas are missing",
                 outcomes.len(),
                 self.topic
             ))),
@@ -137,7 +137,13 @@ impl Elect {
         if offline().next().is_none() {
             return line("Not needed: every partition asked for has a leader. Nothing was changed.");
         }
-        let mut table = Table::new(&["PARTITION", "REPLICA", "STATE", "HAD EVERYTHING", "DURABLE END"]);
+        let mut table = Table::new(&[
+            "PARTITION",
+            "REPLICA",
+            "STATE",
+            "COMPLETE REPLICAS",
+            "DURABLE END",
+        ]);
         for standing in offline() {
             for node in &standing.replicas {
                 let replica = Replica::of(look, standing, *node);
@@ -155,7 +161,7 @@ impl Elect {
             let mut replicas = standing.replicas.iter();
             replicas.any(|node| Replica::of(look, standing, *node).whole)
         };
-        line("The live replica with the longest log would lead; the others are cut to its log.")?;
+        line("The live replica with the longest log would lead; the others would truncate to match it.")?;
         if offline().any(|standing| is_whole(&standing)) {
             line(
                 "What replicas that had everything and are away hold beyond its end is lost for ever, acknowledged or not.\n\

@@ -15,7 +15,7 @@ use crate::client::Client;
 use crate::fault::{MAX_STALL_MS, bound, per_million, sentence};
 use crate::native::{FaultPlanInfo, FaultRule, FaultStanding};
 
-/// Break a broker's disk on purpose: it must run with --enable-fault-injection
+/// Inject disk faults into a broker that runs with --enable-fault-injection
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ringfence serve --data-dir ./scratch --enable-fault-injection
@@ -36,7 +36,7 @@ enum Action {
     Clear(Clear),
 }
 
-/// Add a rule, or those of a plan file, behind the rules that are there
+/// Append a rule, or the rules of a plan file
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ringfence fault add torn-write --class journal --after 1000 --times 1
@@ -45,7 +45,7 @@ enum Action {
   ringfence fault add eio --operation sync-all --times 1 --shard 0
   ringfence fault add lost-write --class segment --topic orders --partition 3
 
-Counts and bounds are per shard. The broker takes what it says literally: lost writes and flipped bits destroy records.")]
+Counts and limits are per shard. The faults are real: lost writes and flipped bits destroy records.")]
 struct Add {
     /// What happens to the operation
     #[arg(value_parser = PossibleValuesParser::new(Effect::ALL.iter().map(|effect| effect.name())), required_unless_present = "plan")]
@@ -56,7 +56,7 @@ struct Add {
     /// Only files of this class [default: any]
     #[arg(long, value_parser = PossibleValuesParser::new(FileClass::ALL.iter().map(|class| class.name())))]
     class: Option<String>,
-    /// Only this operation [default: all that the effect can happen to]
+    /// Only this operation [default: all that the effect applies to]
     #[arg(long, value_parser = PossibleValuesParser::new(OpKind::ALL.iter().map(|kind| kind.name())))]
     operation: Option<String>,
     /// Only paths that contain this text
@@ -71,19 +71,19 @@ struct Add {
     /// Only on this shard [default: all]
     #[arg(long, value_name = "N")]
     shard: Option<u16>,
-    /// Let so many matching operations pass first
+    /// Skip this many matching operations first
     #[arg(long, value_name = "N", default_value_t = 0)]
     after: u64,
-    /// Chance of each operation after those
+    /// Probability for each operation after those
     #[arg(long, value_name = "P", default_value_t = 1.0)]
     probability: f64,
-    /// Fire at most so often [default: no bound]
+    /// Fire at most this many times [default: unlimited]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     times: Option<u64>,
     /// Length of a stall
     #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_STALL_MS)))]
     stall_ms: Option<u32>,
-    /// Start the shards' random streams anew from this seed
+    /// Restart the shards' random streams from this seed
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
     #[command(flatten)]
@@ -100,13 +100,13 @@ struct List {
     remote: Remote,
 }
 
-/// Take rules away; operations that are held back by a stall still wait for its end
+/// Remove rules; stalls already in progress run to their end
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ringfence fault clear
   ringfence fault clear 2 5")]
 struct Clear {
-    /// Numbers of the rules [default: all]
+    /// Rule ids [default: all]
     #[arg(value_name = "RULE")]
     rules: Vec<u32>,
     #[command(flatten)]
@@ -208,7 +208,7 @@ impl List {
             ]);
         }
         match table.is_empty() {
-            true => line("no rules; `ringfence fault add` makes one"),
+            true => line("no rules; `ringfence fault add` adds one"),
             false => table.print(),
         }
     }

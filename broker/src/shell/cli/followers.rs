@@ -42,7 +42,7 @@ pub(super) fn text(shards: &[ShardStanding]) -> String {
         "STATE",
         "PARTITIONS BEHIND",
         "BYTES BEHIND",
-        "MOST RECORDS",
+        "MAX RECORDS",
         "LONGEST",
     ]);
     for (node, figures) in lags {
@@ -50,7 +50,7 @@ pub(super) fn text(shards: &[ShardStanding]) -> String {
         let partitions = of("follower_lagging_partitions");
         table.row(vec![
             node.to_string(),
-            if partitions == 0 { "in step" } else { "BEHIND" }.to_owned(),
+            if partitions == 0 { "caught up" } else { "BEHIND" }.to_owned(),
             partitions.to_string(),
             of("follower_lag_bytes").to_string(),
             of("follower_max_lag_records").to_string(),

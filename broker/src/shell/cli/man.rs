@@ -11,7 +11,7 @@ use super::output::CliError;
 #[command(after_help = "Example:
   ringfence man ~/.local/share/man/man1")]
 pub(super) struct Man {
-    /// The directory; made when it is missing
+    /// Output directory; created if missing
     dir: PathBuf,
 }
 

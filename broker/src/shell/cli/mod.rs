@@ -76,7 +76,7 @@ enum Command {
 /// How to reach a broker, and how to print.
 #[derive(Debug, Clone, Args)]
 struct Remote {
-    /// A broker to ask first
+    /// Native address of a broker
     #[arg(
         long,
         value_name = "HOST:PORT",
@@ -159,11 +159,8 @@ fn read_plan(path: &Path) -> Result<Plan, CliError> {
     let name = path.display();
     let text = std::fs::read_to_string(path)
         .map_err(|error| CliError::failed(format!("cannot read the fault plan {name}: {error}")))?;
-    Plan::from_toml(&text).map_err(|error| {
-        CliError::failed(format!(
-            "{name}: {error}; `ringfence fault add --help` shows what there is"
-        ))
-    })
+    Plan::from_toml(&text)
+        .map_err(|error| CliError::failed(format!("{name}: {error}; see `ringfence fault add --help`")))
 }
 
 /// Reads `KEY=VALUE`.

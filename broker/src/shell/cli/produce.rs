@@ -28,16 +28,16 @@ A summary goes to stderr (one JSON object with --json).")]
 pub(super) struct Produce {
     /// The topic
     topic: String,
-    /// The partition of all records
+    /// Write all records to this partition
     #[arg(long, value_name = "P")]
     partition: Option<u32>,
-    /// Each line is key, this text, value
+    /// Split each line into key and value at this text
     #[arg(long, value_name = "S", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     key_separator: Option<String>,
     /// What an acknowledgement means: synced on all in-sync replicas, synced on the leader, or none is awaited
     #[arg(long, value_enum, default_value_t = AcksArg::All)]
     acks: AcksArg,
-    /// A batch is sent before it grows beyond this
+    /// Maximum batch size
     #[arg(long, value_name = "N", default_value_t = 256 << 10, value_parser = batch_bytes)]
     batch_bytes: usize,
     /// How long a batch that is not full waits for more records

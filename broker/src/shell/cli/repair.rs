@@ -10,7 +10,7 @@ use super::output::{self, CliError, line};
 use crate::client::ClientError;
 use crate::native::{LossReport, Neighbour, RepairKind, RepairOrder, Repaired};
 
-/// Tell what is lost in a partition, and give it up so that readers and writers go on
+/// Report lost records of a partition, and give them up so that clients can continue
 #[derive(Debug, Args)]
 #[command(
     group = ArgGroup::new("what").required(true),
@@ -20,8 +20,8 @@ use crate::native::{LossReport, Neighbour, RepairKind, RepairOrder, Repaired};
   ringfence repair orders --partition 3 --skip-damaged --dry-run --json
   ringfence repair orders --partition 3 --accept-loss --confirm
 
-Without --confirm it only tells what would be lost. `ringfence cluster` shows damaged ranges; `ringfence scrub` looks for them, and
-forgets those that the disk has right again: do that first."
+Without --confirm this only reports what would be lost. `ringfence cluster` shows damaged ranges. Run `ringfence scrub`
+first: it clears ranges that read correctly again."
 )]
 pub(super) struct Repair {
     /// The topic
@@ -29,19 +29,19 @@ pub(super) struct Repair {
     /// The partition
     #[arg(long, value_name = "P")]
     partition: u32,
-    /// Give these damaged offsets up: the second one is where readers go on
+    /// Give up these damaged offsets; consumers continue at the second one
     #[arg(long, value_name = "FROM..TO", group = "what", value_parser = range)]
     skip_range: Option<(u64, u64)>,
     /// Give up every damaged range of the partition
     #[arg(long, group = "what")]
     skip_damaged: bool,
-    /// Let a partition take records again although records behind its end are lost, and nobody can tell which
+    /// Make a partition writable again although unknown records after its end may be lost
     #[arg(long, group = "what")]
     accept_loss: bool,
-    /// Do it; there is no way back
+    /// Apply the repair; this cannot be undone
     #[arg(long, conflicts_with = "dry_run")]
     confirm: bool,
-    /// Only tell; the default
+    /// Only report; the default
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -113,9 +113,7 @@ impl Repair {
         } else {
             line(&format!("{topic} partition {partition}: {}", sum(&answer.losses)))?;
             answer.losses.iter().try_for_each(print_report)?;
-            line(
-                "Consumers get nothing at these offsets and go on behind them; whoever counts offsets finds a gap.",
-            )?;
+            line("Consumers skip these offsets and see a gap.")?;
         }
         line(match answer.done {
             true => "Done: this is given up for ever.",
@@ -128,13 +126,13 @@ impl Repair {
 fn behind_the_end(answer: &Repaired) -> String {
     let end = answer.log_end;
     let bytes = match answer.unnamed_bytes {
-        0 => "the journal contradicted itself".to_owned(),
+        0 => "the journal is inconsistent".to_owned(),
         bytes => format!("{bytes} bytes of the journal are damaged"),
     };
     format!(
-        "the log ends at offset {end}, and {bytes} that may have held records behind it.\nWhat was acknowledged there is lost; which \
-         records, and whether any, nobody can tell. New records take offsets from {end} on: consumers that had read further\n\
-         must be set back to {end}, and producers begin a new epoch."
+        "the log ends at offset {end}, and {bytes}, so later records may have existed.\nAny that were \
+         acknowledged are lost, and cannot be identified. New records start at offset {end}: consumers that \
+         had read further\nmust seek back to {end}, and producers start a new epoch."
     )
 }
 

@@ -21,22 +21,22 @@ const PAUSES: [Duration; 4] = [
     Duration::from_millis(1000),
 ];
 
-/// Read everything that is in segment files again, and report damage
+/// Verify segment files and report damage
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ringfence scrub
   ringfence scrub orders --partition 3
   ringfence scrub orders --no-wait
 
-The broker does this by itself, slowly (log.scrub.bytes.per.second); asked for, it reads up to 256 MiB/s per shard and still gives
-way to producers. Interrupting the command leaves the scrub running. Exit status 1 when something is damaged.")]
+The broker also scrubs in the background (log.scrub.bytes.per.second). On request it reads up to 256 MiB/s per shard, and
+still yields to producers. Interrupting the command leaves the scrub running. Exit status 1 when something is damaged.")]
 pub(super) struct Scrub {
     /// The topic [default: all]
     topic: Option<String>,
     /// Only these partitions [default: all]
     #[arg(long, value_name = "P", requires = "topic")]
     partition: Vec<u32>,
-    /// Only ask for it; `ringfence cluster` shows damage
+    /// Start the scrub without waiting; `ringfence cluster` shows damage
     #[arg(long)]
     no_wait: bool,
     #[command(flatten)]

@@ -24,7 +24,7 @@ use crate::native::{
   ringfence topics add-partitions events --partitions 16
   ringfence topics describe events --json
 
-Brokers that are away delete their part of a topic when they are back. Until then `list` and `describe` show it, and its name is free.")]
+Offline brokers delete their replicas when they return. Until then `list` and `describe` show the deletion; the name is free at once.")]
 pub(super) struct Topics {
     #[command(subcommand)]
     action: Action,
@@ -45,10 +45,7 @@ enum Action {
 struct Replicas(Vec<u32>);
 
 fn replicas(text: &str) -> Result<Replicas, String> {
-    let node = |node: &str| {
-        node.parse()
-            .map_err(|_| format!("'{node}' is no broker's number"))
-    };
+    let node = |node: &str| node.parse().map_err(|_| format!("'{node}' is not a broker id"));
     text.split(':').map(node).collect::<Result<_, _>>().map(Replicas)
 }
 
@@ -102,7 +99,7 @@ struct Alter {
     /// A new value
     #[arg(long, value_name = "KEY=VALUE", value_parser = key_value, required_unless_present = "delete_config")]
     config: Vec<(String, String)>,
-    /// A setting that goes back to its default
+    /// A setting to reset to its default
     #[arg(long, value_name = "KEY")]
     delete_config: Vec<String>,
     #[command(flatten)]
@@ -216,7 +213,7 @@ impl List {
             ]);
         }
         match table.is_empty() {
-            true => line("no topics; `ringfence topics create NAME` makes one")?,
+            true => line("no topics; `ringfence topics create NAME` creates one")?,
             false => table.print()?,
         }
         output::print(&deletions::table(&deletions))

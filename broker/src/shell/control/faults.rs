@@ -157,7 +157,7 @@ impl FaultDesk {
             (Some(_), Request::FaultList) => Ok((Job::List, FaultOrder::Tell)),
             (Some(_), other) => Err(Refusal::because(
                 WireError::InvalidRequest,
-                format!("{} is no request about faults", other.api().name()),
+                format!("{} is not a fault injection request", other.api().name()),
             )),
         };
         match result {

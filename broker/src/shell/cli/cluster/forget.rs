@@ -7,17 +7,17 @@ use super::super::Remote;
 use super::super::output::{self, CliError, line};
 use crate::native::NodeId;
 
-/// Forget a broker that is gone for good
+/// Remove a permanently stopped broker from the cluster
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ringfence reassign --generate --topics orders --brokers 1,2 --replication-factor 2 > plan.json
   ringfence reassign --execute --wait --plan plan.json
   ringfence cluster forget 3
 
-Deletions wait no longer for it, and new topics get no replicas on it. It must be away and have no replica. Should it come back after all, it
-is taken in as a new broker; what it still has of topics that are gone is neither served nor deleted.")]
+The broker must be offline and have no replicas. Deletions stop waiting for it, and new topics avoid it. If it returns,
+it registers as a new broker; its files of deleted topics are neither served nor removed.")]
 pub(super) struct Forget {
-    /// Its number
+    /// Broker id
     #[arg(value_name = "ID", value_parser = clap::value_parser!(u32).range(..=i64::from(i32::MAX)))]
     node: u32,
     #[command(flatten)]

@@ -21,7 +21,7 @@ use crate::native::{ClusterInfo, Inspected, Inspection, PartitionStanding};
 /// A broker that takes longer to answer is shown as silent.
 pub(super) const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Show brokers and partitions: who leads, who is in sync, what is wrong
+/// Show brokers, partitions, leaders, ISRs and problems
 #[derive(Debug, Args)]
 #[command(
     args_conflicts_with_subcommands = true,
@@ -32,7 +32,7 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(2);
   ringfence cluster --json | jq '.partitions[] | select(.leader == null)'
   ringfence cluster forget 3
 
-Partitions that are not as they should be come first. Offsets are those of the leader."
+Unhealthy partitions are listed first. Offsets are those of the leader."
 )]
 pub(super) struct Cluster {
     #[command(subcommand)]
@@ -40,13 +40,13 @@ pub(super) struct Cluster {
     /// Only partitions of this topic
     #[arg(long, value_name = "NAME")]
     topic: Option<String>,
-    /// Show it again and again until interrupted
+    /// Refresh until interrupted
     #[arg(long)]
     watch: bool,
-    /// Seconds between two looks
+    /// Seconds between refreshes
     #[arg(long, value_name = "S", default_value_t = 1, requires = "watch", value_parser = clap::value_parser!(u64).range(1..))]
     interval: u64,
-    /// Show the figures of every shard too; they are those of /metrics
+    /// Also show the metrics of every shard
     #[arg(long)]
     figures: bool,
     #[command(flatten)]

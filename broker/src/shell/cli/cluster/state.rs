@@ -89,9 +89,9 @@ pub(in crate::shell::cli) fn is_moving(standing: &PartitionStanding) -> bool {
 impl fmt::Display for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            State::Offline { wait_for } if wait_for.is_empty() => {
-                f.write_str("offline, no replica surely has everything: see `ringfence elect --type unclean`")
-            }
+            State::Offline { wait_for } if wait_for.is_empty() => f.write_str(
+                "offline, no replica is known to be complete: see `ringfence elect --type unclean`",
+            ),
             State::Offline { wait_for } => write!(f, "offline, waits for {}", joined(wait_for)),
             State::Silent(leader) => write!(f, "its leader, {leader}, does not answer"),
             State::Fenced(why) => f.write_str(why),

@@ -40,20 +40,20 @@ const KNOWN_AFTER: Duration = Duration::from_secs(10);
   ringfence reassign --verify --plan plan.json
   ringfence reassign --cancel --plan plan.json
 
-Plans have the format of Kafka's kafka-reassign-partitions. The new replicas copy everything first; the old ones go when these are in
-sync, so no record has fewer copies meanwhile. Replicas of a partition go to different racks, as with new topics."
+Plans have the format of Kafka's kafka-reassign-partitions. Old replicas are removed only after the new ones have
+joined the ISR. Replicas of a partition go to different racks, as with new topics."
 )]
 pub(super) struct Reassign {
-    /// Print a plan that spreads topics evenly and copies little; changes nothing
+    /// Print a plan that spreads topics evenly with minimal copying; changes nothing
     #[arg(long, group = "action", requires = "topics")]
     generate: bool,
-    /// Begin the moves of a plan
+    /// Start the moves of a plan
     #[arg(long, group = "action", requires = "plan")]
     execute: bool,
-    /// Tell which moves are complete, and what the others wait for; exit status 0 when all are. Then the throttle ends, too
+    /// Show the progress of the moves; when all are complete, remove the throttle and exit with 0
     #[arg(long, group = "action", requires = "plan")]
     verify: bool,
-    /// Take moves back that are not complete
+    /// Cancel moves that are not complete
     #[arg(long, group = "action", requires = "plan")]
     cancel: bool,
     /// The topics to spread
@@ -65,7 +65,7 @@ pub(super) struct Reassign {
         requires = "generate"
     )]
     topics: Vec<String>,
-    /// The brokers to spread them over [default: all that live]
+    /// The brokers to spread them over [default: all live brokers]
     #[arg(
         long,
         value_name = "N,M",
@@ -74,17 +74,17 @@ pub(super) struct Reassign {
         requires = "generate"
     )]
     brokers: Vec<u32>,
-    /// Replicas of each partition [default: as many as there are]
+    /// Replicas of each partition [default: unchanged]
     #[arg(long, value_name = "R", conflicts_with = "plan", requires = "generate", value_parser = clap::value_parser!(u16).range(1..))]
     replication_factor: Option<u16>,
     /// File with a plan; - is standard input
     #[arg(long, value_name = "FILE", conflicts_with = "generate", requires = "action")]
     plan: Option<PathBuf>,
-    /// Come back when all moves are complete
+    /// Wait until all moves are complete
     #[arg(long, conflicts_with_all = ["generate", "verify", "cancel"], requires = "execute")]
     wait: bool,
-    /// The most that each broker sends to replicas that are not in sync, until --verify finds nothing on its way any more, or --cancel takes
-    /// the last move back; alone it changes that while they are under way
+    /// Limit what each broker sends to replicas outside the ISR, until --verify or --cancel finds no move in progress; on its
+    /// own, changes the limit for running moves
     #[arg(long, value_name = "BYTES_PER_SECOND", conflicts_with_all = ["generate", "verify", "cancel"], value_parser = clap::value_parser!(u64).range(1..))]
     throttle: Option<u64>,
     #[command(flatten)]
@@ -165,7 +165,7 @@ impl Reassign {
         let mut racks: Racks = live.map(|broker| (broker.node.0, broker.rack.clone())).collect();
         if let Some(missing) = self.brokers.iter().find(|node| !racks.contains_key(node)) {
             return Err(CliError::failed(format!(
-                "broker {missing} is not in the cluster, or not now; `ringfence cluster` lists those that live"
+                "broker {missing} is not in the cluster, or is offline; `ringfence cluster` lists the live ones"
             )));
         }
         racks.retain(|node, _| self.brokers.is_empty() || self.brokers.contains(node));
@@ -202,9 +202,7 @@ impl Reassign {
             })),
             (false, true) => line("All moves are complete."),
             (false, false) if begun == 0 => Ok(()),
-            (false, false) => {
-                line("`ringfence reassign --verify` with the same plan tells how far they are.")
-            }
+            (false, false) => line("`ringfence reassign --verify` with the same plan shows their progress."),
         }
     }
 
@@ -293,7 +291,7 @@ impl Reassign {
             return output::json(&json!({"taken_back": taken_back, "not_moving": others}));
         }
         line(&format!(
-            "{taken_back} move(s) taken back; {others} partition(s) of the plan were not being moved"
+            "{taken_back} move(s) cancelled; {others} partition(s) of the plan were not being moved"
         ))
     }
 }
@@ -310,7 +308,7 @@ async fn begin(client: &Client, plan: &Plan) -> Result<(), (usize, CliError)> {
             let message = match begun {
                 0 => format!("{topic}: {error}; nothing was moved"),
                 _ => format!(
-                    "{topic}: {error}; {begun} move(s) of other topics have begun, --cancel takes them back"
+                    "{topic}: {error}; {begun} move(s) of other topics have started, --cancel reverts them"
                 ),
             };
             return Err((begun, CliError::failed(message)));
@@ -355,7 +353,7 @@ async fn end_throttle(client: &Client, look: &Look) -> Result<(), CliError> {
         return Ok(());
     }
     client.throttle(0).await?;
-    eprintln!("The throttle is taken away.");
+    eprintln!("The throttle was removed.");
     Ok(())
 }
 
@@ -441,7 +439,7 @@ async fn wait(client: &Client, plan: &Plan) -> Result<(), CliError> {
         if let Some((place, progress)) = lost.filter(|_| begun.elapsed() > KNOWN_AFTER) {
             bar.finish_and_clear();
             return Err(CliError::failed(format!(
-                "{} partition {} {progress}: somebody took the move back, or began another one",
+                "{} partition {} {progress}: the move was cancelled or replaced",
                 place.topic, place.partition
             )));
         }

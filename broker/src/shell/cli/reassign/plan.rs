@@ -46,7 +46,7 @@ impl Plan {
         read.map_err(|error| CliError::failed(format!("cannot read the plan {name}: {error}")))?;
         Plan::parse(&text).map_err(|why| {
             CliError::failed(format!(
-                "{name}: {why}; `ringfence reassign --generate` writes a plan as it should be"
+                "{name}: {why}; `ringfence reassign --generate` writes a valid plan"
             ))
         })
     }
