@@ -15,6 +15,7 @@ pub mod native;
 pub mod node_files;
 pub mod process;
 pub mod relay;
+mod shared_disk;
 pub mod sim;
 pub mod stream;
 pub mod volume;

@@ -1,20 +1,15 @@
 //! One node on a simulated disk: a store per shard, driven the way the broker's shards drive theirs.
-//!
-//! Shards have rings of their own in the real process, so ids of files and operations are kept apart here by the
-//! shard's number in their upper bits.
 
 use ringfence_engine::config::StoreConfig;
 use ringfence_engine::io::sim::{Crash, SimDisk};
-use ringfence_engine::io::{Completion, Disk, DiskError, DiskGone, DiskOp, Done, FileId, OpId};
 use ringfence_engine::recovery::{RecoverError, RecoveryReport, open_set};
 use ringfence_engine::store::{Outbox, Store, StoreEvent};
 use ringfence_engine::types::{Now, PartitionId, ShardId};
 
+use crate::shared_disk::{self, ShardPort};
+
 /// Wall clock at simulated time 0, milliseconds since 1970.
 const EPOCH_MS: i64 = 1_700_000_000_000;
-
-const FILE_BITS: u32 = 24;
-const OP_BITS: u32 = 48;
 
 /// A running node.
 #[derive(Debug)]
@@ -51,11 +46,7 @@ impl Node {
                 ..config.clone()
             };
             let now = now_of(&disk);
-            let mut port = ShardPort {
-                disk: &mut disk,
-                shard,
-                calls: 0,
-            };
+            let mut port = ShardPort::new(&mut disk, ShardId(shard));
             match Store::recover(&mut port, config, now) {
                 Ok((store, report)) => {
                     stores.push(store);
@@ -133,10 +124,7 @@ impl Node {
     /// Events first: whoever crashes while the operations are submitted has already answered.
     fn flush(&mut self, shard: usize) {
         self.events.append(&mut self.out.events);
-        for (id, op) in self.out.ops.drain(..) {
-            let id = OpId(((shard as u64) << OP_BITS) | id.0);
-            self.disk.submit(id, on_shard(op, shard as u16));
-        }
+        shared_disk::submit(&mut self.disk, ShardId(shard as u16), self.out.ops.drain(..));
     }
 
     /// When something is due on its own: a completion or a timer. `None`: nothing will ever happen again.
@@ -162,13 +150,10 @@ impl Node {
         let mut deadline = until;
         while let Some(done) = self.disk.step(deadline) {
             deadline = self.disk.now() + 2_000;
-            let shard = (done.op.0 >> OP_BITS) as usize;
-            let op = OpId(done.op.0 & ((1 << OP_BITS) - 1));
-            let done = Completion {
-                op,
-                result: done.result,
-            };
-            self.with(shard, |store, now, out| store.handle(now, done, out));
+            let (shard, done) = shared_disk::route(done);
+            self.with(usize::from(shard.0), |store, now, out| {
+                store.handle(now, done, out)
+            });
         }
         let now = self.disk.now();
         for shard in 0..self.stores.len() {
@@ -196,47 +181,4 @@ fn now_of(disk: &SimDisk) -> Now {
         mono: disk.now(),
         wall_ms: EPOCH_MS + (disk.now() / 1_000_000) as i64,
     }
-}
-
-/// One shard's view of the disk during recovery.
-struct ShardPort<'a> {
-    disk: &'a mut SimDisk,
-    shard: u16,
-    calls: u32,
-}
-
-impl Disk for ShardPort<'_> {
-    fn run(&mut self, ops: Vec<DiskOp>) -> Result<Vec<Result<Done, DiskError>>, DiskGone> {
-        self.calls += 1;
-        assert!(self.calls < 100_000, "recovery does not end");
-        let ops = ops.into_iter().map(|op| on_shard(op, self.shard)).collect();
-        self.disk.run(ops)
-    }
-
-    fn grain(&self) -> usize {
-        self.disk.grain()
-    }
-}
-
-fn on_shard(mut op: DiskOp, shard: u16) -> DiskOp {
-    match &mut op {
-        DiskOp::Open { file, .. }
-        | DiskOp::Close { file }
-        | DiskOp::Write { file, .. }
-        | DiskOp::Read { file, .. }
-        | DiskOp::Sync { file }
-        | DiskOp::Resize { file, .. }
-        | DiskOp::Allocate { file, .. } => {
-            assert!(file.0 < 1 << FILE_BITS, "file ids of a shard stay small");
-            *file = FileId((u32::from(shard) << FILE_BITS) | file.0);
-        }
-        DiskOp::Rename { .. }
-        | DiskOp::Unlink { .. }
-        | DiskOp::MakeDir { .. }
-        | DiskOp::RemoveDir { .. }
-        | DiskOp::SyncDir { .. }
-        | DiskOp::SyncAll
-        | DiskOp::List { .. } => {}
-    }
-    op
 }
