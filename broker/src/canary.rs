@@ -113,6 +113,14 @@ pub enum Mutant {
     SnapshotTrusted,
     /// A clone of a running broker's directory passes for a restart of that broker.
     CloneDisplacesOwner,
+    /// DeleteRecords is acknowledged before the followers have moved their log starts.
+    TrimAckedByLeaderAlone,
+    /// An empty follower refuses the batch in which its leader's log starts.
+    StartInsideBatchIgnored,
+    /// A replica that cannot truncate below damage keeps its eligibility, and so never may.
+    DamagedStaysEligible,
+    /// Each broker applies its own topic defaults.
+    BrokersKeepOwnDefaults,
 }
 
 #[cfg(feature = "canary")]
