@@ -8,6 +8,7 @@ pub mod cluster;
 pub mod conformance;
 pub mod etcd;
 pub mod faulty_dir;
+pub mod kafka;
 pub mod load;
 pub mod members;
 pub mod model;
