@@ -4,6 +4,8 @@
 //! environment and flags are layers of (key, value) text, a later layer wins. Pure: reading a file or the
 //! environment is the caller's work.
 
+pub(crate) mod describe;
+mod inert;
 mod keys;
 mod topic;
 

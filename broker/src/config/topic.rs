@@ -12,6 +12,7 @@ use ringfence_engine::store::LogSettings;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use super::inert::InertKey;
 use super::keys::put;
 
 /// Longest topic name, as in Kafka.
@@ -236,34 +237,6 @@ const TOPIC_KEYS: &[TopicKey] = &[
     },
 ];
 
-/// Settings of Kafka's topics that change nothing here, with the only value that is taken where others would promise something.
-/// Scripts set them, often to their defaults.
-const IDLE: &[(&str, Option<&str>)] = &[
-    // Everything is synced before it is acknowledged.
-    ("flush.messages", None),
-    ("flush.ms", None),
-    // Topics are not compacted, and records not compressed here.
-    ("delete.retention.ms", None),
-    ("min.cleanable.dirty.ratio", None),
-    ("min.compaction.lag.ms", None),
-    ("max.compaction.lag.ms", None),
-    ("compression.gzip.level", None),
-    ("compression.lz4.level", None),
-    ("compression.zstd.level", None),
-    // A throttle holds for all copies (`leader.replication.throttled.rate`).
-    ("leader.replication.throttled.replicas", None),
-    ("follower.replication.throttled.replicas", None),
-    // How files are laid out is the engine's business.
-    ("file.delete.delay.ms", None),
-    ("index.interval.bytes", None),
-    ("segment.index.bytes", None),
-    ("segment.jitter.ms", None),
-    ("preallocate", None),
-    ("remote.storage.enable", Some("false")),
-    ("local.retention.ms", Some("-2")),
-    ("local.retention.bytes", Some("-2")),
-];
-
 /// Why a topic setting is refused.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum TopicConfigError {
@@ -310,9 +283,8 @@ impl TopicConfig {
     /// When it is unknown or its value out of range; nothing is changed then.
     pub fn set(&mut self, key: &str, value: &str) -> Result<(), TopicConfigError> {
         let value = value.trim();
-        let checked = match IDLE.iter().find(|idle| idle.0 == key) {
-            Some((_, Some(single))) => only(value, single, "there is no such thing here"),
-            Some((_, None)) => Ok(()),
+        let checked = match InertKey::find(key) {
+            Some(inert) => inert.check(value),
             None => (find(key)?.set)(&mut TopicSettings::default(), value),
         };
         checked.map_err(|reason| TopicConfigError::BadValue {
@@ -329,7 +301,7 @@ impl TopicConfig {
     /// # Errors
     /// When the key is unknown.
     pub fn unset(&mut self, key: &str) -> Result<bool, TopicConfigError> {
-        if !IDLE.iter().any(|idle| idle.0 == key) {
+        if InertKey::find(key).is_none() {
             find(key)?;
         }
         Ok(self.overrides.remove(key).is_some())

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::Now;
 
-use super::topics::once;
+use super::topics::{check_name, once};
 use super::{Asked, Outcome, Shard, told};
-use crate::config::TopicConfig;
+use crate::config::describe::{Described, Describer, ValueType, topic_value_type};
+use crate::config::{TopicConfig, TopicSettings};
 use crate::error::WireError;
 use crate::event::Outbox;
 use crate::kafka::topics::{
@@ -15,35 +16,19 @@ use crate::kafka::topics::{
     IncrementalAlterConfigsRequest, ResourceAltered, ResourceDescribed, ResourceWanted, SettingChange,
     SettingDescribed, SettingGiven, Synonym,
 };
-use crate::metadata::catalog::Topic;
+use crate::metadata::catalog::{Topic, check_replicas};
 use crate::native::{AlterTopic, Refusal, Request, Setting, ThrottleRequest};
 
 /// Kinds of resources.
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
+const GROUP: i8 = 32;
 
 /// What to do with a setting.
 const SET: i8 = 0;
 const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
-
-/// Settings that have several values.
-const LISTS: [&str; 3] = [
-    "cleanup.policy",
-    "leader.replication.throttled.replicas",
-    "follower.replication.throttled.replicas",
-];
-
-/// Where a value comes from.
-const OF_TOPIC: i8 = 1;
-const OF_BROKER: i8 = 4;
-const DEFAULT: i8 = 5;
-
-/// Types of values, for tools.
-const TEXT: i8 = 2;
-const LONG: i8 = 5;
-const LIST: i8 = 7;
 
 const RESOURCE_TWICE: &str = "it is named twice in this request";
 /// Settings of a broker that hold for all of them here, and can change while they run.
@@ -54,10 +39,6 @@ const THROTTLES: [&str; 2] = [
 
 const READ_AT_START: &str =
     "a broker reads its settings when it starts: change its configuration file or flags";
-
-pub(super) fn source(own: bool) -> i8 {
-    if own { OF_TOPIC } else { DEFAULT }
-}
 
 /// One change of settings, or why there cannot be one; `None` is one that changes nothing.
 type Change = Result<Option<Request<BufSlice>>, Refusal>;
@@ -75,19 +56,21 @@ impl Shard {
         request
             .resources
             .retain(|wanted| seen.insert((wanted.kind, wanted.name.clone())));
-        let synonyms = request.synonyms;
-        let resources = request.resources.into_iter().map(|wanted| {
-            let described = self.kafka_settings(&wanted, synonyms);
+        let resources = request.resources.iter().map(|wanted| {
+            let described = self.kafka_settings(wanted);
             let (error, message) = described.as_ref().err().map_or((0, None), told);
-            let mut settings = described.unwrap_or_default();
-            if let Some(keys) = &wanted.keys {
-                settings.retain(|setting| keys.contains(&setting.name));
-            }
+            let keys = wanted.keys.as_deref().unwrap_or_default();
+            let settings = described
+                .into_iter()
+                .flatten()
+                .filter(|setting| keys.is_empty() || keys.contains(&setting.name))
+                .map(|setting| to_wire(setting, wanted.kind, &request))
+                .collect();
             ResourceDescribed {
                 error,
                 message,
                 kind: wanted.kind,
-                name: wanted.name,
+                name: wanted.name.clone(),
                 settings,
             }
         });
@@ -98,46 +81,24 @@ impl Shard {
         self.tell_kafka(now, asked, &answer, out);
     }
 
-    fn kafka_settings(
-        &self,
-        wanted: &ResourceWanted,
-        synonyms: bool,
-    ) -> Result<Vec<SettingDescribed>, Refusal> {
+    fn kafka_settings(&self, wanted: &ResourceWanted) -> Result<Vec<Described>, Refusal> {
+        let describer = Describer::new(&self.node.settings);
         match wanted.kind {
             TOPIC => {
+                check_name(&wanted.name)?;
                 let topic = self.topics.named(&wanted.name);
                 let topic = topic.ok_or_else(|| Refusal::of(WireError::UnknownTopicOrPartition))?;
-                Ok(of_topic(topic, synonyms))
+                Ok(describer.topic(&topic.config, &topic.settings))
             }
-            BROKER if wanted.name == self.node.node.0.to_string() => Ok(self.of_broker()),
+            BROKER if wanted.name == self.node.node.0.to_string() => Ok(describer.broker()),
             // What holds for all brokers: nothing is set so.
             BROKER if wanted.name.is_empty() => Ok(Vec::new()),
             BROKER => {
                 let message = format!("this is broker {}; ask '{}' itself", self.node.node, wanted.name);
                 Err(Refusal::because(WireError::InvalidRequest, message))
             }
-            _ => Err(Refusal::because(
-                WireError::InvalidRequest,
-                "only topics and brokers have settings",
-            )),
+            kind => Err(unsupported(kind)),
         }
-    }
-
-    /// What was set for this broker; its defaults are in `ringfence serve --help`.
-    fn of_broker(&self) -> Vec<SettingDescribed> {
-        let settings = self.node.settings.iter().map(|(key, value)| {
-            let secret = key.contains("password");
-            SettingDescribed {
-                name: key.clone(),
-                value: (!secret).then(|| value.clone()),
-                read_only: true,
-                source: OF_BROKER,
-                sensitive: secret,
-                kind: TEXT,
-                ..SettingDescribed::default()
-            }
-        });
-        settings.collect()
     }
 
     pub(super) fn kafka_alter_some(
@@ -150,10 +111,10 @@ impl Shard {
         let changes = request.resources.into_iter().map(|resource| {
             let change = match resource.kind {
                 BROKER => self.throttle_by(&resource.changes),
-                kind => self
-                    .topic_to_alter(kind, &resource.name)
-                    .and_then(|topic| some_changes(topic, &resource.changes))
-                    .map(|change| Some(Request::AlterTopic(change))),
+                TOPIC => self.alter_topic(&resource.name, |topic| {
+                    some_changes(&resource.name, topic, &resource.changes)
+                }),
+                kind => Err(unsupported(kind)),
             };
             (resource.kind, resource.name, change)
         });
@@ -186,26 +147,40 @@ impl Shard {
         out: &mut Outbox,
     ) {
         let changes = request.resources.into_iter().map(|resource| {
-            let topic = self.topic_to_alter(resource.kind, &resource.name);
-            let change = topic.and_then(|topic| all_changes(topic, &resource.settings));
-            (
-                resource.kind,
-                resource.name,
-                change.map(|change| Some(Request::AlterTopic(change))),
-            )
+            let change = match resource.kind {
+                TOPIC => self.alter_topic(&resource.name, |topic| {
+                    all_changes(&resource.name, topic, &resource.settings)
+                }),
+                kind => Err(unsupported(kind)),
+            };
+            (resource.kind, resource.name, change)
         });
         let changes = changes.collect();
         self.kafka_alter(now, asked, changes, request.validate_only, out);
     }
 
-    fn topic_to_alter(&self, kind: i8, name: &str) -> Result<&Topic, Refusal> {
-        if kind != TOPIC {
-            return Err(Refusal::because(WireError::InvalidRequest, READ_AT_START));
-        }
-        let topic = self.topics.named(name);
-        topic
-            .map(|topic| &**topic)
-            .ok_or_else(|| Refusal::of(WireError::UnknownTopicOrPartition))
+    /// Validates a change in Kafka's order: its form, the topic's name, the values, the topic's existence.
+    fn alter_topic(
+        &self,
+        name: &str,
+        change: impl FnOnce(Option<&Topic>) -> Result<AlterTopic, Refusal>,
+    ) -> Change {
+        let topic = self.topics.named(name).map(|topic| &**topic);
+        let change = change(topic)?;
+        check_name(name)?;
+        parse_settings(&change.set)?;
+        topic.ok_or_else(|| Refusal::of(WireError::UnknownTopicOrPartition))?;
+        Ok(Some(Request::AlterTopic(change)))
+    }
+
+    /// The controller's check of `min.insync.replicas`, for a change that is only validated and so never reaches it.
+    fn check_min_insync(&self, change: &AlterTopic) -> Result<(), Refusal> {
+        let settings = parse_settings(&change.set)?.over(&TopicSettings::default());
+        let factor = self
+            .topics
+            .named(&change.name)
+            .map_or(0, |topic| topic.replication_factor());
+        check_replicas(&settings, factor, factor).map_err(|error| error.refusal())
     }
 
     fn kafka_alter(
@@ -225,7 +200,9 @@ impl Shard {
                 false => change,
             };
             wishes.push(change.and_then(|change| match change {
-                Some(Request::AlterTopic(change)) if validate_only => check(&change).map(|()| None),
+                Some(Request::AlterTopic(change)) if validate_only => {
+                    self.check_min_insync(&change).map(|()| None)
+                }
                 change => Ok(change.filter(|_| !validate_only)),
             }));
             resources.push(resource);
@@ -247,122 +224,119 @@ impl Shard {
     }
 }
 
-fn of_topic(topic: &Topic, synonyms: bool) -> Vec<SettingDescribed> {
-    let own: BTreeSet<&str> = topic.config.overrides().map(|(key, _)| key).collect();
-    let settings = topic
-        .config
-        .describe(&topic.settings)
-        .into_iter()
-        .map(|(key, value)| {
-            let source = source(own.contains(key));
-            let synonym = Synonym {
-                name: key.to_owned(),
-                value: Some(value.clone()),
-                source,
-            };
-            SettingDescribed {
-                name: key.to_owned(),
-                read_only: false,
-                source,
-                sensitive: false,
-                synonyms: synonyms.then_some(synonym).into_iter().collect(),
-                kind: match value.parse::<i64>() {
-                    Ok(_) => LONG,
-                    Err(_) if key == "cleanup.policy" => LIST,
-                    Err(_) => TEXT,
-                },
-                documentation: None,
-                value: Some(value),
-            }
-        });
-    settings.collect()
-}
-
-/// Nobody can tell which of two values was meant.
-fn check_once<'a>(keys: impl Iterator<Item = &'a str>) -> Result<(), Refusal> {
-    match once(&mut keys.collect(), |key| *key).first() {
-        Some(key) => {
-            let message = format!("'{key}' is there twice");
-            Err(Refusal::because(WireError::InvalidRequest, message))
-        }
-        None => Ok(()),
+fn to_wire(setting: Described, resource: i8, request: &DescribeConfigsRequest) -> SettingDescribed {
+    let source = setting.origin() as i8;
+    let candidates = setting.candidates.into_iter().filter(|_| request.synonyms);
+    let synonyms = candidates.map(|candidate| Synonym {
+        name: candidate.name,
+        value: candidate.value,
+        source: candidate.origin as i8,
+    });
+    SettingDescribed {
+        name: setting.name,
+        value: setting.value,
+        read_only: resource == BROKER,
+        source,
+        sensitive: setting.value_type == ValueType::Password,
+        synonyms: synonyms.collect(),
+        kind: setting.value_type as i8,
+        documentation: setting.doc.filter(|_| request.documentation).map(str::to_owned),
     }
 }
 
-fn some_changes(topic: &Topic, changes: &[SettingChange]) -> Result<AlterTopic, Refusal> {
-    check_once(changes.iter().map(|change| &*change.name))?;
+fn unsupported(kind: i8) -> Refusal {
+    let message = match kind {
+        BROKER => READ_AT_START,
+        GROUP => "consumer groups are not served yet, so they have no settings",
+        _ => "only topics and brokers have settings",
+    };
+    Refusal::because(WireError::InvalidRequest, message)
+}
+
+/// Refuses a key that is repeated or lacks its value. `entries` are keys, each with whether it is complete.
+fn check_entries<'a>(entries: impl Iterator<Item = (&'a str, bool)>) -> Result<(), Refusal> {
+    let mut seen = BTreeSet::new();
+    for (key, is_complete) in entries {
+        let message = match (seen.insert(key), is_complete) {
+            (false, _) => format!("'{key}' is there twice"),
+            (_, false) => format!("'{key}' has no value"),
+            _ => continue,
+        };
+        return Err(Refusal::because(WireError::InvalidRequest, message));
+    }
+    Ok(())
+}
+
+fn some_changes(name: &str, topic: Option<&Topic>, changes: &[SettingChange]) -> Result<AlterTopic, Refusal> {
+    check_entries(changes.iter().map(|change| {
+        (
+            &*change.name,
+            change.value.is_some() || change.operation == DELETE,
+        )
+    }))?;
     let (mut set, mut unset) = (Vec::new(), Vec::new());
     for change in changes {
-        match (change.operation, &change.value) {
-            (SET, Some(value)) => set.push(Setting {
-                key: change.name.clone(),
-                value: value.clone(),
-            }),
-            (DELETE, _) => unset.push(change.name.clone()),
-            (APPEND | SUBTRACT, Some(value)) if LISTS.contains(&&*change.name) => {
-                let present = topic.config.describe(&topic.settings).remove(&*change.name);
-                set.push(Setting {
-                    key: change.name.clone(),
-                    value: changed_list(&present.unwrap_or_default(), change.operation == APPEND, value),
-                });
+        let (key, value) = (change.name.clone(), change.value.clone().unwrap_or_default());
+        match change.operation {
+            SET => set.push(Setting { key, value }),
+            // As in Kafka, deleting an unknown key changes nothing.
+            DELETE => unset.extend(TopicConfig::default().unset(&key).is_ok().then_some(key)),
+            APPEND | SUBTRACT if topic_value_type(&key) == ValueType::List => {
+                let present = topic.and_then(|topic| topic.config.describe(&topic.settings).remove(&*key));
+                let value = changed_list(&present.unwrap_or_default(), change.operation == APPEND, &value);
+                set.push(Setting { key, value });
             }
             _ => {
-                let message = format!(
-                    "'{}' is no list: it can be set, or go back to its default",
-                    change.name
-                );
+                let message = format!("'{key}' is no list: it can be set, or go back to its default");
                 return Err(Refusal::because(WireError::InvalidConfig, message));
             }
         }
     }
     Ok(AlterTopic {
-        name: topic.name.clone(),
+        name: name.to_owned(),
         set,
         unset,
     })
 }
 
-/// A list with other items, or without them.
+/// A list with items appended or removed; the others keep their order.
 fn changed_list(present: &str, append: bool, items: &str) -> String {
-    let items: Vec<&str> = items.split(',').collect();
-    let stays = present
-        .split(',')
-        .filter(|item| !item.is_empty() && !items.contains(item));
-    let added = items.iter().copied().filter(|_| append);
-    stays.chain(added).collect::<Vec<_>>().join(",")
+    let (added, removed) = if append { (items, "") } else { ("", items) };
+    let mut skipped: BTreeSet<&str> = removed.split(',').collect();
+    let all = present.split(',').chain(added.split(','));
+    let kept: Vec<&str> = all
+        .filter(|item| !item.is_empty() && skipped.insert(item))
+        .collect();
+    kept.join(",")
 }
 
-fn all_changes(topic: &Topic, settings: &[SettingGiven]) -> Result<AlterTopic, Refusal> {
-    check_once(settings.iter().map(|setting| &*setting.name))?;
-    let given = settings.iter().filter_map(|setting| {
-        Some(Setting {
-            key: setting.name.clone(),
-            value: setting.value.clone()?,
-        })
+fn all_changes(name: &str, topic: Option<&Topic>, settings: &[SettingGiven]) -> Result<AlterTopic, Refusal> {
+    check_entries(
+        settings
+            .iter()
+            .map(|setting| (&*setting.name, setting.value.is_some())),
+    )?;
+    let given = settings.iter().map(|setting| Setting {
+        key: setting.name.clone(),
+        value: setting.value.clone().unwrap_or_default(),
     });
     let set: Vec<Setting> = given.collect();
     let stays = |key: &str| set.iter().any(|setting| setting.key == key);
-    let own = topic.config.overrides().map(|(key, _)| key);
-    let unset = own.filter(|key| !stays(key)).map(str::to_owned).collect();
+    let own = topic.into_iter().flat_map(|topic| topic.config.overrides());
+    let unset = own
+        .filter(|(key, _)| !stays(key))
+        .map(|(key, _)| key.to_owned())
+        .collect();
     Ok(AlterTopic {
-        name: topic.name.clone(),
+        name: name.to_owned(),
         set,
         unset,
     })
 }
 
-/// Whether a change could be made.
-fn check(change: &AlterTopic) -> Result<(), Refusal> {
-    let set = change.set.iter().map(|setting| (&*setting.key, &*setting.value));
-    let mut config = TopicConfig::new(set).map_err(invalid)?;
-    for key in &change.unset {
-        config.unset(key).map_err(invalid)?;
-    }
-    Ok(())
-}
-
-fn invalid(error: crate::config::TopicConfigError) -> Refusal {
-    Refusal::because(WireError::InvalidConfig, error.to_string())
+pub(super) fn parse_settings(settings: &[Setting]) -> Result<TopicConfig, Refusal> {
+    TopicConfig::new(settings.iter().map(|setting| (&*setting.key, &*setting.value)))
+        .map_err(|error| Refusal::because(WireError::InvalidConfig, error.to_string()))
 }
 
 #[cfg(test)]
@@ -374,6 +348,7 @@ mod tests {
         for (present, append, items, expected) in [
             ("", true, "0:1", "0:1"),
             ("0:1,1:2", true, "1:2,2:3", "0:1,1:2,2:3"),
+            ("0:1,1:2", true, "0:1", "0:1,1:2"),
             ("0:1,1:2", false, "0:1", "1:2"),
             ("delete", true, "delete", "delete"),
         ] {

@@ -4,7 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::types::{Now, TopicId};
 
-use super::{Asked, Outcome, Shard, Wish};
+use super::configs::parse_settings;
+use super::{Asked, Outcome, Shard, Wish, refused};
+use crate::config::describe::{Described, Describer};
+use crate::config::{TopicNameError, check_topic_name};
 use crate::error::WireError;
 use crate::event::Outbox;
 use crate::kafka::topics::{
@@ -12,10 +15,11 @@ use crate::kafka::topics::{
     DeleteTopicsRequest, DeleteTopicsResponse, SettingMade, TopicDeleted, TopicGrown, TopicMade, TopicToGrow,
     TopicToMake,
 };
+use crate::metadata::catalog::TopicError;
 use crate::native::{AddPartitions, CreateTopic, DeleteTopic, NodeId, Refusal, Request, Setting};
 
 const TWICE: &str = "the topic is named twice in this request";
-const NAME_AND_ID: &str = "a topic is named by its name or by its id, not by both";
+const NAME_AND_ID: &str = "a topic needs either its name or its id";
 const GAPS: &str = "replicas have to be named for each partition once, from 0 on";
 
 /// From this version on clients know that deletion may be disabled.
@@ -34,6 +38,14 @@ pub(super) fn once<T, N: Ord + Clone>(items: &mut Vec<T>, name: impl Fn(&T) -> N
         is_first
     });
     twice
+}
+
+/// Refuses a name that no topic can have. Kafka's internal topics have valid names; they just do not exist.
+pub(super) fn check_name(name: &str) -> Result<(), Refusal> {
+    match check_topic_name(name) {
+        Ok(()) | Err(TopicNameError::Reserved(_)) => Ok(()),
+        Err(error) => Err(TopicError::from(error).refusal()),
+    }
 }
 
 impl Shard {
@@ -57,7 +69,16 @@ impl Shard {
         let wishes = wishes.collect();
         let tell = move |shard: &Shard, outcomes: Vec<_>| {
             let topics = request.topics.into_iter().zip(outcomes);
-            let topics = topics.map(|(topic, outcome)| shard.kafka_made(topic, outcome));
+            let topics = topics.map(|(topic, mut outcome)| {
+                // Programs that create a topic unless it exists rely on this error taking precedence.
+                if is_invalid(&outcome)
+                    && !twice.contains(&topic.name)
+                    && shard.topics.named(&topic.name).is_some()
+                {
+                    outcome = refused(&TopicError::Exists(topic.name.clone()).refusal());
+                }
+                shard.kafka_made(topic, outcome)
+            });
             Box::new(CreateTopicsResponse {
                 throttle_ms: 0,
                 topics: topics.collect(),
@@ -66,42 +87,34 @@ impl Shard {
         self.ask_kafka_each(now, asked, wishes, tell, out);
     }
 
-    /// What became of a topic. Of one that was only checked the settings are told that it would have of its own: Java's client takes none for a
-    /// broker that does not tell them, and breaks where there is a number of partitions without them.
+    /// The result for one topic, with the settings that it has or would have.
     fn kafka_made(&self, asked: TopicToMake, outcome: Outcome) -> TopicMade {
         let Outcome {
             error,
             message,
             made: shape,
         } = outcome;
-        let setting = |name: &str, value: String, own: bool| SettingMade {
-            name: name.to_owned(),
-            value: Some(value),
-            read_only: false,
-            source: super::configs::source(own),
-            sensitive: false,
-        };
-        let made = self.topics.named(&asked.name).filter(|_| error == 0);
-        let settings = made.map(|topic| {
-            let own: BTreeSet<&str> = topic.config.overrides().map(|(key, _)| key).collect();
-            let settings = topic.config.describe(&topic.settings).into_iter();
-            let made = settings.map(|(key, value)| setting(key, value, own.contains(key)));
-            made.collect()
-        });
-        let wanted = || {
-            let given = asked.settings.into_iter();
-            let given = given.filter_map(|given| Some(setting(&given.name, given.value?, true)));
-            given.collect()
-        };
+        let describer = Describer::new(&self.node.settings);
+        let settings = shape
+            .as_ref()
+            .map(|shape| match self.topics.by_id.get(&shape.id) {
+                Some(topic) => describer.topic(&topic.config, &topic.settings),
+                None => {
+                    let config = settings(&asked)
+                        .and_then(|given| parse_settings(&given))
+                        .unwrap_or_default();
+                    describer.topic(&config, &config.over(&describer.topic_defaults()))
+                }
+            });
         TopicMade {
-            id: made.map_or(TopicId::default(), |topic| topic.id),
+            id: shape.as_ref().map_or(TopicId::default(), |shape| shape.id),
             error,
             message,
             partitions: shape.as_ref().map_or(-1, |shape| shape.partitions.cast_signed()),
             replication_factor: shape
                 .as_ref()
                 .map_or(-1, |shape| shape.replication_factor.cast_signed()),
-            settings: settings.or_else(|| shape.is_some().then(wanted)),
+            settings: settings.map(|settings| settings.into_iter().map(to_wire).collect()),
             name: asked.name,
         }
     }
@@ -124,7 +137,7 @@ impl Shard {
         let twice = once(&mut wanted, Clone::clone);
         let wishes = wanted.iter().map(|topic| match (twice.contains(topic), topic) {
             (true, _) => Err(Refusal::because(WireError::InvalidRequest, TWICE)),
-            (false, (Some(_), id)) if *id != TopicId::default() => {
+            (false, (name, id)) if name.is_some() == (*id != TopicId::default()) => {
                 Err(Refusal::because(WireError::InvalidRequest, NAME_AND_ID))
             }
             (false, (name, id)) => self.to_delete(name.as_deref(), *id),
@@ -136,7 +149,7 @@ impl Shard {
                 Some(name) => self.topics.named(name),
                 None => self.topics.by_id.get(&id),
             };
-            match topic {
+            match topic.filter(|_| !twice.contains(&(name.clone(), id))) {
                 Some(topic) => (Some(topic.name.clone()), topic.id),
                 None => (name, id),
             }
@@ -214,6 +227,10 @@ impl Shard {
             let message = format!("the topic has {present} partitions already; there can only be more");
             return Err(Refusal::because(WireError::InvalidPartitions, message));
         }
+        if topic.assignments.as_ref().is_some_and(Vec::is_empty) {
+            let message = "the assignment is empty; name replicas for each new partition, or leave it null";
+            return Err(Refusal::because(WireError::InvalidReplicaAssignment, message));
+        }
         let assignment = topic.assignments.iter().flatten();
         Ok(Some(Request::AddPartitions(AddPartitions {
             name: topic.name.clone(),
@@ -247,28 +264,70 @@ fn assignment(topic: &TopicToMake) -> Result<Vec<Vec<NodeId>>, Refusal> {
     by_index.into_values().map(|chosen| brokers(chosen)).collect()
 }
 
+fn is_invalid(outcome: &Outcome) -> bool {
+    use WireError::{
+        InvalidConfig, InvalidPartitions, InvalidReplicaAssignment, InvalidReplicationFactor, InvalidRequest,
+    };
+    let invalid = [
+        InvalidConfig,
+        InvalidPartitions,
+        InvalidReplicaAssignment,
+        InvalidReplicationFactor,
+        InvalidRequest,
+    ];
+    invalid.map(WireError::code).contains(&outcome.error)
+}
+
+fn to_wire(setting: Described) -> SettingMade {
+    SettingMade {
+        source: setting.origin() as i8,
+        name: setting.name,
+        value: setting.value,
+        read_only: false,
+        sensitive: false,
+    }
+}
+
+/// The settings of a new topic; of a repeated key the last value counts.
+fn settings(topic: &TopicToMake) -> Result<Vec<Setting>, Refusal> {
+    let mut by_key = BTreeMap::new();
+    for setting in &topic.settings {
+        let missing = || {
+            Refusal::because(
+                WireError::InvalidConfig,
+                format!("'{}' has no value", setting.name),
+            )
+        };
+        by_key.insert(setting.name.clone(), setting.value.clone().ok_or_else(missing)?);
+    }
+    Ok(by_key
+        .into_iter()
+        .map(|(key, value)| Setting { key, value })
+        .collect())
+}
+
+/// Validates in Kafka's order, so that a request with several faults gets the same error.
 fn to_make(topic: &TopicToMake, validate_only: bool) -> Wish {
     let count = |value: i32, error| match value {
         -1 => Ok(0),
         1.. => Ok(value.unsigned_abs()),
         _ => Err(Refusal::of(error)),
     };
-    let settings = topic.settings.iter().filter_map(|setting| {
-        let value = setting.value.clone()?;
-        Some(Setting {
-            key: setting.name.clone(),
-            value,
-        })
-    });
+    check_name(&topic.name)?;
+    let settings = settings(topic)?;
+    parse_settings(&settings)?;
+    if !topic.assignments.is_empty() && (topic.partitions, topic.replication_factor) != (-1, -1) {
+        return Err(TopicError::Counted.refusal());
+    }
     Ok(Some(Request::CreateTopic(CreateTopic {
         name: topic.name.clone(),
-        partitions: count(topic.partitions, WireError::InvalidPartitions)?,
         replication_factor: count(
             topic.replication_factor.into(),
             WireError::InvalidReplicationFactor,
         )? as u16,
+        partitions: count(topic.partitions, WireError::InvalidPartitions)?,
         assignment: assignment(topic)?,
-        settings: settings.collect(),
+        settings,
         validate_only,
     })))
 }

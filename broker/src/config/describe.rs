@@ -1,0 +1,279 @@
+//! Settings as administration tools see them: every key with its type, its value and where that comes from.
+
+use std::collections::BTreeMap;
+
+use super::inert::{INERT_KEYS, InertKey, UNLIMITED};
+use super::{Draft, KEYS, Key, TopicConfig, TopicSettings};
+use ValueType::{Boolean, Int, List, Long, Password, Text};
+
+/// The type of a value, with Kafka's numbers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ValueType {
+    Boolean = 1,
+    Text = 2,
+    Int = 3,
+    Long = 5,
+    Double = 6,
+    List = 7,
+    Password = 9,
+}
+
+/// Where a value comes from, with Kafka's numbers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    Topic = 1,
+    Broker = 4,
+    Default = 5,
+}
+
+/// A value that a setting has or would fall back to.
+#[derive(Debug)]
+pub(crate) struct Candidate {
+    pub(crate) name: String,
+    /// `None` for a password.
+    pub(crate) value: Option<String>,
+    pub(crate) origin: Origin,
+}
+
+/// One setting of a topic or broker.
+#[derive(Debug)]
+pub(crate) struct Described {
+    pub(crate) name: String,
+    /// `None` for a password, and where nothing is set and the default is not a constant.
+    pub(crate) value: Option<String>,
+    pub(crate) value_type: ValueType,
+    /// In order of precedence.
+    pub(crate) candidates: Vec<Candidate>,
+    pub(crate) doc: Option<&'static str>,
+}
+
+impl Described {
+    pub(crate) fn origin(&self) -> Origin {
+        self.candidates
+            .first()
+            .map_or(Origin::Default, |first| first.origin)
+    }
+}
+
+/// Type and constant default of broker settings. The others are text without a default.
+const BROKER_KEYS: &[(&str, ValueType, Option<&str>)] = &[
+    ("node.id", Int, Some("1")),
+    ("log.dirs", List, None),
+    ("listeners", List, None),
+    ("advertised.listeners", List, None),
+    ("metadata.store", Text, Some("embedded")),
+    ("etcd.password", Password, None),
+    ("broker.session.timeout.ms", Int, Some("3000")),
+    ("unclean.recovery.wait.ms", Long, Some("30000")),
+    ("default.replication.factor", Int, Some("0")),
+    ("delete.topic.enable", Boolean, Some("true")),
+    ("auto.leader.rebalance.enable", Boolean, Some("true")),
+    ("leader.imbalance.check.interval.seconds", Long, Some("300")),
+    ("controlled.shutdown.enable", Boolean, Some("true")),
+    ("auto.create.topics.enable", Boolean, Some("true")),
+    ("num.partitions", Int, Some("1")),
+    ("max.partitions.per.topic", Int, Some("100000")),
+    ("log.segment.bytes", Int, Some("1073741824")),
+    ("log.roll.ms", Long, None),
+    ("log.roll.hours", Int, Some("168")),
+    ("log.retention.bytes", Long, Some("-1")),
+    ("log.retention.ms", Long, None),
+    ("log.retention.minutes", Int, None),
+    ("log.retention.hours", Int, Some("168")),
+    ("message.max.bytes", Int, Some("1048588")),
+    ("min.insync.replicas", Int, Some("1")),
+    ("log.message.timestamp.type", Text, Some("CreateTime")),
+    ("log.message.timestamp.before.max.ms", Long, Some(UNLIMITED)),
+    ("log.message.timestamp.after.max.ms", Long, Some(UNLIMITED)),
+    ("log.cleanup.policy", List, Some("delete")),
+    ("compression.type", Text, Some("producer")),
+    ("unclean.leader.election.enable", Boolean, Some("false")),
+    ("log.durability", Text, Some("sync")),
+    ("log.journal.bytes", Long, None),
+    ("log.memory.bytes", Long, None),
+    ("log.burst.bytes", Long, None),
+    ("log.extent.bytes", Int, Some("262144")),
+    ("log.linger.us", Long, Some("0")),
+    ("log.stall.limit.ms", Long, Some("5000")),
+    ("log.scrub.bytes.per.second", Long, Some("16777216")),
+    ("log.scrub.interval.ms", Long, Some("86400000")),
+    ("file.delete.delay.ms", Long, Some("60000")),
+    ("leader.epoch.checkpoint.max.entries", Int, Some("100")),
+    ("max.connections", Int, Some("10000")),
+    ("socket.request.max.bytes", Int, Some("104857600")),
+    ("connections.max.idle.ms", Long, Some("600000")),
+    ("handshake.timeout.ms", Long, Some("10000")),
+    ("max.in.flight.requests.per.connection", Int, Some("64")),
+    ("max.in.flight.bytes.per.connection", Long, Some("134217728")),
+    ("queued.max.request.bytes", Long, Some("268435456")),
+    ("queued.max.fetches", Int, Some("200000")),
+    ("queued.max.requests", Int, Some("20000")),
+    ("forward.max.bytes", Long, Some("67108864")),
+    ("fetch.max.wait.limit.ms", Long, Some("60000")),
+    ("replica.lag.time.max.ms", Long, Some("10000")),
+    ("num.replica.fetchers", Int, Some("1")),
+    ("leader.replication.throttled.rate", Long, Some("0")),
+    ("fetch.max.bytes", Int, Some("67108864")),
+    ("request.timeout.limit.ms", Long, Some("300000")),
+];
+
+/// Broker settings of Kafka that tools look for. They cannot be set here.
+const CONSTANT_KEYS: [&str; 2] = ["log.cleanup.policy", "compression.type"];
+
+/// Topic settings, and the broker settings that give their defaults, in order of precedence.
+#[rustfmt::skip]
+const INHERITED: &[(&str, &[&str])] = &[
+    ("retention.ms", &["log.retention.ms", "log.retention.minutes", "log.retention.hours"]),
+    ("retention.bytes", &["log.retention.bytes"]),
+    ("segment.bytes", &["log.segment.bytes"]),
+    ("segment.ms", &["log.roll.ms", "log.roll.hours"]),
+    ("max.message.bytes", &["message.max.bytes"]),
+    ("min.insync.replicas", &["min.insync.replicas"]),
+    ("message.timestamp.type", &["log.message.timestamp.type"]),
+    ("message.timestamp.before.max.ms", &["log.message.timestamp.before.max.ms"]),
+    ("message.timestamp.after.max.ms", &["log.message.timestamp.after.max.ms"]),
+    ("cleanup.policy", &["log.cleanup.policy"]),
+    ("compression.type", &["compression.type"]),
+    ("unclean.leader.election.enable", &["unclean.leader.election.enable"]),
+    ("durability", &["log.durability"]),
+];
+
+fn broker_key(name: &str) -> (ValueType, Option<&'static str>) {
+    let row = BROKER_KEYS.iter().find(|row| row.0 == name);
+    row.map_or((Text, None), |row| (row.1, row.2))
+}
+
+impl Key {
+    /// The default, where it is a constant.
+    #[must_use]
+    pub fn default_value(&self) -> Option<String> {
+        broker_key(self.name).1.map(str::to_owned)
+    }
+}
+
+fn inherited(topic_key: &str) -> &'static [&'static str] {
+    INHERITED
+        .iter()
+        .find(|row| row.0 == topic_key)
+        .map_or(&[], |row| row.1)
+}
+
+/// The type of a topic setting.
+pub(crate) fn topic_value_type(name: &str) -> ValueType {
+    match inherited(name) {
+        [first, ..] => broker_key(first).0,
+        [] if name == "deletion.protection" => Boolean,
+        [] => InertKey::find(name).map_or(Text, InertKey::value_type),
+    }
+}
+
+/// Describes settings, given those that were set for the broker.
+#[derive(Clone, Copy)]
+pub(crate) struct Describer<'a> {
+    given: &'a BTreeMap<String, String>,
+}
+
+impl<'a> Describer<'a> {
+    pub(crate) fn new(given: &'a BTreeMap<String, String>) -> Describer<'a> {
+        Describer { given }
+    }
+
+    /// Every setting of the broker.
+    pub(crate) fn broker(self) -> Vec<Described> {
+        let keys = KEYS.iter().map(|key| (key.name, Some(key.doc)));
+        let described = keys
+            .chain(CONSTANT_KEYS.map(|name| (name, None)))
+            .map(|(name, doc)| {
+                let candidates = self.candidates(&[name]);
+                Described {
+                    name: name.to_owned(),
+                    value: candidates.first().and_then(|first| first.value.clone()),
+                    value_type: broker_key(name).0,
+                    candidates,
+                    doc,
+                }
+            });
+        described.collect()
+    }
+
+    /// Every setting of a topic whose own are `config` and whose effective ones are `settings`.
+    pub(crate) fn topic(self, config: &TopicConfig, settings: &TopicSettings) -> Vec<Described> {
+        let mut values = config.describe(settings);
+        for key in INERT_KEYS {
+            values.entry(key.name).or_insert_with(|| key.default.to_owned());
+        }
+        let described = values.into_iter().map(|(name, value)| {
+            let own = config.overrides().any(|(key, _)| key == name).then(|| Candidate {
+                name: name.to_owned(),
+                value: Some(value.clone()),
+                origin: Origin::Topic,
+            });
+            Described {
+                name: name.to_owned(),
+                value: Some(value),
+                value_type: topic_value_type(name),
+                candidates: own.into_iter().chain(self.candidates(inherited(name))).collect(),
+                doc: None,
+            }
+        });
+        described.collect()
+    }
+
+    /// The settings of a topic that sets none itself.
+    pub(crate) fn topic_defaults(self) -> TopicSettings {
+        let mut draft = Draft::default();
+        // In reverse, so that milliseconds override hours.
+        for key in KEYS.iter().rev() {
+            if let Some(value) = self.given.get(key.name) {
+                // The value was validated at startup.
+                let _ = (key.set)(&mut draft, value);
+            }
+        }
+        draft.config.topic_defaults
+    }
+
+    fn candidates(self, names: &[&str]) -> Vec<Candidate> {
+        let given = names
+            .iter()
+            .filter_map(|name| Some((name, self.given.get(*name)?.as_str(), Origin::Broker)));
+        let defaults = names
+            .iter()
+            .filter_map(|name| Some((name, broker_key(name).1?, Origin::Default)));
+        let candidates = given.chain(defaults).map(|(name, value, origin)| Candidate {
+            name: (*name).to_owned(),
+            value: (!name.contains("password")).then(|| value.to_owned()),
+            origin,
+        });
+        candidates.collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn setting_a_stated_default_changes_nothing() {
+        for (name, _, default) in BROKER_KEYS.iter().filter(|row| !CONSTANT_KEYS.contains(&row.0)) {
+            let key = KEYS.iter().find(|key| key.name == *name).expect(name);
+            let mut draft = Draft::default();
+            default
+                .map(|value| (key.set)(&mut draft, value))
+                .transpose()
+                .expect(name);
+            assert_eq!(draft.config, Draft::default().config, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_password_is_never_shown() {
+        let given = BTreeMap::from([("etcd.password".to_owned(), "hunter2".to_owned())]);
+        let described = Describer::new(&given).broker();
+        let password = described.iter().find(|key| key.name == "etcd.password").unwrap();
+        assert_eq!(
+            (password.value_type, password.origin()),
+            (Password, Origin::Broker)
+        );
+        assert!(!format!("{described:?}").contains("hunter2"));
+    }
+}

@@ -1,0 +1,122 @@
+//! Topic settings of Kafka that have no effect here. Scripts set them and tools read them, so they are validated, stored and shown.
+
+use super::describe::ValueType;
+use super::keys::truth;
+
+/// The values that a setting takes.
+#[derive(Clone, Copy)]
+enum Allowed {
+    Int(i32, i32),
+    LongFrom(i64),
+    Ratio,
+    Boolean,
+    Replicas,
+    /// Any other value would promise a feature that does not exist.
+    DefaultOnly(ValueType),
+}
+
+pub(super) struct InertKey {
+    pub(super) name: &'static str,
+    /// Kafka's default.
+    pub(super) default: &'static str,
+    allowed: Allowed,
+}
+
+const fn key(name: &'static str, default: &'static str, allowed: Allowed) -> InertKey {
+    InertKey {
+        name,
+        default,
+        allowed,
+    }
+}
+
+pub(super) const UNLIMITED: &str = "9223372036854775807";
+
+#[rustfmt::skip]
+pub(super) const INERT_KEYS: &[InertKey] = &[
+    // Everything is synced before it is acknowledged.
+    key("flush.messages", UNLIMITED, Allowed::LongFrom(1)),
+    key("flush.ms", UNLIMITED, Allowed::LongFrom(0)),
+    // Topics are not compacted, and records are not recompressed.
+    key("delete.retention.ms", "86400000", Allowed::LongFrom(0)),
+    key("min.cleanable.dirty.ratio", "0.5", Allowed::Ratio),
+    key("min.compaction.lag.ms", "0", Allowed::LongFrom(0)),
+    key("max.compaction.lag.ms", UNLIMITED, Allowed::LongFrom(1)),
+    key("compression.gzip.level", "-1", Allowed::Int(-1, 9)),
+    key("compression.lz4.level", "9", Allowed::Int(1, 17)),
+    key("compression.zstd.level", "3", Allowed::Int(-131_072, 22)),
+    // A throttle applies to all replicas (`leader.replication.throttled.rate`).
+    key("leader.replication.throttled.replicas", "", Allowed::Replicas),
+    key("follower.replication.throttled.replicas", "", Allowed::Replicas),
+    // The engine chooses the file layout.
+    key("file.delete.delay.ms", "60000", Allowed::LongFrom(0)),
+    key("index.interval.bytes", "4096", Allowed::Int(0, i32::MAX)),
+    key("segment.index.bytes", "10485760", Allowed::Int(4, i32::MAX)),
+    key("segment.jitter.ms", "0", Allowed::LongFrom(0)),
+    key("preallocate", "false", Allowed::Boolean),
+    // There is no tiered storage.
+    key("remote.storage.enable", "false", Allowed::DefaultOnly(ValueType::Boolean)),
+    key("local.retention.ms", "-2", Allowed::DefaultOnly(ValueType::Long)),
+    key("local.retention.bytes", "-2", Allowed::DefaultOnly(ValueType::Long)),
+    key("remote.copy.lag.bytes", "-1", Allowed::LongFrom(-1)),
+    key("remote.copy.lag.ms", "0", Allowed::LongFrom(-1)),
+    key("remote.log.copy.disable", "false", Allowed::Boolean),
+    key("remote.log.delete.on.disable", "false", Allowed::Boolean),
+    // Nor are there share groups, or a decompression limit per topic.
+    key("errors.deadletterqueue.group.enable", "false", Allowed::DefaultOnly(ValueType::Boolean)),
+    key("max.decompressed.message.bytes", "2147483639", Allowed::DefaultOnly(ValueType::Int)),
+];
+
+impl InertKey {
+    pub(super) fn find(name: &str) -> Option<&'static InertKey> {
+        INERT_KEYS.iter().find(|key| key.name == name)
+    }
+
+    pub(super) fn value_type(&self) -> ValueType {
+        match self.allowed {
+            Allowed::Int(..) => ValueType::Int,
+            Allowed::LongFrom(_) => ValueType::Long,
+            Allowed::Ratio => ValueType::Double,
+            Allowed::Boolean => ValueType::Boolean,
+            Allowed::Replicas => ValueType::List,
+            Allowed::DefaultOnly(value_type) => value_type,
+        }
+    }
+
+    pub(super) fn check(&self, value: &str) -> Result<(), String> {
+        let (is_valid, expected) = match self.allowed {
+            Allowed::Int(least, most) => (
+                value.parse().is_ok_and(|number| (least..=most).contains(&number)),
+                format!("a whole number between {least} and {most}"),
+            ),
+            Allowed::LongFrom(least) => (
+                value.parse().is_ok_and(|number: i64| number >= least),
+                format!("a whole number of at least {least}"),
+            ),
+            Allowed::Ratio => (
+                value.parse().is_ok_and(|ratio: f64| (0.0..=1.0).contains(&ratio)),
+                "a number between 0 and 1".to_owned(),
+            ),
+            Allowed::Boolean => return truth(value).map(drop),
+            Allowed::Replicas => (
+                is_replica_list(value),
+                "* or a list of PARTITION:BROKER".to_owned(),
+            ),
+            Allowed::DefaultOnly(_) => (
+                value == self.default,
+                format!("{}; other values are not supported", self.default),
+            ),
+        };
+        is_valid.then_some(()).ok_or(format!("expected {expected}"))
+    }
+}
+
+fn is_replica_list(value: &str) -> bool {
+    let is_number = |text: &str| text.parse::<u32>().is_ok();
+    let mut replicas = value.split(',').map(str::trim).filter(|item| !item.is_empty());
+    value == "*"
+        || replicas.all(|item| {
+            item.split_once(':')
+                .is_some_and(|(partition, broker)| is_number(partition) && is_number(broker))
+        })
+}
