@@ -12,6 +12,11 @@ messages! {
     struct ApiVersionsRequest {
         software: String [3..],
         software_version: String [3..],
+        // Read by `Addressee`.
+        @unstored {
+            cluster: Option<String> [5..] = None,
+            node: i32 [5..] = -1,
+        }
     }
 
     /// What is spoken here.

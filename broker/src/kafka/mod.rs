@@ -139,13 +139,13 @@ apis! {
     /// Reads records.
     Fetch(FetchRequest) = 1, 4..=18, flexible 12;
     /// Offsets of times.
-    ListOffsets(ListOffsetsRequest) = 2, 1..=10, flexible 6;
+    ListOffsets(ListOffsetsRequest) = 2, 1..=11, flexible 6;
     /// Brokers, topics, leaders.
     Metadata(MetadataRequest) = 3, 0..=13, flexible 9;
     /// Nobody, until there are groups; without it old clients would not use LZ4.
     FindCoordinator(FindCoordinatorRequest) = 10, 0..=6, flexible 3;
     /// What is served.
-    ApiVersions(ApiVersionsRequest) = 18, 0..=4, flexible 3;
+    ApiVersions(ApiVersionsRequest) = 18, 0..=5, flexible 3;
     /// Makes topics.
     CreateTopics(CreateTopicsRequest) = 19, 2..=7, flexible 5;
     /// Deletes topics.
@@ -163,7 +163,7 @@ apis! {
     /// Chooses data directories for replicas, of which a broker has one.
     AlterReplicaLogDirs(AlterLogDirsRequest) = 34, 1..=2, flexible 2;
     /// What is in the data directory.
-    DescribeLogDirs(LogDirsRequest) = 35, 1..=4, flexible 2;
+    DescribeLogDirs(LogDirsRequest) = 35, 1..=5, flexible 2;
     /// More partitions for topics.
     CreatePartitions(CreatePartitionsRequest) = 37, 0..=3, flexible 2;
     /// Elections.
@@ -250,6 +250,33 @@ pub fn open(frame: &BufSlice) -> Result<Opened, OpenError> {
         client,
     };
     Ok(Opened::Request(header, request, input.items()))
+}
+
+/// The broker that a client believes it has reached (KIP-1242).
+#[derive(Debug, Default)]
+pub(crate) struct Addressee {
+    pub(crate) cluster: Option<String>,
+    pub(crate) node: Option<i32>,
+}
+
+impl Addressee {
+    /// Reads it from the frame of an ApiVersions request.
+    pub(crate) fn read(frame: &BufSlice, version: i16) -> Result<Addressee, DecodeError> {
+        const FIRST_VERSION: i16 = 5;
+        /// After the API key, version and correlation id.
+        const CLIENT_ID: usize = LENGTH + 8;
+        if version < FIRST_VERSION {
+            return Ok(Addressee::default());
+        }
+        let mut input = Reader::new(frame, CLIENT_ID, Api::ApiVersions.shape(version));
+        input.old_text()?;
+        input.skip_tagged()?;
+        let _software = (String::take(&mut input)?, String::take(&mut input)?);
+        Ok(Addressee {
+            cluster: Field::take(&mut input)?,
+            node: Some(i32::take(&mut input)?).filter(|node| *node != -1),
+        })
+    }
 }
 
 /// The frame of a request, in pieces, as a client sends it.

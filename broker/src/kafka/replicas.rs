@@ -147,6 +147,9 @@ messages! {
         topics: Vec<TopicSizes> [0..],
         total_bytes: i64 [4..] = -1,
         usable_bytes: i64 [4..] = -1,
+        @unstored {
+            cordoned: bool [5..] = false,
+        }
     }
 
     /// Of one topic.

@@ -406,12 +406,14 @@ impl Field for Records {
 }
 
 /// Defines structures by their fields in order, each with the versions that have it; where it is missing it has its default, or what
-/// follows `=`. Tagged fields are written when they are there.
+/// follows `=`. Tagged fields are written when they are there. `@unstored` fields came after a structure was published, which cannot gain
+/// members: they are written as constants and skipped when read.
 macro_rules! messages {
     ($(
         $(#[$doc:meta])*
         struct $name:ident {
             $($(#[$about:meta])* $field:ident: $type:ty [$($versions:tt)*] $(= $default:expr)?,)*
+            $(@unstored { $($unstored:ident: $unstored_type:ty [$($unstored_versions:tt)*] = $constant:expr,)* })?
             $(@tagged { $($(#[$tag_about:meta])* $tag:literal => $tag_field:ident: $tag_type:ty [$($tag_versions:tt)*],)* })?
         }
     )*) => {
@@ -444,6 +446,9 @@ macro_rules! messages {
                         },)*
                         $($($tag_field: None,)*)?
                     };
+                    $($(if ($($unstored_versions)*).contains(&input.shape.version) {
+                        <$unstored_type as $crate::kafka::wire::Field>::take(input)?;
+                    })*)?
                     if input.shape.flexible {
                         input.tagged(|_input, _tag| {
                             $($(if _tag == $tag {
@@ -460,6 +465,9 @@ macro_rules! messages {
                     $(if ($($versions)*).contains(&out.shape.version) {
                         $crate::kafka::wire::Field::put(&self.$field, out);
                     })*
+                    $($(if ($($unstored_versions)*).contains(&out.shape.version) {
+                        <$unstored_type as $crate::kafka::wire::Field>::put(&$constant, out);
+                    })*)?
                     if out.shape.flexible {
                         out.tagged(&[$($((
                             $tag,

@@ -4,15 +4,17 @@ use std::collections::BTreeSet;
 
 use ringfence_engine::types::{Now, PartitionId, TopicId};
 
+use super::topics::check_name;
 use super::{Asked, Shard, code, or_minus_1, outcome};
 use crate::config::check_topic_name;
 use crate::error::WireError;
 use crate::event::Outbox;
 use crate::kafka::metadata::{
-    BrokerDescribed, BrokerKnown, Coordinator, DescribeClusterRequest, DescribeClusterResponse,
-    FindCoordinatorRequest, FindCoordinatorResponse, MetadataRequest, MetadataResponse, OPERATIONS_UNKNOWN,
-    PartitionKnown, TopicKnown, TopicNamed,
+    ApiVersionsResponse, BrokerDescribed, BrokerKnown, Coordinator, DescribeClusterRequest,
+    DescribeClusterResponse, FindCoordinatorRequest, FindCoordinatorResponse, MetadataRequest,
+    MetadataResponse, OPERATIONS_UNKNOWN, PartitionKnown, TopicKnown, TopicNamed,
 };
+use crate::kafka::{self, Addressee};
 use crate::metadata::catalog::Topic;
 use crate::metadata::records::PartitionRecord;
 use crate::native::{BrokerInfo, CreateTopic, Request};
@@ -25,16 +27,38 @@ const CLUSTER_OPERATIONS: i32 = 0b1_1111_1010_0000;
 /// Topics that one request makes, at most.
 const MOST_MADE: usize = 100;
 
-/// A coordinator of transactions.
+/// Kinds of coordinators.
+const GROUP: i8 = 0;
 const TRANSACTIONS: i8 = 1;
+const SHARE: i8 = 2;
 /// Before somebody hears that there is no coordinator.
 const COORDINATOR_PAUSE_MS: i32 = 20;
 /// Whoever asks a broker for controllers is at the wrong one (KIP-919).
 const BROKERS: i8 = 1;
+const CONTROLLERS: i8 = 2;
 const MISMATCHED_ENDPOINT_TYPE: i16 = 114;
+const UNSUPPORTED_ENDPOINT_TYPE: i16 = 115;
+/// The client's metadata are stale: another broker has this address now.
+const REBOOTSTRAP_REQUIRED: i16 = 129;
 const NO_TRANSACTIONS: &str = "transactions are not served yet";
 
 impl Shard {
+    pub(super) fn kafka_versions(&self, addressee: Addressee) -> ApiVersionsResponse {
+        let is_this = |cluster: &str, node: i32| {
+            cluster == self.node.cluster.to_string() && node.cast_unsigned() == self.node.node.0
+        };
+        let error = match (addressee.cluster, addressee.node) {
+            (None, None) => return kafka::versions(),
+            (Some(cluster), Some(node)) if is_this(&cluster, node) => return kafka::versions(),
+            (Some(_), Some(_)) => REBOOTSTRAP_REQUIRED,
+            _ => WireError::InvalidRequest.code(),
+        };
+        ApiVersionsResponse {
+            error,
+            ..ApiVersionsResponse::default()
+        }
+    }
+
     /// The brokers that Kafka clients can dial.
     pub(super) fn kafka_brokers(&self) -> Vec<BrokerKnown> {
         let own = [broker_info(&self.node)];
@@ -180,7 +204,7 @@ impl Shard {
         let place = |name: &String| refused.binary_search_by(|(other, _)| other.cmp(name)).ok();
         let why = name.as_ref().and_then(place).map(|place| &refused[place]);
         let error = match &name {
-            Some(name) if check_topic_name(name).is_err() => WireError::InvalidTopic.code(),
+            Some(name) if check_name(name).is_err() => WireError::InvalidTopic.code(),
             Some(_) => why.map_or(WireError::UnknownTopicOrPartition.code(), |(_, error)| *error),
             None => WireError::UnknownTopicId.code(),
         };
@@ -235,7 +259,10 @@ impl Shard {
     ) {
         if request.endpoints != BROKERS {
             let answer = DescribeClusterResponse {
-                error: MISMATCHED_ENDPOINT_TYPE,
+                error: match request.endpoints {
+                    CONTROLLERS => MISMATCHED_ENDPOINT_TYPE,
+                    _ => UNSUPPORTED_ENDPOINT_TYPE,
+                },
                 message: Some("this is a broker: it knows no controllers' addresses".to_owned()),
                 endpoints: request.endpoints,
                 ..DescribeClusterResponse::default()
@@ -267,10 +294,11 @@ impl Shard {
         // Who asks for groups tries again, as there may be some one day; a transaction has to fail at once.
         let (error, message) = match request.kind {
             TRANSACTIONS => (WireError::InvalidRequest, NO_TRANSACTIONS),
-            _ => (
+            GROUP | SHARE => (
                 WireError::CoordinatorNotAvailable,
                 WireError::CoordinatorNotAvailable.message(),
             ),
+            _ => (WireError::InvalidRequest, "the coordinator type is unknown"),
         };
         // With one message for all: a small request must not have a huge answer.
         let coordinators = (0..).zip(request.keys).map(|(nth, key)| Coordinator {

@@ -22,7 +22,7 @@ use super::call::{Asker, Form};
 use crate::error::WireError;
 use crate::event::Outbox;
 use crate::kafka::wire::Field;
-use crate::kafka::{self, Header, Opened};
+use crate::kafka::{self, Addressee, Header, Opened};
 use crate::listener::{Incoming, Seq};
 use crate::metadata::catalog::Topic;
 use crate::native::{Refusal, Request, Response, TopicCreated};
@@ -117,10 +117,17 @@ impl Shard {
             header,
             deadline,
         };
-        self.on_kafka_request(now, asked, request, out);
+        self.on_kafka_request(now, asked, request, &frame, out);
     }
 
-    fn on_kafka_request(&mut self, now: Now, asked: Asked, request: kafka::Request, out: &mut Outbox) {
+    fn on_kafka_request(
+        &mut self,
+        now: Now,
+        asked: Asked,
+        request: kafka::Request,
+        frame: &BufSlice,
+        out: &mut Outbox,
+    ) {
         use kafka::Request as Kafka;
         let is_known = matches!(
             request,
@@ -137,7 +144,10 @@ impl Shard {
             return;
         }
         match request {
-            Kafka::ApiVersions(_) => self.tell_kafka(now, &asked, &kafka::versions(), out),
+            Kafka::ApiVersions(_) => {
+                let addressee = Addressee::read(frame, asked.header.version).unwrap_or_default();
+                self.tell_kafka(now, &asked, &self.kafka_versions(addressee), out);
+            }
             Kafka::Produce(request) => self.kafka_produce(now, asked, request, out),
             Kafka::Fetch(request) => self.kafka_fetch(now, asked, request, out),
             Kafka::ListOffsets(request) => self.kafka_list_offsets(now, asked, request, out),

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, TopicId};
 
-use super::{Asked, Found, Shard, code, epoch_or_minus_1, known, offset_or_minus_1, only, refuse_replica};
+use super::topics::check_name;
+use super::{Asked, Found, Shard, code, epoch_or_minus_1, known, offset_or_minus_1, only};
 use crate::error::WireError;
 use crate::event::Outbox;
 use crate::kafka::offsets::{
@@ -21,10 +22,9 @@ use crate::native::{
 /// Earliest and latest offset of what is not in tiered storage: there is none, so the first is the earliest and the second none.
 const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
+const EARLIEST_PENDING_UPLOAD: i64 = -6;
 /// The one error after which every producer asks for its id again.
 const COORDINATOR_LOAD_IN_PROGRESS: i16 = 14;
-/// A replica that nobody named: this api's default, unlike that of others. Some clients leave it.
-const UNNAMED: i32 = -2;
 /// From this version on clients know OFFSET_NOT_AVAILABLE.
 const KNOWS_NOT_AVAILABLE: i16 = 5;
 
@@ -40,6 +40,35 @@ pub(super) fn name_once<'a, P: 'a>(
     }
 }
 
+/// The internal timestamp for one in a ListOffsets request. Each special value came with a version.
+fn lookup_timestamp(timestamp: i64, version: i16) -> Result<i64, WireError> {
+    match (timestamp, version) {
+        (TIMESTAMP_EARLIEST | TIMESTAMP_LATEST | 0.., _) | (TIMESTAMP_NEWEST, 7..) => Ok(timestamp),
+        (EARLIEST_LOCAL, 8..) => Ok(TIMESTAMP_EARLIEST),
+        // Later than everything: no offset, and no error.
+        (LATEST_TIERED, 9..) | (EARLIEST_PENDING_UPLOAD, 11..) => Ok(i64::MAX),
+        _ => Err(WireError::UnsupportedVersion),
+    }
+}
+
+/// Partitions of a ListOffsets request that are refused whether or not they exist, by topic.
+fn refused_lookups(
+    request: &ListOffsetsRequest,
+    version: i16,
+) -> BTreeMap<String, BTreeMap<i32, Option<WireError>>> {
+    let mut topics: BTreeMap<String, BTreeMap<_, _>> = BTreeMap::new();
+    for topic in &request.topics {
+        let errors = topics.entry(topic.name.clone()).or_default();
+        for part in &topic.partitions {
+            errors
+                .entry(part.index)
+                .and_modify(|repeated| *repeated = Some(WireError::InvalidRequest))
+                .or_insert(lookup_timestamp(part.timestamp, version).err());
+        }
+    }
+    topics
+}
+
 impl Shard {
     pub(super) fn kafka_list_offsets(
         &mut self,
@@ -48,24 +77,20 @@ impl Shard {
         mut request: ListOffsetsRequest,
         out: &mut Outbox,
     ) {
+        let version = asked.header.version;
+        let refused = refused_lookups(&request, version);
         let named = request.topics.iter_mut();
         let named = named.map(|topic| ((&*topic.name, TopicId::default()), &mut topic.partitions));
         name_once(named, |part| part.index);
-        let version = asked.header.version;
         let topics = request.topics.into_iter();
         let topics = topics.map(|topic| (topic.name, TopicId::default(), topic.partitions));
+        // Some clients leave the replica id at 0 or -2. All get a consumer's view.
         let (places, questions) = self.kafka_places(
-            refuse_replica(request.replica),
+            None,
             topics,
             |part| part.index,
             |partition, part| {
-                let timestamp = match part.timestamp {
-                    EARLIEST_LOCAL => TIMESTAMP_EARLIEST,
-                    // Later than everything: no offset, and no error.
-                    LATEST_TIERED => i64::MAX,
-                    TIMESTAMP_NEWEST | TIMESTAMP_EARLIEST | TIMESTAMP_LATEST | 0.. => part.timestamp,
-                    _ => return Err(WireError::InvalidRequest),
-                };
+                let timestamp = lookup_timestamp(part.timestamp, version)?;
                 Ok(OffsetQuestion {
                     partition,
                     current: known(part.current_epoch, LeaderEpoch),
@@ -88,9 +113,22 @@ impl Shard {
                 })),
                 timestamp: found.answer.as_ref().map_or(-1, |answer| answer.timestamp),
                 offset: offset_or_minus_1(found.answer.as_ref().and_then(|answer| answer.offset)),
-                leader_epoch: epoch_or_minus_1(found.answer.and_then(|answer| answer.epoch)),
+                leader_epoch: epoch_or_minus_1(
+                    found.answer.and_then(|answer| answer.offset.and(answer.epoch)),
+                ),
             };
-            let topic = |name, _, partitions| TopicOffsets { name, partitions };
+            let topic = |name: String, _, mut partitions: Vec<PartitionOffset>| {
+                for part in &mut partitions {
+                    if let Some(error) = refused.get(&name).and_then(|errors| *errors.get(&part.index)?) {
+                        *part = PartitionOffset {
+                            index: part.index,
+                            error: error.code(),
+                            ..PartitionOffset::default()
+                        };
+                    }
+                }
+                TopicOffsets { name, partitions }
+            };
             Box::new(ListOffsetsResponse {
                 topics: shard.kafka_fill(places, answers, |answer| answer.error, part, topic),
                 throttle_ms: 0,
@@ -109,27 +147,23 @@ impl Shard {
         let named = request.topics.iter_mut();
         let named = named.map(|topic| ((&*topic.name, TopicId::default()), &mut topic.partitions));
         name_once(named, |part| part.index);
-        let refused = match request.replica {
-            UNNAMED => None,
-            replica => refuse_replica(replica),
-        };
         let topics = request.topics.into_iter();
         let topics = topics.map(|topic| (topic.name, TopicId::default(), topic.partitions));
         let mut unheard_of = BTreeSet::new();
         let (places, questions) = self.kafka_places(
-            refused,
+            None,
             topics,
             |part| part.index,
             |partition, part| {
                 let current = known(part.current_epoch, LeaderEpoch);
-                let epoch = known(part.epoch, LeaderEpoch).ok_or(WireError::InvalidRequest)?;
-                if self.is_unheard_of(partition, current, Some(epoch)) {
+                let epoch = known(part.epoch, LeaderEpoch);
+                if epoch.is_none() || self.is_unheard_of(partition, current, epoch) {
                     unheard_of.insert(partition);
                 }
                 Ok(EpochQuestion {
                     partition,
                     current,
-                    epoch,
+                    epoch: epoch.unwrap_or(LeaderEpoch(0)),
                 })
             },
         );
@@ -219,8 +253,14 @@ impl Shard {
         name_once(named, |index| *index);
         let topics = request.topics.into_iter();
         let topics = topics.map(|topic| (topic.name, TopicId::default(), topic.partitions));
-        let (places, partitions) =
+        let (mut places, partitions) =
             self.kafka_places(None, topics, |index| *index, |partition, _| Ok(partition));
+        for topic in places.iter_mut().filter(|topic| check_name(&topic.name).is_err()) {
+            topic
+                .partitions
+                .iter_mut()
+                .for_each(|(_, at)| *at = Err(WireError::InvalidTopic));
+        }
         let tell = Box::new(move |shard: &Shard, answers| {
             let answers = only(answers, |answer| match answer {
                 Response::DescribeProducers(known) => Some(known),
@@ -264,8 +304,9 @@ impl Shard {
         request: &InitProducerIdRequest,
         out: &mut Outbox,
     ) {
-        if request.transactional_id.is_some() {
-            // Not to be tried again: there are no transactions yet.
+        let is_incomplete = (request.producer_id == -1) != (request.producer_epoch == -1);
+        // There are no transactions yet, so that error is final too.
+        if is_incomplete || request.transactional_id.is_some() {
             let answer = InitProducerIdResponse {
                 error: WireError::InvalidRequest.code(),
                 ..InitProducerIdResponse::default()

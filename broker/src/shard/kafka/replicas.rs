@@ -23,6 +23,7 @@ use crate::native::{
 
 /// A broker has one data directory.
 const LOG_DIR_NOT_FOUND: i16 = 57;
+const REPLICA_NOT_AVAILABLE: i16 = 9;
 
 /// An election of whoever is there.
 const UNCLEAN: i8 = 1;
@@ -266,19 +267,25 @@ impl Shard {
         request: AlterLogDirsRequest,
         out: &mut Outbox,
     ) {
-        let topics = request.dirs.into_iter().flat_map(|dir| {
-            let error = if dir.path == self.node.data_dir {
-                0
-            } else {
-                LOG_DIR_NOT_FOUND
-            };
-            dir.topics.into_iter().map(move |topic| TopicPlaced {
-                name: topic.name,
-                partitions: topic
-                    .partitions
-                    .into_iter()
-                    .map(|index| PartitionPlaced { index, error })
-                    .collect(),
+        let error = |path: &str, name: &str, index: i32| match record(
+            self.topics.named(name).map(|topic| &**topic),
+            index,
+        ) {
+            _ if path != self.node.data_dir => LOG_DIR_NOT_FOUND,
+            Ok(record) if record.replicas.contains(&self.node.node.0) => 0,
+            Ok(_) => REPLICA_NOT_AVAILABLE,
+            Err(refusal) => code(refusal.error),
+        };
+        let topics = request.dirs.iter().flat_map(|dir| {
+            dir.topics.iter().map(|topic| {
+                let placed = |&index: &i32| PartitionPlaced {
+                    index,
+                    error: error(&dir.path, &topic.name, index),
+                };
+                TopicPlaced {
+                    name: topic.name.clone(),
+                    partitions: topic.partitions.iter().map(placed).collect(),
+                }
             })
         });
         let answer = AlterLogDirsResponse {
