@@ -11,30 +11,31 @@ mod faults;
 mod judge;
 mod network;
 mod orders;
+mod process;
+mod recovered;
 mod rot;
 mod scenarios;
+mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use ringfence_broker::config::{Config, Layer, Limits};
+use ringfence_broker::config::HostPort;
 use ringfence_broker::controller::Event as ControlEvent;
-use ringfence_broker::event::{Event, Mail, News, Order, Outbox, Peer};
+use ringfence_broker::event::{Event, Mail, News, Order, Peer};
 use ringfence_broker::metadata::catalog::Topic;
 use ringfence_broker::metadata::records::PartitionRecord;
 use ringfence_broker::metadata::{ControllerEpoch, Transaction};
 use ringfence_broker::native::{
-    BrokerInfo, ClusterId, CreateTopic, InSync, IsrWanted, NodeId, PartitionsDropped, Request, SessionAnswer,
-    SessionRequest, Setting,
+    BrokerInfo, ClusterId, CreateTopic, InSync, IsrWanted, NodeId, Request, SessionAnswer, SessionRequest,
 };
-use ringfence_broker::shard::{NodeInfo, Shard};
-use ringfence_broker::stats::{CutCause, ShardStats};
+use ringfence_broker::shard::NodeInfo;
+use ringfence_broker::stats::CutCause;
 use ringfence_engine::config::StoreConfig;
-use ringfence_engine::io::Socket;
 use ringfence_engine::io::rng::Rng;
 use ringfence_engine::io::sim::{Crash, SimConfig, SimDisk};
-use ringfence_engine::recovery::{RecoverError, open_set};
-use ringfence_engine::store::Store;
+use ringfence_engine::io::{ConnId, NetEvent, Socket};
+use ringfence_engine::recovery::RecoverError;
 use ringfence_engine::types::{Now, PartitionId, ShardId, TopicId};
 
 pub use scenarios::Scenario;
@@ -43,7 +44,11 @@ use clients::Clients;
 use control::{Asker, Carried, Control, Member, Past};
 use judge::Judge;
 use network::Network;
+use orders::PendingDrop;
+use process::Process;
+use settings::{NodeSettings, Variety};
 
+use crate::shared_disk;
 use crate::sim::Violation;
 
 const MS: u64 = 1_000_000;
@@ -54,6 +59,7 @@ const EPOCH_MS: i64 = 1_700_000_000_000;
 const LOOK_NS: u64 = 20 * MS;
 /// A node from which the controller has heard nothing for so long is gone.
 const SESSION_MS: u64 = 1_000;
+const KAFKA_PORT: u16 = 9092;
 /// The clients' first topic.
 const TOPIC: TopicId = TopicId([7; 16]);
 /// Messages between all nodes of an idle cluster in a second.
@@ -73,6 +79,8 @@ pub struct Plan {
     pub faults: u64,
     /// Records rot on the disk of one node.
     pub rots: bool,
+    /// One shard per node, equal settings, and only native producers and consumers.
+    pub plain: bool,
     /// What is told instead of random faults.
     pub scenario: Option<Scenario>,
     /// A deliberate bug of every node.
@@ -88,6 +96,7 @@ impl Plan {
             seed,
             faults,
             rots: false,
+            plain: false,
             scenario: None,
             #[cfg(feature = "canary")]
             canary: None,
@@ -110,6 +119,8 @@ pub enum Canary {
     Store(ringfence_engine::canary::Canary),
     /// Of the replicas.
     Replica(ringfence_broker::canary::Canary),
+    /// Of the broker.
+    Mutant(ringfence_broker::canary::Mutant),
 }
 
 /// Bytes that are kept of a partition where the oldest records go.
@@ -137,20 +148,13 @@ pub struct Summary {
     pub simulated_ns: u64,
 }
 
-/// A running process.
-struct Life {
-    disk: SimDisk,
-    shard: Shard,
-    stats: Arc<ShardStats>,
-    out: Outbox,
-    connections: u32,
-}
-
 /// A machine.
 struct Host {
     generation: u64,
     /// `None` while the process is down.
-    life: Option<Life>,
+    life: Option<Process>,
+    /// Those of its last start.
+    settings: NodeSettings,
     disk: Option<SimDisk>,
     /// Which disk that is.
     disk_id: u64,
@@ -165,11 +169,13 @@ struct Host {
 
 /// Something on its way between a node and the controller, or within a node.
 enum Post {
-    /// From a node's own control thread; nothing of that is lost.
-    Own {
+    /// Between the threads of a process; nothing of that is lost.
+    Mail {
         node: u32,
         generation: u64,
-        order: Order,
+        from: Peer,
+        to: ShardId,
+        mail: Mail,
     },
     Session {
         question: u64,
@@ -191,6 +197,7 @@ enum Post {
     TakeOver,
     News {
         from: u32,
+        shard: ShardId,
         generation: u64,
         news: News,
     },
@@ -203,9 +210,10 @@ enum Post {
 struct Cluster {
     #[cfg(feature = "canary")]
     canary: Option<ringfence_engine::canary::Canary>,
+    plan: Plan,
     rng: Rng,
     now: u64,
-    limits: Limits,
+    variety: Variety,
     hosts: BTreeMap<u32, Host>,
     network: Network,
     control: Control,
@@ -217,7 +225,7 @@ struct Cluster {
     deletes: bool,
     first: u64,
     /// Partitions that nodes were told to drop, by the order's token.
-    drops: BTreeMap<u64, PartitionsDropped>,
+    drops: BTreeMap<u64, PendingDrop>,
     /// When the judge looks at the records next, and at the disks.
     look_at: u64,
     inspect_at: u64,
@@ -246,6 +254,11 @@ pub fn run(plan: Plan) -> Result<Summary, Violation> {
         Some(Canary::Replica(canary)) => Some(canary),
         _ => None,
     });
+    #[cfg(feature = "canary")]
+    ringfence_broker::canary::Mutant::set(match plan.canary {
+        Some(Canary::Mutant(mutant)) => Some(mutant),
+        _ => None,
+    });
     let mut cluster = Cluster::new(plan);
     cluster.run_for(200 * MS)?;
     match plan.scenario {
@@ -262,61 +275,13 @@ pub fn run(plan: Plan) -> Result<Summary, Violation> {
     Ok(cluster.summary)
 }
 
-/// The clients' topic.
-fn topic(rng: &mut Rng, plan: Plan) -> CreateTopic {
-    let least = *rng.pick(&["1", "2", "2"]);
-    let copies = match (plan.seed % 7, least) {
-        _ if plan.scenario.is_some() => 3,
-        (0, "1") => 1,
-        (0 | 3, _) => 2,
-        _ => 3,
-    };
-    let own = plan.scenario.map_or(
-        [("min.insync.replicas", least), ("durability", "sync")],
-        Scenario::topic,
-    );
-    let kept = match plan.retains() {
-        true => KEPT,
-        false => "-1",
-    };
-    let pairs = own.into_iter().chain([
-        ("segment.bytes", "60000"),
-        ("retention.ms", "-1"),
-        ("retention.bytes", kept),
-    ]);
-    let settings = pairs.map(|(key, value)| Setting {
-        key: key.to_owned(),
-        value: value.to_owned(),
-    });
-    CreateTopic {
-        name: "simulated".to_owned(),
-        partitions: 2,
-        replication_factor: copies,
-        assignment: Vec::new(),
-        settings: settings.collect(),
-        validate_only: false,
-    }
-}
-
 impl Cluster {
     fn new(plan: Plan) -> Cluster {
         let mut rng = Rng::new(plan.seed);
-        let flags = [
-            ("log.dirs", "unused"),
-            ("replica.lag.time.max.ms", "700"),
-            ("num.replica.fetchers", ["1", "1", "2"][plan.seed as usize % 3]),
-            (
-                "leader.replication.throttled.rate",
-                ["0", "100000"][plan.seed as usize % 2],
-            ),
-        ];
-        let flags = flags.map(|(key, value)| (key.to_owned(), value.to_owned()));
-        let limits = Config::from_layers(&[Layer::flags(flags.to_vec())])
-            .expect("good settings")
-            .limits;
+        let mut variety = Variety::new(plan);
         let count = *rng.pick(&[3, 3, 4, 5]);
         let nodes: Vec<u32> = (1..=if plan.scenario.is_some() { 3 } else { count }).collect();
-        let wanted = topic(&mut rng, plan);
+        let wanted = settings::topic(&mut rng, plan);
         let partitions: Vec<PartitionId> = (0..wanted.partitions)
             .map(|index| PartitionId { topic: TOPIC, index })
             .collect();
@@ -324,6 +289,7 @@ impl Cluster {
             let host = Host {
                 generation: 0,
                 life: None,
+                settings: variety.settings(),
                 disk: Some(SimDisk::new(rng.bits(), SimConfig::default())),
                 disk_id: u64::from(*node),
                 skew_ms: plan
@@ -343,8 +309,9 @@ impl Cluster {
                 Some(Canary::Store(canary)) => Some(canary),
                 _ => None,
             },
+            plan,
             now: 0,
-            limits,
+            variety,
             hosts,
             network: Network::new(rng.fork()),
             control: Control::new(),
@@ -363,7 +330,7 @@ impl Cluster {
             posts: BTreeMap::new(),
             posted: 0,
             tokens: 0,
-            clients: Clients::new(rng.fork(), &partitions, 0),
+            clients: Clients::new(rng.fork(), &partitions, 0, plan),
             judge: Judge::new(plan.scenario.is_some()),
             summary: Summary::default(),
             healed: false,
@@ -407,10 +374,11 @@ impl Cluster {
         if disk.now() < self.now {
             disk.pass_time(self.now);
         }
+        self.variety.reconfigure(&mut host.settings);
         host.generation += 1;
         host.past.begin(host.generation);
         let config = StoreConfig {
-            journal_file_bytes: 129 * 4096,
+            journal_file_bytes: host.settings.journal_file_bytes,
             journal_files: 8,
             frame_bytes: 64 << 10,
             checkpoint_bytes: 300 << 10,
@@ -425,19 +393,13 @@ impl Cluster {
             canary: self.canary,
             ..StoreConfig::new(node, ShardId(0))
         };
-        let set = open_set(&mut disk, &config, 1, now).expect("a healthy disk");
-        let config = StoreConfig {
-            term: set.term,
-            generation: set.generation,
-            ..config
-        };
-        let store = match Store::recover(&mut disk, config, now) {
+        let stores = match process::recover(&mut disk, &config, host.settings.shards, now) {
             // Too much of what it promised is gone: a person gives the node an empty directory.
             Err(RecoverError::Damaged { .. }) if self.bare.contains(&node) => {
                 self.wipe(node);
                 return self.start(node);
             }
-            recovered => recovered.expect("a healthy disk").0,
+            recovered => recovered.expect("a healthy disk"),
         };
         let info = NodeInfo {
             cluster: ClusterId([3; 16]),
@@ -445,19 +407,16 @@ impl Cluster {
             generation: host.generation,
             host: format!("node-{node}"),
             port: 9192,
-            shards: 1,
+            shards: host.settings.shards,
+            kafka: Some(HostPort {
+                host: format!("node-{node}"),
+                port: KAFKA_PORT,
+            }),
+            settings: Arc::new(host.settings.config.given.clone()),
             ..NodeInfo::default()
         };
-        let stats = Arc::new(ShardStats::default());
-        let shard = Shard::new(ShardId(0), info, self.limits.clone(), store, Arc::clone(&stats));
         let ready = disk.now().saturating_sub(self.now);
-        host.life = Some(Life {
-            disk,
-            shard,
-            stats,
-            out: Outbox::default(),
-            connections: 0,
-        });
+        host.life = Some(Process::new(disk, stores, &info, &host.settings.config.limits));
         self.post(ready, Post::Up { node });
     }
 
@@ -469,7 +428,7 @@ impl Cluster {
         };
         host.member = None;
         if let Some(life) = host.life.take() {
-            self.summary.cuts += life.stats.cuts[CutCause::Diverged as usize].get();
+            self.summary.cuts += life.total(|stats| stats.cuts[CutCause::Diverged as usize].get());
             if kind == Crash::Power {
                 host.past.machine += 1;
                 host.clock = -(self.now as i64);
@@ -483,6 +442,14 @@ impl Cluster {
         self.hosts.get(&node).is_some_and(|host| host.life.is_some())
     }
 
+    fn process(&mut self, node: u32) -> Option<&mut Process> {
+        self.hosts.get_mut(&node)?.life.as_mut()
+    }
+
+    fn shards(&self, node: u32) -> impl ExactSizeIterator<Item = ShardId> + use<> {
+        (0..self.hosts[&node].settings.shards).map(ShardId)
+    }
+
     // The controller.
 
     fn info(&self, node: u32) -> BrokerInfo {
@@ -491,9 +458,9 @@ impl Cluster {
             generation: self.hosts.get(&node).map_or(0, |host| host.generation),
             host: format!("node-{node}"),
             port: 9192,
-            shards: 1,
-            kafka_host: String::new(),
-            kafka_port: 0,
+            shards: self.hosts[&node].settings.shards,
+            kafka_host: format!("node-{node}"),
+            kafka_port: KAFKA_PORT,
             rack: String::new(),
         }
     }
@@ -547,11 +514,14 @@ impl Cluster {
             .member
             .as_mut()
             .and_then(|member| member.ask(now, info, disk, &mut host.past));
-        if let Some((question, request)) = asked
+        if let Some((question, mut request)) = asked
             && !self.deaf.contains(&node)
             && !self.is_lost(20)
         {
             let delay = self.rng.between(50_000, 10 * MS);
+            request
+                .ends
+                .extend_from_slice(&self.hosts[&node].settings.profile);
             self.post(delay, Post::Session { question, request });
         }
     }
@@ -604,7 +574,7 @@ impl Cluster {
                 let host = self.hosts.get_mut(&node).filter(|host| host.life.is_some());
                 if let Some(host) = host {
                     let mut member = Member::default();
-                    let damaged = host.life.iter().flat_map(|life| life.shard.suspects());
+                    let damaged = host.life.iter().flat_map(Process::suspects);
                     damaged.for_each(|at| member.suspects.found(at, 0));
                     host.member = Some(member);
                     self.speak(node);
@@ -646,35 +616,27 @@ impl Cluster {
                 self.control.step(now, ControlEvent::Refused { node, generation });
                 self.carry();
             }
-            Post::Own {
+            Post::Mail {
                 node,
                 generation,
-                order,
+                from,
+                to,
+                mail,
             } => {
-                if self
-                    .hosts
-                    .get(&node)
-                    .is_some_and(|host| host.generation == generation)
-                {
-                    let mail = Mail::Order(order);
-                    self.step(
-                        node,
-                        Event::Mail {
-                            from: Peer::Control,
-                            mail,
-                        },
-                    );
+                if self.lives(node, generation) {
+                    self.step(node, to, Event::Mail { from, mail });
                 }
             }
             Post::News {
                 from,
+                shard,
                 generation,
                 news,
-            } => self.on_news(from, generation, news),
+            } => self.on_news(from, shard, generation, news),
         }
     }
 
-    fn on_news(&mut self, from: u32, generation: u64, news: News) {
+    fn on_news(&mut self, from: u32, sender: ShardId, generation: u64, news: News) {
         if !self.lives(from, generation) {
             return;
         }
@@ -685,14 +647,7 @@ impl Cluster {
                 let socket = up.then(|| self.dial(from, node));
                 let order = Order::Dialed { node, shard, socket };
                 let delay = self.rng.between(100_000, 3 * MS);
-                self.post(
-                    delay,
-                    Post::Own {
-                        node: from,
-                        generation,
-                        order,
-                    },
-                );
+                self.order_shard(delay, from, sender, order);
             }
             News::AlterIsr {
                 partition,
@@ -717,10 +672,11 @@ impl Cluster {
                     self.speak(from);
                 }
             }
-            News::Ordered { token, failed } => self.on_ordered(from, generation, token, failed.is_empty()),
+            News::Ordered { token, failed } => self.on_ordered(from, token, failed.is_empty()),
+            News::ProducerIdsWanted => self.grant_producer_ids(from, sender),
             News::Fenced(_) => {
                 if let Some(member) = self.hosts.get_mut(&from).and_then(|host| host.member.as_mut()) {
-                    member.fenced = true;
+                    member.fenced.insert(sender);
                     self.speak(from);
                 }
             }
@@ -747,71 +703,84 @@ impl Cluster {
 
     /// A connection from a node's shard to another node.
     fn dial(&mut self, from: u32, to: u32) -> Socket {
-        let conn = self.next_conn(to);
+        let conn = self.incoming_conn(to);
         let socket = self.network.connect(from, (to, conn));
-        let peer = "127.0.0.1:9".parse().expect("an address");
-        let event = ringfence_engine::io::NetEvent::Accepted {
-            conn,
-            listener: 0,
-            peer,
-        };
-        self.step(to, Event::Net(event));
+        self.accept(to, conn, 0);
         socket
     }
 
-    fn next_conn(&mut self, node: u32) -> ringfence_engine::io::ConnId {
-        let life = self.hosts.get_mut(&node).and_then(|host| host.life.as_mut());
-        let life = life.expect("the caller knows that it is up");
-        life.connections += 1;
-        ringfence_engine::io::ConnId {
-            slot: life.connections,
-            generation: 1,
-        }
+    /// The id of a new connection to a running node; the kernel picks the shard.
+    fn incoming_conn(&mut self, node: u32) -> ConnId {
+        let shards = self.shards(node).len();
+        let shard = ShardId(self.variety.rng().index(shards) as u16);
+        self.process(node)
+            .expect("the caller knows that it is up")
+            .next_conn(shard)
+    }
+
+    fn accept(&mut self, node: u32, conn: ConnId, listener: u16) {
+        let peer = "127.0.0.1:9".parse().expect("an address");
+        self.step_net(node, conn, NetEvent::Accepted { conn, listener, peer });
     }
 
     // Time.
 
-    fn step(&mut self, node: u32, event: Event<'_>) {
+    fn step(&mut self, node: u32, shard: ShardId, event: Event<'_>) {
         let now = self.now_at(node);
-        if let Some(life) = self.hosts.get_mut(&node).and_then(|host| host.life.as_mut()) {
-            life.shard.step(now, event, &mut life.out);
-            self.flush(node);
+        if let Some(process) = self.process(node) {
+            process.step(shard, now, event);
+            self.flush(node, shard);
         }
     }
 
-    /// Executes what a node decided.
-    fn flush(&mut self, node: u32) {
-        while let Some(host) = self.hosts.get_mut(&node)
-            && let Some(life) = host.life.as_mut()
-        {
-            let out = std::mem::take(&mut life.out);
-            assert!(out.disk.events.is_empty(), "the shard takes its store's events");
-            if out.disk.ops.is_empty() && out.mail.is_empty() && out.net.is_empty() {
-                return;
-            }
-            out.disk
-                .ops
-                .into_iter()
-                .for_each(|(op, disk_op)| life.disk.submit(op, disk_op));
-            let generation = host.generation;
-            for (peer, mail) in out.mail {
-                match (peer, mail) {
-                    (Peer::Control, Mail::News(news)) => {
-                        let delay = self.rng.between(50_000, 10 * MS);
-                        self.post(
-                            delay,
-                            Post::News {
-                                from: node,
-                                generation,
-                                news,
-                            },
-                        );
-                    }
-                    (from, mail) => self.step(node, Event::Mail { from, mail }),
-                }
+    fn step_net(&mut self, node: u32, conn: ConnId, event: NetEvent<'_>) {
+        self.step(node, process::shard_of(conn), Event::Net(event));
+    }
+
+    /// Executes what a shard decided.
+    fn flush(&mut self, node: u32, shard: ShardId) {
+        while let Some(out) = self.process(node).and_then(|process| process.flush(shard)) {
+            for (to, mail) in out.mail {
+                self.send_mail(node, shard, to, mail);
             }
             for op in out.net {
-                self.on_net_op(node, op);
+                self.on_net_op(node, shard, op);
+            }
+        }
+    }
+
+    fn send_mail(&mut self, node: u32, shard: ShardId, to: Peer, mail: Mail) {
+        let (generation, from) = (self.hosts[&node].generation, Peer::Shard(shard));
+        match (to, mail) {
+            (Peer::Control, Mail::News(news)) => {
+                let delay = self.rng.between(50_000, 10 * MS);
+                self.post(
+                    delay,
+                    Post::News {
+                        from: node,
+                        shard,
+                        generation,
+                        news,
+                    },
+                );
+            }
+            (Peer::Control, mail) => panic!("the control thread gets only news, not {mail:?}"),
+            (Peer::Shard(to), mail) if to == shard => self.step(node, to, Event::Mail { from, mail }),
+            (Peer::Shard(to), mail) => {
+                let at = self.now + self.variety.rng().between(1_000, 200_000);
+                let at = self
+                    .process(node)
+                    .map_or(at, |process| process.mail_arrival(to, at));
+                self.post(
+                    at - self.now,
+                    Post::Mail {
+                        node,
+                        generation,
+                        from,
+                        to,
+                        mail,
+                    },
+                );
             }
         }
     }
@@ -832,7 +801,7 @@ impl Cluster {
             .values()
             .filter_map(|host| Some((host.clock, host.life.as_ref()?)));
         let lives = lives.flat_map(|(clock, life)| {
-            let wake = life.shard.next_wake();
+            let wake = life.next_wake();
             [
                 life.disk.next_at(),
                 wake.map(|at| at.saturating_add_signed(-clock)),
@@ -856,12 +825,17 @@ impl Cluster {
                 let Some(completion) = life.disk.step(now) else {
                     break;
                 };
-                self.step(*node, Event::Disk(completion));
+                let (shard, completion) = shared_disk::route(completion);
+                self.step(*node, shard, Event::Disk(completion));
             }
             let clock = self.clock_of(*node, self.now);
-            let due = |life: &Life| life.shard.next_wake().is_some_and(|at| at <= clock);
-            if self.hosts[node].life.as_ref().is_some_and(due) {
-                self.step(*node, Event::Tick);
+            for shard in self.shards(*node) {
+                if self
+                    .process(*node)
+                    .is_some_and(|process| process.is_due(shard, clock))
+                {
+                    self.step(*node, shard, Event::Tick);
+                }
             }
         }
         while let Some((key, _)) = self
@@ -886,9 +860,11 @@ impl Cluster {
         }
         for node in nodes {
             let now = self.now_at(node);
-            if let Some(life) = self.hosts.get_mut(&node).and_then(|host| host.life.as_mut()) {
-                life.shard.turn_end(now, &mut life.out);
-                self.flush(node);
+            for shard in self.shards(node) {
+                if let Some(process) = self.process(node) {
+                    process.turn_end(shard, now);
+                    self.flush(node, shard);
+                }
             }
             self.look_whether_stopped(node);
         }

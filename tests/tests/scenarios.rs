@@ -89,6 +89,7 @@ fn what_was_found_once_stays_mended() {
     for (seed, scenario, was) in FOUND {
         let plan = Plan {
             scenario,
+            plain: true,
             ..Plan::new(seed, 12)
         };
         if let Err(violation) = run(plan) {

@@ -34,6 +34,9 @@ struct Args {
     /// No disk rots; else one does in every third cluster
     #[arg(long)]
     no_rot: bool,
+    /// One shard per node, equal settings, and only native producers and consumers
+    #[arg(long)]
+    plain: bool,
     /// Clusters simulated at the same time
     #[arg(long, default_value_t = std::thread::available_parallelism().map_or(1, usize::from))]
     jobs: usize,
@@ -66,6 +69,7 @@ fn main() -> ExitCode {
                 // Every third cluster has a disk that rots, and none that is wiped.
                 rots: seed.is_multiple_of(3) && !args.no_rot && args.scenario.is_none(),
                 scenario: args.scenario,
+                plain: args.plain,
                 ..Plan::new(seed, args.faults)
             };
             let result = catch_unwind(AssertUnwindSafe(|| run(plan)));

@@ -3,13 +3,11 @@
 use std::collections::HashMap;
 
 use ringfence_broker::error::WireError;
-use ringfence_broker::event::Event;
 use ringfence_broker::metadata::records::PartitionRecord;
 use ringfence_broker::native::{
     Acks, Api, ClusterId, FetchPartition, FetchRequest, Frame, Header, HelloRequest, Isolation, ProduceBatch,
     ProduceRequest, Request, Response, Role,
 };
-use ringfence_engine::io::NetEvent;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::rng::Rng;
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
@@ -73,7 +71,7 @@ pub(super) struct Clients {
 
 impl Clients {
     /// A writer and a reader of each partition; `first` is the number of the first record.
-    pub(super) fn new(rng: Rng, partitions: &[PartitionId], first: u64) -> Clients {
+    pub(super) fn new(rng: Rng, partitions: &[PartitionId], first: u64, _plan: super::Plan) -> Clients {
         let kinds = [Kind::Writer, Kind::Reader];
         let all = partitions.iter().flat_map(|partition| {
             kinds.map(|kind| Client {
@@ -159,7 +157,7 @@ impl Cluster {
         let rng = self.clients.rng.fork();
         self.clients = Clients {
             finishing: self.clients.finishing,
-            ..Clients::new(rng, &partitions, self.first)
+            ..Clients::new(rng, &partitions, self.first, self.plan)
         };
     }
 
@@ -217,17 +215,11 @@ impl Cluster {
                 self.clients.all[at].next_at = self.now + 20 * MS;
                 return;
             };
-            let conn = self.next_conn(node);
+            let conn = self.incoming_conn(node);
             let wire = self.network.dial((node, conn));
             self.clients.by_wire.insert(wire, at);
             self.clients.all[at].wire = Some((wire, node));
-            let peer = "127.0.0.1:8".parse().expect("an address");
-            let event = NetEvent::Accepted {
-                conn,
-                listener: 0,
-                peer,
-            };
-            self.step(node, Event::Net(event));
+            self.accept(node, conn, 0);
             let hello = Request::Hello(HelloRequest {
                 role: Role::Client,
                 cluster: ClusterId([0; 16]),
@@ -350,7 +342,7 @@ impl Cluster {
             Some(WireError::OffsetOutOfRange) if self.clients.all[at].kind == Kind::Reader => {
                 // Or retention was faster.
                 let life = self.hosts.get(&from).and_then(|host| host.life.as_ref());
-                let view = life.and_then(|life| life.shard.view(partition));
+                let view = life.and_then(|life| life.view(partition));
                 let client = &mut self.clients.all[at];
                 client.next = client.next.max(view.map_or(0, |view| view.log_start.0));
                 self.hang_up(at);

@@ -3,7 +3,7 @@
 //! The controller and the records that brokers keep are the real ones. The store loses nothing, but answers to commits get lost, and
 //! controllers die: then another one begins with what the store has.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_broker::controller::records::Records;
 use ringfence_broker::controller::suspects::Suspects;
@@ -52,8 +52,8 @@ pub(super) struct Member {
     dropped: Vec<(u64, PartitionsDropped)>,
     /// How far its replicas go, as the controller asked.
     pub(super) ends: Vec<ReplicaEnd>,
-    /// Its shard takes no writes any more.
-    pub(super) fenced: bool,
+    /// Shards that take no writes any more.
+    pub(super) fenced: BTreeSet<ShardId>,
     /// Copies that take no records.
     pub(super) suspects: Suspects,
     /// It wants to stop, and does so then at the latest.
@@ -114,7 +114,7 @@ impl Member {
             known: self.known,
             max_wait_ms: 80,
             leaving: self.leaves_at.is_some(),
-            fenced: if self.fenced { vec![ShardId(0)] } else { Vec::new() },
+            fenced: self.fenced.iter().copied().collect(),
             suspect: self.suspects.told(),
             rebooted: past.began.rebooted,
             lives: past.began.lives.clone(),

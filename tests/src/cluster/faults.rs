@@ -7,7 +7,7 @@ use ringfence_engine::io::{DiskError, FileClass};
 use ringfence_engine::types::TopicId;
 
 use super::control::Past;
-use super::{Cluster, Life, MS, SESSION_MS};
+use super::{Cluster, MS, Process, SESSION_MS};
 
 impl Cluster {
     pub(super) fn count(&mut self, fault: &'static str) {
@@ -212,7 +212,7 @@ impl Cluster {
     pub(super) fn restart_damaged(&mut self) {
         let damaged = self.hosts.iter().filter(|(_, host)| {
             let mut lives = host.life.iter();
-            lives.any(|life| !life.shard.suspects().is_empty())
+            lives.any(|life| !life.suspects().is_empty())
         });
         for node in damaged.map(|(node, _)| *node).collect::<Vec<_>>() {
             self.crash(node, Crash::Kill);
@@ -230,7 +230,7 @@ impl Cluster {
                 life.disk.clear_faults();
             }
             // A shard that takes no writes does so again after a restart.
-            let fenced = |life: &Life| life.stats.shard_fenced.get() > 0;
+            let fenced = |life: &Process| life.total(|stats| stats.shard_fenced.get()) > 0;
             if host.life.as_ref().is_some_and(fenced) {
                 self.crash(node, Crash::Kill);
             }

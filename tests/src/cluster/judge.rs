@@ -4,14 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_broker::metadata::records::PartitionRecord;
 use ringfence_broker::native::FetchedPartition;
-use ringfence_engine::config::StoreConfig;
 use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::io::sim::{Crash, SimDisk};
-use ringfence_engine::recovery::open_set;
-use ringfence_engine::store::{LogSettings, Outbox, ReadRequest, Store, StoreEvent};
-use ringfence_engine::types::{Now, Offset, PartitionId, ShardId};
+use ringfence_engine::io::sim::Crash;
+use ringfence_engine::types::PartitionId;
 
 use super::clients::number;
+use super::recovered::Recovered;
 use super::{Cluster, KEPT};
 use crate::batch::{self, Record};
 use crate::sim::Violation;
@@ -132,83 +130,13 @@ impl Judge {
     }
 }
 
-/// A whole log as a fresh start finds it.
-fn read_log(
-    store: &mut Store,
-    disk: &mut SimDisk,
-    id: PartitionId,
-    limit: u64,
-) -> Result<Vec<u8>, Violation> {
-    let view = store.view(id).ok_or_else(|| Violation(format!("{id} is gone")))?;
-    let end = view.log_end.min(Offset(limit));
-    let (mut next, mut bytes) = (view.log_start, Vec::new());
-    while next < end {
-        let request = ReadRequest {
-            token: 1,
-            partition: id,
-            offset: next,
-            limit: end,
-            max_bytes: 1 << 20,
-        };
-        let mut out = Outbox::default();
-        store.read(now_of(disk), request, &mut out);
-        let read = loop {
-            let answer = out.events.drain(..).find_map(|event| match event {
-                StoreEvent::Read { result, .. } => Some(result),
-                _ => None,
-            });
-            if let Some(answer) = answer {
-                break answer;
-            }
-            out.ops
-                .drain(..)
-                .for_each(|(op, disk_op)| disk.submit(op, disk_op));
-            let done = disk.step(u64::MAX >> 1);
-            let done = done.ok_or_else(|| Violation(format!("{id}: a read has no answer")))?;
-            store.handle(now_of(disk), done, &mut out);
-        };
-        let read = read.map_err(|error| Violation(format!("{id} at {next}: {error}")))?;
-        read.batches
-            .iter()
-            .for_each(|piece| bytes.extend_from_slice(piece));
-        if read.next == next {
-            // A batch goes on behind the limit.
-            break;
-        }
-        next = read.next;
-    }
-    Ok(bytes)
-}
-
-/// A store as a fresh start finds it.
-pub(super) fn recover(node: u32, disk: &mut SimDisk) -> Result<Store, Violation> {
-    let config = StoreConfig::new(node, ShardId(0));
-    let now = now_of(disk);
-    let failed = |error| Violation(format!("node {node} does not start: {error}"));
-    let set = open_set(disk, &config, 1, now).map_err(failed)?;
-    let config = StoreConfig {
-        term: set.term,
-        generation: set.generation,
-        ..config
-    };
-    let (store, _) = Store::recover(disk, config, now).map_err(failed)?;
-    Ok(store)
-}
-
-fn now_of(disk: &SimDisk) -> Now {
-    Now {
-        mono: disk.now(),
-        wall_ms: 0,
-    }
-}
-
 impl Cluster {
     /// What must hold at any time: epochs rise, and every replica in sync has synced what was told to be committed.
     pub(super) fn check_records(&mut self) -> Result<(), Violation> {
         if self.judge.distrusts {
             return Ok(());
         }
-        let stopped = |life: &super::Life| life.stats.replicas_stopped.get() > 0;
+        let stopped = |life: &super::Process| life.total(|stats| stats.replicas_stopped.get()) > 0;
         let stopped = self
             .hosts
             .iter()
@@ -234,12 +162,10 @@ impl Cluster {
                     .life
                     .as_ref()
                     .filter(|_| host.member.is_some() && !self.bare.contains(node));
-                let synced = life
-                    .and_then(|life| life.shard.view(at))
-                    .map(|view| match memory {
-                        true => view.log_end.0,
-                        false => view.durable_end.0,
-                    });
+                let synced = life.and_then(|life| life.view(at)).map(|view| match memory {
+                    true => view.log_end.0,
+                    false => view.durable_end.0,
+                });
                 if synced.is_some_and(|synced| synced < committed) {
                     return Err(Violation(format!(
                         "{at}: node {node} is in sync with {synced:?} records, and {committed} are committed"
@@ -281,9 +207,8 @@ impl Cluster {
                 let Some(disk) = disk else { continue };
                 let mut disk = disk.clone().crash(Crash::Power, self.now);
                 disk.clear_faults();
-                let mut store = recover(node, &mut disk)?;
-                store.create(id, "", LogSettings::default());
-                copies.push((node, read_log(&mut store, &mut disk, id, committed)?));
+                let mut found = Recovered::new(node, host.settings.shards, disk)?;
+                copies.push((node, found.read_log(id, committed)?));
             }
             self.summary.inspected += copies.len() as u64;
             if !copies.is_empty() {
@@ -299,11 +224,11 @@ impl Cluster {
         nodes.iter().for_each(|node| self.crash(*node, Crash::Power));
         let mut logs: BTreeMap<PartitionId, Vec<(u32, Vec<u8>)>> = BTreeMap::new();
         for node in nodes {
-            let Some(mut disk) = self.hosts.get_mut(&node).and_then(|host| host.disk.take()) else {
+            let Some(disk) = self.hosts.get_mut(&node).and_then(|host| host.disk.take()) else {
                 continue;
             };
-            let mut store = recover(node, &mut disk)?;
-            self.check_leftovers(node, &store)?;
+            let mut found = Recovered::new(node, self.hosts[&node].settings.shards, disk)?;
+            self.check_leftovers(node, &found)?;
             for topic in self.topics() {
                 for (index, record) in (0u32..).zip(&topic.partitions) {
                     let id = PartitionId {
@@ -311,8 +236,7 @@ impl Cluster {
                         index,
                     };
                     if record.replicas.contains(&node) {
-                        store.create(id, &topic.name, LogSettings::default());
-                        let log = read_log(&mut store, &mut disk, id, u64::MAX)?;
+                        let log = found.read_log(id, u64::MAX)?;
                         logs.entry(id).or_default().push((node, log));
                     }
                 }
@@ -325,12 +249,12 @@ impl Cluster {
     }
 
     /// What was deleted, or moved away, is gone.
-    fn check_leftovers(&self, node: u32, store: &Store) -> Result<(), Violation> {
+    fn check_leftovers(&self, node: u32, found: &Recovered) -> Result<(), Violation> {
         let is_wanted = |at: PartitionId| {
             let record = self.record(at);
             record.is_some_and(|record| record.replicas.contains(&node))
         };
-        let mut left = store.partitions().map(|(id, _)| id).filter(|id| !is_wanted(*id));
+        let mut left = found.partitions().filter(|id| !is_wanted(*id));
         match left.next().filter(|_| !self.judge.distrusts) {
             Some(id) => Err(Violation(format!("node {node} has files of {id}, and shall not"))),
             None => Ok(()),

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::fs::File;
 use std::os::fd::{AsRawFd, OwnedFd};
 
-use ringfence_broker::event::Event;
 use ringfence_engine::io::buf::AppendBuf;
 use ringfence_engine::io::rng::Rng;
 use ringfence_engine::io::{ConnId, NetEvent, NetOp, Socket};
+use ringfence_engine::types::ShardId;
 
 use super::{Cluster, MS};
 use crate::sim::Violation;
@@ -53,7 +53,7 @@ pub(super) struct Network {
     wires: BTreeMap<u64, Wire>,
     next: u64,
     by_conn: HashMap<(u32, ConnId), (u64, usize)>,
-    by_socket: HashMap<i32, u64>,
+    by_socket: HashMap<i32, (u64, usize)>,
     /// Directions in which nothing arrives.
     cuts: BTreeSet<(u32, u32)>,
     /// Directions in which everything takes so much longer.
@@ -138,8 +138,19 @@ impl Network {
     /// A connection that a node dialed; the descriptor is for its shard.
     pub(super) fn connect(&mut self, from: u32, to: (u32, ConnId)) -> Socket {
         let wire = self.add((from, Owner::Waiting), (to.0, Owner::Shard(to.1)));
+        self.socket_for(wire, 0)
+    }
+
+    /// A shard gives a connection up for another to adopt; what arrives meanwhile waits.
+    fn release(&mut self, node: u32, conn: ConnId) -> Option<Socket> {
+        let (wire, side) = self.by_conn.remove(&(node, conn))?;
+        self.wires.get_mut(&wire)?.ends[side].owner = Owner::Waiting;
+        Some(self.socket_for(wire, side))
+    }
+
+    fn socket_for(&mut self, wire: u64, side: usize) -> Socket {
         let socket = OwnedFd::from(File::open("/dev/null").expect("every machine has it"));
-        self.by_socket.insert(socket.as_raw_fd(), wire);
+        self.by_socket.insert(socket.as_raw_fd(), (wire, side));
         socket
     }
 
@@ -231,7 +242,7 @@ impl Cluster {
                 (Owner::Shard(conn), Packet::Bytes(data)) => self.receive(node, conn, (id, side), &data),
                 (Owner::Shard(conn), Packet::Close) => {
                     self.network.forget(id, side);
-                    self.step(node, Event::Net(NetEvent::Closed { conn }));
+                    self.step_net(node, conn, NetEvent::Closed { conn });
                 }
                 (Owner::Client, Packet::Bytes(data)) => self.on_arrival((id, Some(data)))?,
                 (Owner::Client, Packet::Close) => {
@@ -252,17 +263,17 @@ impl Cluster {
             buf.append(ours);
             data = rest;
             if left == ours.len() {
-                self.step(node, Event::Net(NetEvent::Filled { conn, buf }));
+                self.step_net(node, conn, NetEvent::Filled { conn, buf });
             } else if let Some(wire) = self.network.wires.get_mut(&id) {
                 wire.ends[side].fill = Some((buf, left - ours.len()));
             }
         }
         if !data.is_empty() {
-            self.step(node, Event::Net(NetEvent::Received { conn, data }));
+            self.step_net(node, conn, NetEvent::Received { conn, data });
         }
     }
 
-    pub(super) fn on_net_op(&mut self, node: u32, op: NetOp) {
+    pub(super) fn on_net_op(&mut self, node: u32, shard: ShardId, op: NetOp) {
         let now = self.now;
         let find = |network: &Network, conn: ConnId| network.by_conn.get(&(node, conn)).copied();
         match op {
@@ -273,7 +284,7 @@ impl Cluster {
                 let data: Vec<u8> = bufs.iter().flat_map(|buf| buf.iter().copied()).collect();
                 let bytes = data.len();
                 self.network.send(now, id, side, Packet::Bytes(data));
-                self.step(node, Event::Net(NetEvent::Sent { conn, bytes }));
+                self.step_net(node, conn, NetEvent::Sent { conn, bytes });
             }
             NetOp::Close { conn, .. } => {
                 let Some((id, side)) = find(&self.network, conn) else {
@@ -281,7 +292,7 @@ impl Cluster {
                 };
                 self.network.send(now, id, side, Packet::Close);
                 self.network.forget(id, side);
-                self.step(node, Event::Net(NetEvent::Closed { conn }));
+                self.step_net(node, conn, NetEvent::Closed { conn });
             }
             NetOp::Fill { conn, buf, len } => {
                 if let Some((id, side)) = find(&self.network, conn)
@@ -291,24 +302,28 @@ impl Cluster {
                 }
             }
             NetOp::Adopt { socket, tag } => {
-                let conn = self.next_conn(node);
+                let conn = self.process(node).expect("its shard runs").next_conn(shard);
                 let wire = self.network.by_socket.remove(&socket.as_raw_fd());
-                let wire = wire.and_then(|id| Some((id, self.network.wires.get_mut(&id)?)));
+                let wire = wire.and_then(|(id, side)| Some((id, side, self.network.wires.get_mut(&id)?)));
                 let is_there = match wire {
-                    Some((id, wire)) => {
-                        wire.ends[0].owner = Owner::Shard(conn);
-                        self.network.by_conn.insert((node, conn), (id, 0));
+                    Some((id, side, wire)) => {
+                        wire.ends[side].owner = Owner::Shard(conn);
+                        self.network.by_conn.insert((node, conn), (id, side));
                         true
                     }
                     None => false,
                 };
-                self.step(node, Event::Net(NetEvent::Adopted { conn, tag }));
+                self.step_net(node, conn, NetEvent::Adopted { conn, tag });
                 if !is_there {
-                    self.step(node, Event::Net(NetEvent::Closed { conn }));
+                    self.step_net(node, conn, NetEvent::Closed { conn });
                 }
             }
-            // One shard per node: nothing is handed over.
-            NetOp::Release { .. } | NetOp::Pause { .. } | NetOp::Resume { .. } => {}
+            NetOp::Release { conn } => {
+                if let Some(socket) = self.network.release(node, conn) {
+                    self.step_net(node, conn, NetEvent::Released { conn, socket });
+                }
+            }
+            NetOp::Pause { .. } | NetOp::Resume { .. } => {}
         }
     }
 }

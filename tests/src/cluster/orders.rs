@@ -1,37 +1,79 @@
 //! What nodes make of the controller's records: orders to their shards, and a polite stop.
 
-use ringfence_broker::config::TopicSettings;
+use std::sync::Arc;
+
 use ringfence_broker::event::{Event, Mail, Order, Peer};
+use ringfence_broker::metadata::catalog::Topic;
 use ringfence_broker::native::{NodeId, PartitionsDropped, SessionAnswer};
 use ringfence_engine::io::sim::Crash;
-use ringfence_engine::types::LeaderEpoch;
+use ringfence_engine::types::{LeaderEpoch, ShardId};
 
 use super::control::Asker;
-use super::{Cluster, Life, Post, SECOND};
+use super::{Cluster, Post, Process, SECOND};
 
 /// Others have so long to take over what a node leads that stops.
 const LEAVE_NS: u64 = 2 * SECOND;
 
+/// A drop that not all shards of a node have finished.
+pub(super) struct PendingDrop {
+    said: PartitionsDropped,
+    shards_left: usize,
+}
+
 impl Cluster {
-    fn order(&mut self, node: u32, generation: u64, order: Order) {
-        let own = Post::Own {
+    pub(super) fn order_shard(&mut self, delay: u64, node: u32, to: ShardId, order: Order) {
+        let post = Post::Mail {
             node,
-            generation,
-            order,
+            generation: self.hosts[&node].generation,
+            from: Peer::Control,
+            to,
+            mail: Mail::Order(order),
         };
-        self.post(10_000, own);
+        self.post(delay, post);
     }
 
-    /// A node hears of the controller's records, and its shard does.
+    /// Sends an order to every shard of a node.
+    fn order(&mut self, node: u32, order: impl Fn() -> Order) {
+        for shard in self.shards(node) {
+            self.order_shard(10_000, node, shard, order());
+        }
+    }
+
+    /// The same without a delay.
+    fn order_now(&mut self, node: u32, order: impl Fn() -> Order) {
+        for shard in self.shards(node) {
+            let (from, mail) = (Peer::Control, Mail::Order(order()));
+            self.step(node, shard, Event::Mail { from, mail });
+        }
+    }
+
+    fn order_topics(&mut self, node: u32, topics: &[Arc<Topic>]) {
+        self.tokens += 1;
+        let token = self.tokens;
+        self.order(node, || Order::Topics {
+            token,
+            epoch: LeaderEpoch(0),
+            topics: topics.to_vec(),
+        });
+    }
+
+    /// A shard needs producer ids.
+    pub(super) fn grant_producer_ids(&mut self, node: u32, shard: ShardId) {
+        self.tokens += 1;
+        let first = self.tokens as i64 * 1_000;
+        self.order_shard(10_000, node, shard, Order::ProducerIds(first..first + 1_000));
+    }
+
+    /// A node hears of the controller's records, and its shards do.
     pub(super) fn hear(&mut self, to: Asker, answer: SessionAnswer) {
-        let (node, generation) = (to.node, to.generation);
+        let node = to.node;
         if !answer.asked.is_empty() {
-            self.order(node, generation, Order::Ends(answer.asked.clone()));
+            self.order(node, || Order::Ends(answer.asked.clone()));
         }
         let member = self.hosts.get_mut(&node).and_then(|host| host.member.as_mut());
         if let Some(until) = member.and_then(|member| member.in_session(to)) {
             let until = self.clock_of(node, until);
-            self.order(node, generation, Order::InSession { until });
+            self.order(node, || Order::InSession { until });
         }
         let Some(host) = self.hosts.get_mut(&node) else {
             return;
@@ -42,7 +84,7 @@ impl Cluster {
         if !member.hear(to, &answer) {
             return;
         }
-        let Some(update) = member.records.take(answer, &TopicSettings::default()) else {
+        let Some(update) = member.records.take(answer, &host.settings.config.topic_defaults) else {
             return;
         };
         if member.records.vouch_for(node) {
@@ -51,63 +93,60 @@ impl Cluster {
         let renewed = member.suspects.begin_anew(node, &update.topics);
         let brokers = member.records.brokers().to_vec();
         let controller = NodeId(0);
-        self.order(node, generation, Order::Brokers { brokers, controller });
+        self.order(node, || Order::Brokers {
+            brokers: brokers.clone(),
+            controller,
+        });
         let begun = renewed.iter().map(|dropped| dropped.partitions.len() as u64);
         self.summary.renewed += begun.sum::<u64>();
         for dropped in update.moved_away(node).into_iter().chain(renewed) {
             let partitions = dropped.partitions.clone();
-            self.order_drop(node, generation, dropped, partitions);
+            self.order_drop(node, dropped, partitions);
         }
-        self.tokens += 1;
-        let topics = Order::Topics {
-            token: self.tokens,
-            epoch: LeaderEpoch(0),
-            topics: update.topics,
-        };
-        self.order(node, generation, topics);
+        self.order_topics(node, &update.topics);
         let whole = |topic| PartitionsDropped {
             topic,
             partitions: Vec::new(),
         };
         for topic in update.forgotten {
-            self.order_drop(node, generation, whole(topic), Vec::new());
+            self.order_drop(node, whole(topic), Vec::new());
         }
         for gone in update.gone {
-            self.order_drop(node, generation, whole(gone.id), (0..gone.partitions).collect());
+            self.order_drop(node, whole(gone.id), (0..gone.partitions).collect());
         }
     }
 
     /// The files of these partitions go; `said` is what the controller hears then.
-    fn order_drop(&mut self, node: u32, generation: u64, said: PartitionsDropped, partitions: Vec<u32>) {
+    fn order_drop(&mut self, node: u32, said: PartitionsDropped, partitions: Vec<u32>) {
         self.tokens += 1;
-        let order = Order::Drop {
-            token: self.tokens,
+        let (token, shards_left) = (self.tokens, self.shards(node).len());
+        self.order(node, || Order::Drop {
+            token,
             topic: said.topic,
-            partitions,
+            partitions: partitions.clone(),
             forget: said.partitions.is_empty(),
-        };
-        self.drops.insert(self.tokens, said);
-        self.order(node, generation, order);
+        });
+        self.drops.insert(token, PendingDrop { said, shards_left });
     }
 
     /// A shard has done an order; what it dropped the controller has to know, and it may be wanted there again.
-    pub(super) fn on_ordered(&mut self, node: u32, generation: u64, token: u64, done: bool) {
-        let Some(dropped) = self.drops.remove(&token).filter(|_| done) else {
+    pub(super) fn on_ordered(&mut self, node: u32, token: u64, done: bool) {
+        let Some(mut pending) = self.drops.remove(&token).filter(|_| done) else {
             return;
         };
+        pending.shards_left -= 1;
+        if pending.shards_left > 0 {
+            self.drops.insert(token, pending);
+            return;
+        }
+        let dropped = pending.said;
         let Some(member) = self.hosts.get_mut(&node).and_then(|host| host.member.as_mut()) else {
             return;
         };
         member.suspects.dropped(&dropped);
         member.has_dropped(dropped);
-        let topics = member.records.topics().cloned().collect();
-        self.tokens += 1;
-        let order = Order::Topics {
-            token: self.tokens,
-            epoch: LeaderEpoch(0),
-            topics,
-        };
-        self.order(node, generation, order);
+        let topics: Vec<_> = member.records.topics().cloned().collect();
+        self.order_topics(node, &topics);
     }
 
     /// Somebody wants a node to stop.
@@ -117,8 +156,7 @@ impl Cluster {
             && member.leaves_at.is_none()
         {
             member.leaves_at = Some(until);
-            let (from, mail) = (Peer::Control, Mail::Order(Order::Leave));
-            self.step(node, Event::Mail { from, mail });
+            self.order_now(node, || Order::Leave);
         }
     }
 
@@ -130,15 +168,13 @@ impl Cluster {
             member.leaves_at.is_some_and(due)
         });
         if goes {
-            let (from, mail) = (Peer::Control, Mail::Order(Order::Stop));
-            self.step(node, Event::Mail { from, mail });
+            self.order_now(node, || Order::Stop);
         }
     }
 
     /// A process that has stopped needs no power any more: all that it accepted is on its disk.
     pub(super) fn look_whether_stopped(&mut self, node: u32) {
-        let stopped = |life: &Life| life.shard.is_stopped();
-        if self.hosts[&node].life.as_ref().is_some_and(stopped) {
+        if self.hosts[&node].life.as_ref().is_some_and(Process::is_stopped) {
             self.crash(node, Crash::Power);
             if self.healed || self.rng.odds(1, 2) {
                 self.start(node);

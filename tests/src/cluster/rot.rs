@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use ringfence_engine::batch;
-use ringfence_engine::io::sim::SimDisk;
+use ringfence_engine::io::sim::{Crash, SimDisk};
 use ringfence_engine::types::PartitionId;
 
 use super::{Cluster, MS, PATIENCE_NS, SECOND};
@@ -153,21 +153,57 @@ impl Cluster {
         }
     }
 
+    /// [`super::Scenario::DamagedEligible`].
+    pub(super) fn damage_eligible(&mut self) -> Result<(), Violation> {
+        let at = PartitionId {
+            topic: self.topic,
+            index: 0,
+        };
+        let await_isr =
+            |cluster: &mut Cluster, count| match cluster.wait(PATIENCE_NS / 6, |it| it.has_in_sync(count))? {
+                true => Ok(()),
+                false => Err(Violation(format!(
+                    "there are never {count} in sync: {:?}",
+                    cluster.record(at)
+                ))),
+            };
+        self.healed = true;
+        await_isr(self, 3)?;
+        self.crash(3, Crash::Kill);
+        await_isr(self, 2)?;
+        let load = self.rng.between(500, 1_500) * MS;
+        self.run_for(load)?;
+        let old = self.record(at).and_then(|record| record.leader).unwrap_or(1);
+        self.network.cut(old, 3 - old);
+        self.run_for(200 * MS)?;
+        self.crash(old, Crash::Kill);
+        self.rotting = Some(old);
+        self.lose_newest_file(old, at);
+        await_isr(self, 1)?;
+        self.run_for(200 * MS)?;
+        self.network.mend(self.now);
+        self.start(old);
+        await_isr(self, 2)
+    }
+
     /// Waits until a scrub that began after everything was healed has found nothing that stays damaged.
     pub(super) fn become_whole(&mut self, node: u32) -> Result<(), Violation> {
         let end = self.now + PATIENCE_NS;
         let figures = |cluster: &Cluster| {
             let life = cluster.hosts.get(&node).and_then(|host| host.life.as_ref());
-            let stats = &life.expect("everything is healed").stats;
+            let life = life.expect("everything is healed");
+            let rounds: Vec<u64> = life.stats().map(|stats| stats.scrub_rounds.get()).collect();
             (
-                stats.scrub_rounds.get(),
-                stats.damaged_ranges.get(),
-                stats.restored_ranges.get(),
+                rounds,
+                life.total(|stats| stats.damaged_ranges.get()),
+                life.total(|stats| stats.restored_ranges.get()),
             )
         };
         loop {
-            let (rounds, ..) = figures(self);
-            while figures(self).0 < rounds + 2 && self.now < end {
+            let (before, ..) = figures(self);
+            let is_scrubbing =
+                |rounds: Vec<u64>| rounds.iter().zip(&before).any(|(now, before)| *now < before + 2);
+            while is_scrubbing(figures(self).0) && self.now < end {
                 self.run_for(100 * MS)?;
             }
             // Figures are told twice a second.

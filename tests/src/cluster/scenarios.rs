@@ -9,11 +9,11 @@ use ringfence_broker::controller::Event as ControlEvent;
 use ringfence_engine::io::FileClass;
 use ringfence_engine::io::fault::{Fault, FaultKind, OpKind, When};
 use ringfence_engine::io::sim::Crash;
-use ringfence_engine::store::LogSettings;
 use ringfence_engine::types::PartitionId;
 
 use super::clients::Clients;
-use super::judge::{Judge, recover};
+use super::judge::Judge;
+use super::recovered::Recovered;
 use super::{Cluster, MS, PATIENCE_NS, SECOND, SESSION_MS};
 use crate::sim::Violation;
 
@@ -41,13 +41,15 @@ pub enum Scenario {
     LoweredMinimum,
     /// A leader that its followers do not reach writes on, dies, and loses the file in which its log parts from theirs.
     DamagedFork,
+    /// The same while the third replica is down: the old leader stays eligible, and writes wait for it to rejoin the ISR.
+    DamagedEligible,
     /// The host of the controller reaches the store, and nobody else. The others write on without it.
     CutController,
 }
 
 impl Scenario {
     /// All of them.
-    pub const ALL: [Scenario; 11] = [
+    pub const ALL: [Scenario; 12] = [
         Scenario::Outage,
         Scenario::LostTail,
         Scenario::LyingDisk,
@@ -58,6 +60,7 @@ impl Scenario {
         Scenario::PastSession,
         Scenario::LoweredMinimum,
         Scenario::DamagedFork,
+        Scenario::DamagedEligible,
         Scenario::CutController,
     ];
 }
@@ -82,11 +85,12 @@ impl Cluster {
             Scenario::PastSession => self.outlive_session(),
             Scenario::LoweredMinimum => self.lower_minimum(),
             Scenario::DamagedFork => self.lose_fork(),
+            Scenario::DamagedEligible => self.damage_eligible(),
             Scenario::CutController => self.cut_controller(),
         }
     }
 
-    fn nodes(&self) -> Vec<u32> {
+    pub(super) fn nodes(&self) -> Vec<u32> {
         self.hosts.keys().copied().collect()
     }
 
@@ -171,7 +175,7 @@ impl Cluster {
             .hosts
             .iter()
             .filter_map(|(node, host)| Some((*node, host.life.as_ref()?)));
-        let ends = lives.filter_map(|(node, life)| Some((node, life.shard.view(at)?.log_end.0)));
+        let ends = lives.filter_map(|(node, life)| Some((node, life.view(at)?.log_end.0)));
         ends.collect()
     }
 
@@ -179,17 +183,16 @@ impl Cluster {
     fn most_on_disks(&self) -> Result<BTreeMap<PartitionId, u64>, Violation> {
         let mut most = BTreeMap::new();
         for (node, host) in &self.hosts {
-            let Some(mut disk) = host.disk.clone() else {
+            let Some(disk) = host.disk.clone() else {
                 continue;
             };
-            let mut store = recover(*node, &mut disk)?;
+            let mut found = Recovered::new(*node, host.settings.shards, disk)?;
             for index in 0..self.wanted.partitions {
                 let at = PartitionId {
                     topic: self.topic,
                     index,
                 };
-                store.create(at, &self.wanted.name, LogSettings::default());
-                let end = store.view(at).map_or(0, |view| view.log_end.0);
+                let end = found.open(at)?.log_end.0;
                 let longest = most.entry(at).or_insert(end);
                 *longest = end.max(*longest);
             }
@@ -203,7 +206,7 @@ impl Cluster {
         let nodes = self.nodes();
         nodes.iter().for_each(|node| self.crash(*node, Crash::Power));
         // Producers would have to begin anew, and nothing that was acknowledged is promised any more.
-        self.clients = Clients::new(self.rng.fork(), &[], 0);
+        self.clients = Clients::new(self.rng.fork(), &[], 0, self.plan);
         self.judge = Judge::default();
         let most = self.most_on_disks()?;
         nodes.iter().for_each(|node| self.start(*node));
@@ -360,7 +363,7 @@ impl Cluster {
     }
 
     /// Whether every partition is led, with so many replicas in sync.
-    fn has_in_sync(&self, count: usize) -> bool {
+    pub(super) fn has_in_sync(&self, count: usize) -> bool {
         let topics = self.topics();
         let mut records = topics.iter().flat_map(|topic| &topic.partitions);
         !topics.is_empty() && records.all(|record| record.leader.is_some() && record.isr.len() == count)
@@ -463,7 +466,7 @@ impl Cluster {
     }
 
     /// Lets time pass in short steps until it is so, or was not for too long; which of the two.
-    fn wait(&mut self, most: u64, is_so: impl Fn(&Cluster) -> bool) -> Result<bool, Violation> {
+    pub(super) fn wait(&mut self, most: u64, is_so: impl Fn(&Cluster) -> bool) -> Result<bool, Violation> {
         let end = self.now + most;
         while !is_so(self) {
             if self.now > end {

@@ -1,0 +1,150 @@
+//! A running broker process: its shards, and the disk that they share.
+
+use std::sync::Arc;
+
+use ringfence_broker::config::Limits;
+use ringfence_broker::event::{Event, Outbox};
+use ringfence_broker::shard::{NodeInfo, Shard};
+use ringfence_broker::stats::ShardStats;
+use ringfence_engine::config::StoreConfig;
+use ringfence_engine::io::ConnId;
+use ringfence_engine::io::sim::SimDisk;
+use ringfence_engine::recovery::{RecoverError, open_set};
+use ringfence_engine::store::{PartitionView, Store};
+use ringfence_engine::types::{Now, PartitionId, ShardId};
+
+use crate::shared_disk::{self, ShardPort};
+
+/// Recovers one store per shard, however many shards the disk had before.
+pub(super) fn recover(
+    disk: &mut SimDisk,
+    config: &StoreConfig,
+    shards: u16,
+    now: Now,
+) -> Result<Vec<Store>, RecoverError> {
+    let set = open_set(disk, config, shards, now)?;
+    let store = |shard| {
+        let config = StoreConfig {
+            shard,
+            term: set.term,
+            generation: set.generation,
+            ..config.clone()
+        };
+        Ok(Store::recover(&mut ShardPort::new(disk, shard), config, now)?.0)
+    };
+    (0..shards).map(ShardId).map(store).collect()
+}
+
+/// The shard that has a connection made by [`Process::next_conn`].
+pub(super) fn shard_of(conn: ConnId) -> ShardId {
+    ShardId((conn.generation - 1) as u16)
+}
+
+struct Core {
+    shard: Shard,
+    stats: Arc<ShardStats>,
+    out: Outbox,
+    /// When the last mail from another shard arrives.
+    mail_at: u64,
+}
+
+/// See the module.
+pub(super) struct Process {
+    pub(super) disk: SimDisk,
+    cores: Vec<Core>,
+    connections: u32,
+}
+
+impl Process {
+    pub(super) fn new(disk: SimDisk, stores: Vec<Store>, info: &NodeInfo, limits: &Limits) -> Process {
+        let cores = (0..).zip(stores).map(|(id, store)| {
+            let stats = Arc::new(ShardStats::default());
+            Core {
+                shard: Shard::new(
+                    ShardId(id),
+                    info.clone(),
+                    limits.clone(),
+                    store,
+                    Arc::clone(&stats),
+                ),
+                stats,
+                out: Outbox::default(),
+                mail_at: 0,
+            }
+        });
+        Process {
+            disk,
+            cores: cores.collect(),
+            connections: 0,
+        }
+    }
+
+    fn core(&mut self, shard: ShardId) -> &mut Core {
+        &mut self.cores[usize::from(shard.0)]
+    }
+
+    pub(super) fn step(&mut self, shard: ShardId, now: Now, event: Event<'_>) {
+        let core = self.core(shard);
+        core.shard.step(now, event, &mut core.out);
+    }
+
+    pub(super) fn turn_end(&mut self, shard: ShardId, now: Now) {
+        let core = self.core(shard);
+        core.shard.turn_end(now, &mut core.out);
+    }
+
+    /// Submits a shard's disk operations; returns its mail and network operations, if it has any.
+    pub(super) fn flush(&mut self, shard: ShardId) -> Option<Outbox> {
+        let out = &mut self.cores[usize::from(shard.0)].out;
+        assert!(out.disk.events.is_empty(), "the shard takes its store's events");
+        shared_disk::submit(&mut self.disk, shard, out.disk.ops.drain(..));
+        (!out.mail.is_empty() || !out.net.is_empty()).then(|| std::mem::take(out))
+    }
+
+    /// When mail for a shard arrives that would at `at`: mailboxes keep their order.
+    pub(super) fn mail_arrival(&mut self, to: ShardId, at: u64) -> u64 {
+        let core = self.core(to);
+        core.mail_at = core.mail_at.max(at);
+        core.mail_at
+    }
+
+    /// A connection id that is unique in the process and tells its shard.
+    pub(super) fn next_conn(&mut self, shard: ShardId) -> ConnId {
+        self.connections += 1;
+        ConnId {
+            slot: self.connections,
+            generation: u32::from(shard.0) + 1,
+        }
+    }
+
+    pub(super) fn next_wake(&self) -> Option<u64> {
+        self.cores.iter().filter_map(|core| core.shard.next_wake()).min()
+    }
+
+    pub(super) fn is_due(&self, shard: ShardId, mono: u64) -> bool {
+        let wake = self.cores[usize::from(shard.0)].shard.next_wake();
+        wake.is_some_and(|at| at <= mono)
+    }
+
+    pub(super) fn is_stopped(&self) -> bool {
+        self.cores.iter().all(|core| core.shard.is_stopped())
+    }
+
+    pub(super) fn view(&self, at: PartitionId) -> Option<PartitionView> {
+        self.cores.iter().find_map(|core| core.shard.view(at))
+    }
+
+    pub(super) fn suspects(&self) -> Vec<PartitionId> {
+        self.cores.iter().flat_map(|core| core.shard.suspects()).collect()
+    }
+
+    /// The metrics of each shard.
+    pub(super) fn stats(&self) -> impl Iterator<Item = &ShardStats> {
+        self.cores.iter().map(|core| &*core.stats)
+    }
+
+    /// A metric, summed over the shards.
+    pub(super) fn total(&self, metric: impl Fn(&ShardStats) -> u64) -> u64 {
+        self.stats().map(metric).sum()
+    }
+}

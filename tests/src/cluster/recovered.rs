@@ -1,0 +1,93 @@
+//! What a fresh start finds on a node's disk, for the judge to read.
+
+use ringfence_engine::config::StoreConfig;
+use ringfence_engine::io::sim::SimDisk;
+use ringfence_engine::store::{
+    LogSettings, Outbox, PartitionView, ReadBytes, ReadRequest, Store, StoreEvent,
+};
+use ringfence_engine::types::{Now, Offset, PartitionId, ShardId};
+
+use super::process;
+use crate::shared_disk;
+use crate::sim::Violation;
+
+/// The stores of a node, by shard.
+pub(super) struct Recovered {
+    disk: SimDisk,
+    stores: Vec<Store>,
+}
+
+impl Recovered {
+    pub(super) fn new(node: u32, shards: u16, mut disk: SimDisk) -> Result<Recovered, Violation> {
+        let (config, now) = (StoreConfig::new(node, ShardId(0)), now_of(&disk));
+        let stores = process::recover(&mut disk, &config, shards, now)
+            .map_err(|error| Violation(format!("node {node} does not start: {error}")))?;
+        Ok(Recovered { disk, stores })
+    }
+
+    pub(super) fn partitions(&self) -> impl Iterator<Item = PartitionId> {
+        self.stores.iter().flat_map(Store::partitions).map(|(id, _)| id)
+    }
+
+    fn shard_of(&self, id: PartitionId) -> ShardId {
+        id.shard(self.stores.len() as u16)
+    }
+
+    /// Opens a partition; one that the disk lacks is empty.
+    pub(super) fn open(&mut self, id: PartitionId) -> Result<PartitionView, Violation> {
+        let shard = self.shard_of(id);
+        let store = &mut self.stores[usize::from(shard.0)];
+        store.create(id, "", LogSettings::default());
+        store.view(id).ok_or_else(|| Violation(format!("{id} is gone")))
+    }
+
+    /// The batches of a log that end at or below `limit`.
+    pub(super) fn read_log(&mut self, id: PartitionId, limit: u64) -> Result<Vec<u8>, Violation> {
+        let view = self.open(id)?;
+        let end = view.log_end.min(Offset(limit));
+        let (mut next, mut bytes) = (view.log_start, Vec::new());
+        while next < end {
+            let read = self.read(id, next, end)?;
+            read.batches
+                .iter()
+                .for_each(|piece| bytes.extend_from_slice(piece));
+            if read.next == next {
+                // A batch goes on behind the limit.
+                break;
+            }
+            next = read.next;
+        }
+        Ok(bytes)
+    }
+
+    fn read(&mut self, id: PartitionId, offset: Offset, limit: Offset) -> Result<ReadBytes, Violation> {
+        let request = ReadRequest {
+            token: 1,
+            partition: id,
+            offset,
+            limit,
+            max_bytes: 1 << 20,
+        };
+        let (mut shard, mut out) = (self.shard_of(id), Outbox::default());
+        self.stores[usize::from(shard.0)].read(now_of(&self.disk), request, &mut out);
+        loop {
+            shared_disk::submit(&mut self.disk, shard, out.ops.drain(..));
+            for event in out.events.drain(..) {
+                if let StoreEvent::Read { result, .. } = event {
+                    return result.map_err(|error| Violation(format!("{id} at {offset}: {error}")));
+                }
+            }
+            let done = self.disk.step(u64::MAX >> 1);
+            let mut done = done.ok_or_else(|| Violation(format!("{id}: a read never completes")))?;
+            (shard, done) = shared_disk::route(done);
+            self.stores[usize::from(shard.0)].handle(now_of(&self.disk), done, &mut out);
+        }
+    }
+}
+
+fn now_of(disk: &SimDisk) -> Now {
+    Now {
+        mono: disk.now(),
+        wall_ms: 0,
+    }
+}
