@@ -8,8 +8,11 @@
 //! within a deadline that grows with its length, so that no one holds a reservation by dripping bytes. Memory itself
 //! grows with the bytes that came where a frame is long; one that misses much is filled in place by the driver
 //! ([`NetOp::Fill`]). Every path that ends a connection gives back what it held.
+//!
+//! When a peer stops sending, every complete request that arrived is still processed; then the connection closes.
 
 pub(crate) mod assembler;
+mod quota;
 #[cfg(test)]
 mod tests;
 
@@ -26,6 +29,8 @@ use crate::native::{FrameError, HELLO_MAX_FRAME};
 use crate::stats::ShardStats;
 pub use assembler::Protocol;
 use assembler::{Assembler, Step};
+pub(crate) use quota::ConnectionQuota;
+use quota::Permit;
 
 /// Slowest honest sender of a frame: beyond the base time, a frame has one second per this many bytes.
 const SLOWEST_BYTES_PER_SECOND: u64 = 1 << 20;
@@ -91,6 +96,9 @@ struct Conn {
     busy: usize,
     /// Frames wait because that is more than a connection may hold.
     deaf: bool,
+    /// No more bytes will be read.
+    eof: bool,
+    _permit: Option<Permit>,
     last_activity: u64,
     /// Deadline of the frame being received.
     frame_deadline: Option<u64>,
@@ -147,7 +155,7 @@ pub struct Left {
 #[derive(Debug)]
 pub struct Listener {
     limits: Limits,
-    max_connections: usize,
+    quota: ConnectionQuota,
     conns: HashMap<ConnId, Conn>,
     /// Connections with whole frames to hand out.
     runnable: VecDeque<ConnId>,
@@ -177,7 +185,7 @@ impl Listener {
         let max_connections = limits.max_connections.div_ceil(usize::from(shards.max(1)));
         Listener {
             limits,
-            max_connections,
+            quota: ConnectionQuota::new(max_connections),
             conns: HashMap::new(),
             runnable: VecDeque::new(),
             large: Vec::new(),
@@ -192,6 +200,11 @@ impl Listener {
             accepting: true,
             stats,
         }
+    }
+
+    /// Counts connections together with the other shards, instead of taking an equal share.
+    pub(crate) fn share_quota(&mut self, quota: ConnectionQuota) {
+        self.quota = quota;
     }
 
     /// Number of connections.
@@ -271,12 +284,9 @@ impl Listener {
         stage: Stage,
         net: &mut Vec<NetOp>,
     ) {
-        let most = match protocol {
-            // Applications that leak connections must leave some to other brokers.
-            Protocol::Kafka => self.max_connections - self.max_connections / 8,
-            Protocol::Native => self.max_connections,
-        };
-        let full = self.conns.len() >= most || !self.accepting;
+        let most = self.quota.limit(protocol);
+        let permit = self.quota.acquire(protocol).filter(|_| self.accepting);
+        let full = permit.is_none();
         let mut conn = Conn {
             peer,
             stage,
@@ -291,6 +301,8 @@ impl Listener {
             is_broker: false,
             busy: 0,
             deaf: false,
+            eof: false,
+            _permit: permit,
             last_activity: now.mono,
             frame_deadline: None,
             armed: 0,
@@ -301,7 +313,7 @@ impl Listener {
                 self.crowded_until = now.after_ms(SILENCE_MS);
                 tracing::warn!(
                     %peer, most,
-                    "a connection is closed: this shard has its share of max.connections; others are only counted for a while"
+                    "a connection is closed: max.connections is reached; others are only counted for a while"
                 );
             }
             conn.enter(Stage::Closing);
@@ -325,7 +337,7 @@ impl Listener {
         };
         self.stats.received_bytes.add(data.len() as u64);
         conn.last_activity = now.mono;
-        if conn.stage == Stage::Closing {
+        if conn.stage == Stage::Closing || conn.eof {
             return;
         }
         if conn.paused || conn.stage == Stage::Leaving || conn.assembler.has_backlog() {
@@ -336,6 +348,35 @@ impl Listener {
             return;
         }
         self.feed(now, id, data, net);
+    }
+
+    /// The peer sends no more.
+    pub(crate) fn end_of_input(&mut self, id: ConnId, net: &mut Vec<NetOp>) {
+        let Some(conn) = self.conns.get_mut(&id) else {
+            return;
+        };
+        conn.eof = true;
+        if conn.in_flight > 0 || conn.assembler.has_backlog() {
+            self.stats.private().connections_drained.add(1);
+        }
+        self.close_if_drained(id, net);
+    }
+
+    /// Whether the peer has stopped sending: its fetches do not wait.
+    pub(crate) fn is_draining(&self, id: ConnId) -> bool {
+        self.conns.get(&id).is_some_and(|conn| conn.eof)
+    }
+
+    fn close_if_drained(&mut self, id: ConnId, net: &mut Vec<NetOp>) {
+        let Some(conn) = self.conns.get_mut(&id).filter(|conn| conn.eof) else {
+            return;
+        };
+        // A last frame that stays incomplete must not abort the requests before it.
+        conn.frame_deadline = None;
+        let drained = conn.in_flight == 0 && !conn.assembler.has_backlog();
+        if drained && !matches!(conn.stage, Stage::Leaving | Stage::Closing) {
+            self.close(id, false, net);
+        }
     }
 
     /// Takes a buffer back that [`Listener::lend_buffers`] lent out. `buf` ends with what arrived.
@@ -362,7 +403,7 @@ impl Listener {
             let Some(conn) = self.conns.get_mut(&id) else {
                 continue;
             };
-            if conn.stage != Stage::Open {
+            if conn.stage != Stage::Open || conn.eof {
                 continue;
             }
             if let Some((buf, len)) = conn.assembler.lend() {
@@ -470,7 +511,13 @@ impl Listener {
                  it are only counted for a while"
             );
         }
-        self.close(id, true, net);
+        match self.conns.get_mut(&id).filter(|conn| conn.in_flight > 0) {
+            Some(conn) => {
+                conn.assembler = Assembler::new(conn.assembler.protocol());
+                self.end_of_input(id, net);
+            }
+            None => self.close(id, true, net),
+        }
     }
 
     fn pause(&mut self, id: ConnId, net: &mut Vec<NetOp>) {
@@ -628,6 +675,7 @@ impl Listener {
     /// Goes on with a paused connection, and with others that wait for room.
     fn proceed(&mut self, now: Now, id: ConnId, net: &mut Vec<NetOp>) {
         self.unpause(now, id, net);
+        self.close_if_drained(id, net);
         self.feed_starved(now, net);
     }
 
@@ -653,6 +701,7 @@ impl Listener {
             if let Some(conn) = self.conns.get_mut(&next) {
                 conn.starved = false;
                 self.unpause(now, next, net);
+                self.close_if_drained(next, net);
             }
             // A large frame may find no room where a small one does.
             misses += usize::from(self.conns.get(&next).is_some_and(|conn| conn.starved));

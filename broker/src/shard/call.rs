@@ -4,6 +4,7 @@ use ringfence_engine::io::ConnId;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{PartitionId, ShardId};
 
+use super::fetch_plan::FetchPlan;
 use crate::error::WireError;
 use crate::event::WorkResult;
 use crate::listener::Seq;
@@ -46,11 +47,9 @@ pub(super) enum CallKind {
         acks: Acks,
         parts: Vec<Option<ProducedPartition>>,
     },
-    Fetch {
-        min_bytes: usize,
-        got: usize,
-        parts: Vec<Option<FetchedPartition<BufSlice>>>,
-    },
+    Fetch(FetchPlan),
+    /// A replica's fetch of records that it has damaged.
+    Lend(Vec<Option<FetchedPartition<BufSlice>>>),
     /// A follower's; what is ready when it is answered.
     Feed(Vec<FetchedPartition<BufSlice>>),
     EpochEnd(Vec<Option<EpochEnd>>),
@@ -65,9 +64,12 @@ pub(super) enum CallKind {
 
 impl Call {
     /// Whether it counts against what another shard may have of ours. A fetch may wait there for long, which is bounded there
-    /// (`queued.max.fetches`): it must not keep producers out.
+    /// (`queued.max.fetches`): it must not keep producers out. Nor is `acks=0` refused, which no client would retry.
     pub(super) fn is_counted(&self) -> bool {
-        !matches!(self.kind, CallKind::Fetch { .. })
+        !matches!(
+            self.kind,
+            CallKind::Fetch(_) | CallKind::Lend(_) | CallKind::Produce { acks: Acks::None, .. }
+        )
     }
 
     /// The owner of an item has too much of ours: the item is answered with a retriable error.
@@ -85,7 +87,6 @@ impl Call {
                     message: String::new(),
                 });
             }
-            CallKind::Fetch { parts, .. } => parts[at] = Some(FetchedPartition::failed(partition, error)),
             CallKind::EpochEnd(parts) => {
                 parts[at] = Some(EpochEnd {
                     partition,
@@ -107,18 +108,20 @@ impl Call {
             CallKind::Repair(parts) => parts[at] = Some(Repaired::failed(partition, error)),
             CallKind::DeleteRecords(parts) => parts[at] = Some(RecordsDeleted::failed(partition, error)),
             CallKind::Producers(parts) => parts[at] = Some(PartitionProducers::failed(partition, error)),
-            CallKind::Feed(_) | CallKind::Admin | CallKind::Producer => {}
+            CallKind::Fetch(_)
+            | CallKind::Lend(_)
+            | CallKind::Feed(_)
+            | CallKind::Admin
+            | CallKind::Producer => {}
         }
     }
 
-    pub(super) fn take(&mut self, result: WorkResult) {
+    /// Takes an owner's response; true when the other owners have to stop waiting.
+    pub(super) fn take(&mut self, result: WorkResult) -> bool {
         match (&mut self.kind, result) {
             (CallKind::Produce { parts, .. }, WorkResult::Produce(results)) => place(parts, results),
-            (CallKind::Fetch { parts, got, .. }, WorkResult::Fetch(results)) => {
-                let bytes = results.iter().flat_map(|(_, part)| &part.records);
-                *got += bytes.map(|piece| piece.len()).sum::<usize>();
-                place(parts, results);
-            }
+            (CallKind::Fetch(plan), WorkResult::Fetch(results)) => return plan.take(results),
+            (CallKind::Lend(parts), WorkResult::Fetch(results)) => place(parts, results),
             (CallKind::EpochEnd(parts), WorkResult::EpochEnd(results)) => place(parts, results),
             (CallKind::ListOffsets(parts), WorkResult::ListOffsets(results)) => place(parts, results),
             (CallKind::Inspect(parts), WorkResult::Inspect(results)) => place(parts, results),
@@ -127,18 +130,7 @@ impl Call {
             (CallKind::Producers(parts), WorkResult::Producers(results)) => place(parts, results),
             (kind, result) => tracing::error!(?kind, ?result, "an answer of another kind than its request"),
         }
-    }
-
-    /// Whether a fetch can be answered although some owners still wait: enough bytes, or an error to tell.
-    pub(super) fn has_enough(&self) -> bool {
-        match &self.kind {
-            CallKind::Fetch {
-                min_bytes,
-                got,
-                parts,
-            } => got >= min_bytes || parts.iter().flatten().any(|part| part.error.is_some()),
-            _ => false,
-        }
+        false
     }
 
     pub(super) fn into_response(self) -> Response<BufSlice> {
@@ -147,7 +139,11 @@ impl Call {
                 partitions: parts.into_iter().flatten().collect(),
                 leaders: Vec::new(),
             }),
-            CallKind::Fetch { parts, .. } => Response::Fetch(FetchAnswer {
+            CallKind::Fetch(plan) => Response::Fetch(FetchAnswer {
+                partitions: plan.finish(),
+                leaders: Vec::new(),
+            }),
+            CallKind::Lend(parts) => Response::Fetch(FetchAnswer {
                 partitions: parts.into_iter().flatten().collect(),
                 leaders: Vec::new(),
             }),

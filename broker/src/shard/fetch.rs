@@ -2,8 +2,8 @@
 //! way ([`super::feed`]), which shares the look at a range with this one.
 //!
 //! Bytes read stay with the task while it waits for more, so a long `min_bytes` wait never reads a range twice.
-//! `max_bytes` is spent in turn: the first range served changes from fetch to fetch, so that one busy partition
-//! starves no other. At least one whole batch is served, however large.
+//! `max_bytes` is spent in the order of the ranges; the first one with records gets a whole batch, however large.
+//! A fetch that a limit cuts short does not wait. [`super::fetch_plan`] applies the limits across shards.
 
 use ringfence_engine::epochs::EpochOf;
 use ringfence_engine::error::ReadError;
@@ -39,8 +39,8 @@ pub(super) struct FetchTask {
     /// Answer as soon as no read is under way.
     hurry: bool,
     parked: bool,
-    /// Part to begin with.
-    first: usize,
+    /// The part whose first batch is served whatever the limits.
+    first: Option<usize>,
     parts: Vec<FetchPart>,
 }
 
@@ -109,7 +109,7 @@ impl FetchTask {
             reading: 0,
             hurry: false,
             parked: false,
-            first: 0,
+            first: None,
             parts: Vec::new(),
         }
     }
@@ -155,13 +155,8 @@ impl Shard {
             }
         }
         task.hurry |= task.parts.iter().any(|part| part.slot.is_none());
-        let (call, deadline, count) = (task.call, task.deadline, task.parts.len());
+        let (call, deadline) = (task.call, task.deadline);
         let key = self.tasks.insert(Task::Fetch(task));
-        if let Some(Task::Fetch(task)) = self.tasks.get_mut(key) {
-            // Each fetch lets another part spend first.
-            self.fetch_turn = self.fetch_turn.wrapping_add(1);
-            task.first = self.fetch_turn % count.max(1);
-        }
         self.fetches.insert(call, key);
         self.deadlines.insert((deadline, key));
         self.pump_fetch(now, key, None, out);
@@ -215,7 +210,7 @@ impl Shard {
         }
     }
 
-    /// Looks at a range before anything is read: role, epoch, divergence, bounds (REPLICATION.md section 2). An error names old
+    /// Looks at a range before anything is read: role, epoch, divergence, bounds. An error names old
     /// epochs that have to be read before the logs can be compared.
     pub(super) fn fetch_part(&self, index: u32, asked: &FetchPartition) -> Result<FetchPart, EpochOf> {
         let mut part = FetchPart::new(index, asked);
@@ -260,10 +255,7 @@ impl Shard {
         let Some(Task::Fetch(task)) = self.tasks.get_mut(key) else {
             return;
         };
-        let count = task.parts.len();
-        let first = task.first;
-        for step in 0..count {
-            let at = (first + step) % count;
+        for at in 0..task.parts.len() {
             self.pump_part(now, key, at, moved, out);
         }
         let Some(Task::Fetch(task)) = self.tasks.get_mut(key) else {
@@ -294,6 +286,7 @@ impl Shard {
         }
         let (id, epoch, next, is_empty) = (part.partition, part.epoch, part.next, part.got == 0);
         let Some(max_bytes) = task.allowance(part) else {
+            task.hurry |= part.got >= part.max_bytes;
             return;
         };
         // Many fetches at once may ask for far more than there is memory: each read takes a quarter of what is left. One batch a fetch always
@@ -327,6 +320,9 @@ impl Shard {
             part: at as u32,
         });
         if let Some(Task::Fetch(task)) = self.tasks.get_mut(key) {
+            if task.got + task.reserved == 0 {
+                task.first = Some(at);
+            }
             task.reading += 1;
             task.reserved += max_bytes;
             self.fetch_bytes += max_bytes;
@@ -407,9 +403,9 @@ impl Shard {
             Ok(read) => {
                 let bytes: usize = read.batches.iter().map(|piece| piece.len()).sum();
                 let part = &mut task.parts[at];
-                // A first batch larger than what was left is served only when nothing else is.
                 let no_room = bytes > part.most || task.got + bytes > task.max_bytes;
-                let oversize = no_room && task.got > 0;
+                let oversize = no_room && (part.got > 0 || task.first != Some(at));
+                task.hurry |= oversize;
                 part.rest = bytes == 0 || oversize;
                 if !part.rest {
                     part.got += bytes;
@@ -451,7 +447,6 @@ impl Shard {
             }
         }
         self.fetch_bytes -= task.got;
-        self.stats.fetched_bytes.add(task.got as u64);
         let results = task
             .parts
             .into_iter()

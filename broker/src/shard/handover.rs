@@ -97,6 +97,18 @@ impl Shard {
         tracing::trace!(%conn, software = %arrival.hello.software, "connection taken over");
     }
 
+    /// The peer sends no more. Brokers repeat their requests on a new connection; a client's are finished.
+    pub(super) fn on_eof(&mut self, conn: ConnId, out: &mut Outbox) {
+        if self.links.has(conn) {
+            out.net.push(NetOp::Close { conn, abort: true });
+        } else if self.peers.contains_key(&conn) {
+            self.listener.close(conn, false, &mut out.net);
+        } else {
+            self.listener.end_of_input(conn, &mut out.net);
+            self.home.hurry_connection(self.id, conn, out);
+        }
+    }
+
     pub(super) fn on_closed(&mut self, now: Now, conn: ConnId, out: &mut Outbox) {
         self.handovers.leaving.remove(&conn);
         if let Some(peer) = self.peers.remove(&conn) {

@@ -10,6 +10,7 @@ use ringfence_engine::types::{LeaderEpoch, Now, PartitionId, ShardId};
 
 use super::call::{Asker, Call, CallKind, Form, errors};
 use super::feed::Place;
+use super::fetch_plan::{FetchLimits, FetchPlan, length};
 use super::kafka::Question;
 use super::table::Table;
 use super::{NodeInfo, Shard};
@@ -110,7 +111,7 @@ impl Home {
             .map(|(_, call)| *call)
             .collect();
         for call in calls {
-            self.hurry(me, call, out);
+            self.stop_waiting(me, call, out);
         }
     }
 
@@ -118,8 +119,19 @@ impl Home {
     pub(super) fn hurry_all(&mut self, me: ShardId, out: &mut Outbox) {
         let calls: Vec<u64> = self.fetches.iter().map(|(_, call)| *call).collect();
         for call in calls {
-            self.hurry(me, call, out);
+            self.stop_waiting(me, call, out);
         }
+    }
+
+    fn stop_waiting(&mut self, me: ShardId, call: u64, out: &mut Outbox) {
+        if let Some(Call {
+            kind: CallKind::Fetch(plan),
+            ..
+        }) = self.calls.get_mut(call)
+        {
+            plan.stop_waiting();
+        }
+        self.hurry(me, call, out);
     }
 
     /// Asks the owners of a fetch to answer. For this shard's own part the mail goes to itself, so that no answer is
@@ -373,6 +385,8 @@ impl Shard {
         } = request;
         let parts = vec![None; batches.len()];
         let call = self.open_call(now, asker, CallKind::Produce { acks, parts });
+        let is_untimed = acks == Acks::None || (acks == Acks::Leader && timeout_ms == 0);
+        let timeout_ms = if is_untimed { u32::MAX } else { timeout_ms };
         let deadline = now.after_ms(u64::from(timeout_ms).min(self.limits.max_request_timeout_ms));
         let shares = self.shares(batches, |batch| (batch.partition, batch.records.len()));
         let make = |batches| WorkKind::Produce { acks, batches };
@@ -412,23 +426,56 @@ impl Shard {
             self.begin_feed(now, peer, place, &request.partitions, out);
             return;
         }
-        let min_bytes = (request.min_bytes as usize).min(max_bytes);
-        let parts = vec![None; request.partitions.len()];
-        let kind = CallKind::Fetch {
-            min_bytes,
-            got: 0,
-            parts,
+        let is_draining = self.listener.is_draining(asker.conn);
+        let limits = FetchLimits {
+            min_bytes: (request.min_bytes as usize).min(max_bytes),
+            max_bytes,
+            deadline: if is_draining { now.mono } else { deadline },
         };
-        let call = self.open_call(now, asker, kind);
+        let rotation = match asker.form {
+            // Kafka clients rotate their partitions themselves.
+            Form::Kafka { .. } => 0,
+            Form::Native { .. } => asker.seq.0 as usize,
+        };
+        let plan = FetchPlan::new(limits, request.partitions, rotation, self.node.shards);
+        let call = self.open_call(now, asker, CallKind::Fetch(plan));
         self.home.fetches.insert((asker.conn, call));
-        let shares = self.shares(request.partitions, |part| (part.partition, ITEM_BYTES));
-        let owners = shares.len().max(1);
-        let make = |parts| WorkKind::Fetch {
-            min_bytes,
-            max_bytes: (max_bytes / owners).max(1),
-            parts,
+        self.continue_call(now, call, out);
+    }
+
+    /// No owner's response is missing: starts the next round of a fetch, or responds.
+    fn continue_call(&mut self, now: Now, key: u64, out: &mut Outbox) {
+        let Some(Call {
+            kind: CallKind::Fetch(plan),
+            owners,
+            ..
+        }) = self.home.calls.get_mut(key)
+        else {
+            return self.settle_call(now, key, out);
         };
-        self.dispatch(now, call, deadline, shares, make, out);
+        let call = CallRef {
+            home: self.id,
+            call: key,
+        };
+        let mut own = None;
+        for (owner, kind) in plan.next_round(now.mono) {
+            owners.push((owner, 0));
+            let work = Work {
+                call,
+                deadline: plan.deadline(),
+                kind,
+            };
+            if owner == self.id {
+                own = Some(work);
+            } else {
+                self.stats.forwarded.add(1);
+                out.mail.push((Peer::Shard(owner), Mail::Work(Box::new(work))));
+            }
+        }
+        match own {
+            Some(work) => self.begin(now, work, out),
+            None => self.settle_call(now, key, out),
+        }
     }
 
     /// A replica has records damaged, and asks for a copy of them.
@@ -440,11 +487,7 @@ impl Shard {
         max_bytes: usize,
         out: &mut Outbox,
     ) {
-        let kind = CallKind::Fetch {
-            min_bytes: 0,
-            got: 0,
-            parts: vec![None; partitions.len()],
-        };
+        let kind = CallKind::Lend(vec![None; partitions.len()]);
         let call = self.open_call(now, asker, kind);
         let shares = self.shares(partitions, |part| (part.partition, ITEM_BYTES));
         let lend = |parts: Vec<(u32, FetchPartition)>| {
@@ -589,10 +632,10 @@ impl Shard {
                 forwarded.parts -= 1;
             }
         }
-        call.take(done.result);
+        let hurries = call.take(done.result);
         if call.owners.is_empty() {
-            self.settle_call(now, key, out);
-        } else if call.has_enough() {
+            self.continue_call(now, key, out);
+        } else if hurries {
             self.home.hurry(self.id, key, out);
         }
     }
@@ -641,7 +684,12 @@ impl Shard {
         }
         let asker = call.asker;
         let is_clients = matches!(asker.form, Form::Native { .. }) && !matches!(call.kind, CallKind::Feed(_));
+        let is_consumer = matches!(call.kind, CallKind::Fetch(_));
         let mut response = call.into_response();
+        if is_consumer && let Response::Fetch(fetched) = &response {
+            let bytes = fetched.partitions.iter().map(|part| length(&part.records) as u64);
+            self.stats.fetched_bytes.add(bytes.sum());
+        }
         for error in errors(&response) {
             self.stats.error(error);
         }

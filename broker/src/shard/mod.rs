@@ -12,6 +12,7 @@ mod call;
 mod epochs;
 mod feed;
 mod fetch;
+mod fetch_plan;
 mod follow;
 mod handover;
 mod heal;
@@ -43,7 +44,7 @@ use ringfence_engine::types::{LeaderEpoch, Now, PartitionId, ShardId, TopicId};
 use crate::config::{HostPort, Limits};
 use crate::error::WireError;
 use crate::event::{CallRef, Event, Mail, News, Outbox, Peer, Work, WorkDone, WorkKind, WorkResult};
-use crate::listener::{Listener, Protocol};
+use crate::listener::{ConnectionQuota, Listener, Protocol};
 use crate::metadata::catalog::Topic;
 use crate::metadata::records::PartitionRecord;
 use crate::native::{BrokerInfo, ClusterId, NodeId};
@@ -267,8 +268,6 @@ pub struct Shard {
     /// When all partitions are reviewed again and what is damaged is healed; and those that cannot wait so long.
     review_all_at: u64,
     restless: BTreeSet<PartitionId>,
-    /// Counts fetches, for turns.
-    fetch_turn: usize,
     /// Bytes that fetches hold here, or may when their reads come back.
     fetch_bytes: usize,
     orders: Orders,
@@ -330,7 +329,6 @@ impl Shard {
             large_told_until: 0,
             review_all_at: 0,
             restless: BTreeSet::new(),
-            fetch_turn: 0,
             fetch_bytes: 0,
             orders: Orders::default(),
             producer_ids: 0..0,
@@ -341,6 +339,11 @@ impl Shard {
             events: Vec::new(),
             stats,
         }
+    }
+
+    /// Counts connections together with the other shards.
+    pub(crate) fn share_connection_quota(&mut self, quota: ConnectionQuota) {
+        self.listener.share_quota(quota);
     }
 
     /// When [`Event::Tick`] is due although nothing happened, in monotonic nanoseconds.
@@ -423,6 +426,7 @@ impl Shard {
                 };
                 self.listener.accepted(now, conn, peer, protocol, &mut out.net);
             }
+            NetEvent::Received { conn, data: [] } => self.on_eof(conn, out),
             NetEvent::Received { conn, data } if self.links.has(conn) => {
                 self.on_link_bytes(now, conn, data, out);
             }

@@ -37,6 +37,7 @@ use crate::config::{Config, Cores, HostPort, MetadataChoice, is_loopback};
 use crate::controller;
 use crate::event::{Event, Mail, News, Outbox, Peer};
 use crate::fault::{self, Plan};
+use crate::listener::ConnectionQuota;
 use crate::metadata::MetadataError;
 use crate::metadata::catalog::{Boot, Catalog, Start, TopicLimits, boot, cluster_id};
 use crate::metadata::embedded::Embedded;
@@ -244,9 +245,11 @@ pub fn serve(config: &Config, faults: Option<Plan>) -> Result<(), ServeError> {
     let buffers = store_config(config, ShardId(0)).buffer_bytes() * u64::from(shards);
     limit_memory(usize::try_from(buffers).unwrap_or(usize::MAX));
     let ring = RingConfig::new(data.path());
+    let connections = ConnectionQuota::new(config.limits.max_connections);
     for (((core, endpoint), stats), shard) in cores.into_iter().zip(endpoints).zip(stats).zip(0..) {
         let id = ShardId(shard);
         let setup = ShardSetup {
+            connections: connections.clone(),
             id,
             core,
             ring: ring.clone(),
@@ -658,6 +661,7 @@ fn panic_text(panic: &(dyn Any + Send)) -> &str {
 }
 
 struct ShardSetup {
+    connections: ConnectionQuota,
     id: ShardId,
     core: usize,
     ring: RingConfig,
@@ -698,6 +702,7 @@ fn run_shard(setup: ShardSetup, news: &Sender<ThreadNews>) -> Result<(), ServeEr
     affinity::set_thread_affinity([setup.core]).map_err(|error| ServeError::Cores(error.to_string()))?;
     let mut reactor = Reactor::new(&setup.ring).map_err(|source| ServeError::Ring { shard: id, source })?;
     reactor.attach(&setup.endpoint);
+    reactor.report_eof();
     if let Some(plan) = &setup.faults {
         reactor.inject(injector(id, plan));
     }
@@ -715,6 +720,7 @@ fn run_shard(setup: ShardSetup, news: &Sender<ThreadNews>) -> Result<(), ServeEr
         control: shards,
         out: Outbox::default(),
     };
+    driver.shard.share_connection_quota(setup.connections);
     driver.tell_faults();
     let suspects = driver.shard.suspects();
     if !suspects.is_empty() {

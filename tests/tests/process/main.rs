@@ -6,6 +6,7 @@ mod bad_days;
 mod bad_input;
 mod cluster;
 mod commands;
+mod connections;
 mod damage;
 mod faults;
 mod gone;

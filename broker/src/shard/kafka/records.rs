@@ -131,9 +131,16 @@ impl Shard {
         let errors = places.iter().flat_map(|topic| &topic.partitions);
         let refused = errors.filter_map(|(_, at)| at.err()).next();
         let silence = (acks == Some(Acks::None)).then_some(Silence { refused });
+        // As in Kafka, the timeout bounds the wait for other replicas, not the local write.
+        let is_timed =
+            acks == Some(Acks::All) && batches.iter().any(|batch| self.has_followers(batch.partition));
         let produce = Produce {
             acks: acks.unwrap_or(Acks::All),
-            timeout_ms: at_least_0(request.timeout_ms),
+            timeout_ms: if is_timed {
+                at_least_0(request.timeout_ms)
+            } else {
+                u32::MAX
+            },
             batches,
         };
         let knows = asked.header.version >= PRODUCE_KNOWS_STORAGE_ERROR;
@@ -147,6 +154,12 @@ impl Shard {
         self.ask_kafka_silently(now, asked, vec![Request::Produce(produce)], tell, silence, out);
     }
 
+    fn has_followers(&self, at: PartitionId) -> bool {
+        let topic = self.topics.by_id.get(&at.topic);
+        let record = topic.and_then(|topic| topic.partitions.get(at.index as usize));
+        record.is_some_and(|record| record.isr.len() > 1)
+    }
+
     pub(super) fn kafka_fetch(
         &mut self,
         now: Now,
@@ -154,7 +167,8 @@ impl Shard {
         mut request: FetchRequest,
         out: &mut Outbox,
     ) {
-        if request.session != 0 {
+        // Epochs -1 and 0 are full fetches, whatever the session id.
+        if !matches!(request.session_epoch, -1 | 0) {
             let answer = FetchResponse {
                 error: WireError::FetchSessionIdNotFound.code(),
                 ..FetchResponse::default()

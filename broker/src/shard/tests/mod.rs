@@ -7,6 +7,7 @@ mod healing;
 mod kafka;
 mod leaders;
 mod replicas;
+mod request_limits;
 mod rig;
 mod stalls;
 

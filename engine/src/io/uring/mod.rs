@@ -279,6 +279,14 @@ impl Reactor {
         self.net.stop_listening(&mut self.ring);
     }
 
+    /// Leaves it to the caller to close connections, so that it can finish the requests that it has received.
+    ///
+    /// When a peer closes or resets its connection, an empty [`NetEvent::Received`] follows its last bytes. Bytes that
+    /// cannot be sent any more are dropped and reported as [`NetEvent::Sent`].
+    pub fn report_eof(&mut self) {
+        self.net.report_eof();
+    }
+
     /// Takes a network operation; the next turn submits it. Operations on dead connections do nothing.
     pub fn submit_net(&mut self, op: NetOp) {
         self.net.submit(&mut self.ring, op);

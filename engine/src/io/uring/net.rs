@@ -144,6 +144,12 @@ impl SendFlight {
         !self.iovecs.is_empty()
     }
 
+    /// Drops everything queued and returns its length.
+    fn discard(&mut self) -> usize {
+        let queued: usize = self.bufs.drain(..).map(|buf| buf.len()).sum();
+        queued - std::mem::take(&mut self.skip)
+    }
+
     /// Takes off `count` bytes that were sent.
     fn advance(&mut self, mut count: usize) {
         while let Some(first) = self.bufs.front() {
@@ -167,6 +173,8 @@ struct Conn {
     fill: Option<Fill>,
     manner: Manner,
     paused: bool,
+    /// The peer sends no more, and the caller knows.
+    eof: bool,
     send: Box<SendFlight>,
 }
 
@@ -232,6 +240,8 @@ pub(super) struct NetDriver {
     ready: VecDeque<Ready>,
     /// Connections whose next receive waits for what the caller says to the last one.
     lull: Vec<Key>,
+    /// See [`super::Reactor::report_eof`].
+    reports_eof: bool,
 }
 
 type Handler<'h> = dyn FnMut(NetEvent<'_>) + 'h;
@@ -258,7 +268,12 @@ impl NetDriver {
             buffers,
             ready: VecDeque::new(),
             lull: Vec::new(),
+            reports_eof: false,
         }
+    }
+
+    pub(super) fn report_eof(&mut self) {
+        self.reports_eof = true;
     }
 
     /// Receives again on the connections that waited for the caller; to be called before the ring is entered.
@@ -408,9 +423,9 @@ impl NetDriver {
     }
 
     fn insert(&mut self, fd: OwnedFd) -> Key {
-        // Refused only by sockets that are not TCP, which then have no delay to switch off.
-        if let Err(error) = socket::set_no_delay(&fd) {
-            tracing::debug!(%error, "TCP_NODELAY");
+        // Refused only by sockets that are not TCP, which need neither option.
+        if let Err(error) = socket::set_tcp_options(&fd) {
+            tracing::debug!(%error, "TCP_NODELAY or SO_KEEPALIVE");
         }
         self.conns.insert(Conn {
             fd,
@@ -419,6 +434,7 @@ impl NetDriver {
             fill: None,
             manner: Manner::Multishot,
             paused: false,
+            eof: false,
             send: SendFlight::new(),
         })
     }
@@ -431,7 +447,7 @@ impl NetDriver {
         if conn.phase == Phase::Flushing && conn.all_sent() {
             conn.begin_close();
         }
-        let open = conn.phase == Phase::Open;
+        let open = conn.phase == Phase::Open && !conn.eof;
         let wanted = open && !conn.paused;
         let stale = match conn.receive {
             Receive::Armed => !wanted || conn.fill.is_some(),
@@ -488,10 +504,9 @@ impl NetDriver {
                 _ => self.arm_accept(ring, index as u16),
             }
         }
-        // A peer that is gone already needs no connection.
-        if let Some(fd) = socket
-            && let Ok(peer) = socket::peer_addr(&fd)
-        {
+        if let Some(fd) = socket {
+            // After a reset there is no peer address, but what the peer sent can still be read.
+            let peer = socket::peer_addr(&fd).unwrap_or(SocketAddr::from(([0; 4], 0)));
             let key = self.insert(fd);
             let (conn, listener) = (conn_id(key), index as u16);
             handler(NetEvent::Accepted { conn, listener, peer });
@@ -524,11 +539,19 @@ impl NetDriver {
                     take_data(key, conn, data, handler);
                 }
             }
-            // The peer sends no more. What it asked for before is still answered.
-            0 if phase == Phase::Open => conn.set_phase(Phase::Flushing),
-            0 if phase == Phase::Flushing => {}
             errno if errno == -libc::ENOBUFS => ring.stats.out_of_buffers += 1,
             errno if [-libc::ECANCELED, -libc::EINTR, -libc::EAGAIN].contains(&errno) => {}
+            0 if phase == Phase::Flushing => {}
+            // The next shard reads the end again.
+            _ if self.reports_eof && phase == Phase::Releasing => conn.eof = true,
+            _ if self.reports_eof && phase == Phase::Open => {
+                conn.eof = true;
+                handler(NetEvent::Received {
+                    conn: conn_id(key),
+                    data: &[],
+                });
+            }
+            0 if phase == Phase::Open => conn.set_phase(Phase::Flushing),
             _ => conn.begin_close(),
         }
         self.give_back(cqe);
@@ -562,6 +585,14 @@ impl NetDriver {
                 });
             }
             errno if errno == -libc::EINTR || errno == -libc::EAGAIN => ring.stats.resubmitted += 1,
+            // The peer reads no more, but requests that it sent may still be in the socket.
+            _ if self.reports_eof && conn.phase == Phase::Open => {
+                socket::shut_down(&conn.fd);
+                handler(NetEvent::Sent {
+                    conn: conn_id(key),
+                    bytes: conn.send.discard(),
+                });
+            }
             _ => conn.begin_close(),
         }
         if conn.phase == Phase::Closing {

@@ -36,9 +36,10 @@ pub(super) fn listen(addr: SocketAddr) -> io::Result<OwnedFd> {
     Ok(fd)
 }
 
-/// Sends small writes at once.
-pub(super) fn set_no_delay(fd: &OwnedFd) -> io::Result<()> {
-    set(fd, libc::IPPROTO_TCP, libc::TCP_NODELAY)
+/// Sends small writes at once, and detects peers that vanished.
+pub(super) fn set_tcp_options(fd: &OwnedFd) -> io::Result<()> {
+    set(fd, libc::IPPROTO_TCP, libc::TCP_NODELAY)?;
+    set(fd, libc::SOL_SOCKET, libc::SO_KEEPALIVE)
 }
 
 fn set(fd: &OwnedFd, level: i32, option: i32) -> io::Result<()> {

@@ -1,0 +1,46 @@
+//! `max.connections`, counted over all shards: the kernel and clients do not spread connections evenly.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use super::Protocol;
+
+/// A limit on open connections. Clones share the count.
+#[derive(Debug, Clone)]
+pub(crate) struct ConnectionQuota {
+    max: usize,
+    open: Arc<AtomicUsize>,
+}
+
+/// Counts as one connection until it is dropped.
+#[derive(Debug)]
+pub(super) struct Permit(Arc<AtomicUsize>);
+
+impl ConnectionQuota {
+    pub(crate) fn new(max: usize) -> ConnectionQuota {
+        ConnectionQuota {
+            max,
+            open: Arc::default(),
+        }
+    }
+
+    pub(super) fn limit(&self, protocol: Protocol) -> usize {
+        match protocol {
+            // Applications that leak connections must leave some to other brokers.
+            Protocol::Kafka => self.max - self.max / 8,
+            Protocol::Native => self.max,
+        }
+    }
+
+    pub(super) fn acquire(&self, protocol: Protocol) -> Option<Permit> {
+        let before = self.open.fetch_add(1, Ordering::Relaxed);
+        let permit = Permit(Arc::clone(&self.open));
+        (before < self.limit(protocol)).then_some(permit)
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
