@@ -57,7 +57,7 @@ struct Row {
     files: u64,
     bytes: u64,
     flips: u64,
-    /// Of those, flips of bytes that nobody reads: only one in [`UNREAD`] was tried.
+    /// Flips that were not run because nothing reads their byte; not counted in `flips`.
     unread: u64,
     noticed: u64,
     /// Everything was served and nothing was said.
@@ -73,12 +73,6 @@ struct Row {
 }
 
 impl Row {
-    fn add_unread(&mut self) {
-        self.flips += 1;
-        self.unread += 1;
-        self.silent += 1;
-    }
-
     fn add(&mut self, outcome: &Outcome) {
         self.flips += 1;
         self.noticed += u64::from(outcome.noticed);
@@ -177,7 +171,7 @@ impl Tally {
             "files",
             "bytes",
             "flips",
-            "unread",
+            "not run",
             "noticed",
             "silent",
             "costly",
@@ -241,7 +235,7 @@ fn flip_byte(args: &Args, image: &Whole, file: &ImageFile, pos: u64, tally: &Mut
     let count = || tally.lock().expect("counting does not panic");
     for bit in args.bits_of(pos) {
         if args.at.is_none() && !file.is_read(pos) && !chance.is_multiple_of(UNREAD) {
-            count().rows.entry(file.kind).or_default().add_unread();
+            count().rows.entry(file.kind).or_default().unread += 1;
             continue;
         }
         let twice = args.at.is_some() || chance.is_multiple_of(TWICE);

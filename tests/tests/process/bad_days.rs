@@ -292,7 +292,25 @@ fn low_memlock() {
     let mut wrapper: Vec<&str> = if is_root() { NOBODY.to_vec() } else { Vec::new() };
     wrapper.extend(["prlimit", "--memlock=4096:4096"]);
     let setup = for_nobody(&dir, &wrapper);
-    assert_refused(&setup, &["memlock"]);
+    // Some kernels charge rings to the memlock limit and others do not: the probe shows which kind this is.
+    let probe = dir.path().join("ring-probe");
+    fs::copy(env!("CARGO_BIN_EXE_ring-probe"), &probe).expect("the probe can be copied");
+    let mut command = std::process::Command::new(wrapper[0]);
+    let probed = command.args(&wrapper[1..]).arg(probe).arg(dir.path()).output();
+    let probed = probed.expect("the probe runs");
+    if !probed.status.success() {
+        let error = String::from_utf8_lossy(&probed.stderr);
+        assert!(error.contains("MEMLOCK"), "{error}");
+        return assert_refused(&setup, &["memlock"]);
+    }
+    let f = Fixture {
+        broker: setup.start(),
+        dir,
+    };
+    let mut native = f.connect();
+    let p = partition(native.create_topic("t", 1, &[]).expect("a good topic"), 0);
+    native.produce(p, &plain(&[b"served"])).expect("a good batch");
+    assert_eq!(values(&mut native, p), [b"served"]);
 }
 
 #[test]
