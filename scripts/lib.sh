@@ -19,18 +19,16 @@ install_for() {
     DEBIAN_FRONTEND=noninteractive apt-get install -y -qq "$@" >/dev/null
 }
 
-# build PROFILE PROGRAM...: compiles programs of this project. The development build has all of them, and the tests: a part of it would have other
-# features of its libraries, and compile them again for minutes.
+# build PROFILE PROGRAM...: compiles these programs, unless RINGFENCE_BUILT says that the caller has.
 build() {
-    local profile=$1 programs=()
+    local profile=$1
     shift
-    if [[ $profile == dev ]]; then
-        programs=(--workspace --bins --tests)
-    else
-        programs=("${@/#/--bin=}")
-    fi
-    [[ $# == 0 || -x target/${profile/dev/debug}/$1 ]] || echo "compiling; the first time that takes minutes" >&2
-    cargo build --quiet --locked --profile "$profile" "${programs[@]}"
+    [[ -z ${RINGFENCE_BUILT:-} ]] || return 0
+    local targets=("${@/#/--bin=}")
+    # One small test selects the dependency features of the test build, so nothing is compiled twice.
+    [[ $profile != dev ]] || targets+=(--test descriptors)
+    [[ -x target/${profile/dev/debug}/$1 ]] || echo "compiling; the first time that takes minutes" >&2
+    cargo build --quiet --locked --workspace --profile "$profile" "${targets[@]}"
 }
 
 # need_rust: cargo in reach, and what it runs besides: a linker, and protoc with its own files for the client of etcd.
