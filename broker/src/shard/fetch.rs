@@ -296,6 +296,8 @@ impl Shard {
             return;
         }
         let most = max_bytes.min(room).max(1);
+        // Reads under way may bring less than they reserved.
+        let may_get_more = task.reserved > 0 && most < part.max_bytes.saturating_sub(part.got);
         let leader = match self.leading(id, epoch) {
             Ok(state) => state.leader(),
             Err(error) => {
@@ -314,7 +316,11 @@ impl Shard {
             }
             return;
         }
-        let max_bytes = most.min(self.expected_bytes(id, next, limit));
+        let expected = self.expected_bytes(id, next, limit);
+        if may_get_more && most < expected {
+            return;
+        }
+        let max_bytes = most.min(expected);
         let token = self.store_calls.insert(StoreCall::Read {
             task: key,
             part: at as u32,
