@@ -217,10 +217,17 @@ impl Members {
 
     /// Starts a node again that was killed.
     pub fn restart(&mut self, node: u32) {
+        self.restart_together(&[node]);
+    }
+
+    /// Starts several nodes before it waits for any of them.
+    pub fn restart_together(&mut self, nodes: &[u32]) {
         let linked = self.linked;
-        let broker = self.node(node);
-        *broker = spawn(&broker.setup, linked);
-        broker.wait_ready();
+        for node in nodes {
+            let broker = self.node(*node);
+            *broker = spawn(&broker.setup, linked);
+        }
+        nodes.iter().for_each(|node| self.node(*node).wait_ready());
     }
 
     /// Who leads a partition, as the controller says.

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId};
 
+use crate::canary::Mutant;
 use crate::error::WireError;
 use crate::metadata::Version;
 use crate::metadata::records::BrokerRecord;
@@ -36,7 +37,9 @@ struct Arrival {
     wiped: bool,
     /// Partitions that may have lost their last records.
     suspect: BTreeSet<PartitionId>,
-    /// Partitions that its earlier life led.
+    /// Its boot generation is not above the previous one, so leaders cannot tell the two incarnations apart.
+    rewound: bool,
+    /// Partitions that need a new leader epoch to fence its previous incarnation.
     void: BTreeSet<PartitionId>,
 }
 
@@ -52,12 +55,16 @@ pub(super) struct Broker {
     pub(super) version: Version,
     /// Monotonic nanoseconds.
     heard_at: u64,
+    /// The first heartbeat of this incarnation in this term.
+    first_heard_at: Option<u64>,
+    /// Its session's connection closed after its last heartbeat.
+    disconnected: bool,
     /// The records of its partitions were right once in this life. Until then what it has lost must not be forgotten, though it
     /// falls silent or starts again: *it arrives with an empty disk, restarts, and its places would be those of the full one*.
     admitted: bool,
     arrival: Arrival,
-    /// Partitions whose last records may have gone with its power. It has to catch up with who was there, or to be compared with others.
-    cut: BTreeSet<PartitionId>,
+    /// Partitions that it has neither caught up in nor won a [comparison](super::comparison) of since an unclean shutdown.
+    unverified: BTreeSet<PartitionId>,
     fenced: Vec<ShardId>,
     /// Copies that take no records, and the latest epochs in which they may have told a leader how far they go.
     suspect: BTreeMap<PartitionId, LeaderEpoch>,
@@ -72,6 +79,22 @@ impl Broker {
     /// Whether the data directory of who speaks has what this life left there. One that was put back to an earlier state counts as another.
     fn is_on_disk_of(&self, request: &SessionRequest) -> bool {
         self.disk == request.disk && (self.life == 0 || request.lives.contains(&self.life))
+    }
+
+    /// Whether `request` comes from another process while this incarnation may still be running.
+    fn excludes(&self, now: u64, session: u64, request: &SessionRequest) -> bool {
+        let may_be_running = match self.standing {
+            Standing::Known => true,
+            Standing::Gone => false,
+            _ => now < self.heard_at + session,
+        };
+        let is_same = self.info.generation == request.broker.generation;
+        // A clone presents the same directory as a restart does. A probe cannot show that the previous process ended once the next one
+        // listens at its address.
+        let is_restart = (&self.info.host, self.info.port) == (&request.broker.host, request.broker.port)
+            && (self.disconnected || self.standing == Standing::Known);
+        let is_owner = is_same || is_restart || Mutant::CloneDisplacesOwner.is_on();
+        may_be_running && !(is_owner && self.is_on_disk_of(request))
     }
 
     fn is_there(&self) -> bool {
@@ -123,6 +146,8 @@ pub(super) enum Heard {
 #[derive(Debug, Default)]
 pub(super) struct Brokers {
     all: BTreeMap<u32, Broker>,
+    /// A process was refused in this term because its node id was taken.
+    contested: bool,
 }
 
 impl Brokers {
@@ -145,9 +170,11 @@ impl Brokers {
             standing: Standing::Known,
             version,
             heard_at: 0,
+            first_heard_at: None,
+            disconnected: false,
             admitted: true,
             arrival: Arrival::default(),
-            cut: BTreeSet::new(),
+            unverified: BTreeSet::new(),
             fenced: Vec::new(),
             suspect: BTreeMap::new(),
         };
@@ -163,25 +190,21 @@ impl Brokers {
                 return Heard::Refused(WireError::NotController, message);
             }
             let same_disk = known.is_on_disk_of(request);
-            // One that was not heard of since this term began has its chance first: *a second process with its number speaks before it, and its
-            // place goes to an empty disk*.
-            let has_chance = match known.standing {
-                Standing::Known => true,
-                Standing::Gone => false,
-                _ => now < known.heard_at + session,
-            };
-            if !same_disk && has_chance {
+            if known.excludes(now, session, request) {
+                self.contested = true;
                 let BrokerInfo { host, port, .. } = &known.info;
                 let message = format!(
-                    "node {node} runs at {host}:{port} with another data directory, or a later state of this one; choose another \
-                     node.id"
+                    "node {node} already runs at {host}:{port}, with another data directory or another copy of this one; stop that \
+                     process, or choose another node.id and an empty data directory"
                 );
                 return Heard::Refused(WireError::DuplicateBrokerRegistration, message);
             }
             let goes_on = known.admitted || known.standing == Standing::Arriving;
             if known.info.generation == request.broker.generation && same_disk && goes_on {
                 known.heard_at = now;
-                let first = known.standing == Standing::Known;
+                known.disconnected = false;
+                let first = known.first_heard_at.is_none();
+                known.first_heard_at.get_or_insert(now);
                 let changed = known.go_on(request);
                 return if first {
                     Heard::Known
@@ -190,6 +213,13 @@ impl Brokers {
                 };
             }
         }
+        self.register(now, request);
+        Heard::New
+    }
+
+    /// Replaces whatever incarnation was known with the one that sent `request`.
+    fn register(&mut self, now: u64, request: &SessionRequest) {
+        let node = request.broker.node.0;
         let earlier = self.all.remove(&node);
         let version = earlier.as_ref().map_or(Version(0), |earlier| earlier.version);
         let mut lost = Arrival {
@@ -197,10 +227,14 @@ impl Brokers {
                 .as_ref()
                 .is_some_and(|earlier| !earlier.is_on_disk_of(request)),
             suspect: request.suspect.iter().map(|copy| copy.partition).collect(),
+            rewound: earlier
+                .as_ref()
+                .is_some_and(|earlier| earlier.info.generation >= request.broker.generation),
             void: BTreeSet::new(),
         };
         if let Some(earlier) = earlier.filter(|earlier| !earlier.admitted) {
             lost.wiped |= earlier.arrival.wiped;
+            lost.rewound |= earlier.arrival.rewound;
             lost.suspect.extend(earlier.arrival.suspect);
         }
         let mut broker = Broker {
@@ -210,15 +244,24 @@ impl Brokers {
             standing: Standing::Gone,
             version,
             heard_at: now,
+            first_heard_at: Some(now),
+            disconnected: false,
             admitted: false,
             arrival: lost,
-            cut: BTreeSet::new(),
+            unverified: BTreeSet::new(),
             fenced: request.fenced.clone(),
             suspect: suspects(request),
         };
         broker.enter(Standing::Arriving);
         self.all.insert(node, broker);
-        Heard::New
+    }
+
+    /// Notes that the session connection of an incarnation closed. Returns the broker if that is its current one.
+    pub(super) fn disconnect(&mut self, node: u32, generation: u64) -> Option<&BrokerInfo> {
+        let broker = self.all.get_mut(&node);
+        let broker = broker.filter(|broker| broker.info.generation == generation)?;
+        broker.disconnected = true;
+        Some(&broker.info)
     }
 
     /// Whether who speaks was taken for gone in this very life.
@@ -231,34 +274,31 @@ impl Brokers {
         })
     }
 
-    /// Partitions that an earlier life of an arriving broker led.
+    /// These partitions need a new leader epoch before the broker is admitted.
     pub(super) fn depose(&mut self, node: u32, led: impl Iterator<Item = PartitionId>) {
         if let Some(broker) = self.all.get_mut(&node) {
             broker.arrival.void = led.collect();
         }
     }
 
-    /// Partitions of which a broker may have lost its last records with its power.
-    pub(super) fn doubt(&mut self, node: u32, cut: impl Iterator<Item = PartitionId>) {
+    /// Marks replicas as unverified.
+    pub(super) fn doubt(&mut self, node: u32, partitions: impl Iterator<Item = PartitionId>) {
         if let Some(broker) = self.all.get_mut(&node) {
-            broker.cut.extend(cut);
+            broker.unverified.extend(partitions);
         }
     }
 
-    /// A new epoch of a partition has begun; `led` by somebody, unless nobody can.
-    pub(super) fn led_anew(&mut self, at: PartitionId, led: bool) {
+    /// A new epoch of a partition has begun.
+    pub(super) fn led_anew(&mut self, at: PartitionId) {
         for broker in self.all.values_mut() {
             broker.arrival.void.remove(&at);
-            if led {
-                broker.cut.remove(&at);
-            }
         }
     }
 
-    /// What a replica may have lost with its power counts no more.
+    /// Marks a replica as verified. A write that completes before admission may have been decided for the previous incarnation.
     pub(super) fn trust(&mut self, node: u32, at: PartitionId) {
-        if let Some(broker) = self.all.get_mut(&node) {
-            broker.cut.remove(&at);
+        if let Some(broker) = self.all.get_mut(&node).filter(|broker| broker.admitted) {
+            broker.unverified.remove(&at);
         }
     }
 
@@ -303,17 +343,19 @@ impl Brokers {
             .collect()
     }
 
-    /// Whether any broker that lives has spoken in this term.
+    /// Whether any broker that lives has spoken in this term. A refused one counts: if all were restored or moved, all are refused until the
+    /// controller gives up on their previous incarnations.
     pub(super) fn is_anyone_heard(&self) -> bool {
         let heard = |broker: &Broker| broker.is_there() && broker.standing != Standing::Known;
-        self.all.values().any(heard)
+        self.contested || self.all.values().any(heard)
     }
 
-    /// Whether fewer than half of those that should be there were heard since `since`, in monotonic nanoseconds.
-    pub(super) fn hears_few(&self, since: u64) -> bool {
+    /// Whether fewer than half of the brokers were heard since `since`, in monotonic nanoseconds. Lost ones count if they are `expected` back.
+    pub(super) fn hears_few(&self, since: u64, expected: &[u32]) -> bool {
         let there = || self.all.values().filter(|broker| broker.is_there());
         let heard = there().filter(|broker| broker.heard_at >= since);
-        heard.count() * 2 < there().count()
+        let lost = expected.iter().filter(|node| !self.is_alive(**node));
+        heard.count() * 2 < there().count() + lost.count()
     }
 
     /// Nobody could be heard for a while, because nobody listened: that is not held against them.
@@ -390,14 +432,31 @@ impl Brokers {
         self.there(node, at).is_some()
     }
 
-    /// Whether the last records of a replica may have gone with the power.
-    pub(super) fn is_cut(&self, node: u32, at: PartitionId) -> bool {
-        self.get(node).is_some_and(|broker| broker.cut.contains(&at))
+    /// When this controller first heard the broker's current incarnation.
+    pub(super) fn first_heard_at(&self, node: u32) -> Option<u64> {
+        self.get(node)?.first_heard_at
+    }
+
+    /// Whether an arriving broker reuses a boot generation.
+    pub(super) fn is_rewound(&self, node: u32) -> bool {
+        self.get(node).is_some_and(|broker| broker.arrival.rewound)
+    }
+
+    /// Whether an arriving broker needs a new leader epoch of the partition.
+    pub(super) fn awaits_epoch(&self, node: u32, at: PartitionId) -> bool {
+        self.alive(node)
+            .is_some_and(|broker| broker.arrival.void.contains(&at))
+    }
+
+    /// Whether a replica may lack records that it had acknowledged.
+    pub(super) fn is_unverified(&self, node: u32, at: PartitionId) -> bool {
+        self.get(node)
+            .is_some_and(|broker| broker.unverified.contains(&at))
     }
 
     /// The same of any of its replicas.
     pub(super) fn is_in_doubt(&self, node: u32) -> bool {
-        self.get(node).is_some_and(|broker| !broker.cut.is_empty())
+        self.get(node).is_some_and(|broker| !broker.unverified.is_empty())
     }
 
     /// The latest epoch in which a copy that shall begin anew may have told a leader how far it goes.

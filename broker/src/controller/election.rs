@@ -6,6 +6,7 @@
 use ringfence_engine::types::{LeaderEpoch, PartitionId};
 
 use super::brokers::Brokers;
+use super::comparison::{Verdict, candidates};
 use super::restored::begin_again;
 use super::suspects::is_replaceable;
 use crate::canary::{self, Canary};
@@ -61,8 +62,8 @@ pub(super) struct Causes<'a> {
     pub(super) floor: u32,
     /// The replicas that it shall have; none takes an unfinished move back.
     pub(super) target: Option<&'a [u32]>,
-    /// Those that were in sync were compared: these have most.
-    pub(super) fullest: Option<&'a [u32]>,
+    /// The result of comparing the replicas' logs.
+    pub(super) fullest: Option<&'a Verdict>,
 }
 
 /// What the record of a partition should be.
@@ -88,11 +89,14 @@ pub(super) fn settled(
     if let Some(wish) = wish {
         set_isr(&mut next, wish.granted(record, brokers, at), least);
     }
-    let compared = causes.fullest.filter(|_| record.leader.is_none());
-    if let Some(fullest) = compared {
-        keep_fullest(&mut next, fullest);
+    let verdict = causes
+        .fullest
+        .filter(|verdict| applies(verdict, record, at, brokers));
+    if let Some(verdict) = verdict {
+        let winners = record.replicas.iter().filter(|node| verdict.isr.contains(node));
+        set_isr(&mut next, winners.copied().collect(), least);
     }
-    keep_who_is_there(&mut next, at, settings, brokers);
+    keep_who_is_there(&mut next, &record.isr, at, settings, brokers);
     next.dropping
         .retain(|node| brokers.knows(*node) && !causes.dropped.contains(node));
     if let Some(target) = causes.target {
@@ -100,8 +104,8 @@ pub(super) fn settled(
     }
     let finished = finish_reassignment(&mut next);
     let begins = finished || is_epoch_awaited(&next, at, brokers);
-    let doubtful = compared.is_none() && is_doubtful(&next, at, brokers);
-    choose_leader(&mut next, at, brokers, causes.wanted, least, (begins, doubtful));
+    choose_leader(&mut next, at, brokers, causes.wanted, least, begins);
+    next.unclean |= next.leader.is_some() && verdict.is_some_and(|verdict| verdict.unclean);
     let_go(&mut next, brokers, least);
     // However many things happened, it is one change. A wish that is refused is one, too: until the leader hears of a newer record it
     // counts who it asked for. *Node 3 leaves, is in step and asked for, and stops: no acknowledgement would come any more.*
@@ -117,38 +121,30 @@ pub(super) fn has_lost_tail(record: &PartitionRecord, settings: &TopicSettings, 
     record.has_nobody() && (settings.durability == Durability::Memory || floor > 0)
 }
 
-/// Whether nobody is there who surely has everything, and several may: the power went everywhere. They have to be compared, for a disk may have lost
-/// what it had promised to keep. *Nodes 1, 2 and 3 have record 9, and it is acknowledged. After a power cut node 1 lacks it, and would lead: the
-/// others would cut it off.*
+/// Whether a leaderless partition has a live candidate that only a [comparison](super::comparison) can elect.
 pub(super) fn is_doubtful(record: &PartitionRecord, at: PartitionId, brokers: &Brokers) -> bool {
-    let places = record.isr.iter().chain(&record.eligible);
-    let places = places.filter(|node| brokers.is_alive(**node));
-    places.clone().count() > 1
-        && places.clone().any(|node| brokers.is_cut(*node, at))
-        && !canary::has(Canary::CutReplicaLeads)
+    candidates(record).any(|node| brokers.is_alive(node) && brokers.is_unverified(node, at))
 }
 
-/// Of those that were in sync, these have everything that is left.
-fn keep_fullest(record: &mut PartitionRecord, fullest: &[u32]) {
-    let places = |node: &u32| record.isr.contains(node) || record.eligible.contains(node);
-    let kept = record.replicas.iter().copied();
-    record.isr = kept
-        .filter(|node| places(node) && fullest.contains(node))
-        .collect();
-    record.eligible.clear();
+/// Whether nothing has invalidated a verdict since the replicas reported.
+fn applies(verdict: &Verdict, record: &PartitionRecord, at: PartitionId, brokers: &Brokers) -> bool {
+    let may_lead = |node: &u32| record.replicas.contains(node) && brokers.may_lead(*node, at);
+    verdict.leader_epoch == record.leader_epoch && verdict.isr.iter().all(may_lead)
 }
 
-/// Whether a copy waits for a new epoch to begin anew ([`super::suspects`]).
+/// Whether a replica needs a new epoch: to be refilled ([`super::suspects`]), or to fence its previous incarnation.
 fn is_epoch_awaited(record: &PartitionRecord, at: PartitionId, brokers: &Brokers) -> bool {
     record.replicas.iter().any(|node| {
         let spoke = brokers.spoke_in(*node, at);
-        spoke.is_some_and(|epoch| epoch.0 >= record.leader_epoch) && is_replaceable(record, *node)
+        brokers.awaits_epoch(*node, at)
+            || (spoke.is_some_and(|epoch| epoch.0 >= record.leader_epoch) && is_replaceable(record, *node))
     })
 }
 
-/// Who is gone leaves the in-sync set; who lost what its place stands for is not eligible either.
+/// Removes lost and unverified replicas from the ISR. Those known to lack records are not eligible either.
 fn keep_who_is_there(
     record: &mut PartitionRecord,
+    stored_isr: &[u32],
     at: PartitionId,
     settings: &TopicSettings,
     brokers: &Brokers,
@@ -156,22 +152,19 @@ fn keep_who_is_there(
     let only = record.replicas.len() == 1;
     // A damaged copy is better than none: of the only one, what is whole is served.
     let lost = |node: u32| brokers.has_lost(node, at) && (!only || brokers.is_wiped(node));
-    // Who was there all the time has everything: who lost its power catches up with it.
-    let witness = record
-        .isr
-        .iter()
-        .any(|node| brokers.is_there(*node, at) && !lost(*node) && !brokers.is_cut(*node, at));
-    let lost = |node: u32| lost(node) || (witness && brokers.is_cut(node, at));
+    // A replica that joins with this change has caught up or won a comparison.
+    let joins = |node: u32| !stored_isr.contains(&node) && !brokers.is_arriving(node);
+    let is_complete = |node: u32| !lost(node) && (!brokers.is_unverified(node, at) || joins(node));
     // A leader whose copy takes no records serves what it has until another one can lead.
     let heir = record
         .isr
         .iter()
-        .any(|node| brokers.may_lead(*node, at) && !lost(*node));
+        .any(|node| brokers.may_lead(*node, at) && is_complete(*node));
     let tired = record.leader.filter(|_| !heir);
     let mut isr = record.isr.clone();
     isr.retain(|node| {
         let serves = only || tired == Some(*node);
-        !lost(*node) && (brokers.is_there(*node, at) || (serves && brokers.is_alive(*node)))
+        is_complete(*node) && (brokers.is_there(*node, at) || (serves && brokers.is_alive(*node)))
     });
     // What was acknowledged from memory is gone with the process. When that happened to all, they are asked ([`has_lost_tail`]).
     let mut places = record.isr.iter().chain(&record.eligible).copied();
@@ -299,7 +292,7 @@ fn choose_leader(
     brokers: &Brokers,
     wanted: Option<Wanted>,
     least: u32,
-    (begins, doubtful): (bool, bool),
+    begins: bool,
 ) {
     let stays = record
         .leader
@@ -316,13 +309,13 @@ fn choose_leader(
             }
         }
         (stays, _) => {
+            let mut unverified = record.eligible.clone();
+            unverified.retain(|node| brokers.is_unverified(*node, at));
             // Who has only just come needs a moment more than the others.
-            let live = |node: u32| {
-                !doubtful && (brokers.may_lead(node, at) || (only && brokers.may_serve(node, at)))
-            };
-            let arriving = |node: u32| !doubtful && brokers.is_arriving(node) && !brokers.has_lost(node, at);
+            let live = |node: u32| brokers.may_lead(node, at) || (only && brokers.may_serve(node, at));
+            let arriving = |node: u32| brokers.is_arriving(node) && !brokers.has_lost(node, at);
             let ready = record.isr.iter().any(|node| live(*node));
-            let able = |node: u32| live(node) || (!ready && arriving(node));
+            let able = |node: u32| !unverified.contains(&node) && (live(node) || (!ready && arriving(node)));
             // A leader that wants to leave goes on until a replica in sync can take over.
             if stays.is_none() || record.isr.iter().any(|node| able(*node)) {
                 elect(record, able, least);

@@ -13,9 +13,11 @@ mod answers;
 mod balance;
 mod brokers;
 mod changes;
+mod comparison;
 mod deletion;
 pub mod election;
 mod figures;
+pub(crate) mod history;
 pub mod partition_machine;
 mod placement;
 pub mod records;
@@ -48,6 +50,7 @@ use answers::Sessions;
 use balance::Balance;
 use brokers::{Brokers, Heard};
 use changes::{Changes, Item};
+use comparison::{Verdict, is_candidate};
 use deletion::Deletion;
 use election::{Wanted, Wish};
 pub use figures::{Figures, Occasion};
@@ -177,8 +180,8 @@ pub struct Controller {
     /// Where partitions shall be; nowhere takes a move back.
     moves: BTreeMap<PartitionId, Vec<u32>>,
     surveys: BTreeMap<PartitionId, Survey>,
-    /// What came of those among replicas that were in sync: who has most.
-    fullest: BTreeMap<PartitionId, Vec<u32>>,
+    /// Results of log comparisons that are not written yet.
+    fullest: BTreeMap<PartitionId, Verdict>,
     /// Partitions that nobody leads though their topic would have anybody, and when that comes to pass.
     leaderless: BTreeMap<PartitionId, u64>,
     writes: Writes,
@@ -510,7 +513,10 @@ impl Controller {
             Heard::Known => {
                 if request.rebooted {
                     // The controller before may have ended while it compared them.
-                    self.doubt_places(node, |record| record.leader.is_none());
+                    self.doubt_places(node, |record| {
+                        record.eligible.contains(&node)
+                            || (record.leader.is_none() && is_candidate(record, node))
+                    });
                 }
                 self.warm = true;
                 self.in_doubt |= self.brokers.is_in_doubt(node);
@@ -521,7 +527,11 @@ impl Controller {
             Heard::New => {
                 self.arrive(node);
                 if request.rebooted {
-                    self.doubt_places(node, |_| true);
+                    tracing::info!(
+                        node,
+                        "no clean shutdown: its replicas lead only after catching up, or after a comparison with the other eligible ones"
+                    );
+                    self.doubt_places(node, |record| record.replicas.contains(&node));
                 }
             }
         }
@@ -548,35 +558,37 @@ impl Controller {
 
     /// A new life of a broker: what the last one led has to begin anew, and what it lost must be known first.
     fn arrive(&mut self, node: u32) {
-        let led = self.topics.values().flat_map(|held| {
-            let partitions = (0u32..).zip(&held.topic.partitions);
-            let led = partitions.filter(|(_, record)| record.leader == Some(node));
-            led.map(|(index, _)| PartitionId {
-                topic: held.topic.id,
-                index,
-            })
-        });
-        let led: Vec<PartitionId> = led.collect();
-        self.brokers.depose(node, led.into_iter());
+        let hosted = self.partitions_where(|record| record.replicas.contains(&node));
+        self.discard_comparisons(&hosted);
+        let void = match self.brokers.is_rewound(node) {
+            true => hosted,
+            false => self.partitions_where(|record| record.leader == Some(node)),
+        };
+        self.brokers.depose(node, void.into_iter());
         let chunks = self.touch(node);
         self.waiters.retain(|waiter| !waiter.admits(node));
         self.waiters.push(Waiter::admission(node, chunks));
     }
 
-    /// A broker had its power cut: the places that it has in these partitions may be worth less than they say.
+    /// Marks a broker's replicas of these partitions as unverified, where there are others to verify them against.
     fn doubt_places(&mut self, node: u32, concerned: impl Fn(&PartitionRecord) -> bool) {
-        let cut = self.topics.values().flat_map(|held| {
-            let partitions = (0u32..).zip(&held.topic.partitions);
-            let places = partitions.filter(|(_, record)| {
-                (record.isr.contains(&node) || record.eligible.contains(&node)) && concerned(record)
-            });
-            places.map(|(index, _)| PartitionId {
-                topic: held.topic.id,
+        if !canary::has(Canary::CutReplicaLeads) {
+            let partitions = self.partitions_where(|record| record.replicas.len() > 1 && concerned(record));
+            self.brokers.doubt(node, partitions.into_iter());
+        }
+    }
+
+    fn partitions_where(&self, matches: impl Fn(&PartitionRecord) -> bool) -> Vec<PartitionId> {
+        let found = self.topics().flat_map(|topic| {
+            let records = (0u32..)
+                .zip(&topic.partitions)
+                .filter(|(_, record)| matches(record));
+            records.map(|(index, _)| PartitionId {
+                topic: topic.id,
                 index,
             })
         });
-        let cut: Vec<PartitionId> = cut.collect();
-        self.brokers.doubt(node, cut.into_iter());
+        found.collect()
     }
 
     /// A broker is in session again, or stands otherwise than before.
@@ -609,11 +621,10 @@ impl Controller {
         chunks
     }
 
-    fn probe(&self, node: u32, generation: u64, out: &mut Outbox) {
-        let broker = self.brokers.get(node);
-        if let Some(broker) = broker.filter(|broker| broker.info.generation == generation) {
+    fn probe(&mut self, node: u32, generation: u64, out: &mut Outbox) {
+        if let Some(broker) = self.brokers.disconnect(node, generation) {
             out.push(Effect::Probe {
-                broker: broker.info.clone(),
+                broker: broker.clone(),
             });
         }
     }
@@ -651,7 +662,7 @@ impl Controller {
     /// signs of life, so who has said nothing for half a session's time counts as silent.
     fn is_cut_off(&self, now: u64) -> bool {
         let since = now.saturating_sub(self.session_ns() / 2);
-        self.brokers.hears_few(since) && !canary::has(Canary::DecidesAlone)
+        self.brokers.hears_few(since, &self.away()) && !canary::has(Canary::DecidesAlone)
     }
 
     /// Leaves the decision to a node that hears more brokers, if there is one. *The switch port of the controller's host fails, but not its way to the store. It

@@ -129,13 +129,13 @@ impl Records {
         }
     }
 
-    /// Whether nothing that a node has is in doubt: it left the in-sync set of each partition, or that has a leader. The controller tells its
+    /// Whether nothing that a node has is in doubt: each replica is either in sync with a leader, or cannot be elected. The controller tells its
     /// records to nobody whose arrival they do not take into account.
     #[must_use]
     pub fn vouch_for(&self, node: u32) -> bool {
         let mut records = self.topics.values().flat_map(|topic| &topic.partitions);
         records.all(|record| {
-            record.leader.is_some() || !(record.isr.contains(&node) || record.eligible.contains(&node))
+            !record.eligible.contains(&node) && (record.leader.is_some() || !record.isr.contains(&node))
         })
     }
 

@@ -1,8 +1,10 @@
 //! Timelines of a controller, with a store in memory.
 
 mod deletion;
+mod isolation;
 mod moves;
 mod rig;
+mod stale;
 mod takeover;
 mod upkeep;
 

@@ -160,7 +160,7 @@ impl Controller {
 
     /// Brokers that take no partitions now but are expected back: *a topic made while one restarts would have a copy less for ever*. Who
     /// holds nothing while others do was emptied, to be taken away.
-    fn away(&self) -> Vec<u32> {
+    pub(super) fn away(&self) -> Vec<u32> {
         let homes = nodes(&self.homes());
         let mut away: Vec<u32> = self
             .brokers

@@ -4,16 +4,17 @@
 //! says so, and where the topic does (`unclean.leader.election.enable`), a session's time after its partition lost its leader. It also
 //! happens when nobody is known to have everything, with `durability=memory` because all who were in sync started anew, or after etcd was restored ([`super::restored`]): as soon as all replicas are back, or the wait for them is over.
 
-use std::collections::BTreeMap;
+use ringfence_engine::types::PartitionId;
 
-use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
-
+use super::comparison::{self, Reports, is_candidate};
 use super::election::{Wanted, has_lost_tail, is_doubtful};
 use super::{ChunkId, Controller, MS, chunk_of};
 use crate::native::ReplicaEnd;
 
 /// Replicas have so long to answer.
 const PATIENCE_NS: u64 = 2_000 * MS;
+/// A comparison that can do without a replica waits at most this many session timeouts for it.
+const GRACE_SESSIONS: u64 = 3;
 
 /// Who is asked, and whose word counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,8 +23,8 @@ pub(super) enum Among {
     Present,
     /// All live replicas; only that of all of them.
     Everybody,
-    /// The live ones that were in sync, all of them: one of those that have most is no unclean choice.
-    InSync,
+    /// All that can lead, for a [`comparison`]; every candidate among them must respond.
+    Electable,
 }
 
 /// Ends of replicas, as far as they are known.
@@ -31,18 +32,22 @@ pub(super) enum Among {
 pub(super) struct Survey {
     among: Among,
     asked: Vec<u32>,
-    told: BTreeMap<u32, (Option<LeaderEpoch>, Offset)>,
+    /// The survey is void in any other epoch.
+    leader_epoch: u32,
+    told: Reports,
     until: u64,
 }
 
 impl Survey {
-    /// Who has most, if that is known in the end; `None` while somebody may still answer.
-    fn fullest(&self, now: u64) -> Option<Vec<u32>> {
-        let complete = self.asked.iter().all(|node| self.told.contains_key(node));
-        let counts = complete || self.among == Among::Present;
-        let most = self.told.values().max().filter(|_| counts);
-        let fullest = self.told.iter().filter(|(_, end)| Some(*end) == most);
-        (complete || now >= self.until).then(|| fullest.map(|(node, _)| *node).collect())
+    fn missing(&self) -> impl Iterator<Item = u32> {
+        self.asked
+            .iter()
+            .copied()
+            .filter(|node| !self.told.contains(*node))
+    }
+
+    fn is_complete(&self) -> bool {
+        self.missing().next().is_none()
     }
 }
 
@@ -53,16 +58,18 @@ impl Controller {
             return;
         };
         let all = record.replicas.iter().copied();
-        let asked = all.filter(|node| {
-            let in_sync = record.isr.contains(node) || record.eligible.contains(node);
-            self.brokers.may_serve(*node, at) && (in_sync || among != Among::InSync)
+        let asked = all.filter(|node| match among {
+            Among::Electable => self.brokers.may_lead(*node, at),
+            Among::Present | Among::Everybody => self.brokers.may_serve(*node, at),
         });
+        let leader_epoch = record.leader_epoch;
         let asked: Vec<u32> = asked.collect();
         asked.iter().for_each(|node| self.sessions.ask(*node, at));
         let survey = Survey {
             among,
             asked,
-            told: BTreeMap::new(),
+            leader_epoch,
+            told: Reports::default(),
             until: now + PATIENCE_NS,
         };
         self.surveys.insert(at, survey);
@@ -82,7 +89,7 @@ impl Controller {
             let among = topic.zip(record).and_then(|(topic, record)| {
                 let lost_tail = has_lost_tail(record, &topic.settings, self.restored.floor);
                 match topic.settings.unclean || lost_tail {
-                    _ if is_doubtful(record, at, &self.brokers) => Some(Among::InSync),
+                    _ if self.is_comparison_due(at) => Some(Among::Electable),
                     // Who has to be there for it is there only now and then.
                     true if due == u64::MAX => Some(Among::Everybody),
                     true => Some(Among::Present),
@@ -94,6 +101,8 @@ impl Controller {
                 let again = if due == u64::MAX { u64::MAX } else { again };
                 self.leaderless.insert(at, again);
                 self.survey(now, at, among);
+            } else if record.is_some_and(|record| is_doubtful(record, at, &self.brokers)) {
+                self.leaderless.insert(at, u64::MAX);
             }
         }
     }
@@ -105,24 +114,47 @@ impl Controller {
             return false;
         };
         let can_say = |node: &u32| self.brokers.may_serve(*node, at);
-        let all_can = match is_doubtful(record, at, &self.brokers) {
-            true => {
-                let places = record.isr.iter().chain(&record.eligible);
-                places.filter(|node| self.brokers.is_alive(**node)).all(can_say)
+        let all_can = self.is_comparison_due(at)
+            || (has_lost_tail(record, settings, self.restored.floor) && record.replicas.iter().all(can_say));
+        all_can
+            && record.leader.is_none()
+            && !self.surveys.contains_key(&at)
+            && !self.fullest.contains_key(&at)
+    }
+
+    fn is_comparison_due(&self, at: PartitionId) -> bool {
+        let grace = (GRACE_SESSIONS * self.session_ns()).min(self.settings.recovery_wait_ms * MS);
+        self.record(at)
+            .filter(|record| is_doubtful(record, at, &self.brokers))
+            .and_then(|record| comparison::due_at(record, at, &self.brokers, grace))
+            .is_some_and(|due| due <= self.stepped_at)
+    }
+
+    /// Restarts the comparisons of partitions after one of their brokers restarted: its log may differ from what it reported.
+    pub(super) fn discard_comparisons(&mut self, partitions: &[PartitionId]) {
+        for at in partitions {
+            self.fullest.remove(at);
+            if self
+                .surveys
+                .get(at)
+                .is_some_and(|survey| survey.among == Among::Electable)
+            {
+                self.surveys.remove(at);
             }
-            false => {
-                has_lost_tail(record, settings, self.restored.floor) && record.replicas.iter().all(can_say)
-            }
-        };
-        all_can && !self.surveys.contains_key(&at)
+        }
     }
 
     /// A broker told how far its replicas go.
     pub(super) fn on_ends(&mut self, node: u32, ends: &[ReplicaEnd]) {
-        for end in ends {
-            self.sessions.told(node, end.partition);
-            if let Some(survey) = self.surveys.get_mut(&end.partition) {
-                survey.told.insert(node, (end.epoch, end.end));
+        for report in ends.chunk_by(|a, b| a.partition == b.partition) {
+            let at = report[0].partition;
+            self.sessions.told(node, at);
+            if let Some(survey) = self
+                .surveys
+                .get_mut(&at)
+                .filter(|survey| survey.asked.contains(&node))
+            {
+                survey.told.insert(node, report);
             }
         }
     }
@@ -132,22 +164,35 @@ impl Controller {
         let ended = self
             .surveys
             .iter()
-            .filter_map(|(at, survey)| Some((*at, survey.among, survey.fullest(now)?)));
-        for (at, among, fullest) in ended.collect::<Vec<_>>() {
-            self.surveys.remove(&at);
-            let Some(first) = fullest.last().copied() else {
-                continue;
-            };
-            match among {
-                Among::InSync => {
-                    self.fullest.insert(at, fullest);
-                }
-                Among::Present | Among::Everybody => {
-                    self.wanted.insert(at, Wanted::Unclean(first));
-                }
+            .filter(|(_, survey)| survey.is_complete() || now >= survey.until);
+        for at in ended.map(|(at, _)| *at).collect::<Vec<_>>() {
+            if let Some(survey) = self.surveys.remove(&at) {
+                self.conclude(at, &survey);
             }
-            self.dirty.insert(chunk_of(at));
         }
+    }
+
+    fn conclude(&mut self, at: PartitionId, survey: &Survey) {
+        let Some(record) = self
+            .record(at)
+            .filter(|record| record.leader_epoch == survey.leader_epoch)
+        else {
+            return;
+        };
+        match survey.among {
+            Among::Electable if survey.missing().any(|node| is_candidate(record, node)) => return,
+            Among::Everybody if !survey.is_complete() => return,
+            Among::Electable => {
+                let verdict = survey.told.verdict(record);
+                self.fullest.extend(verdict.map(|verdict| (at, verdict)));
+            }
+            Among::Present | Among::Everybody => {
+                let longest = survey.told.longest(|_| true).pop();
+                self.wanted
+                    .extend(longest.map(|node| (at, Wanted::Unclean(node))));
+            }
+        }
+        self.dirty.insert(chunk_of(at));
     }
 
     /// Whether a survey of a chunk's partitions is under way.

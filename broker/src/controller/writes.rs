@@ -323,7 +323,7 @@ impl Controller {
                 wanted: self.wanted.remove(&at),
                 dropped: &dropped,
                 target: target.as_deref(),
-                fullest: fullest.as_deref(),
+                fullest: fullest.as_ref(),
             };
             let next = settled(record, at, &topic.settings, &self.brokers, &causes);
             let lost_tail = has_lost_tail(&next, &topic.settings, self.restored.floor);
@@ -511,10 +511,13 @@ impl Controller {
     }
 
     fn admit(&mut self, node: u32, generation: u64, version: Version) {
-        if self
-            .brokers
-            .get(node)
-            .is_some_and(|broker| broker.info.generation == generation)
+        // A restored directory can repeat the generation.
+        let is_superseded = self.waiters.iter().any(|waiter| waiter.admits(node));
+        if !is_superseded
+            && self
+                .brokers
+                .get(node)
+                .is_some_and(|broker| broker.info.generation == generation)
         {
             self.brokers.admit(node, version);
             self.came_back(node);
@@ -551,7 +554,7 @@ impl Controller {
                 }
             }
             if old.leader_epoch != record.leader_epoch {
-                self.brokers.led_anew(at, record.leader.is_some());
+                self.brokers.led_anew(at);
                 tell_election(&held.topic.name, index, &record);
             }
             self.balance.saw(self.stepped_at, at, &record);

@@ -12,9 +12,10 @@ use thiserror::Error;
 
 use super::assignment::check_added;
 use super::records::{
-    BOOT, BootRecord, CHUNK, CLUSTER, ClusterRecord, FOLLOWED, FollowedRecord, PRODUCER_IDS, PartitionChunk,
-    PartitionRecord, ProducerIdRecord, TOMBSTONES, TOPICS, Tombstone, TopicRecord, decode, encode, fetch,
-    partitions_key, partitions_prefix, tombstone_key, topic_id, topic_key,
+    BOOT, BootRecord, CHUNK, CLEAN_SHUTDOWN, CLUSTER, CleanShutdownRecord, ClusterRecord, FOLLOWED,
+    FollowedRecord, PRODUCER_IDS, PartitionChunk, PartitionRecord, ProducerIdRecord, TOMBSTONES, TOPICS,
+    Tombstone, TopicRecord, decode, encode, fetch, partitions_key, partitions_prefix, tombstone_key,
+    topic_id, topic_key,
 };
 use super::{Commit, MetadataError, MetadataStore, Transaction, Version};
 use crate::config::{TopicConfig, TopicConfigError, TopicNameError, TopicSettings, check_topic_name};
@@ -300,7 +301,9 @@ pub fn boot(store: &mut impl MetadataStore, start: Start<'_>) -> Result<Boot, Me
             reason: format!("boot counter {} is used up", record.starts),
         });
     }
-    record.begin(start.life, start.machine);
+    let shutdown = fetch::<CleanShutdownRecord>(store, CLEAN_SHUTDOWN)?;
+    let was_clean = shutdown.is_some_and(|(shutdown, _)| shutdown.starts == record.starts);
+    record.restart(start.life, start.machine, was_clean);
     transaction.guard(BOOT, version);
     transaction.put(BOOT, encode(&record));
     match store.commit(transaction)? {
@@ -529,7 +532,8 @@ impl<S: MetadataStore> Catalog<S> {
         Ok(Arc::new(topic))
     }
 
-    /// A block of producer ids that no one else gets, durable before it is returned.
+    /// The next block of this directory's counter, durable before it is returned. [`ProducerIds`](super::producer_ids::ProducerIds) maps it
+    /// to ids.
     ///
     /// # Errors
     /// When the store fails, someone else took a block at the same time, or the ids are used up.
@@ -577,6 +581,12 @@ impl<S: MetadataStore> Catalog<S> {
         };
         record.settle();
         self.note(BOOT, encode(record))
+    }
+
+    /// Records that this incarnation acknowledges nothing more: a copy of the directory that has this record is complete.
+    pub(crate) fn record_clean_shutdown(&mut self) -> Result<(), MetadataError> {
+        let starts = self.epoch.0;
+        self.note(CLEAN_SHUTDOWN, encode(CleanShutdownRecord { starts }))
     }
 
     fn note(&mut self, key: &str, value: Vec<u8>) -> Result<(), MetadataError> {

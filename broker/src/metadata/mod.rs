@@ -10,6 +10,7 @@ pub mod catalog;
 pub mod embedded;
 pub mod etcd;
 pub mod memory;
+pub mod producer_ids;
 pub mod records;
 
 use thiserror::Error;

@@ -7,6 +7,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::{MetadataError, MetadataStore, Version};
+use crate::canary::Mutant;
 use crate::config::TopicConfig;
 
 /// Partitions described by one record (REPLICATION.md section 5).
@@ -16,6 +17,8 @@ pub const CHUNK: u32 = 128;
 pub const CLUSTER: &str = "cluster";
 /// Key of [`BootRecord`].
 pub const BOOT: &str = "boot";
+/// Key of [`CleanShutdownRecord`], in a broker's own store.
+pub(super) const CLEAN_SHUTDOWN: &str = "clean-shutdown";
 /// Key of [`ProducerIdRecord`].
 pub const PRODUCER_IDS: &str = "producer-ids";
 /// Key of who is the controller of a cluster: its own bytes, there while its lease lasts.
@@ -85,7 +88,7 @@ pub struct BootRecord {
     /// The machine's run in which it started last, as its kernel names it.
     #[serde(default)]
     pub machine: String,
-    /// The machine started anew since the cluster vouched for what is here: the last records that its disk promised to keep may be gone.
+    /// It started without a clean shutdown since the cluster last verified its replicas, so they may lack acknowledged records.
     #[serde(default)]
     pub rebooted: bool,
     /// Random numbers of the last lives of a cluster's node, back to the last one that the cluster vouched for.
@@ -109,11 +112,28 @@ impl BootRecord {
         self.starts += 1;
     }
 
+    /// Like [`BootRecord::begin`], given whether the previous incarnation recorded a clean shutdown. Without one the directory may be a
+    /// snapshot of that incarnation, whether or not the machine rebooted.
+    pub fn restart(&mut self, life: u64, machine: &str, was_clean: bool) {
+        let is_unverified = self.rebooted || (self.starts > 0 && !was_clean);
+        self.begin(life, machine);
+        if !Mutant::SnapshotTrusted.is_on() {
+            self.rebooted = is_unverified;
+        }
+    }
+
     /// The cluster knows this life, and all that it has was compared or caught up.
     pub fn settle(&mut self) {
         self.rebooted = false;
         self.lives.drain(..self.lives.len().saturating_sub(1));
     }
+}
+
+/// The last clean shutdown of a broker in a cluster.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct CleanShutdownRecord {
+    /// [`BootRecord::starts`] of the incarnation that shut down.
+    pub(super) starts: u32,
 }
 
 /// Producer ids given out.
@@ -388,6 +408,17 @@ mod tests {
         record.settle();
         record.begin(6, "");
         assert!(record.rebooted, "it is not known");
+    }
+
+    #[test]
+    fn only_a_verified_directory_that_was_shut_down_cleanly_is_trusted() {
+        let mut record = BootRecord::default();
+        record.restart(1, "a", false);
+        record.restart(2, "b", true);
+        assert!(!record.rebooted);
+        record.restart(3, "b", false);
+        record.restart(4, "b", true);
+        assert!(record.rebooted);
     }
 
     #[test]

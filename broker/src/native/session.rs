@@ -31,7 +31,7 @@ layout! {
         pub fenced: Vec<ShardId>,
         /// Its copies that take no records.
         pub suspect: Vec<SuspectCopy>,
-        /// The machine started anew before this life: the last records that its disk promised to keep may be gone with the power.
+        /// It started without a clean shutdown and its replicas are not verified yet: they may lack acknowledged records.
         pub rebooted: bool,
         /// Random numbers of this life, which is the last one, and of those before it back to the last one that was in the cluster: a data
         /// directory that was put back to an earlier state does not know what it lacks.
@@ -40,7 +40,8 @@ layout! {
         pub wanted: Vec<IsrWanted>,
         /// What it has deleted since it was last answered.
         pub dropped: Vec<PartitionsDropped>,
-        /// Answers to [`SessionAnswer::asked`].
+        /// Answers to [`SessionAnswer::asked`]. The last entry of a partition is its log end; the log start (without an epoch) and the
+        /// ends of earlier epochs may precede it.
         pub ends: Vec<ReplicaEnd>,
     }
 

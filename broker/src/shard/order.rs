@@ -11,11 +11,12 @@ use super::epochs::Curious;
 use super::partition::{Partition, Role};
 use super::session::OUT_OF_TOUCH;
 use super::{Life, Map, STOP_PATIENCE_MS, Shard, StoreCall};
+use crate::controller::history;
 use crate::error::WireError;
 use crate::event::{Mail, News, Order, Outbox, Peer};
 use crate::metadata::catalog::Topic;
 use crate::metadata::records::PartitionRecord;
-use crate::native::{self, NodeId, PartitionStanding, ReplicaEnd, ShardStanding};
+use crate::native::{self, NodeId, PartitionStanding, ShardStanding};
 use crate::replica::leader::Leader;
 use crate::stats::{CutCause, METRICS};
 
@@ -248,10 +249,11 @@ impl Shard {
     /// How far the logs of replicas go, for an election among those that are left.
     fn tell_ends(&mut self, now: Now, partitions: &[PartitionId], out: &mut Outbox) {
         let mut ends = Vec::new();
+        let depth = history::MAX_EPOCH_ENDS / partitions.len().max(1);
         let (me, shards) = (self.id, self.node.shards);
         for id in partitions.iter().filter(|id| id.shard(shards) == me) {
             match self.store.last_record_epoch(*id) {
-                Ok(epoch) => ends.extend(self.replica_end(*id, epoch)),
+                Ok(epoch) => ends.extend(history::report(&self.store, *id, epoch, depth)),
                 Err(Unread) => {
                     self.read_epochs(now, *id, EpochOf::LastRecord, Curious::Controller, out);
                 }
@@ -265,19 +267,10 @@ impl Shard {
     /// The epoch of a replica's last record was read. One that cannot be is told as none: any other replica comes first.
     pub(super) fn on_end_read(&self, id: PartitionId, out: &mut Outbox) {
         let epoch = self.store.last_record_epoch(id).ok().flatten();
-        if let Some(end) = self.replica_end(id, epoch) {
-            out.mail.push((Peer::Control, Mail::News(News::Ends(vec![end]))));
+        let ends = history::report(&self.store, id, epoch, 0);
+        if !ends.is_empty() {
+            out.mail.push((Peer::Control, Mail::News(News::Ends(ends))));
         }
-    }
-
-    fn replica_end(&self, partition: PartitionId, epoch: Option<LeaderEpoch>) -> Option<ReplicaEnd> {
-        let view = self.store.view(partition)?;
-        // What is not synced yet may be gone before the election is over: the controller asks again.
-        (view.durable_end >= view.log_end).then_some(ReplicaEnd {
-            partition,
-            epoch,
-            end: view.log_end,
-        })
     }
 
     /// Of the copies that go while their topic stays, some may go because they take no records: what they had is filled in again

@@ -10,8 +10,10 @@ mod connections;
 mod damage;
 mod faults;
 mod gone;
+mod isolation;
 mod kafka;
 mod kills;
+mod stale;
 mod topics;
 
 use ringfence_engine::types::{PartitionId, TopicId};

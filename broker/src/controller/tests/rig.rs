@@ -16,6 +16,7 @@ use crate::native::{
 pub(super) struct Mind {
     pub(super) generation: u64,
     pub(super) disk: u8,
+    pub(super) port: u16,
     pub(super) leaving: bool,
     pub(super) fenced: bool,
     pub(super) suspect: Vec<SuspectCopy>,
@@ -101,6 +102,11 @@ impl Rig {
 
     /// A new life of a broker, on this disk.
     pub(super) fn start(&mut self, node: u32, disk: u8) {
+        if let Some(mind) = self.brokers.get(&node).filter(|mind| !mind.mute) {
+            // The previous process closes its connection; the probe finds the new one listening.
+            let generation = mind.generation;
+            self.step(Event::Hung { node, generation });
+        }
         let mind = self.brokers.entry(node).or_default();
         let mut lives = std::mem::take(&mut mind.lives);
         if mind.disk != disk {
@@ -275,7 +281,7 @@ impl Rig {
                 node: NodeId(node),
                 generation: mind.generation,
                 host: "h".into(),
-                port: 1,
+                port: mind.port,
                 shards: 1,
                 kafka_host: String::new(),
                 kafka_port: 0,

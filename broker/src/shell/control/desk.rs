@@ -4,7 +4,6 @@
 //! of it, and every answer waits until each shard has made its part durable.
 
 use std::collections::{BTreeSet, HashMap};
-use std::ops::Range;
 use std::sync::Arc;
 
 use ringfence_engine::error::{CommandError, FenceReason};
@@ -19,10 +18,11 @@ use crate::error::WireError;
 use crate::event::{News, Order};
 use crate::metadata::assignment::of_new;
 use crate::metadata::catalog::{Catalog, NewTopic, Topic, TopicError};
+use crate::metadata::producer_ids::ProducerIds;
 use crate::metadata::records::{FollowedRecord, PartitionRecord};
 use crate::metadata::{ControllerEpoch, MetadataError, MetadataStore};
 use crate::native::{
-    AlterTopic, ClusterInfo, CreateTopic, DeleteTopic, DiskId, NodeId, PartitionInfo, PartitionStanding,
+    AlterTopic, ClusterInfo, CreateTopic, DeleteTopic, NodeId, PartitionInfo, PartitionStanding,
     PartitionsDropped, Refusal, Request, Response, SessionAnswer, ShardStanding, SuspectCopy, TopicCreated,
     TopicDeletion, TopicDescription, TopicListed, TopicName, TopicSetting,
 };
@@ -77,8 +77,8 @@ pub(super) struct Desk<S> {
     suspects: Suspects,
     /// The cluster vouches for what this node has, and that is written down.
     is_settled: bool,
-    /// Upper half of the producer ids that a member of a cluster gives out: by its disk, which remembers them.
-    own_ids: Option<i64>,
+    /// Chosen when the first block is needed.
+    producer_ids: Option<ProducerIds>,
     /// New topics whose makers are answered when the shards here serve them.
     made: Vec<(Asker, TopicCreated)>,
     node: NodeInfo,
@@ -109,7 +109,7 @@ impl<S: MetadataStore> Desk<S> {
             dropped: Vec::new(),
             suspects: Suspects::default(),
             is_settled: false,
-            own_ids: None,
+            producer_ids: None,
             made: Vec::new(),
             node,
             epoch,
@@ -189,16 +189,28 @@ impl<S: MetadataStore> Desk<S> {
         self.followed
     }
 
-    /// The node is a member of a cluster from now on, with this data directory.
+    /// The node is a member of a cluster from now on.
     ///
     /// # Errors
     /// When its metadata cannot be read.
-    pub(super) fn join(&mut self, disk: DiskId) -> Result<(), MetadataError> {
+    pub(super) fn join(&mut self) -> Result<(), MetadataError> {
         self.followed = self.catalog.followed()?;
         self.records = Some(Records::after(ControllerEpoch(self.followed.epoch)));
-        let [a, b, c, d, ..] = disk.0;
-        self.own_ids = Some(i64::from(u32::from_be_bytes([a, b, c, d]) >> 1));
         Ok(())
+    }
+
+    /// Whether the cluster has verified every replica here since the start.
+    pub(super) fn is_verified(&self) -> bool {
+        self.is_settled
+    }
+
+    /// Records that every shard has stopped.
+    pub(super) fn shut_down(&mut self) {
+        if self.records.is_some()
+            && let Err(error) = self.catalog.record_clean_shutdown()
+        {
+            tracing::warn!(%error, "cannot record the clean shutdown; the next start treats it as a crash");
+        }
     }
 
     /// The controller's records changed: the shards shall follow them.
@@ -209,13 +221,24 @@ impl<S: MetadataStore> Desk<S> {
     pub(super) fn on_records(
         &mut self,
         controller: NodeId,
+        mut answer: SessionAnswer,
+        orders: &mut Orders,
+    ) -> Result<(), MetadataError> {
+        let asked = std::mem::take(&mut answer.asked);
+        self.apply_records(controller, answer, orders)?;
+        // After the records: a shard reports only on partitions that it knows.
+        if !asked.is_empty() {
+            orders.extend(self.shards().map(|shard| (shard, Order::Ends(asked.clone()))));
+        }
+        Ok(())
+    }
+
+    fn apply_records(
+        &mut self,
+        controller: NodeId,
         answer: SessionAnswer,
         orders: &mut Orders,
     ) -> Result<(), MetadataError> {
-        if !answer.asked.is_empty() {
-            let order = |shard| (shard, Order::Ends(answer.asked.clone()));
-            orders.extend(self.shards().map(order));
-        }
         let Some(records) = &mut self.records else {
             return Ok(());
         };
@@ -420,7 +443,7 @@ impl<S: MetadataStore> Desk<S> {
                 self.on_request(Asker { shard, call }, *request, TopicId(fresh_id), now_ms, orders);
             }
             News::Ordered { token, failed } => self.on_ordered(token, failed, orders),
-            News::ProducerIdsWanted => orders.push((shard, self.producer_ids())),
+            News::ProducerIdsWanted => orders.push((shard, self.producer_block(fresh_id))),
             // A node that is its own has nobody to follow, and nobody who could come or go.
             News::Dial { .. } | News::AlterIsr { .. } | News::Ends(_) => {
                 tracing::error!(?news, "a shard of a single node speaks of others");
@@ -445,15 +468,11 @@ impl<S: MetadataStore> Desk<S> {
         self.fenced.insert(shard);
     }
 
-    fn producer_ids(&mut self) -> Order {
-        let ids = self.catalog.producer_block();
-        let own = self.own_ids;
-        match ids.map(|ids| own.map_or(Some(ids.clone()), |own| ids_of(own, ids))) {
-            Ok(Some(ids)) => Order::ProducerIds(ids),
-            Ok(None) => {
-                tracing::error!("this node has given out all of its producer ids");
-                Order::NoProducerIds
-            }
+    fn producer_block(&mut self, random: [u8; 16]) -> Order {
+        let random = u128::from_be_bytes(random) as u64;
+        let ids = *self.producer_ids.get_or_insert(ProducerIds::new(random));
+        match self.catalog.producer_block() {
+            Ok(counter) => Order::ProducerIds(ids.block(counter.start)),
             Err(error) => {
                 tracing::error!(%error, "no producer ids can be given out");
                 Order::NoProducerIds
@@ -796,13 +815,6 @@ impl<S: MetadataStore> Desk<S> {
             throttle: self.records.as_ref().map_or(0, Records::throttle),
         })
     }
-}
-
-/// Producer ids that no other disk gives out: each has 2^32 of its own.
-fn ids_of(own: i64, ids: Range<i64>) -> Option<Range<i64>> {
-    const OWN: i64 = 1 << 32;
-    let first = own * OWN;
-    (ids.end <= OWN).then(|| first + ids.start..first + ids.end)
 }
 
 fn answer(asker: Asker, response: Response<BufSlice>, orders: &mut Orders) {

@@ -91,6 +91,7 @@ struct Telling {
     dropped: Vec<PartitionsDropped>,
     ends: Vec<ReplicaEnd>,
     leaving: bool,
+    verified: bool,
     fenced: Vec<ShardId>,
     suspect: Vec<SuspectCopy>,
 }
@@ -191,6 +192,11 @@ impl Member {
     /// Others shall lead what this node leads.
     pub(super) fn leave(&self) {
         self.tell(|news| news.leaving = true);
+    }
+
+    /// Every replica here is verified: a later controller need not doubt them again.
+    pub(super) fn verified(&self) {
+        self.voice.news.borrow_mut().verified = true;
     }
 
     /// These shards take no writes.
@@ -432,6 +438,7 @@ impl Session {
     /// just now, and counts as there for a session's time.
     fn is_refused_for_good(&mut self, error: &ClientError) -> bool {
         if error.wire() != Some(WireError::DuplicateBrokerRegistration) {
+            self.refused_since = None;
             return false;
         }
         let since = *self.refused_since.get_or_insert_with(Instant::now);
@@ -533,7 +540,7 @@ impl Session {
             leaving: news.leaving,
             fenced: news.fenced.clone(),
             suspect: news.suspect.clone(),
-            rebooted: self.joining.rebooted,
+            rebooted: self.joining.rebooted && !news.verified,
             lives: self.joining.lives.clone(),
             wanted: std::mem::take(&mut news.wanted),
             dropped: dropped.clone(),

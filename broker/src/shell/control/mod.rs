@@ -9,6 +9,7 @@ pub(in crate::shell) mod faults;
 pub(in crate::shell) mod member;
 mod office;
 mod port;
+mod reachability;
 mod seat;
 
 use std::cell::Cell;
@@ -229,6 +230,7 @@ impl Control {
             control.endpoint.end_wait();
             control.turn()?;
         }
+        control.desk.shut_down();
         match control.expelled {
             Some(why) => Err(ServeError::Expelled(why)),
             None => Ok(()),
@@ -334,7 +336,7 @@ impl Control {
                 }
                 (1, Some(membership)) => {
                     // From now on others can fetch from it.
-                    self.desk.join(membership.disk)?;
+                    self.desk.join()?;
                     self.health.not_ready("waiting for the cluster");
                     let (metadata, cluster) = (membership.metadata.clone(), self.node.cluster);
                     let happenings = self.happenings.0.clone();
@@ -406,6 +408,9 @@ impl Control {
     fn tell_controller(&mut self) {
         let dropped = self.desk.take_dropped();
         if let Some(member) = &self.member {
+            if self.desk.is_verified() {
+                member.verified();
+            }
             member.dropped(dropped);
             member.suspect(self.desk.suspects());
             member.fenced(self.desk.fenced().chain(self.health.stalled_shards()).collect());

@@ -4,8 +4,8 @@
 //! lease does, when etcd refuses a write because somebody else holds the office, or when the outcome of a write is not known. What
 //! brokers asked and was not answered is refused then; they ask the next one.
 
-use std::cell::Cell;
-use std::collections::HashMap;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,6 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::entry::cluster;
 use super::port::{Desk, Heard};
 use super::random_id;
+use super::reachability::{Reporter, outnumbered};
 use super::seat::{Holder, Seats, has_ended};
 use crate::controller::{Controller, Effect, Event, Outbox, Settings};
 use crate::metadata::etcd::{Campaign, Etcd, Leadership, Renewal};
@@ -60,6 +61,7 @@ pub(super) struct Office {
 impl Office {
     /// Stands for the office whenever it is empty, for as long as the thread lives.
     pub(super) async fn stand(mut self) {
+        tokio::task::spawn_local(self.reporter().run());
         let value = serde_json::to_vec(&self.holder).expect("numbers and text");
         // Shorter than a session: the partitions that a dead controller's host led wait for the next one first, and then
         // until that has heard who lives.
@@ -116,6 +118,17 @@ impl Office {
                 }
             }
             tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    fn reporter(&self) -> Reporter {
+        Reporter {
+            store: self.store.clone(),
+            seats: self.seats.clone(),
+            node: self.holder.node,
+            session: Duration::from_millis(self.settings.session_ms),
+            heard: Rc::clone(&self.heard),
+            resigned: Rc::clone(&self.stood_back),
         }
     }
 
@@ -209,12 +222,17 @@ impl Office {
             seated: Arc::clone(&self.seated),
             untold: Rc::clone(&self.untold),
             stood_back: Rc::clone(&self.stood_back),
+            live: Rc::default(),
             me: self.holder.node,
             unsettled_since: Some(began),
         };
-        let events = term.events.clone();
+        let (events, live) = (term.events.clone(), Rc::clone(&term.live));
         tokio::select! {
             why = term.run(out, asks, happened) => why,
+            why = outnumbered(&self.store, leadership.create_revision, &live, leadership.ttl) => {
+                self.stood_back.set(Some(Instant::now()));
+                why
+            }
             why = self.horizon.watch(&self.store, leadership.ttl / 4, &events) => why,
         }
     }
@@ -311,6 +329,8 @@ struct Term {
     seated: Arc<Seated>,
     untold: Rc<Cell<bool>>,
     stood_back: Rc<Cell<Option<Instant>>>,
+    /// Brokers in session.
+    live: Rc<RefCell<BTreeSet<u32>>>,
     me: u32,
     /// When the term began, in monotonic nanoseconds, until the controller decides.
     unsettled_since: Option<u64>,
@@ -342,6 +362,7 @@ impl Term {
                     // They count all partitions.
                     if told.is_none_or(|at: Instant| at.elapsed() >= FIGURES_EVERY) {
                         self.seated.publish(Some(self.controller.figures()));
+                        self.live.replace(self.controller.live().map(|broker| broker.node.0).collect());
                         told = Some(Instant::now());
                     }
                     Event::Tick

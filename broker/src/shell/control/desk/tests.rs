@@ -203,9 +203,7 @@ fn producer_ids_are_never_given_twice() {
 #[test]
 fn a_member_serves_what_its_controller_says_before_it_answers() {
     let mut bench = bench();
-    let mut disk = DiskId::default();
-    disk.0[3] = 6;
-    bench.desk.join(disk).unwrap();
+    bench.desk.join().unwrap();
     let id = TopicId([5; 16]);
     let made = Response::CreateTopic(TopicCreated {
         id,
@@ -258,11 +256,6 @@ fn a_member_serves_what_its_controller_says_before_it_answers() {
     assert!(matches!(answer, Response::CreateTopic(_)) && bench.desk.has_joined());
     match answered(bench.ask(Request::ListTopics)) {
         Response::ListTopics(list) => assert_eq!(list[0].name, "theirs"),
-        other => panic!("{other:?}"),
-    }
-    // Disks of a cluster never give out the same producer id.
-    match bench.news(0, News::ProducerIdsWanted).remove(0).1 {
-        Order::ProducerIds(ids) => assert!(ids.start >= 3 << 32 && ids.end <= 4 << 32),
         other => panic!("{other:?}"),
     }
 }

@@ -1,0 +1,161 @@
+//! Data directories that went back in time, or exist twice.
+
+use super::*;
+
+/// Rounds after which a comparison no longer waits for a replica that it can do without.
+const GRACE: usize = 190;
+
+fn cluster(min_isr: u32) -> (Rig, TopicId) {
+    let mut rig = Rig::new(3);
+    let id = rig.create_on("t", &[&[1, 2, 3]]);
+    rig.answer(moves::set_minimum(min_isr));
+    (rig, id)
+}
+
+/// A cluster whose brokers were killed one by one, node 1 last.
+fn killed_in_turn(min_isr: u32) -> (Rig, TopicId) {
+    let (mut rig, id) = cluster(min_isr);
+    for node in [3, 2, 1] {
+        rig.kill(node);
+        rig.run(1);
+    }
+    (rig, id)
+}
+
+/// Starts a broker with `end` records and no clean shutdown.
+fn recover(rig: &mut Rig, node: u32, end: u64) {
+    rig.start(node, node as u8);
+    let mind = rig.brokers.get_mut(&node).unwrap();
+    (mind.rebooted, mind.end) = (true, end);
+}
+
+/// The leader after some rounds, and whether its election was unclean.
+fn leader_after(rig: &mut Rig, id: TopicId, rounds: usize) -> Option<(u32, bool)> {
+    rig.run(rounds);
+    let record = rig.record(id, 0);
+    Some((record.leader?, record.unclean))
+}
+
+#[test]
+fn a_crashed_candidate_waits_for_a_second_one_under_any_controller() {
+    let (mut rig, id) = killed_in_turn(2);
+    recover(&mut rig, 1, 10);
+    recover(&mut rig, 3, 5);
+    assert_eq!(leader_after(&mut rig, id, 10 * GRACE), None);
+    // The next controller gives up on node 1 before it first hears it.
+    rig.vanish(1);
+    rig.take_over();
+    rig.run(GRACE);
+    rig.brokers.get_mut(&1).unwrap().up = true;
+    assert_eq!(leader_after(&mut rig, id, GRACE), None);
+    recover(&mut rig, 2, 20);
+    assert_eq!(leader_after(&mut rig, id, 4), Some((2, false)));
+}
+
+#[test]
+fn an_operator_can_end_the_wait() {
+    let (mut rig, id) = killed_in_turn(2);
+    recover(&mut rig, 1, 10);
+    rig.run(3);
+    rig.answer(elect(ElectionKind::Unclean));
+    assert_eq!(leader_after(&mut rig, id, GRACE), Some((1, true)));
+}
+
+#[test]
+fn a_cleanly_stopped_candidate_leads_at_once() {
+    let (mut rig, id) = killed_in_turn(2);
+    rig.start(2, 2);
+    assert_eq!(leader_after(&mut rig, id, 1), Some((2, false)));
+}
+
+#[test]
+fn two_of_three_candidates_are_enough() {
+    for min_isr in [1, 2] {
+        let (mut rig, id) = cluster(min_isr);
+        (1..=3).for_each(|node| rig.kill(node));
+        rig.take_over();
+        recover(&mut rig, 1, 10);
+        assert_eq!(leader_after(&mut rig, id, GRACE), None);
+        recover(&mut rig, 3, 20);
+        assert_eq!(leader_after(&mut rig, id, 4), Some((3, false)));
+    }
+}
+
+#[test]
+fn the_last_isr_member_yields_to_a_replica_with_more() {
+    for (end, leader) in [(10, 2), (20, 1)] {
+        let (mut rig, id) = killed_in_turn(1);
+        recover(&mut rig, 1, end);
+        assert_eq!(leader_after(&mut rig, id, GRACE / 2), None);
+        recover(&mut rig, 2, 20);
+        recover(&mut rig, 3, 15);
+        assert_eq!(leader_after(&mut rig, id, 4), Some((leader, false)));
+    }
+}
+
+#[test]
+fn electing_the_last_isr_member_unchecked_is_unclean() {
+    let (mut rig, id) = killed_in_turn(1);
+    recover(&mut rig, 1, 10);
+    assert_eq!(leader_after(&mut rig, id, GRACE), Some((1, true)));
+}
+
+#[test]
+fn an_election_in_flight_does_not_verify_the_next_incarnation() {
+    let (mut rig, id) = cluster(2);
+    rig.kill(1);
+    recover(&mut rig, 2, 0);
+    rig.speak(2);
+    assert_eq!(leader_after(&mut rig, id, 3), Some((3, false)));
+}
+
+#[test]
+fn a_clone_does_not_displace_the_running_original() {
+    for (port, starts) in [(0, 0), (0, 1), (7, 0), (7, 1), (7, 5)] {
+        let (mut rig, id) = cluster(2);
+        let (original, before) = (rig.brokers[&1].clone(), rig.record(id, 0));
+        let clone = rig.brokers.get_mut(&1).unwrap();
+        clone.port = port;
+        clone.generation += starts;
+        // A copy from before the original's start reaches the same generation.
+        clone.lives.retain(|_| starts > 0);
+        clone.lives.push(99);
+        rig.speak(1);
+        let response = rig.answers.pop_last();
+        assert!(
+            matches!(&response, Some((_, Response::Refused(refusal))) if refusal.error == Some(WireError::DuplicateBrokerRegistration)),
+            "{response:?}"
+        );
+        rig.brokers.insert(1, original);
+        rig.run(3);
+        assert_eq!(rig.record(id, 0), before);
+    }
+}
+
+#[test]
+fn a_reused_boot_generation_gets_a_new_leader_epoch() {
+    let (mut rig, id) = cluster(2);
+    let before = rig.record(id, 0);
+    rig.kill(2);
+    rig.start(2, 2);
+    let mind = rig.brokers.get_mut(&2).unwrap();
+    (mind.generation, mind.lives) = (1, vec![99]);
+    rig.run(5);
+    let after = rig.record(id, 0);
+    assert_eq!(
+        (after.leader, after.leader_epoch),
+        (before.leader, before.leader_epoch + 1)
+    );
+}
+
+#[test]
+fn all_brokers_may_return_at_other_addresses() {
+    let (mut rig, id) = cluster(2);
+    (1..=3).for_each(|node| rig.vanish(node));
+    rig.take_over();
+    for node in 1..=3 {
+        recover(&mut rig, node, 20);
+        rig.brokers.get_mut(&node).unwrap().port = 7;
+    }
+    assert_eq!(leader_after(&mut rig, id, 70), Some((1, false)));
+}
