@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use ringfence_tests::process::{Broker, CliOutput, wait_until};
+use ringfence_tests::process::{Broker, CliOutput, cli, wait_until};
 
 use super::faults::{READS, append, create, enabled, fault, forget, forgetful, on_disk, read_each};
 use super::{Fixture, values};
@@ -97,6 +97,7 @@ fn a_flipped_bit_is_found_shown_given_up_and_passed() {
         );
     }
     run(&f.broker, &["consume", "orders"], 1);
+    verify(&f.broker, 1);
     let told = String::from_utf8(repair(&range, &["--confirm"], 0).stdout).expect("text");
     assert!(told.contains("given up for ever"), "{told}");
     let log = f.broker.output();
@@ -128,8 +129,54 @@ fn a_flipped_bit_is_found_shown_given_up_and_passed() {
         let known = object(&f.broker, &["cluster"], 0);
         assert_eq!(known["damage"][0]["given_up"], true, "{known}");
         assert!(f.broker.metric("ringfence_given_up_offsets") == (to - from) as f64);
+        verify(&f.broker, 0);
         f.broker.kill_and_restart();
     }
+    damage_behind_a_given_up_range_is_found(f);
+}
+
+#[track_caller]
+fn verify(broker: &Broker, code: i32) {
+    let data = broker.setup.data.to_str().expect("a plain path");
+    let output = cli(&broker.setup.program, &["dump", "--verify", data], b"");
+    assert_eq!(
+        output.code,
+        code,
+        "{}{}",
+        String::from_utf8_lossy(&output.stdout),
+        output.stderr
+    );
+}
+
+fn damage_behind_a_given_up_range_is_found(mut f: Fixture) {
+    let p = super::partition(f.connect().topic("orders").id, 0);
+    assert!(f.broker.stop().success());
+    verify(&f.broker, 0);
+    let segment = f
+        .broker
+        .setup
+        .data
+        .join(format!("logs/{}/{:020}.log", p.dir_name(), 0));
+    let mut bytes = std::fs::read(&segment).expect("the first segment");
+    let at = bytes.len() - 50_000;
+    bytes[at] ^= 1;
+    std::fs::write(&segment, bytes).expect("the file is ours");
+    verify(&f.broker, 1);
+}
+
+#[test]
+fn files_that_a_broker_writes_and_deletes_are_not_damage() {
+    let f = Fixture::with(|setup| setup.small());
+    let settings = [("segment.bytes", "1048576")];
+    std::thread::scope(|scope| {
+        let checks = scope.spawn(|| (0..5).for_each(|_| verify(&f.broker, 0)));
+        let mut native = f.connect();
+        while !checks.is_finished() {
+            let topic = native.create_topic("busy", 1, &settings).expect("a good topic");
+            append(&mut native, super::partition(topic, 0), &mut Vec::new(), 200).expect("a good disk");
+            native.delete_topic("busy").expect("it exists");
+        }
+    });
 }
 
 #[test]

@@ -67,6 +67,33 @@ pub(super) fn dump(report: &mut Report, path: &Path) -> Result<(), Trouble> {
     )
 }
 
+/// The records of a file other than appends, up to its first bad frame.
+pub(super) fn changes(path: &Path) -> std::io::Result<Vec<(Lsn, Record)>> {
+    let file = File::open(path)?;
+    let mut head = vec![0; FILE_HEADER_BYTES];
+    file.read_exact_at(&mut head, 0)?;
+    let header = FileHeader::decode(&head).map_err(std::io::Error::other)?;
+    let frames = Frames {
+        file: &file,
+        len: file.metadata()?.len(),
+        header,
+    };
+    let (mut at, mut term, mut found) = (u64::from(frames.header.grain), Term(0), Vec::new());
+    while let Some(header) = frames.header_at(at, term)?.filter(|header| header.frame_len > 0)
+        && let Ok(mut records) = frames.frame_at(at, header)?
+    {
+        records.retain(|record| {
+            !matches!(
+                record,
+                Record::Append { .. } | Record::Extent { .. } | Record::Mark
+            )
+        });
+        found.extend(records.into_iter().map(|record| (header.lsn, record)));
+        (at, term) = (at + u64::from(header.frame_len), header.term);
+    }
+    Ok(found)
+}
+
 struct Frames<'a> {
     file: &'a File,
     len: u64,
@@ -127,7 +154,7 @@ fn frames(report: &mut Report, frames: &Frames<'_>) -> Result<(), Trouble> {
                     Some((next, durable)) if durable > frames.lsn(at) => {
                         let lsn = frames.lsn(at);
                         report.problem(format!(
-                            "frame at lsn {lsn}, below the durable end {durable} that a later frame promises: {cause}"
+                            "frame at lsn {lsn}, which a later frame declares durable: {cause}"
                         ))?;
                         at = next;
                     }

@@ -33,10 +33,11 @@ pub(super) fn behind_segment(
     let Some(dir) = path.parent() else { return Ok(()) };
     let next = segments(dir)?.into_iter().find(|other| *other > base.0);
     match next {
-        Some(next) if next > seal.next.0 => Ok(report.problem(format!(
-            "no segment beside it holds the offsets {}..{next}, which follow",
-            seal.next
-        ))?),
+        Some(next) if next > seal.next.0 && !report.discarded_here().covers(seal.next.0..next) => Ok(report
+            .problem(format!(
+                "no segment beside it holds the offsets {}..{next}, which follow",
+                seal.next
+            ))?),
         _ => Ok(()),
     }
 }
@@ -50,27 +51,32 @@ pub(super) fn of_snapshot(report: &mut Report, path: &Path, entries: &[Entry]) -
     if !logs.is_dir() {
         return Ok(());
     }
+    let data_dir = std::path::absolute(logs.with_file_name("."))?;
     for entry in entries {
+        let is_needed =
+            |report: &mut Report, offsets| !report.discarded.of(&data_dir, entry.id).covers(offsets);
         let unsealed = |s: &&ringfence_engine::snapshot::SegmentEntry| s.end.0 > s.tail.len() as u64;
-        let mut needed: Vec<Offset> = entry.segments.iter().filter(unsealed).map(|s| s.base).collect();
+        let mut needed: Vec<_> = entry.segments.iter().filter(unsealed).collect();
         let active = entry.segments.first().map_or(entry.log_start, |s| s.base);
         let dir = entry.id.dir_name();
         let found = match segments(&logs.join(&dir)) {
             Ok(found) => found,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                if !is_set_aside(&logs, &dir)? && (!needed.is_empty() || entry.log_start < active) {
+                let stored = entry.log_start.0..needed.last().map_or(active, |s| s.next).0;
+                if !stored.is_empty() && !is_set_aside(&logs, &dir)? && is_needed(report, stored) {
                     report.problem(format!("the directory logs/{dir} is missing"))?;
                 }
                 continue;
             }
             Err(error) => return Err(error.into()),
         };
-        needed.retain(|base| !found.contains(&base.0));
-        for base in needed {
-            report.problem(format!("logs/{dir}/{:020}.log is missing", base.0))?;
+        needed.retain(|s| !found.contains(&s.base.0) && is_needed(report, s.base.0..s.next.0));
+        for segment in needed {
+            report.problem(format!("logs/{dir}/{:020}.log is missing", segment.base.0))?;
         }
         let first = found.first().copied().unwrap_or(active.0);
-        if entry.log_start.0 < first.min(active.0) {
+        let front = entry.log_start.0..first.min(active.0);
+        if !front.is_empty() && is_needed(report, front) {
             report.problem(format!(
                 "no segment in logs/{dir} holds the offsets {}..{first}, with which the log begins",
                 entry.log_start

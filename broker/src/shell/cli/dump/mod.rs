@@ -4,6 +4,7 @@
 //! journal can tell (where an active segment ends) is not guessed: bytes that may simply not be written yet are
 //! reported as an open end, not as damage.
 
+mod discarded;
 mod journal;
 mod missing;
 mod segment;
@@ -14,6 +15,7 @@ mod tests;
 use std::fs;
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Args;
 use ringfence_engine::meta::PartitionMeta;
@@ -22,6 +24,11 @@ use ringfence_engine::types::{Offset, PartitionId};
 use serde_json::{Map, Value, json};
 
 use super::output::CliError;
+use discarded::{Discarded, Ranges};
+
+/// How often, and after what pause, a running broker's file is checked again when it looks damaged.
+const RECHECKS: usize = 5;
+const RECHECK_PAUSE: Duration = Duration::from_millis(300);
 
 /// Show what files of a data directory hold
 #[derive(Debug, Args)]
@@ -31,7 +38,8 @@ use super::output::CliError;
   ringfence dump --verify data
 
 Knows segments, indexes, epoch checkpoints, producer snapshots, identity files, journal files and checkpoints;
-a directory means all of those below it. The broker may be running, but what it is just writing may look torn.")]
+a directory means all of those below it. The broker may be running: --verify then reports only damage that
+it finds twice. Ranges given up with `ringfence repair` are not damage.")]
 pub(super) struct Dump {
     /// Files or directories
     #[arg(required = true)]
@@ -132,6 +140,8 @@ impl Dump {
             path: PathBuf::new(),
             problems: 0,
             files: 0,
+            findings: Vec::new(),
+            discarded: Discarded::default(),
         };
         for path in &self.paths {
             let found = collect(path)
@@ -197,6 +207,15 @@ fn partition_of(path: &Path) -> Option<PartitionId> {
     })
 }
 
+/// Whether a broker holds the lock of the data directory above `path`.
+fn is_served(path: &Path) -> bool {
+    let path = std::path::absolute(path).unwrap_or_default();
+    let mut locks = path
+        .ancestors()
+        .filter_map(|dir| fs::File::open(dir.join("lock")).ok());
+    locks.any(|lock| matches!(lock.try_lock_shared(), Err(fs::TryLockError::WouldBlock)))
+}
+
 /// Prints what is found.
 struct Report {
     out: BufWriter<Box<dyn Write>>,
@@ -207,16 +226,61 @@ struct Report {
     path: PathBuf,
     problems: u64,
     files: u64,
+    /// With --verify: the problems of this file, until its check is over.
+    findings: Vec<String>,
+    discarded: Discarded,
 }
 
 impl Report {
     fn file(&mut self, path: &Path, kind: Kind) -> Result<(), CliError> {
         self.path = path.to_owned();
         self.files += 1;
-        let before = self.problems;
-        if !self.verify && !self.json {
+        if self.verify {
+            return self.verify_file(path, kind);
+        }
+        if !self.json {
             writeln!(self.out, "{}: {}", path.display(), kind.name())?;
         }
+        self.check(path, kind).map(drop)
+    }
+
+    fn verify_file(&mut self, path: &Path, kind: Kind) -> Result<(), CliError> {
+        let verdict = match self.lasting_problems(path, kind)? {
+            None => "changing",
+            Some(causes) if causes.is_empty() => "ok",
+            Some(causes) => return causes.iter().try_for_each(|cause| self.damage(cause)),
+        };
+        self.write("file", vec![("verdict", json!(verdict))])
+    }
+
+    /// Damage stays, a write in progress does not. `None` when a running broker keeps changing the file, or removed it.
+    fn lasting_problems(&mut self, path: &Path, kind: Kind) -> Result<Option<Vec<String>>, CliError> {
+        let mut found = self.check(path, kind)?;
+        if found.is_empty() || !is_served(path) {
+            return Ok(Some(found));
+        }
+        for _ in 0..RECHECKS {
+            if path.exists() {
+                std::thread::sleep(RECHECK_PAUSE);
+                self.discarded = Discarded::default();
+            }
+            let before = std::mem::replace(&mut found, self.check(path, kind)?);
+            if !path.exists() {
+                break;
+            }
+            if found.is_empty() || found.iter().any(|cause| before.contains(cause)) {
+                found.retain(|cause| before.contains(cause));
+                return Ok(Some(found));
+            }
+        }
+        Ok(None)
+    }
+
+    fn discarded_here(&mut self) -> Ranges {
+        self.discarded.of_segment(&self.path)
+    }
+
+    fn check(&mut self, path: &Path, kind: Kind) -> Result<Vec<String>, CliError> {
         let looked = match kind {
             Kind::Segment(base) => segment::dump(self, path, base),
             Kind::Index(base) => small::index(self, path, base),
@@ -233,10 +297,7 @@ impl Report {
             Err(Trouble::Output(error)) => return Err(error),
             Err(Trouble::Unreadable(error)) => self.problem(format!("cannot be read: {error}"))?,
         }
-        if self.verify && before == self.problems {
-            self.write("file", vec![("verdict", json!("ok"))])?;
-        }
-        Ok(())
+        Ok(std::mem::take(&mut self.findings))
     }
 
     /// One thing in the file; not shown with --verify.
@@ -259,8 +320,16 @@ impl Report {
 
     /// Damage.
     fn problem(&mut self, cause: impl ToString) -> Result<(), CliError> {
+        if !self.verify {
+            return self.damage(&cause.to_string());
+        }
+        self.findings.push(cause.to_string());
+        Ok(())
+    }
+
+    fn damage(&mut self, cause: &str) -> Result<(), CliError> {
         self.problems += 1;
-        self.write("damage", vec![("cause", json!(cause.to_string()))])
+        self.write("damage", vec![("cause", json!(cause))])
     }
 
     fn write(&mut self, what: &str, fields: Vec<(&'static str, Value)>) -> Result<(), CliError> {

@@ -7,7 +7,7 @@ use std::path::Path;
 use ringfence_engine::batch::{self, BatchHeader, HEADER_BYTES};
 use ringfence_engine::index::{self, IndexBuilder, Seal, SegmentKey, WalkStop};
 use ringfence_engine::limits::{BLOCK, MAX_BATCH_BYTES};
-use ringfence_engine::types::{Offset, PartitionId};
+use ringfence_engine::types::{Offset, PartitionId, Pos};
 use serde_json::json;
 
 use super::{Report, Trouble, bytes_value, missing, partition_of};
@@ -29,7 +29,10 @@ pub(super) fn dump(report: &mut Report, path: &Path, base: Offset) -> Result<(),
         len,
         builder: IndexBuilder::new(key),
     };
-    let fault = walk.run(report)?;
+    let index = partition.and_then(|partition| read_index(path, partition, base));
+    let sealed = index.as_ref().and_then(|read| read.seal);
+    let indexed = index.as_ref().map_or(base, |read| read.index.next_offset());
+    let fault = walk.run_past_discarded(report, indexed)?;
     let (end, next) = (walk.builder.end(), walk.builder.next_offset());
     report.item(
         "end",
@@ -39,9 +42,7 @@ pub(super) fn dump(report: &mut Report, path: &Path, base: Offset) -> Result<(),
             ("file_bytes", json!(len)),
         ],
     )?;
-    let index = partition.and_then(|partition| read_index(path, partition, base));
     if let Some(fault) = fault {
-        let sealed = index.as_ref().and_then(|read| read.seal);
         judge(report, &walk, sealed, &fault)?;
     }
     if let (Some(read), true) = (&index, report.verify) {
@@ -60,6 +61,45 @@ struct Walk<'a> {
 }
 
 impl Walk<'_> {
+    /// As [`Self::run`], but continues behind discarded offsets. The segment reaches at least `indexed`.
+    fn run_past_discarded(
+        &mut self,
+        report: &mut Report,
+        indexed: Offset,
+    ) -> Result<Option<String>, Trouble> {
+        while let Some(fault) = self.run(report)? {
+            let from = self.builder.next_offset();
+            if from >= indexed && self.is_zero_from(self.builder.end().0)? {
+                return Ok(Some(fault));
+            }
+            let Some(to) = report.discarded_here().end_of(from.0) else {
+                return Ok(Some(fault));
+            };
+            report.item(
+                "discarded",
+                vec![("base_offset", json!(from.0)), ("next_offset", json!(to))],
+            )?;
+            match self.find_batch(Offset(to))? {
+                Some(pos) if self.builder.add_hole(pos, Offset(to), -1) => {}
+                _ => return Ok((to < indexed.0).then_some(fault)),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Where a batch with this base offset begins, behind what was walked.
+    fn find_batch(&self, base: Offset) -> std::io::Result<Option<Pos>> {
+        const CHUNK: usize = 1 << 20;
+        let is_header = |head: &[u8]| head.starts_with(&base.0.to_be_bytes()) && batch::peek(head).is_some();
+        for pos in (self.builder.end().0..self.len).step_by(CHUNK) {
+            let bytes = self.read(pos, CHUNK + HEADER_BYTES)?;
+            if let Some(at) = bytes.windows(HEADER_BYTES).position(is_header) {
+                return Ok(Some(Pos(pos + at as u64)));
+            }
+        }
+        Ok(None)
+    }
+
     /// Walks to the end of the file; returns why it stopped before.
     fn run(&mut self, report: &mut Report) -> Result<Option<String>, Trouble> {
         while self.builder.end().0 < self.len {
@@ -199,7 +239,11 @@ fn compare_index(
     len: u64,
 ) -> Result<(), Trouble> {
     for interval in read.index.iter() {
+        let offsets = interval.first.0..interval.next.0;
         if interval.end.0 > len {
+            if report.discarded_here().overlaps(offsets) {
+                continue;
+            }
             report.problem(format!(
                 "the index goes on to {}, the file ends at {len}",
                 interval.end
@@ -208,7 +252,8 @@ fn compare_index(
         }
         let mut bytes = vec![0; usize::try_from(interval.len()).unwrap_or(usize::MAX)];
         file.read_exact_at(&mut bytes, interval.pos.0)?;
-        if !key.verify(&interval, &bytes) {
+        // The other batches of a partly discarded interval were checked by the walk.
+        if !key.verify(&interval, &bytes) && !report.discarded_here().overlaps(offsets) {
             report.problem(format!(
                 "bytes {}..{} (offsets {}..{}) do not match the index",
                 interval.pos, interval.end, interval.first, interval.next

@@ -205,6 +205,13 @@ fn is_newest(path: &Path, header: &SnapshotHeader) -> bool {
     })
 }
 
+pub(super) fn good_snapshot(path: &Path) -> Option<(SnapshotHeader, Vec<Entry>)> {
+    match read_snapshot(path).ok()? {
+        Snapshot::Good(header, entries) => Some((header, entries)),
+        Snapshot::Unused | Snapshot::Bad(_) => None,
+    }
+}
+
 enum Snapshot {
     Unused,
     Good(SnapshotHeader, Vec<Entry>),

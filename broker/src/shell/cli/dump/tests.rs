@@ -31,6 +31,8 @@ fn problems(path: &Path) -> u64 {
         path: PathBuf::new(),
         problems: 0,
         files: 0,
+        findings: Vec::new(),
+        discarded: Discarded::default(),
     };
     for (path, kind) in collect(path).unwrap() {
         report.file(&path, kind).unwrap();
