@@ -8,6 +8,9 @@
 //! Order of effects: the bytes and the length are durable, then the name, then the damage is forgotten. A crash before leaves a file that
 //! the next listing sets aside; a crash behind, a whole segment. One that recovery may still write to, since its records are in the
 //! journal, gets exactly the bytes that it had: it must begin where it began, and be as long.
+//!
+//! No replica serves what lies below the log start. So a segment in which the log starts is replaced by a shorter one, which begins with the
+//! batch that holds the log start.
 
 use crate::batch::{self, BatchHeader};
 use crate::damage::{Cause, Damage};
@@ -31,12 +34,20 @@ const MOST_OFFSETS: u64 = 1 << 31;
 /// A segment that has to be written anew.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Lost {
+    /// Its base, or the log start if that is higher.
     first: Offset,
     next: Offset,
-    /// Its length, where the segment is known.
-    len: Option<u64>,
+    /// Its base and length, where the segment is known.
+    known: Option<(Offset, u64)>,
     /// Its file is there, and the rest of it can be read.
     is_there: bool,
+}
+
+impl Lost {
+    /// The length that a new file must have which begins at `base`, if that is known.
+    fn len_from(self, base: Offset) -> Option<u64> {
+        self.known.filter(|known| known.0 == base).map(|known| known.1)
+    }
 }
 
 /// What a piece waits for.
@@ -74,6 +85,8 @@ struct Piece {
 #[derive(Debug)]
 pub struct Refill {
     lost: Lost,
+    /// Base offset of the new file.
+    base: Offset,
     /// Offset, epoch and place of what is wanted next.
     next: Offset,
     epoch: Option<LeaderEpoch>,
@@ -84,10 +97,11 @@ pub struct Refill {
 }
 
 impl Refill {
-    fn new(lost: Lost) -> Refill {
+    fn new(lost: Lost, base: Offset) -> Refill {
         Refill {
             lost,
-            next: lost.first,
+            base,
+            next: base,
             epoch: None,
             end: Pos(0),
             rest: Vec::new(),
@@ -111,13 +125,18 @@ impl Log {
         let lost = missing
             .filter_map(|damage| self.missing_segment(damage))
             .chain(unreadable);
-        lost.filter(|lost| self.listing == Listing::Known && !self.is_given_up_in(lost.first, lost.next))
+        lost.filter(|lost| {
+            self.listing == Listing::Known
+                && lost.first < lost.next
+                && !self.is_given_up_in(lost.first, lost.next)
+        })
     }
 
-    /// A known segment, which must become what it was. Not one in which the log starts: nobody lends what lies below.
+    /// A known segment, which must become what it was from the log start on.
     fn lost_segment(&self, base: Offset, is_there: bool) -> Option<Lost> {
         let segment = self.segment(base)?;
-        let is_whole = segment.state() == SegmentState::Sealed && self.log_start <= base;
+        let is_whole = segment.state() == SegmentState::Sealed
+            && (self.log_start <= base || self.log_start == self.durable_start);
         // Behind its last batch another file may be missing.
         let gap = |d: &&Damage| d.cause == Cause::Missing && d.segment == base && d.offsets.start > base.0;
         let gap = self
@@ -126,9 +145,9 @@ impl Log {
             .find(gap)
             .map(|damage| Offset(damage.offsets.start));
         is_whole.then_some(Lost {
-            first: base,
+            first: base.max(self.log_start),
             next: gap.unwrap_or(segment.next),
-            len: Some(segment.end().0),
+            known: Some((base, segment.end().0)),
             is_there,
         })
     }
@@ -145,7 +164,7 @@ impl Log {
         Some(Lost {
             first: self.log_start.max(Offset(damage.offsets.start)),
             next: Offset(damage.offsets.end),
-            len: None,
+            known: None,
             is_there: false,
         })
     }
@@ -159,9 +178,11 @@ impl Log {
         self.lost_segments().map(|lost| {
             let under_way = self.refills().find(|refill| refill.lost == lost);
             Wound {
-                offsets: under_way.map_or(lost.first, |refill| refill.next).0..lost.next.0,
+                offsets: under_way
+                    .map_or(lost.first, |refill| refill.next.max(lost.first))
+                    .0..lost.next.0,
                 bytes: lost
-                    .len
+                    .len_from(lost.first)
                     .map(|len| len - under_way.map_or(0, |refill| refill.end.0)),
                 ask_yourself: lost.is_there,
             }
@@ -177,7 +198,7 @@ impl Log {
         let (first, last) = (headers.first()?, headers.last()?);
         let next = last.next_offset();
         let end = refill.end.plus(bytes.len() as u64);
-        let fits = match refill.lost.len {
+        let fits = match refill.lost.len_from(refill.base) {
             Some(len) if next == refill.lost.next => end.0 == len,
             Some(len) => next < refill.lost.next && end.0 < len,
             None => next <= refill.lost.next && end.0 <= MAX_SEGMENT_BYTES,
@@ -188,7 +209,7 @@ impl Log {
     }
 
     fn refill_path(&self, refill: &Refill) -> String {
-        self.path(refill.lost.first, EXTENSION)
+        self.path(refill.base, EXTENSION)
     }
 }
 
@@ -202,18 +223,25 @@ impl Store {
         batches: &BufSlice,
         out: &mut Outbox,
     ) -> Option<Result<(), CommandError>> {
-        let first = batch::peek(batches)?.base_offset;
+        let header = batch::peek(batches)?;
+        let first = header.base_offset;
+        // One that was begun at an earlier log start may have the same file name.
+        self.forget_stale_refills(no, out);
         let log = self.log(no)?;
         let is_next = |lost: &Lost| match log.refills().find(|refill| refill.lost == *lost) {
-            Some(refill) => refill.next == first,
-            None => lost.first == first,
+            Some(refill) if refill.end > Pos(0) => refill.next == first,
+            _ if lost.first == log.log_start => {
+                (first..header.next_offset()).contains(&lost.first)
+                    && lost.known.is_none_or(|(base, _)| base <= first)
+            }
+            _ => lost.first == first,
         };
         let lost = log.lost_segments().find(is_next)?;
         // What an earlier try left may be on its way out under the same name.
         if log.refill.as_ref().is_some_and(|refill| refill.is_busy()) || log.renaming > 0 {
             return Some(Err(CommandError::Busy));
         }
-        self.log_mut(no)?.take_up_refill(lost);
+        self.log_mut(no)?.take_up_refill(lost, first);
         Some(self.begin_piece(now, no, token, batches, out))
     }
 
@@ -231,8 +259,8 @@ impl Store {
         let refill = log.refill.as_deref().ok_or(CommandError::Busy)?;
         let (next, epoch, end) = log.judge_piece(refill, batches).ok_or(CommandError::NoCopy)?;
         let most = log.settings.segment_bytes.min(MAX_SEGMENT_BYTES / 2);
-        let is_full = end.0 >= most || next.0 - refill.lost.first.0 >= MOST_OFFSETS;
-        let is_last = next == refill.lost.next || (refill.lost.len.is_none() && is_full);
+        let is_full = end.0 >= most || next.0 - refill.base.0 >= MOST_OFFSETS;
+        let is_last = next == refill.lost.next || (refill.lost.known.is_none() && is_full);
         if is_last && !self.let_go_of_file(no, out) {
             return Err(CommandError::Busy);
         }
@@ -289,7 +317,8 @@ impl Store {
     /// The segment that is written anew, when the log knows it; or one whose file is there and empty.
     fn refilled_segment(&mut self, no: LogNo) -> Option<&mut Segment> {
         let log = self.log_mut(no)?;
-        let base = log.refill.as_ref().map(|refill| refill.lost.first)?;
+        let refill = log.refill.as_ref()?;
+        let base = refill.lost.known.map_or(refill.base, |(base, _)| base);
         log.segment_mut(base)
     }
 
@@ -306,7 +335,7 @@ impl Store {
         let Some(refill) = log.refill.as_deref_mut() else {
             return;
         };
-        let (first, end) = (refill.lost.first, refill.end);
+        let (first, end) = (refill.base, refill.end);
         let Some(piece) = refill.piece.as_mut() else {
             return;
         };
@@ -380,7 +409,7 @@ impl Store {
         }
         if piece.is_last {
             match result.is_ok() {
-                true => self.take_refilled(no, out),
+                true => self.take_refilled(now, no, out),
                 false => self.reopen_refilled(no, out),
             }
             // What a sync that failed left of the file is not known: it begins anew.
@@ -401,30 +430,43 @@ impl Store {
     }
 
     /// The new file is where it belongs: the log has the segment again.
-    fn take_refilled(&mut self, no: LogNo, out: &mut Outbox) {
+    fn take_refilled(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
         let Some(log) = self.log_mut(no) else { return };
-        let Some((lost, next, end)) = log.refill.as_ref().map(|r| (r.lost, r.next, r.end)) else {
+        let Some((lost, base, next, end)) = log.refill.as_ref().map(|r| (r.lost, r.base, r.next, r.end))
+        else {
             return;
         };
-        let (base, partition) = (lost.first, log.id);
-        if log.segment(base).is_none() && log.log_start >= next {
+        let partition = log.id;
+        let replaced = lost.known.map(|(old, _)| old).filter(|old| *old < base);
+        if log.segment(replaced.unwrap_or(base)).is_none() && log.log_start >= next {
             // Nobody wants it any more, and retention does not know of it.
             let path = log.path(base, "log");
             self.set_aside(no, path, false, None, out);
             return;
         }
-        match lost.len {
+        match lost.known {
+            Some((old, _)) if old < base => log.replace_segment(old, base, next, end),
             Some(_) => log.damage.retain(|damage| {
                 let is_in = base.0 < damage.offsets.end && damage.offsets.start < next.0;
                 damage.segment != base || !is_in
             }),
-            None => log.add_found_segment(lost, next, end),
+            None => log.add_found_segment(lost, base, next, end),
         }
         log.unreadable.retain(|damage| damage.segment != base);
         self.stats.restored_ranges += 1;
         tracing::info!(%partition, from = base.0, to = next.0, bytes = end.0, "a segment file was written anew");
-        self.reopen_refilled(no, out);
-        self.make_index_anew(no, base);
+        let replaced = replaced.and_then(|old| self.log_mut(no)?.segment_mut(old));
+        match replaced.filter(|old| !old.is_loading()) {
+            Some(old) => {
+                old.file = FileState::Closed;
+                self.set_aside_below(now, no, out);
+                self.reads_were_cut(now, no, out);
+            }
+            None => {
+                self.reopen_refilled(no, out);
+                self.make_index_anew(no, base);
+            }
+        }
         self.request_checkpoint();
     }
 
@@ -467,18 +509,30 @@ impl Store {
 
 impl Log {
     /// Goes on with this file, or begins it; the one before it waits.
-    fn take_up_refill(&mut self, lost: Lost) {
-        if self.refill.as_ref().is_some_and(|refill| refill.lost == lost) {
-            return;
-        }
+    fn take_up_refill(&mut self, lost: Lost, first: Offset) {
+        self.waiting_refills
+            .extend(self.refill.take().map(|refill| *refill));
         let known = self.waiting_refills.iter().position(|refill| refill.lost == lost);
-        let next = known.map_or_else(|| Refill::new(lost), |at| self.waiting_refills.swap_remove(at));
-        let before = self.refill.replace(Box::new(next));
-        self.waiting_refills.extend(before.map(|refill| *refill));
+        let known = known.map(|at| self.waiting_refills.swap_remove(at));
+        let begun = known.filter(|refill| refill.end > Pos(0));
+        self.refill = Some(Box::new(begun.unwrap_or_else(|| Refill::new(lost, first))));
+    }
+
+    /// Moves the offsets from `base` on out of the segment at `old`, which then lies below the log start, into a new one that holds them up to `next`.
+    fn replace_segment(&mut self, old: Offset, base: Offset, next: Offset, end: Pos) {
+        let Some(at) = self.segment_at(old) else { return };
+        let behind = std::mem::replace(&mut self.segments[at].next, base);
+        self.segments.insert(at + 1, Segment::sealed(base, behind, end.0));
+        self.unreadable.retain(|damage| damage.segment != old);
+        self.damage
+            .retain(|damage| damage.segment != old || damage.offsets.start >= next.0);
+        for gap in self.damage.iter_mut().filter(|damage| damage.segment == old) {
+            (gap.segment, gap.bytes) = (base, end.0..end.0);
+        }
     }
 
     /// Puts a segment where no listing had found one; what is still missing behind it stays so.
-    fn add_found_segment(&mut self, lost: Lost, next: Offset, end: Pos) {
+    fn add_found_segment(&mut self, lost: Lost, base: Offset, next: Offset, end: Pos) {
         let is_it = |d: &Damage| {
             d.cause == Cause::Missing && d.offsets.end == lost.next.0 && d.offsets.start <= lost.first.0
         };
@@ -491,23 +545,18 @@ impl Log {
         } else {
             let damage = &mut self.damage[at];
             damage.offsets.start = next.0;
-            damage.segment = lost.first;
+            damage.segment = base;
             damage.bytes = end.0..end.0;
         }
-        let place = self.segments.partition_point(|segment| segment.base < lost.first);
+        let place = self.segments.partition_point(|segment| segment.base < base);
         if let Some(before) = place.checked_sub(1) {
-            self.segments[before].next = lost.first;
+            self.segments[before].next = base;
         }
-        if self
-            .segments
-            .get(place)
-            .is_some_and(|empty| empty.base == lost.first)
-        {
+        if self.segments.get(place).is_some_and(|empty| empty.base == base) {
             self.segments.remove(place);
         }
-        self.segments
-            .insert(place, Segment::sealed(lost.first, behind, end.0));
-        self.oldest = self.oldest.min(lost.first);
+        self.segments.insert(place, Segment::sealed(base, behind, end.0));
+        self.oldest = self.oldest.min(base);
     }
 }
 

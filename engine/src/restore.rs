@@ -2,7 +2,8 @@
 //!
 //! Replicas of a log hold the same batches byte for byte, so what was damaged has its exact place. Only bytes that fit it are
 //! taken: whole batches with good checksums, unbroken from the first damaged offset on, of epochs that this log has there, and as
-//! long as what they replace. They may come in pieces, from the front.
+//! long as what they replace. They may come in pieces, from the front. Of damage that begins below the log start no replica serves the front:
+//! the rest comes in one piece, and is placed from the end.
 //!
 //! Order of effects: the bytes are durable in the segment file, then the damage is forgotten. A crash in between leaves right
 //! bytes that count as damaged until the scrub looks at them or they are brought again. The blocks at both ends hold other
@@ -24,9 +25,9 @@ use crate::types::{Now, Offset, PartitionId, Pos};
 /// Damage that copies from another replica can replace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Wound {
-    /// What is wanted, from the front; the first of them begins a batch.
+    /// What is wanted, from the front; the first of them begins a batch, or is the log start.
     pub offsets: Range<u64>,
-    /// Bytes of it, where that is known.
+    /// Bytes of it, where that is known; at the log start, an upper bound.
     pub bytes: Option<u64>,
     /// The log itself may still have what is wanted next: the device does not read other bytes of the same file.
     pub ask_yourself: bool,
@@ -70,7 +71,7 @@ impl Log {
             let is_beside = |other: &Damage| other.segment == damage.segment;
             damage.cause != Cause::Missing
                 && !damage.bytes.is_empty()
-                && damage.offsets.start >= self.log_start.0
+                && damage.offsets.end > self.log_start.0
                 && !self.unreadable.iter().any(is_beside)
                 && !self.is_given_up_in(Offset(damage.offsets.start), Offset(damage.offsets.end))
         })
@@ -79,7 +80,7 @@ impl Log {
     /// What copies from another replica can replace.
     fn wounds(&self) -> impl Iterator<Item = Wound> {
         let in_place = self.restorable().map(|damage| Wound {
-            offsets: damage.offsets.clone(),
+            offsets: damage.offsets.start.max(self.log_start.0)..damage.offsets.end,
             bytes: Some(damage.bytes.end - damage.bytes.start),
             ask_yourself: false,
         });
@@ -105,7 +106,8 @@ impl Log {
         let first = batch::peek(bytes)?;
         let damage = self
             .restorable()
-            .find(|damage| damage.offsets.start == first.base_offset.0)?;
+            .find(|damage| damage.offsets.contains(&first.base_offset.0))?;
+        let is_front = damage.offsets.start == first.base_offset.0;
         let mut last = first;
         for item in batch::batches(bytes) {
             last = item.ok()?.0;
@@ -117,8 +119,9 @@ impl Log {
         let next = last.next_offset();
         let (len, room) = (bytes.len() as u64, damage.bytes.end - damage.bytes.start);
         let fits = match next.0.cmp(&damage.offsets.end) {
-            std::cmp::Ordering::Less => len < room,
-            std::cmp::Ordering::Equal => len == room,
+            std::cmp::Ordering::Less => is_front && len < room,
+            std::cmp::Ordering::Equal if is_front => len == room,
+            std::cmp::Ordering::Equal => first.base_offset <= self.log_start && len < room,
             std::cmp::Ordering::Greater => false,
         };
         // Below the table's bound the batches around it still say between which epochs it lies.
@@ -130,22 +133,32 @@ impl Log {
         let in_order = above.is_none_or(|epoch| first.leader_epoch >= Some(epoch))
             && below.is_none_or(|epoch| last.leader_epoch <= Some(epoch));
         let is_it = fits && in_order && batches_are_good(self, bytes, first.base_offset, Some(next));
+        let from = if is_front {
+            damage.bytes.start
+        } else {
+            damage.bytes.end.checked_sub(len)?
+        };
         is_it.then_some(Placed {
             segment: damage.segment,
             first: first.base_offset,
             next,
-            from: Pos(damage.bytes.start),
-            to: Pos(damage.bytes.start + len),
+            from: Pos(from),
+            to: Pos(from + len),
         })
     }
 
     /// The copy is where it belongs: forgets what was said against it. Whether the whole range is.
     fn is_restored(&mut self, copy: &Placed) -> bool {
-        let is_it = |d: &Damage| d.segment == copy.segment && d.offsets.start == copy.first.0;
+        let is_it = |d: &Damage| d.segment == copy.segment && d.offsets.contains(&copy.first.0);
         let Some(at) = self.damage.iter().position(is_it) else {
             return true;
         };
         let damage = &mut self.damage[at];
+        if damage.offsets.start < copy.first.0 {
+            // What is left lies below the log start.
+            (damage.offsets.end, damage.bytes.end) = (copy.first.0, copy.from.0);
+            return true;
+        }
         damage.offsets.start = copy.next.0;
         damage.bytes.start = copy.to.0;
         let whole = damage.offsets.is_empty();

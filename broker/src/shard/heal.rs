@@ -33,6 +33,8 @@ use crate::replica::follower::Follower;
 const MOST: usize = 4;
 /// Bytes asked for at once; a larger range comes in pieces.
 const PIECE: u64 = 1 << 20;
+/// The largest damaged range at the log start that is gathered in memory.
+const MOST_GATHERED: u64 = 128 << 20;
 /// After so long without an answer another replica is asked.
 const PATIENCE_MS: u64 = 5_000;
 /// When none could help; doubled each time, up to [`MOST_DOUBLED`] times.
@@ -75,6 +77,22 @@ struct Attempt {
     first: Offset,
     /// Where nobody had anything. There the leader's word counts that it was given up.
     barren: BTreeSet<Offset>,
+    /// Batches from `first` on that the store has not got yet, and the offset after them.
+    gathered: Option<(Vec<u8>, Offset)>,
+}
+
+impl Attempt {
+    /// Adds a piece of a wound; returns all pieces once they reach `end`.
+    fn gather(&mut self, piece: &[u8], end: Offset) -> Option<Vec<u8>> {
+        let (last, _) = batch::batches(piece).map_while(Result::ok).last()?;
+        let (mut bytes, _) = self.gathered.take().unwrap_or_default();
+        bytes.extend_from_slice(piece);
+        if last.next_offset() >= end {
+            return Some(bytes);
+        }
+        self.gathered = Some((bytes, last.next_offset()));
+        None
+    }
 }
 
 /// Partitions that are being healed.
@@ -189,10 +207,14 @@ impl Shard {
             asked_myself: false,
             first: Offset(0),
             barren: BTreeSet::new(),
+            gathered: None,
         });
+        if attempt.first.0 != wound.offsets.start {
+            attempt.gathered = None;
+        }
         attempt.first = Offset(wound.offsets.start);
         let piece = Piece {
-            first: attempt.first,
+            first: attempt.gathered.as_ref().map_or(attempt.first, |(_, next)| *next),
             bytes: wound.bytes.unwrap_or(PIECE).min(PIECE) as u32,
         };
         if wound.ask_yourself && !attempt.asked_myself {
@@ -243,9 +265,27 @@ impl Shard {
         }
     }
 
+    /// Damage at the log start may begin below it; the store can place a copy of that only as a whole.
+    fn put_or_gather(&mut self, now: Now, id: PartitionId, piece: &[u8], out: &mut Outbox) {
+        let start = self.store.view(id).map_or(0, |view| view.log_start.0);
+        let at_start = self.wound(id).filter(|wound| {
+            let fits = wound.bytes.is_some_and(|bytes| bytes <= MOST_GATHERED);
+            start > 0 && wound.offsets.start == start && fits && !wound.ask_yourself
+        });
+        let (Some(wound), Some(attempt)) = (at_start, self.healing.attempts.get_mut(&id)) else {
+            return self.put_copy(now, id, piece, out);
+        };
+        attempt.stage = Stage::Resting(0);
+        match attempt.gather(piece, Offset(wound.offsets.end)) {
+            Some(whole) => self.put_copy(now, id, &whole, out),
+            None => self.heal(now, out),
+        }
+    }
+
     fn put_copy(&mut self, now: Now, id: PartitionId, copy: &[u8], out: &mut Outbox) {
         if let Some(attempt) = self.healing.attempts.get_mut(&id) {
             attempt.stage = Stage::Writing;
+            attempt.gathered = None;
         }
         let token = self.store_calls.insert(StoreCall::Restore);
         self.store
@@ -270,6 +310,7 @@ impl Shard {
             let is_round = attempt.failed.is_multiple_of(lenders);
             if is_round {
                 attempt.wound += 1;
+                attempt.gathered = None;
                 attempt.asked_myself = false;
                 attempt.barren.insert(attempt.first);
             }
@@ -312,7 +353,7 @@ impl Shard {
             usable(&part.records, &wound, or_given_up)
         });
         match copy.filter(|copy| part.error.is_none() && !copy.is_empty()) {
-            Some(copy) => self.put_copy(now, id, &copy, out),
+            Some(copy) => self.put_or_gather(now, id, &copy, out),
             None => {
                 tracing::debug!(partition = %id, from, error = ?part.error, "a replica has no copy of damaged offsets");
                 if part.error.is_none_or(|error| error == WireError::DamagedRange)

@@ -8,7 +8,7 @@ use super::replicas::{Nodes, partition};
 use super::rig::MS;
 use crate::error::WireError;
 use crate::event::{WorkKind, WorkResult};
-use crate::native::{RepairKind, RepairOrder};
+use crate::native::{RecordsCut, RepairKind, RepairOrder};
 
 /// Path and position of the middle of a record's batch in its segment file.
 fn place_of(disk: &SimDisk, offset: u64) -> (String, u64) {
@@ -241,4 +241,28 @@ fn what_nobody_can_heal_holds_up_nothing_else() {
     nodes.scrub(2);
     assert!(nodes.damaged(2).len() > 3);
     nodes.run_until("the rest is healed", |n| n.damaged(2) == [5]);
+}
+
+/// No replica serves the deleted front of what is damaged.
+#[test]
+fn damage_around_the_log_start_is_repaired() {
+    let faults: [fn(&mut SimDisk); 3] = [
+        |disk| (13..18).for_each(|offset| rot(disk, offset)),
+        |disk| spoil(disk, 17),
+        |disk| lose_file(disk, 17),
+    ];
+    for fault in faults {
+        let mut nodes = Nodes::with_records();
+        let cut = RecordsCut {
+            partition: partition(),
+            before: Some(Offset(15)),
+        };
+        let deleted = nodes.work(1, WorkKind::DeleteRecords(vec![(0, cut)]));
+        assert!(matches!(&deleted, WorkResult::DeleteRecords(parts) if parts[0].1.error.is_none()));
+        nodes.restart(2, fault);
+        nodes.scrub(2);
+        nodes.run_until("it is repaired", |n| n.restored(2) > 0 && n.damaged(2).is_empty());
+        nodes.run(1_000 * MS);
+        assert_eq!(batch::batches(&nodes.compare()).count(), 45);
+    }
 }
