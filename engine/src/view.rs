@@ -19,6 +19,12 @@ impl Store {
         })
     }
 
+    /// The log start that survives a power cut; [`PartitionView::log_start`] may be ahead of it.
+    #[must_use]
+    pub fn durable_log_start(&self, partition: PartitionId) -> Option<Offset> {
+        Some(self.find(partition).ok()?.durable_start)
+    }
+
     /// (Largest own epoch at or below `epoch`, its exclusive end), for a follower that asks where logs part
     /// (REPLICATION.md section 1). `None` when the log never saw an epoch.
     ///
@@ -45,6 +51,13 @@ impl Store {
     /// Partitions that were recovered or created, with whether the owner asked for them in this life.
     pub fn partitions(&self) -> impl Iterator<Item = (PartitionId, bool)> + '_ {
         self.logs.iter().flatten().map(|log| (log.id, log.served))
+    }
+
+    /// Partitions that take no appends, including those that were recovered and not asked for yet.
+    pub fn fenced_partitions(&self) -> impl Iterator<Item = PartitionId> + '_ {
+        let logs = self.logs.iter().flatten().filter(|log| !log.is_dropping());
+        logs.filter(|log| self.fenced.or(log.fenced).is_some())
+            .map(|log| log.id)
     }
 
     /// Counters since the start.

@@ -98,6 +98,11 @@ impl Follower {
         self.in_sync
     }
 
+    /// Whether it is outside the ISR and a clean election may still choose it.
+    pub(crate) fn is_eligible(&self) -> bool {
+        self.eligible
+    }
+
     /// Whether it may let go of more than parts from its leader's log, where it cannot read its own: no election but an unclean one chooses
     /// it. *Nodes 1 and 2 are in sync; 2 has lost the file in which it has to cut, and ends at 0 then. 1 dies, 2 leads, and what was
     /// committed is gone without a word; damaged, it is asked of 1 when that is back.*
@@ -217,8 +222,8 @@ impl Follower {
     fn start_over(&self, leaders_start: Option<Offset>, own: &PartitionView) -> Step {
         match leaders_start.filter(|start| *start > own.log_end) {
             None => Step::Rest,
-            // All that is committed and not deleted lies below this log's end, if it is in sync.
-            Some(_) if self.in_sync && !self.unclean => Step::Stop,
+            // The leader deletes only what the whole ISR has, so a record that removes this replica from it is on its way.
+            Some(_) if self.in_sync && !self.unclean => Step::Rest,
             Some(start) => Step::StartAt(start),
         }
     }
@@ -322,7 +327,7 @@ mod tests {
         };
         let judge = |follower: Follower| follower.judge(&gone, &own(0, 300), end_of);
         assert_eq!(judge(following(&[1], 0)), Step::StartAt(Offset(400)));
-        assert_eq!(judge(following(&[1, 2], 0)), Step::Stop);
+        assert_eq!(judge(following(&[1, 2], 0)), Step::Rest);
     }
 
     #[test]

@@ -14,6 +14,7 @@ use std::hash::{Hash, Hasher};
 
 use ringfence_engine::types::{LeaderEpoch, Offset};
 
+use super::log_start::LogStarts;
 use crate::canary::{self, Canary};
 use crate::config::{Durability, TopicSettings};
 use crate::error::WireError;
@@ -138,6 +139,7 @@ pub struct Leader {
     epoch_start: Offset,
     since: u64,
     followers: BTreeMap<u32, Progress>,
+    pub(crate) log_starts: LogStarts,
     /// When nodes left the in-sync set.
     left: BTreeMap<u32, Vec<u64>>,
     /// For people: what those who left it had then, and when they last had everything.
@@ -164,6 +166,7 @@ impl Leader {
             epoch_start: log_end,
             since: 0,
             followers: BTreeMap::new(),
+            log_starts: LogStarts::default(),
             left: BTreeMap::new(),
             parted: BTreeMap::new(),
         };
@@ -557,6 +560,7 @@ impl Leader {
         progress.steady_since.is_some()
             && progress.refused_at.is_none_or(|at| now >= at + REFUSED_NS)
             && progress.counted(self.durability) >= least
+            && self.log_starts.may_join(node)
             && (!often || steady >= STEADY_NS || !self.has_enough())
     }
 

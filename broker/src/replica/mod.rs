@@ -2,5 +2,6 @@
 
 pub mod follower;
 pub mod leader;
+pub(crate) mod log_start;
 pub mod strangers;
 pub mod throttle;

@@ -10,20 +10,23 @@
 //!
 //! Those that nobody waits for, outside the in-sync set, take at most half of an answer, at the pace of the throttle.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use ringfence_engine::batch;
 use ringfence_engine::error::ReadError;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::store::{ReadBytes, ReadRequest};
-use ringfence_engine::types::{Now, Offset, PartitionId};
+use ringfence_engine::types::{Now, PartitionId};
 
 use super::epochs::Curious;
 use super::fetch::FetchPart;
+use super::follow::WORDS_PER_LAG;
 use super::{Life, Shard, StoreCall};
 use crate::error::WireError;
 use crate::event::Outbox;
 use crate::native::{Ack, FetchPartition, FetchedPartition};
 use crate::replica::leader::Asker;
+use crate::replica::log_start::REPORT_EPOCH;
 use crate::replica::throttle::Throttle;
 
 /// Places for answers that a follower keeps here: with one more the oldest is answered, so that it may ask again.
@@ -96,8 +99,6 @@ struct Question {
     state: State,
     /// What it holds of the feed's memory.
     weight: Weight,
-    /// The log start when it was asked.
-    log_start: Offset,
 }
 
 /// A follower's connection.
@@ -119,6 +120,8 @@ struct Feed {
     /// Slots that are looked at when there is room again, in turn.
     crowded: Vec<u32>,
     weight: Weight,
+    /// The follower reports its log starts; see [`crate::replica::log_start`].
+    reports_starts: bool,
     /// The connection is gone.
     closed: bool,
 }
@@ -136,6 +139,7 @@ impl Feed {
             moved: Vec::new(),
             crowded: Vec::new(),
             weight: Weight::default(),
+            reports_starts: false,
             closed: false,
         }
     }
@@ -217,6 +221,8 @@ pub(super) struct Feeds {
     pub(super) granted: u64,
     /// (session, slot) that the throttle holds back, in turn.
     held: VecDeque<(u64, u32)>,
+    /// (partition, trim task, part) of deletions that wait for the followers' log starts.
+    pub(super) parked_trims: BTreeSet<(PartitionId, u64, u32)>,
 }
 
 impl Feeds {
@@ -227,6 +233,7 @@ impl Feeds {
             throttle: Throttle::new(rate),
             granted: 0,
             held: VecDeque::new(),
+            parked_trims: BTreeSet::new(),
         }
     }
 
@@ -324,13 +331,17 @@ impl Shard {
         &mut self,
         now: Now,
         asker: Asker,
-        place: Place,
+        mut place: Place,
         asked: &[FetchPartition],
         out: &mut Outbox,
     ) {
         let feed = self.feeds.by_session.entry(asker.session);
         let feed = feed.or_insert_with(|| Feed::new(asker));
         feed.heard_at = now.mono;
+        // The follower chose its wait by its own `replica.lag.time.max.ms`, but it is judged by the leader's.
+        place.deadline = place
+            .deadline
+            .min(now.after_ms(self.limits.replica_lag_ms / WORDS_PER_LAG));
         feed.places.push_back(place);
         feed.make_room();
         for asked in asked {
@@ -340,13 +351,24 @@ impl Shard {
 
     /// What a follower has synced since.
     pub(super) fn on_acks(&mut self, now: Now, asker: Asker, acks: Vec<Ack>, out: &mut Outbox) {
+        if acks.is_empty() {
+            let feed = self.feeds.by_session.entry(asker.session);
+            feed.or_insert_with(|| Feed::new(asker)).reports_starts = true;
+        }
         for ack in acks {
-            let leader = self.partitions.get_mut(&ack.partition);
-            let leader = leader.and_then(|state| state.leader_mut());
-            let moved =
-                leader.is_some_and(|leader| leader.acked(now.mono, asker, ack.epoch, ack.durable_end));
-            if moved {
-                self.advanced(now, ack.partition, moved, out);
+            let Some(state) = self.partitions.get_mut(&ack.partition) else {
+                continue;
+            };
+            let slot = state.slot();
+            let Some(leader) = state.leader_mut() else {
+                continue;
+            };
+            if ack.epoch == REPORT_EPOCH {
+                leader.log_starts.reported(asker, ack.durable_end);
+                self.feeds.moved(slot);
+                self.wake_trims(now, ack.partition, out);
+            } else if leader.acked(now.mono, asker, ack.epoch, ack.durable_end) {
+                self.advanced(now, ack.partition, true, out);
             }
         }
     }
@@ -372,6 +394,10 @@ impl Shard {
                 return;
             }
         };
+        let state = self.partitions.get_mut(&asked.partition);
+        if let Some(leader) = state.and_then(|state| state.leader_mut()) {
+            leader.log_starts.fetched(asker, asked.offset);
+        }
         self.note_follower(now, asker, &part, out);
         let Some(feed) = self.feeds.by_session.get_mut(&asker.session) else {
             return;
@@ -380,12 +406,10 @@ impl Shard {
             feed.refused.push(part);
             return;
         };
-        let view = self.store.view(part.partition);
         let question = Question {
             part,
             state: State::Standing,
             weight: Weight::default(),
-            log_start: view.map_or(Offset(0), |view| view.log_start),
         };
         feed.questions.insert(slot, question);
         feed.moved.push(slot);
@@ -476,8 +500,8 @@ impl Shard {
         };
         if limit <= part.next {
             let view = self.store.view(part.partition);
-            let moved = view.is_some_and(|view| view.log_start > question.log_start);
-            if moved || leader.has_news(asker) {
+            let moved = view.is_some_and(|view| view.log_start > leader.log_starts.of(asker.node));
+            if (moved && leader.has_replica(asker)) || leader.has_news(asker) {
                 self.feeds.enter(session, slot, State::Ready);
             }
             return;
@@ -575,6 +599,24 @@ impl Shard {
         true
     }
 
+    /// Notes what a response does to the follower's log start.
+    fn note_shipped_start(&mut self, asker: Asker, part: &FetchPart) {
+        let state = self.partitions.get_mut(&part.partition);
+        let Some(leader) = state.and_then(|state| state.leader_mut()) else {
+            return;
+        };
+        let first = part.records.first().and_then(|piece| batch::peek(piece));
+        let base = first.map_or(part.next, |header| header.base_offset);
+        leader.log_starts.shipped(asker, base);
+        let feed = self.feeds.by_session.get(&asker.session);
+        if feed.is_some_and(|feed| !feed.reports_starts)
+            && let Some(view) = self.store.view(part.partition)
+            && view.log_start <= base
+        {
+            leader.log_starts.implied(asker, view.log_start);
+        }
+    }
+
     /// What is said about a partition. It may have another leader since it was read.
     fn feed_part(&mut self, asker: Asker, mut part: FetchPart) -> FetchedPartition<BufSlice> {
         if part.slot.is_some() {
@@ -583,7 +625,10 @@ impl Shard {
             }
             let state = self.partitions.get_mut(&part.partition);
             match state.and_then(|state| state.leader_mut()) {
-                Some(leader) if part.error.is_none() => leader.shipped(asker, part.next),
+                Some(leader) if part.error.is_none() => {
+                    leader.shipped(asker, part.next);
+                    self.note_shipped_start(asker, &part);
+                }
                 _ => part.records.clear(),
             }
         }
@@ -595,6 +640,8 @@ impl Shard {
 
 #[cfg(test)]
 mod tests {
+    use ringfence_engine::types::Offset;
+
     use super::*;
 
     /// While the follower is frozen every append looks at its question again.
@@ -619,7 +666,6 @@ mod tests {
                 part: FetchPart::failed(&asked, WireError::OffsetOutOfRange),
                 state: State::Standing,
                 weight: Weight::default(),
-                log_start: Offset(0),
             };
             feed.questions.insert(slot, question);
         }

@@ -1,4 +1,4 @@
-//! Following at a shard: links to the shards that lead, fetches on them, what the answers make of the own logs.
+//! Following at a shard: links to the shards that lead, and fetches on them. [`apply`] takes the responses.
 //!
 //! A link is a connection to one shard of a leader; control dials it. There are `num.replica.fetchers` of them, and the partitions
 //! that this shard follows there are spread over them by a fixed rule. A partition is asked for once: the question stands on the
@@ -9,14 +9,13 @@
 //! Invariant: a partition asks its leader for more only when the store has answered everything that was asked of it before,
 //! so all that its log holds at that moment is what the leader compares, and all that it acknowledges later.
 
+mod apply;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
-use ringfence_engine::batch;
 use ringfence_engine::epochs::EpochOf;
-use ringfence_engine::error::{AppendError, CommandError};
 use ringfence_engine::io::buf::{AppendBuf, BufSlice};
 use ringfence_engine::io::{ConnId, NetOp, Socket};
-use ringfence_engine::store::{Appended, Unread};
 use ringfence_engine::types::{Now, Offset, PartitionId, ShardId};
 
 use super::epochs::Curious;
@@ -31,18 +30,18 @@ use crate::listener::Protocol;
 use crate::listener::assembler::{self, Assembler};
 use crate::metadata::records::PartitionRecord;
 use crate::native::{
-    self, Ack, Api, FetchAck, FetchPartition, FetchRequest, FetchedPartition, Frame, HelloRequest, Isolation,
-    NodeId, Request, Response,
+    self, Ack, Api, FetchAck, FetchPartition, FetchRequest, Frame, HelloRequest, Isolation, NodeId, Request,
+    Response,
 };
-use crate::replica::follower::{Follower, Stage, Step};
-use crate::stats::CutCause;
+use crate::replica::follower::{Follower, Stage};
+use crate::replica::log_start::REPORT_EPOCH;
 
 /// Unanswered fetches of a link.
 const MOST_ASKED: usize = 3;
 /// Longest wait of a fetch, and how much longer its answer may take before the connection counts as dead. A follower is heard
 /// of at least four times within the lag that costs it its place.
 const WAIT_MS: u64 = 500;
-const WORDS_PER_LAG: u64 = 4;
+pub(super) const WORDS_PER_LAG: u64 = 4;
 const PATIENCE_MS: u64 = 5_000;
 /// A node that did not answer is dialed again after this.
 const REDIAL_MS: u64 = 100;
@@ -50,10 +49,11 @@ const REDIAL_MS: u64 = 100;
 const FETCH_BYTES: u32 = 8 << 20;
 const LEAST_PART: u32 = 1 << 20;
 const MOST_PART: u32 = 4 << 20;
+/// Upper bounds of a request's bytes: without its partitions, and for each of them.
+const REQUEST_BYTES: usize = 128;
+const PART_BYTES: usize = 64;
 /// No answer is longer.
 const MOST_BYTES: usize = usize::MAX >> 1;
-/// What stays wrong is told again after so long.
-const TELL_AGAIN_MS: u64 = 60_000;
 /// So many times within the lag that costs a follower its place all of them are looked at; and the longest time between two looks.
 const REVIEWS_PER_LAG: u64 = 20;
 const LONGEST_REVIEW: u64 = 500_000_000;
@@ -138,6 +138,10 @@ struct Link {
     assembler: Assembler,
     correlation: u64,
     asked: VecDeque<Asked>,
+    /// Partitions in one request: the leader's `socket.request.max.bytes` may be smaller than this node's.
+    most_parts: usize,
+    /// The first partition that did not fit the last fetch.
+    turn: PartitionId,
     /// Partitions with something to ask, with a question that the leader has, and with something to acknowledge.
     ready: BTreeSet<PartitionId>,
     standing: BTreeSet<PartitionId>,
@@ -162,6 +166,8 @@ impl Links {
             assembler: Assembler::new(Protocol::Native),
             correlation: 0,
             asked: VecDeque::new(),
+            most_parts: 1,
+            turn: PartitionId::default(),
             ready: BTreeSet::new(),
             standing: BTreeSet::new(),
             unacked: BTreeSet::new(),
@@ -353,9 +359,7 @@ impl Shard {
                 out.net.push(NetOp::Close { conn, abort: true });
             }
             LinkState::Open(conn) => {
-                let asks = !link.ready.is_empty() && link.asked.len() < MOST_ASKED;
-                let keeps_on = !link.standing.is_empty() && link.asked.is_empty();
-                if asks || keeps_on {
+                while self.links.by_peer.get(&peering).is_some_and(Link::wants_fetch) {
                     self.send_fetch(now, peering, conn, out);
                 }
                 self.send_acks(peering, conn, out);
@@ -370,22 +374,57 @@ impl Shard {
         }
     }
 
-    fn send(&mut self, peering: Peering, conn: ConnId, request: &Request<BufSlice>, out: &mut Outbox) -> u64 {
+    /// Sends requests in one write; returns the correlation id of the first.
+    fn send(
+        &mut self,
+        peering: Peering,
+        conn: ConnId,
+        requests: impl IntoIterator<Item = Request<BufSlice>>,
+        out: &mut Outbox,
+    ) -> u64 {
         let Some(link) = self.links.by_peer.get_mut(&peering) else {
             return 0;
         };
-        link.correlation += 1;
-        let frame = request.encode(link.correlation).into_vec();
-        let bufs = vec![BufSlice::copy_of(&frame)];
-        out.net.push(NetOp::Send { conn, bufs });
-        link.correlation
+        let first = link.correlation + 1;
+        let frames = requests.into_iter().map(|request| {
+            link.correlation += 1;
+            BufSlice::copy_of(&request.encode(link.correlation).into_vec())
+        });
+        out.net.push(NetOp::Send {
+            conn,
+            bufs: frames.collect(),
+        });
+        first
+    }
+
+    fn fetch_ack(&self, partitions: Vec<Ack>) -> Request<BufSlice> {
+        Request::FetchAck(FetchAck {
+            replica: self.node.node,
+            generation: self.node.generation,
+            partitions,
+        })
+    }
+
+    /// The log starts that the leader does not know. They follow the fetch: a leader that accepts it also keeps them.
+    fn report_starts(&mut self, conn: ConnId, fetched: &[FetchPartition]) -> Option<Request<BufSlice>> {
+        let report = |&FetchPartition { partition, .. }: &FetchPartition| {
+            let start = self.store.durable_log_start(partition)?;
+            let last = &mut self.partitions.get_mut(&partition)?.last_report;
+            last.update(conn, start).then_some(Ack {
+                partition,
+                epoch: REPORT_EPOCH,
+                durable_end: start,
+            })
+        };
+        let reports: Vec<Ack> = fetched.iter().filter_map(report).collect();
+        (!reports.is_empty()).then(|| self.fetch_ack(reports))
     }
 
     fn send_fetch(&mut self, now: Now, peering: Peering, conn: ConnId, out: &mut Outbox) {
         let Some(link) = self.links.by_peer.get_mut(&peering) else {
             return;
         };
-        let ids = std::mem::take(&mut link.ready);
+        let ids = link.take_ready();
         let mut partitions = Vec::with_capacity(ids.len());
         let max_bytes = (FETCH_BYTES / ids.len().max(1) as u32).clamp(LEAST_PART, MOST_PART);
         for id in ids {
@@ -419,6 +458,7 @@ impl Shard {
         if let Some(link) = self.links.by_peer.get_mut(&peering) {
             link.standing.extend(partitions.iter().map(|part| part.partition));
         }
+        let report = self.report_starts(conn, &partitions);
         let wait_ms = WAIT_MS.min(self.limits.replica_lag_ms / WORDS_PER_LAG);
         let request = Request::Fetch(FetchRequest {
             max_wait_ms: wait_ms as u32,
@@ -429,7 +469,7 @@ impl Shard {
             generation: self.node.generation,
             partitions,
         });
-        let correlation = self.send(peering, conn, &request, out);
+        let correlation = self.send(peering, conn, std::iter::once(request).chain(report), out);
         if let Some(link) = self.links.by_peer.get_mut(&peering) {
             link.asked.push_back(Asked {
                 correlation,
@@ -445,7 +485,7 @@ impl Shard {
             && let Some((id, piece)) = link.copies.pop_first()
         {
             let request = piece.request(id, &self.node);
-            let correlation = self.send(peering, conn, &request, out);
+            let correlation = self.send(peering, conn, [request], out);
             if let Some(link) = self.links.by_peer.get_mut(&peering) {
                 link.asked.push_back(Asked {
                     correlation,
@@ -460,7 +500,7 @@ impl Shard {
         let Some(link) = self.links.by_peer.get_mut(&peering) else {
             return;
         };
-        let ids = std::mem::take(&mut link.unacked);
+        let (ids, most_parts) = (std::mem::take(&mut link.unacked), link.most_parts);
         let ack = |id: PartitionId| {
             let follower = self.partitions.get(&id)?.follower()?;
             Some(Ack {
@@ -470,13 +510,8 @@ impl Shard {
             })
         };
         let partitions: Vec<Ack> = ids.into_iter().filter_map(ack).collect();
-        if !partitions.is_empty() {
-            let request = Request::FetchAck(FetchAck {
-                replica: self.node.node,
-                generation: self.node.generation,
-                partitions,
-            });
-            self.send(peering, conn, &request, out);
+        for acks in partitions.chunks(most_parts) {
+            self.send(peering, conn, [self.fetch_ack(acks.to_vec())], out);
         }
     }
 
@@ -534,7 +569,8 @@ impl Shard {
             shard: Some(peering.shard),
             software: SOFTWARE.to_owned(),
         });
-        let correlation = self.send(peering, conn, &hello, out);
+        // The empty acknowledgement announces that this follower reports its log starts.
+        let correlation = self.send(peering, conn, [hello, self.fetch_ack(Vec::new())], out);
         if let Some(link) = self.links.by_peer.get_mut(&peering) {
             link.asked.push_back(Asked {
                 correlation,
@@ -628,6 +664,8 @@ impl Shard {
                 let is_it = hello.node == NodeId(peering.node) && hello.shard == peering.shard;
                 if let Some(link) = self.links.by_peer.get_mut(&peering).filter(|_| is_it) {
                     link.state = LinkState::Open(conn);
+                    link.most_parts =
+                        ((hello.max_frame as usize).saturating_sub(REQUEST_BYTES) / PART_BYTES).max(1);
                 }
                 is_it
             }
@@ -653,135 +691,6 @@ impl Shard {
         }
     }
 
-    pub(super) fn on_fetched(
-        &mut self,
-        now: Now,
-        from: u32,
-        part: FetchedPartition<BufSlice>,
-        out: &mut Outbox,
-    ) {
-        let id = part.partition;
-        let Some(view) = self.store.view(id) else { return };
-        let store = &self.store;
-        let follower = self.partitions.get(&id).and_then(|state| state.follower());
-        let Some(follower) = follower.filter(|follower| {
-            follower.leader() == Some(from) && matches!(follower.stage(), Stage::Asking(_))
-        }) else {
-            return;
-        };
-        let own_end = part
-            .diverging_epoch
-            .map(|epoch| (epoch, store.end_offset_for(id, epoch)));
-        if let Some((epoch, Err(Unread))) = own_end {
-            let answer = Box::new(part);
-            self.read_epochs(
-                now,
-                id,
-                EpochOf::End(epoch),
-                Curious::Parted { from, answer },
-                out,
-            );
-            return;
-        }
-        let own_end = own_end.and_then(|(_, end)| end.ok().flatten());
-        let mut step = follower.judge(&part, &view, |_| own_end);
-        // An epoch that this node began and wrote nothing in stands at the end of its table; the leader's records are older.
-        let oldest = part
-            .records
-            .first()
-            .and_then(|piece| batch::peek(piece)?.leader_epoch);
-        if step == Step::Take && oldest.is_some_and(|epoch| epoch < view.epoch) {
-            step = Step::Cut(view.log_end);
-        }
-        self.take_step(now, from, step, part, out);
-    }
-
-    /// Does what a leader's answer means for the own log.
-    fn take_step(
-        &mut self,
-        now: Now,
-        from: u32,
-        step: Step,
-        part: FetchedPartition<BufSlice>,
-        out: &mut Outbox,
-    ) {
-        let id = part.partition;
-        let (Some(view), Some(state)) = (self.store.view(id), self.partitions.get_mut(&id)) else {
-            return;
-        };
-        let Some(follower) = state.follower_mut() else {
-            return;
-        };
-        match step {
-            Step::Take => {
-                follower.heard(part.high_watermark.unwrap_or(Offset(0)), view.log_end);
-                let high_watermark = follower.high_watermark();
-                follower.enter(Stage::Busy);
-                state.served();
-                self.store.set_high_watermark(id, high_watermark);
-                self.take_in(now, id, part, out);
-            }
-            Step::Cut(offset) => {
-                let (epoch, common) = (follower.epoch().0, part.diverging_epoch.map(|epoch| epoch.0));
-                follower.cut(offset);
-                let may_go_deeper = follower.may_cut_deeper();
-                let goes_deeper = std::mem::take(&mut state.lost_place) && may_go_deeper;
-                let bytes = self.store.bytes_between(id, offset, view.log_end);
-                let cause = match offset < view.log_end {
-                    true => CutCause::Diverged,
-                    false => CutCause::EmptyEpoch,
-                };
-                tracing::info!(
-                    partition = %id, from = view.log_end.0, to = offset.0, bytes, own_epoch = view.epoch.0, common_epoch = common,
-                    epoch, leader = from, cause = cause.name(), "the log parts from its leader's and is cut"
-                );
-                self.stats.cut(cause, bytes);
-                let token = self.begin_cut(id);
-                if goes_deeper {
-                    tracing::warn!(partition = %id, to = offset.0, "where the cut belongs nothing can be read: it goes deeper");
-                    self.store
-                        .truncate_to_readable(now, token, id, offset, &mut out.disk);
-                } else {
-                    self.store.truncate(now, token, id, offset, &mut out.disk);
-                }
-            }
-            Step::StartAt(offset) => {
-                let (epoch, bytes) = (
-                    follower.epoch().0,
-                    self.store.bytes_between(id, view.log_start, view.log_end),
-                );
-                tracing::info!(
-                    partition = %id, from = view.log_end.0, to = offset.0, bytes, own_epoch = view.epoch.0, epoch, leader = from,
-                    cause = CutCause::BegunAnew.name(),
-                    "nothing of the log is the leader's, or it has deleted what follows: the log begins anew"
-                );
-                follower.cut(offset);
-                self.stats.cut(CutCause::BegunAnew, bytes);
-                let token = self.begin_cut(id);
-                self.store.start_at(now, token, id, offset, &mut out.disk);
-            }
-            Step::Again => {
-                follower.enter(Stage::Ready);
-                self.ask(id);
-            }
-            Step::Rest => {
-                let pause = state.refused();
-                self.rest(now, id, pause);
-            }
-            Step::Stop => {
-                tracing::error!(partition = %id, leader = from, "the leader lacks committed records that are here: it is not followed");
-                self.stats.replicas_stopped.add(1);
-                follower.enter(Stage::Stopped);
-            }
-        }
-    }
-
-    /// A followed log is about to let go of records; the store's command gets the token.
-    fn begin_cut(&mut self, id: PartitionId) -> u64 {
-        self.count_pending(id);
-        self.store_calls.insert(StoreCall::Cut)
-    }
-
     /// Asks again when what it lacks of its own log may be there.
     pub(super) fn ask_later(&mut self, now: Now, id: PartitionId) {
         let follower = self.partitions.get(&id).and_then(|state| state.follower());
@@ -802,118 +711,10 @@ impl Shard {
         }
     }
 
-    /// Gives the store what a leader sent: first where its log begins now, so that nothing below stays unproven.
-    fn take_in(&mut self, now: Now, id: PartitionId, part: FetchedPartition<BufSlice>, out: &mut Outbox) {
-        let view = self.store.view(id);
-        if let (Some(start), Some(view)) = (part.log_start, view)
-            && start > view.log_start
-            && start <= view.high_watermark
-        {
-            self.count_pending(id);
-            let token = self.store_calls.insert(StoreCall::Cut);
-            self.store.set_log_start(now, token, id, start, &mut out.disk);
-        }
-        // Acknowledgements wait for in-sync replicas only.
-        let state = self.partitions.get_mut(&id);
-        let is_awaited = state
-            .and_then(|state| state.follower_mut())
-            .is_none_or(|f| f.is_in_sync());
-        let mut taken = part.records.is_empty();
-        for piece in &part.records {
-            let mut at = 0;
-            for (header, bytes) in batch::batches(piece).map_while(Result::ok) {
-                let end = at + bytes.len();
-                if view.is_some_and(|view| header.base_offset >= view.log_end) {
-                    taken = true;
-                    self.count_pending(id);
-                    let token = self.store_calls.insert(StoreCall::Copy);
-                    let batch = piece.slice(at..end);
-                    self.store.copy(now, token, id, batch, is_awaited, &mut out.disk);
-                }
-                at = end;
-            }
-        }
-        // A range that was given up there may begin below this log's end: asked at once, it would be sent again and again.
-        if let Some(state) = self.partitions.get_mut(&id).filter(|_| !taken) {
-            state.failed = true;
-        }
-        self.settled(now, id);
-    }
-
-    pub(super) fn count_pending(&mut self, id: PartitionId) {
-        if let Some(state) = self.partitions.get_mut(&id) {
-            state.pending += 1;
-        }
-    }
-
-    /// A batch of the leader's is in the log, or was refused.
-    pub(super) fn on_copied(&mut self, now: Now, id: PartitionId, result: &Result<Appended, AppendError>) {
-        let Some(state) = self.partitions.get_mut(&id) else {
-            return;
-        };
-        state.pending -= 1;
-        match result {
-            Ok(appended) => {
-                if let Some(follower) = state.follower_mut() {
-                    follower.grew(appended.end);
-                    let high_watermark = follower.high_watermark();
-                    self.store.set_high_watermark(id, high_watermark);
-                }
-            }
-            Err(error) => {
-                if matches!(error, AppendError::TooLarge { .. }) && self.large_told_until <= now.mono {
-                    self.large_told_until = now.after_ms(TELL_AGAIN_MS);
-                    tracing::error!(
-                        partition = %id, %error,
-                        "a leader's batch is larger than the journal here takes, so this replica stays behind: start this broker with \
-                         --journal-bytes as large as the leader's"
-                    );
-                }
-                // Behind one that was refused the others do not continue the log.
-                if !state.failed {
-                    tracing::debug!(partition = %id, %error, "a leader's batch was not taken");
-                }
-                state.failed = true;
-            }
-        }
-        self.settled(now, id);
-    }
-
-    /// A cut, or a new log start, is durable, or was refused.
-    pub(super) fn on_cut(&mut self, now: Now, id: PartitionId, result: &Result<(), CommandError>) {
-        let Some(state) = self.partitions.get_mut(&id) else {
-            return;
-        };
-        state.pending -= 1;
-        state.failed |= result.is_err();
-        state.lost_place = matches!(result, Err(CommandError::Unreadable(_)));
-        if let (Some(follower), Some(view)) = (state.follower_mut(), self.store.view(id)) {
-            follower.shrank(view.log_end);
-        }
-        self.settled(now, id);
-    }
-
-    /// Asks for more when the store has answered everything.
-    pub(super) fn settled(&mut self, now: Now, id: PartitionId) {
-        let Some(state) = self.partitions.get_mut(&id).filter(|state| state.pending == 0) else {
-            return;
-        };
-        let failed = std::mem::take(&mut state.failed);
-        let busy = |follower: &&mut Follower| follower.stage() == Stage::Busy;
-        let Some(follower) = state.follower_mut().filter(busy) else {
-            return;
-        };
-        if failed {
-            self.rest(now, id, REFUSED_MS);
-        } else {
-            follower.enter(Stage::Ready);
-            self.ask(id);
-        }
-    }
-
     /// Asks the controller for another in-sync set where followers came or fell behind. Partitions that lack nobody are looked at
     /// less often, and so are damaged ones: there may be thousands, and somebody can only fall behind by the whole lag.
     pub(super) fn review_replicas(&mut self, now: Now, out: &mut Outbox) {
+        self.review_trims(now, out);
         let lag = self.limits.replica_lag_ms.saturating_mul(1_000_000);
         let restless = std::mem::take(&mut self.restless);
         if self.review_all_at > now.mono {
@@ -941,6 +742,11 @@ impl Shard {
             return;
         };
         leader.listens(|asker| self.feeds.heard_at(asker));
+        if leader.is_under_replicated()
+            && let Some(view) = self.store.view(id)
+        {
+            leader.log_starts.require(view.log_start);
+        }
         if let Some(isr) = leader.review(now.mono, lag) {
             let isr = isr
                 .into_iter()
@@ -975,6 +781,29 @@ impl Link {
     /// Whether there is something to ask for.
     fn is_wanted(&self) -> bool {
         !self.ready.is_empty() || !self.copies.is_empty()
+    }
+
+    fn wants_fetch(&self) -> bool {
+        let asks = !self.ready.is_empty() && self.asked.len() < MOST_ASKED;
+        asks || (!self.standing.is_empty() && self.asked.is_empty())
+    }
+
+    /// The partitions of the next fetch. When not all fit, they take turns.
+    fn take_ready(&mut self) -> BTreeSet<PartitionId> {
+        if self.ready.len() <= self.most_parts {
+            return std::mem::take(&mut self.ready);
+        }
+        let mut in_turn = self
+            .ready
+            .range(self.turn..)
+            .chain(self.ready.range(..self.turn))
+            .copied();
+        let taken: BTreeSet<PartitionId> = in_turn.by_ref().take(self.most_parts).collect();
+        self.turn = in_turn.next().unwrap_or_default();
+        for id in &taken {
+            self.ready.remove(id);
+        }
+        taken
     }
 
     /// Whether a partition asks here, or did and waits for an answer.

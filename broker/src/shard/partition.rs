@@ -7,6 +7,7 @@ use ringfence_engine::types::{LeaderEpoch, Offset};
 use crate::native::Acks;
 use crate::replica::follower::Follower;
 use crate::replica::leader::Leader;
+use crate::replica::log_start::LastReport;
 
 /// What the shard is to a partition. Legal predecessors: Opening begins, and follows any but Dropping when a newer
 /// epoch is ordered; Leading follows Opening; Failed follows Opening; Following follows any but Dropping; Dropping follows
@@ -47,6 +48,8 @@ pub(super) struct Partition {
     pub(super) failed: bool,
     /// The place of the last cut could not be read.
     pub(super) lost_place: bool,
+    /// The log start that its leader knows.
+    pub(super) last_report: LastReport,
     /// How long it rests when its leader refuses it next.
     pause_ms: u64,
     /// Waiting for the leader's own counted end (acks=1), by end.
@@ -67,6 +70,7 @@ impl Partition {
             pending: 0,
             failed: false,
             lost_place: false,
+            last_report: LastReport::default(),
             pause_ms: LEAST_PAUSE_MS,
             on_leader: VecDeque::new(),
             on_all: VecDeque::new(),
@@ -129,6 +133,7 @@ impl Partition {
         self.ordered = follower.epoch();
         self.leader = None;
         self.follower = Some(follower);
+        self.last_report.invalidate();
         self.pause_ms = LEAST_PAUSE_MS;
     }
 

@@ -1,10 +1,14 @@
 //! DeleteRecords and DescribeProducers at the owner.
+//!
+//! As in Kafka (KIP-107), a deletion is acknowledged when the low watermark, the least log start of the live replicas, has reached its offset.
+//! Replicas that a clean election may choose count even while they are down. A timeout promises nothing.
 
 use ringfence_engine::error::CommandError;
-use ringfence_engine::types::{Now, PartitionId};
+use ringfence_engine::types::{Now, Offset, PartitionId};
 
 use super::call::Form;
 use super::{Shard, StoreCall, Task};
+use crate::canary::Mutant;
 use crate::error::WireError;
 use crate::event::{CallRef, Outbox, WorkResult};
 use crate::native::{PartitionProducers, ProducerStanding, RecordsCut, RecordsDeleted};
@@ -12,13 +16,23 @@ use crate::native::{PartitionProducers, ProducerStanding, RecordsCut, RecordsDel
 /// The timeout of a request that names none.
 const DEFAULT_TIMEOUT_MS: u64 = 30_000;
 
-/// Cuts of one request; each is answered when it is durable here. Followers learn the new log start from their fetches.
+/// The deletions of one request.
 #[derive(Debug)]
 pub(super) struct TrimTask {
     call: CallRef,
     deadline: u64,
     left: usize,
-    parts: Vec<(u32, RecordsDeleted)>,
+    parts: Vec<TrimPart>,
+}
+
+#[derive(Debug)]
+struct TrimPart {
+    /// Place in the request.
+    index: u32,
+    /// The low watermark that it waits for.
+    target: Offset,
+    /// A timeout, until it has another result.
+    result: RecordsDeleted,
 }
 
 impl Shard {
@@ -40,13 +54,11 @@ impl Shard {
         cuts: Vec<(u32, RecordsCut)>,
         out: &mut Outbox,
     ) {
-        let parts = cuts.iter().map(|(index, cut)| {
-            let blank = RecordsDeleted {
-                partition: cut.partition,
-                error: Some(WireError::RequestTimedOut),
-                log_start: None,
-            };
-            (*index, blank)
+        let targets: Vec<_> = cuts.iter().map(|(_, cut)| self.trim_target(cut)).collect();
+        let parts = cuts.iter().zip(&targets).map(|((index, cut), target)| TrimPart {
+            index: *index,
+            target: target.unwrap_or_default(),
+            result: RecordsDeleted::failed(cut.partition, WireError::RequestTimedOut),
         });
         let task = self.tasks.insert(Task::Trim(TrimTask {
             call,
@@ -55,23 +67,32 @@ impl Shard {
             parts: parts.collect(),
         }));
         self.deadlines.insert((deadline, task));
-        for (part, (_, cut)) in (0u32..).zip(cuts) {
-            let high_watermark = self.leading(cut.partition, None).and_then(|state| {
-                let leader = state.leader().ok_or(WireError::LeaderNotAvailable)?;
-                Ok(leader.high_watermark())
-            });
-            match high_watermark {
-                Ok(high_watermark) => {
-                    let before = cut.before.unwrap_or(high_watermark);
+        for (part, ((_, cut), target)) in (0u32..).zip(cuts.into_iter().zip(targets)) {
+            match target {
+                Ok(target) => {
                     let token = self.store_calls.insert(StoreCall::Trim { task, part });
                     self.store
-                        .set_log_start(now, token, cut.partition, before, &mut out.disk);
+                        .set_log_start(now, token, cut.partition, target, &mut out.disk);
                 }
-                Err(error) => self.trimmed(now, task, part, Err(error), out),
+                Err(error) => self.settle_trim(now, task, part, Err(error), out),
             }
         }
     }
 
+    fn trim_target(&self, cut: &RecordsCut) -> Result<Offset, WireError> {
+        let state = self.leading(cut.partition, None)?;
+        let leader = state.leader().ok_or(WireError::LeaderNotAvailable)?;
+        Ok(cut.before.unwrap_or(leader.high_watermark()))
+    }
+
+    fn trim_part(&self, task: u64, part: u32) -> Option<&TrimPart> {
+        match self.tasks.get(task)? {
+            Task::Trim(task) => task.parts.get(part as usize),
+            _ => None,
+        }
+    }
+
+    /// The leader's own log start is durable, or was refused.
     pub(super) fn on_trimmed(
         &mut self,
         now: Now,
@@ -79,19 +100,83 @@ impl Shard {
         result: Result<(), CommandError>,
         out: &mut Outbox,
     ) {
-        let result = result.map_err(|error| WireError::from(&error));
-        self.trimmed(now, task, part, result, out);
+        if let Err(error) = result {
+            return self.settle_trim(now, task, part, Err(WireError::from(&error)), out);
+        }
+        if let Some(id) = self.trim_part(task, part).map(|part| part.result.partition) {
+            self.feeds.parked_trims.insert((id, task, part));
+            self.check_trim(now, (id, task, part), out);
+        }
     }
 
-    fn trimmed(&mut self, now: Now, key: u64, part: u32, result: Result<(), WireError>, out: &mut Outbox) {
+    /// A follower's log start may have moved.
+    pub(super) fn wake_trims(&mut self, now: Now, id: PartitionId, out: &mut Outbox) {
+        let parked = self
+            .feeds
+            .parked_trims
+            .range((id, 0, 0)..=(id, u64::MAX, u32::MAX));
+        for parked in parked.copied().collect::<Vec<_>>() {
+            self.check_trim(now, parked, out);
+        }
+    }
+
+    /// Notices what else ends a wait: a dead follower, another leader, a deleted topic, a shutdown.
+    pub(super) fn review_trims(&mut self, now: Now, out: &mut Outbox) {
+        for parked in self.feeds.parked_trims.clone() {
+            self.check_trim(now, parked, out);
+        }
+    }
+
+    fn check_trim(&mut self, now: Now, (id, task, part): (PartitionId, u64, u32), out: &mut Outbox) {
+        let Some(target) = self.trim_part(task, part).map(|part| part.target) else {
+            return;
+        };
+        let result = match self.low_watermark(id) {
+            // A shard that stops refuses its followers' reports.
+            Ok(low) if low < target && self.is_stopping() => Err(WireError::NotLeaderOrFollower),
+            Ok(low) if low < target => return,
+            result => result,
+        };
+        if self.feeds.parked_trims.remove(&(id, task, part)) {
+            self.settle_trim(now, task, part, result, out);
+        }
+    }
+
+    fn low_watermark(&self, id: PartitionId) -> Result<Offset, WireError> {
+        let leader = self.leading(id, None)?.leader();
+        let topic = self.topics.by_id.get(&id.topic);
+        let record = topic.and_then(|topic| topic.partitions.get(id.index as usize));
+        let (Some(leader), Some(record), Some(own)) = (leader, record, self.store.durable_log_start(id))
+        else {
+            return Err(WireError::UnknownTopicOrPartition);
+        };
+        if Mutant::TrimAckedByLeaderAlone.is_on() {
+            return Ok(own);
+        }
+        let counts = |node: &&u32| {
+            self.brokers.contains_key(node) || leader.waits_for(**node) || record.eligible.contains(node)
+        };
+        let followers = record.replicas.iter().filter(|node| **node != self.node.node.0);
+        let starts = followers.filter(counts).map(|node| leader.log_starts.of(*node));
+        Ok(starts.fold(own, Offset::min))
+    }
+
+    fn settle_trim(
+        &mut self,
+        now: Now,
+        key: u64,
+        part: u32,
+        low: Result<Offset, WireError>,
+        out: &mut Outbox,
+    ) {
         let Some(Task::Trim(task)) = self.tasks.get_mut(key) else {
             return;
         };
-        let Some((_, answer)) = task.parts.get_mut(part as usize) else {
+        let Some(TrimPart { result, .. }) = task.parts.get_mut(part as usize) else {
             return;
         };
-        answer.error = result.err();
-        answer.log_start = self.store.view(answer.partition).map(|view| view.log_start);
+        let own = self.store.view(result.partition).map(|view| view.log_start);
+        (result.error, result.log_start) = (low.err(), low.ok().or(own));
         task.left -= 1;
         if task.left == 0 {
             self.finish_trim(now, key, out);
@@ -100,10 +185,17 @@ impl Shard {
 
     /// Responds; partitions without a result have timed out.
     pub(super) fn finish_trim(&mut self, now: Now, key: u64, out: &mut Outbox) {
-        if let Some(Task::Trim(task)) = self.tasks.remove(key) {
-            self.deadlines.remove(&(task.deadline, key));
-            self.finish(now, task.call, WorkResult::DeleteRecords(task.parts), out);
+        let Some(Task::Trim(task)) = self.tasks.remove(key) else {
+            return;
+        };
+        self.deadlines.remove(&(task.deadline, key));
+        for (number, part) in (0u32..).zip(&task.parts) {
+            self.feeds
+                .parked_trims
+                .remove(&(part.result.partition, key, number));
         }
+        let results = task.parts.into_iter().map(|part| (part.index, part.result));
+        self.finish(now, task.call, WorkResult::DeleteRecords(results.collect()), out);
     }
 
     pub(super) fn answer_producers(

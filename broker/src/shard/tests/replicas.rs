@@ -699,6 +699,9 @@ fn a_log_that_begins_behind_where_it_parts_begins_anew() {
         nodes.run_until("both have it", |n| n.log_end(1) == n.log_end(2));
         nodes.lead(1, 2, &[1], &[1]);
         nodes.write(1, 7, 100);
+        // Node 2 is away: a deletion waits for live replicas.
+        let (brokers, controller) = (vec![nodes.at(1).shard.brokers[&1].clone()], NodeId(1));
+        nodes.order(1, Order::Brokers { brokers, controller });
         let cut = RecordsCut {
             partition: partition(),
             before: Some(Offset(deleted)),
@@ -707,6 +710,7 @@ fn a_log_that_begins_behind_where_it_parts_begins_anew() {
             panic!()
         };
         assert_eq!(parts[0].1.log_start, Some(Offset(deleted)));
+        nodes_hear(&mut nodes);
         nodes.record.unclean = true;
         nodes.lead(2, 3, &[2], &[2]);
         nodes.write(2, 9, 100);

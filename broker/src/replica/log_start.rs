@@ -1,0 +1,151 @@
+//! Log start offsets of a partition's replicas.
+//!
+//! Followers learn the leader's from fetch responses and report their own once it is durable. The leader needs that to acknowledge
+//! DeleteRecords, and to keep a replica that still has deleted records out of the ISR.
+//!
+//! Protocol version 1 has no field for the report. It travels as a `FetchAck` entry with the epoch [`REPORT_EPOCH`], which older leaders
+//! ignore like any epoch but their own. A follower announces that it reports with an empty `FetchAck`. An older follower is taken to have
+//! applied a response when it fetches again.
+
+use std::collections::BTreeMap;
+
+use ringfence_engine::io::ConnId;
+use ringfence_engine::types::{LeaderEpoch, Offset};
+
+use super::leader::Asker;
+
+/// Marks a `FetchAck` entry whose offset is the follower's log start.
+pub(crate) const REPORT_EPOCH: LeaderEpoch = LeaderEpoch(i32::MAX as u32);
+
+/// What a follower last reported.
+#[derive(Debug, Default)]
+pub(crate) struct LastReport {
+    start: Offset,
+    /// `None` when the leader may not have kept it.
+    conn: Option<ConnId>,
+}
+
+impl LastReport {
+    /// Whether `start` has to be reported on `conn`; it then counts as reported. Leaders assume 0.
+    pub(crate) fn update(&mut self, conn: ConnId, start: Offset) -> bool {
+        let is_due = start != self.start || (start > Offset(0) && self.conn != Some(conn));
+        (self.start, self.conn) = (start, Some(conn));
+        is_due
+    }
+
+    pub(crate) fn invalidate(&mut self) {
+        self.conn = None;
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct FollowerStart {
+    session: u64,
+    start: Offset,
+    /// For a follower that does not report: its log start once it has applied the last response.
+    implied: Offset,
+}
+
+/// What a leader knows of the log starts.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct LogStarts {
+    /// The least with which a replica joins the ISR.
+    required: Offset,
+    followers: BTreeMap<u32, FollowerStart>,
+}
+
+impl LogStarts {
+    /// `None` for a connection that the follower has replaced.
+    fn entry(&mut self, asker: Asker) -> Option<&mut FollowerStart> {
+        let known = self.followers.entry(asker.node).or_default();
+        if asker.session > known.session {
+            *known = FollowerStart {
+                session: asker.session,
+                ..FollowerStart::default()
+            };
+        }
+        (asker.session == known.session).then_some(known)
+    }
+
+    pub(crate) fn reported(&mut self, asker: Asker, start: Offset) {
+        if let Some(known) = self.entry(asker) {
+            known.start = start;
+        }
+    }
+
+    /// A follower that does not report was sent a response that moves its log start to `start`.
+    pub(crate) fn implied(&mut self, asker: Asker, start: Offset) {
+        if let Some(known) = self.entry(asker) {
+            known.implied = start;
+        }
+    }
+
+    /// A follower fetches from `offset`.
+    pub(crate) fn fetched(&mut self, asker: Asker, offset: Offset) {
+        if let Some(known) = self.entry(asker) {
+            known.start = known.start.max(std::mem::take(&mut known.implied)).min(offset);
+        }
+    }
+
+    /// A follower was sent batches from `base` on. If its log starts inside the first, it restarts at `base`.
+    pub(crate) fn shipped(&mut self, asker: Asker, base: Offset) {
+        if let Some(known) = self.entry(asker) {
+            known.start = known.start.min(base);
+        }
+    }
+
+    /// A follower's log starts here or later.
+    pub(crate) fn of(&self, node: u32) -> Offset {
+        self.followers.get(&node).map_or(Offset(0), |known| known.start)
+    }
+
+    pub(crate) fn require(&mut self, start: Offset) {
+        self.required = start;
+    }
+
+    pub(super) fn may_join(&self, node: u32) -> bool {
+        self.of(node) >= self.required
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn session(session: u64) -> Asker {
+        Asker {
+            node: 2,
+            generation: 1,
+            session,
+        }
+    }
+
+    #[test]
+    fn only_the_newest_connection_counts() {
+        let mut starts = LogStarts::default();
+        starts.reported(session(1), Offset(50));
+        starts.fetched(session(2), Offset(100));
+        starts.reported(session(1), Offset(60));
+        assert_eq!(starts.of(2), Offset(0));
+    }
+
+    #[test]
+    fn an_older_follower_confirms_by_fetching_again() {
+        let mut starts = LogStarts::default();
+        starts.implied(session(1), Offset(50));
+        assert_eq!(starts.of(2), Offset(0));
+        starts.fetched(session(1), Offset(100));
+        assert_eq!(starts.of(2), Offset(50));
+    }
+
+    #[test]
+    fn a_follower_that_restarts_at_a_batch_reports_again_before_it_joins() {
+        let mut starts = LogStarts::default();
+        starts.require(Offset(50));
+        starts.reported(session(1), Offset(50));
+        starts.shipped(session(1), Offset(40));
+        assert!(!starts.may_join(2));
+        starts.reported(session(1), Offset(50));
+        assert!(starts.may_join(2));
+    }
+}

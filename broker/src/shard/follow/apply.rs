@@ -1,0 +1,305 @@
+//! Applies a leader's fetch response to the follower's log: appends, truncations, the log start.
+
+use ringfence_engine::batch;
+use ringfence_engine::epochs::EpochOf;
+use ringfence_engine::error::{AppendError, CommandError};
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::store::{Appended, Unread};
+use ringfence_engine::types::{Now, Offset, PartitionId};
+
+use super::REFUSED_MS;
+use crate::canary::Mutant;
+use crate::event::{Mail, News, Outbox, Peer};
+use crate::native::FetchedPartition;
+use crate::replica::follower::{Follower, Stage, Step};
+use crate::shard::epochs::Curious;
+use crate::shard::{Shard, StoreCall};
+use crate::stats::CutCause;
+
+/// What stays wrong is told again after so long.
+const TELL_AGAIN_MS: u64 = 60_000;
+
+/// The request with which an eligible replica gives up its eligibility, so that it may truncate below damage: an empty ISR.
+fn withdrawal(partition: PartitionId, follower: &Follower) -> Option<(Peer, Mail)> {
+    let request = News::AlterIsr {
+        partition,
+        leader_epoch: follower.epoch(),
+        partition_epoch: follower.partition_epoch(),
+        isr: Vec::new(),
+    };
+    let is_needed = follower.is_eligible() && !Mutant::DamagedStaysEligible.is_on();
+    is_needed.then_some((Peer::Control, Mail::News(request)))
+}
+
+impl Shard {
+    pub(in crate::shard) fn on_fetched(
+        &mut self,
+        now: Now,
+        from: u32,
+        part: FetchedPartition<BufSlice>,
+        out: &mut Outbox,
+    ) {
+        let id = part.partition;
+        let Some(view) = self.store.view(id) else { return };
+        let store = &self.store;
+        let follower = self.partitions.get(&id).and_then(|state| state.follower());
+        let Some(follower) = follower.filter(|follower| {
+            follower.leader() == Some(from) && matches!(follower.stage(), Stage::Asking(_))
+        }) else {
+            return;
+        };
+        let own_end = part
+            .diverging_epoch
+            .map(|epoch| (epoch, store.end_offset_for(id, epoch)));
+        if let Some((epoch, Err(Unread))) = own_end {
+            let answer = Box::new(part);
+            self.read_epochs(
+                now,
+                id,
+                EpochOf::End(epoch),
+                Curious::Parted { from, answer },
+                out,
+            );
+            return;
+        }
+        let own_end = own_end.and_then(|(_, end)| end.ok().flatten());
+        let mut step = follower.judge(&part, &view, |_| own_end);
+        // An epoch that this node began and wrote nothing in stands at the end of its table; the leader's records are older.
+        let oldest = part
+            .records
+            .first()
+            .and_then(|piece| batch::peek(piece)?.leader_epoch);
+        if step == Step::Take && oldest.is_some_and(|epoch| epoch < view.epoch) {
+            step = Step::Cut(view.log_end);
+        }
+        self.take_step(now, from, step, part, out);
+    }
+
+    /// Does what a leader's answer means for the own log.
+    fn take_step(
+        &mut self,
+        now: Now,
+        from: u32,
+        step: Step,
+        part: FetchedPartition<BufSlice>,
+        out: &mut Outbox,
+    ) {
+        let id = part.partition;
+        let (Some(view), Some(state)) = (self.store.view(id), self.partitions.get_mut(&id)) else {
+            return;
+        };
+        if step != Step::Take {
+            state.last_report.invalidate();
+        }
+        let Some(follower) = state.follower_mut() else {
+            return;
+        };
+        match step {
+            Step::Take => {
+                follower.heard(part.high_watermark.unwrap_or(Offset(0)), view.log_end);
+                let high_watermark = follower.high_watermark();
+                follower.enter(Stage::Busy);
+                state.served();
+                self.store.set_high_watermark(id, high_watermark);
+                self.take_in(now, id, part, out);
+            }
+            Step::Cut(offset) => {
+                let (epoch, common) = (follower.epoch().0, part.diverging_epoch.map(|epoch| epoch.0));
+                follower.cut(offset);
+                let may_go_deeper = follower.may_cut_deeper();
+                let withdrawal = withdrawal(id, follower);
+                let is_unreadable = std::mem::take(&mut state.lost_place);
+                let goes_deeper = is_unreadable && may_go_deeper;
+                out.mail.extend(withdrawal.filter(|_| is_unreadable));
+                let bytes = self.store.bytes_between(id, offset, view.log_end);
+                let cause = match offset < view.log_end {
+                    true => CutCause::Diverged,
+                    false => CutCause::EmptyEpoch,
+                };
+                tracing::info!(
+                    partition = %id, from = view.log_end.0, to = offset.0, bytes, own_epoch = view.epoch.0, common_epoch = common,
+                    epoch, leader = from, cause = cause.name(), "the log parts from its leader's and is cut"
+                );
+                self.stats.cut(cause, bytes);
+                let token = self.begin_cut(id);
+                if goes_deeper {
+                    tracing::warn!(partition = %id, to = offset.0, "where the cut belongs nothing can be read: it goes deeper");
+                    self.store
+                        .truncate_to_readable(now, token, id, offset, &mut out.disk);
+                } else {
+                    self.store.truncate(now, token, id, offset, &mut out.disk);
+                }
+            }
+            Step::StartAt(offset) => {
+                let (epoch, bytes) = (
+                    follower.epoch().0,
+                    self.store.bytes_between(id, view.log_start, view.log_end),
+                );
+                tracing::info!(
+                    partition = %id, from = view.log_end.0, to = offset.0, bytes, own_epoch = view.epoch.0, epoch, leader = from,
+                    cause = CutCause::BegunAnew.name(),
+                    "nothing of the log is the leader's, or it has deleted what follows: the log begins anew"
+                );
+                follower.cut(offset);
+                self.stats.cut(CutCause::BegunAnew, bytes);
+                let token = self.begin_cut(id);
+                self.store.start_at(now, token, id, offset, &mut out.disk);
+            }
+            Step::Again => {
+                follower.enter(Stage::Ready);
+                self.ask(id);
+            }
+            Step::Rest => {
+                let pause = state.refused();
+                self.rest(now, id, pause);
+            }
+            Step::Stop => {
+                tracing::error!(partition = %id, leader = from, "the leader lacks committed records that are here: it is not followed");
+                self.stats.replicas_stopped.add(1);
+                follower.enter(Stage::Stopped);
+            }
+        }
+    }
+
+    /// A followed log is about to let go of records; the store's command gets the token.
+    fn begin_cut(&mut self, id: PartitionId) -> u64 {
+        self.count_pending(id);
+        self.store_calls.insert(StoreCall::Cut)
+    }
+
+    /// Moves the log start as a response demands; returns the offset at which its batches continue the log.
+    fn follow_log_start(
+        &mut self,
+        now: Now,
+        part: &FetchedPartition<BufSlice>,
+        out: &mut Outbox,
+    ) -> Option<Offset> {
+        let id = part.partition;
+        let view = self.store.view(id)?;
+        let first = part.records.first().and_then(|piece| batch::peek(piece));
+        let base = first.map_or(view.log_end, |header| header.base_offset);
+        // The leader's log starts inside a batch. Batches are copied whole, so the empty log restarts at its base (as in KAFKA-6975); the next
+        // response raises the start again.
+        if base < view.log_start && view.log_start == view.log_end && !Mutant::StartInsideBatchIgnored.is_on()
+        {
+            self.partitions.get_mut(&id)?.follower_mut()?.shrank(base);
+            let token = self.begin_cut(id);
+            self.store.start_at(now, token, id, base, &mut out.disk);
+            return Some(base);
+        }
+        if let Some(start) = part.log_start
+            && start > self.store.durable_log_start(id)?
+            && start <= view.high_watermark
+        {
+            let token = self.begin_cut(id);
+            self.store.set_log_start(now, token, id, start, &mut out.disk);
+        }
+        Some(view.log_end)
+    }
+
+    /// Gives the store what a leader sent: first where its log begins now, so that nothing below stays unproven.
+    fn take_in(&mut self, now: Now, id: PartitionId, part: FetchedPartition<BufSlice>, out: &mut Outbox) {
+        let next = self.follow_log_start(now, &part, out);
+        // Acknowledgements wait for in-sync replicas only.
+        let state = self.partitions.get_mut(&id);
+        let is_awaited = state
+            .and_then(|state| state.follower_mut())
+            .is_none_or(|f| f.is_in_sync());
+        let mut taken = part.records.is_empty();
+        for piece in &part.records {
+            let mut at = 0;
+            for (header, bytes) in batch::batches(piece).map_while(Result::ok) {
+                let end = at + bytes.len();
+                if next.is_some_and(|next| header.base_offset >= next) {
+                    taken = true;
+                    self.count_pending(id);
+                    let token = self.store_calls.insert(StoreCall::Copy);
+                    let batch = piece.slice(at..end);
+                    self.store.copy(now, token, id, batch, is_awaited, &mut out.disk);
+                }
+                at = end;
+            }
+        }
+        // A range that was given up there may begin below this log's end: asked at once, it would be sent again and again.
+        if let Some(state) = self.partitions.get_mut(&id).filter(|_| !taken) {
+            state.failed = true;
+        }
+        self.settled(now, id);
+    }
+
+    pub(in crate::shard) fn count_pending(&mut self, id: PartitionId) {
+        if let Some(state) = self.partitions.get_mut(&id) {
+            state.pending += 1;
+        }
+    }
+
+    /// A batch of the leader's is in the log, or was refused.
+    pub(in crate::shard) fn on_copied(
+        &mut self,
+        now: Now,
+        id: PartitionId,
+        result: &Result<Appended, AppendError>,
+    ) {
+        let Some(state) = self.partitions.get_mut(&id) else {
+            return;
+        };
+        state.pending -= 1;
+        match result {
+            Ok(appended) => {
+                if let Some(follower) = state.follower_mut() {
+                    follower.grew(appended.end);
+                    let high_watermark = follower.high_watermark();
+                    self.store.set_high_watermark(id, high_watermark);
+                }
+            }
+            Err(error) => {
+                if matches!(error, AppendError::TooLarge { .. }) && self.large_told_until <= now.mono {
+                    self.large_told_until = now.after_ms(TELL_AGAIN_MS);
+                    tracing::error!(
+                        partition = %id, %error,
+                        "a leader's batch is larger than the journal here takes, so this replica stays behind: start this broker with \
+                         --journal-bytes as large as the leader's"
+                    );
+                }
+                // Behind one that was refused the others do not continue the log.
+                if !state.failed {
+                    tracing::debug!(partition = %id, %error, "a leader's batch was not taken");
+                }
+                state.failed = true;
+            }
+        }
+        self.settled(now, id);
+    }
+
+    /// A cut, or a new log start, is durable, or was refused.
+    pub(in crate::shard) fn on_cut(&mut self, now: Now, id: PartitionId, result: &Result<(), CommandError>) {
+        let Some(state) = self.partitions.get_mut(&id) else {
+            return;
+        };
+        state.pending -= 1;
+        state.failed |= result.is_err();
+        state.lost_place = matches!(result, Err(CommandError::Unreadable(_)));
+        if let (Some(follower), Some(view)) = (state.follower_mut(), self.store.view(id)) {
+            follower.shrank(view.log_end);
+        }
+        self.settled(now, id);
+    }
+
+    /// Asks for more when the store has answered everything.
+    pub(in crate::shard) fn settled(&mut self, now: Now, id: PartitionId) {
+        let Some(state) = self.partitions.get_mut(&id).filter(|state| state.pending == 0) else {
+            return;
+        };
+        let failed = std::mem::take(&mut state.failed);
+        let busy = |follower: &&mut Follower| follower.stage() == Stage::Busy;
+        let Some(follower) = state.follower_mut().filter(busy) else {
+            return;
+        };
+        if failed {
+            self.rest(now, id, REFUSED_MS);
+        } else {
+            follower.enter(Stage::Ready);
+            self.ask(id);
+        }
+    }
+}
