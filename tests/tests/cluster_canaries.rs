@@ -6,7 +6,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use ringfence_broker::canary::{self, Canary as Replica};
+use ringfence_broker::canary::{self, Canary as Replica, Mutant};
 use ringfence_broker::config::{TopicConfig, TopicSettings};
 use ringfence_broker::controller::election::begin_reassignment;
 use ringfence_broker::controller::suspects::Suspects;
@@ -42,6 +42,8 @@ fn simulated(canary: Canary, first: u64) -> Option<String> {
     (first..first + SEEDS).find_map(|seed| {
         let plan = Plan {
             scenario,
+            // It takes hundreds of seeds to find, and one is known for a plain cluster.
+            plain: canary == Canary::Store(Store::ProducersOutliveCut),
             ..Plan::new(seed, FAULTS)
         };
         let broken = Plan {
@@ -356,4 +358,19 @@ fn every_canary_is_caught() {
     std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(search))));
     let missed = missed.into_inner().expect("the searches are over");
     assert!(missed.is_empty(), "nothing noticed {missed:?}");
+}
+
+fn assert_caught(mutant: Mutant) {
+    let how = simulated(Canary::Mutant(mutant), 1);
+    println!("{mutant:?}: {}", how.expect("no seed noticed it"));
+}
+
+#[test]
+fn random_seeds_find_deleted_records_that_can_return() {
+    assert_caught(Mutant::TrimAckedByLeaderAlone);
+}
+
+#[test]
+fn random_seeds_find_a_replica_stuck_inside_a_batch() {
+    assert_caught(Mutant::StartInsideBatchIgnored);
 }

@@ -1,68 +1,68 @@
-//! Clients: for each partition a writer that tries again until its records are acknowledged, and a reader.
+//! Clients: for each partition a producer, a consumer, and in half of the random runs an administrator who deletes records.
+//!
+//! A [`Role`] decides what to request and judges the response, a [`Codec`] speaks one of the two protocols, and this module connects, finds
+//! leaders and times out. Kafka clients find leaders by Metadata requests; native ones read the controller's records, and sometimes err.
+
+mod calls;
+mod consumer;
+mod deleter;
+mod kafka;
+mod native;
+mod producer;
+mod role;
 
 use std::collections::HashMap;
 
-use ringfence_broker::error::WireError;
 use ringfence_broker::metadata::records::PartitionRecord;
-use ringfence_broker::native::{
-    Acks, Api, ClusterId, FetchPartition, FetchRequest, Frame, Header, HelloRequest, Isolation, ProduceBatch,
-    ProduceRequest, Request, Response, Role,
-};
-use ringfence_engine::io::buf::BufSlice;
+use ringfence_broker::shard::KAFKA_LISTENER;
 use ringfence_engine::io::rng::Rng;
-use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
+use ringfence_engine::types::PartitionId;
+
+pub(super) use producer::number;
 
 use super::network::Arrival;
-use super::{Cluster, MS, SECOND};
-use crate::batch::{self, Producer};
+use super::{Cluster, MS, Plan, SECOND};
 use crate::sim::Violation;
+use calls::{Call, Codec, Leader, Reply};
+use consumer::Consumer;
+use deleter::Deleter;
+use kafka::Kafka;
+use native::Native;
+use producer::Producer;
+use role::{Context, Next, Role, Route};
 
-/// Who gets no answer for so long asks somebody else.
+/// A client without a response for so long reconnects.
 const TIMEOUT_NS: u64 = 2 * SECOND;
-const MAX_FRAME: usize = 1 << 30;
+/// A client that can do nothing looks again after so long.
+const IDLE_NS: u64 = 20 * MS;
 /// More than are ever written to a topic.
 const RECORDS: u64 = 1 << 24;
 
-/// A batch that is not acknowledged yet.
-#[derive(Debug, Clone)]
-struct Batch {
-    /// Numbers of its records, which are their values, too.
-    first: u64,
-    count: u64,
-    bytes: Vec<u8>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
-    Writer,
-    Reader,
-}
-
-#[derive(Debug)]
-struct Client {
-    kind: Kind,
-    partition: PartitionId,
-    /// Its connection, and to whom.
-    wire: Option<(u64, u32)>,
+struct Connection {
+    wire: u64,
+    node: u32,
+    route: Route,
+    codec: Box<dyn Codec>,
     inbox: Vec<u8>,
-    correlation: u64,
-    /// The answer it waits for, until when.
-    asked: Option<(u64, u64)>,
-    /// When it does something next.
+    /// What the node leads; `None` while a Metadata response is needed.
+    leads: Option<Vec<Leader>>,
+}
+
+struct Client {
+    role: Box<dyn Role>,
+    speaks_kafka: bool,
+    connection: Option<Connection>,
+    /// The leader that the last Metadata response named.
+    redirect: Option<u32>,
+    is_waiting: bool,
+    /// When it sends next, or times out.
     next_at: u64,
-    sequence: i32,
-    written: u64,
-    batch: Option<Batch>,
-    /// Next offset to read.
-    next: u64,
 }
 
 /// All clients.
-#[derive(Debug)]
 pub(super) struct Clients {
     rng: Rng,
     all: Vec<Client>,
-    by_wire: HashMap<u64, usize>,
     /// The latest leader epochs that they heard of.
     epochs: HashMap<PartitionId, u32>,
     /// Nothing new is written any more.
@@ -70,41 +70,41 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    /// A writer and a reader of each partition; `first` is the number of the first record.
-    pub(super) fn new(rng: Rng, partitions: &[PartitionId], first: u64, _plan: super::Plan) -> Clients {
-        let kinds = [Kind::Writer, Kind::Reader];
-        let all = partitions.iter().flat_map(|partition| {
-            kinds.map(|kind| Client {
-                kind,
-                partition: *partition,
-                wire: None,
-                inbox: Vec::new(),
-                correlation: 0,
-                asked: None,
-                next_at: 0,
-                sequence: 0,
-                written: first,
-                batch: None,
-                next: 0,
-            })
-        });
+    /// The clients of these partitions; `first` is the number of the first record.
+    pub(super) fn new(mut rng: Rng, partitions: &[PartitionId], first: u64, plan: Plan) -> Clients {
+        let deletes = !plan.plain && plan.scenario.is_none() && rng.odds(1, 2);
+        let mut roles: Vec<Box<dyn Role>> = Vec::new();
+        for &at in partitions {
+            let id = plan.plain.then_some(100 + i64::from(at.index));
+            roles.push(Box::new(Producer::new(at, id, first)));
+            roles.push(Box::new(Consumer::new(at, partitions)));
+            if deletes {
+                roles.push(Box::new(Deleter::new(at)));
+            }
+        }
+        let client = |role| Client {
+            role,
+            speaks_kafka: !plan.plain && rng.odds(1, 2),
+            connection: None,
+            redirect: None,
+            is_waiting: false,
+            next_at: 0,
+        };
         Clients {
+            all: roles.into_iter().map(client).collect(),
             rng,
-            all: all.collect(),
-            by_wire: HashMap::new(),
             epochs: HashMap::new(),
             finishing: false,
         }
     }
 
     pub(super) fn next_at(&self) -> Option<u64> {
-        let due = |client: &Client| client.asked.map_or(client.next_at, |(_, until)| until);
-        let works = |client: &&Client| !self.is_done(client);
-        self.all.iter().filter(works).map(due).min()
+        let working = self.all.iter().filter(|client| !self.is_done(client));
+        working.map(|client| client.next_at).min()
     }
 
     fn is_done(&self, client: &Client) -> bool {
-        self.finishing && client.kind == Kind::Writer && client.batch.is_none()
+        self.finishing && client.role.writes() && client.role.unfinished().is_none()
     }
 
     pub(super) fn finish(&mut self) {
@@ -116,39 +116,24 @@ impl Clients {
         self.finishing = false;
     }
 
-    /// A writer that still has something to say.
+    /// A write that is not acknowledged yet.
     pub(super) fn unfinished(&self) -> Option<String> {
-        let busy = self
-            .all
-            .iter()
-            .find(|client| client.kind == Kind::Writer && client.batch.is_some())?;
-        let batch = busy.batch.as_ref()?;
-        Some(format!(
-            "record {} of {} is not acknowledged",
-            batch.first, busy.partition
-        ))
+        self.all.iter().find_map(|client| client.role.unfinished())
     }
-}
-
-/// The value of a record by its number, of a length that depends on it.
-fn value(number: u64) -> Vec<u8> {
-    let len = 8 + (number * 2_654_435_761 % 1500) as usize;
-    let mut value = number.to_be_bytes().to_vec();
-    value.resize(len, number as u8);
-    value
-}
-
-/// The number in a record's value; `None` when the value is not what was written.
-pub(super) fn number(found: &[u8]) -> Option<u64> {
-    let number = u64::from_be_bytes(*found.first_chunk()?);
-    (value(number) == found).then_some(number)
 }
 
 impl Cluster {
     /// The clients' topic was deleted, and nothing that it held is promised any more. They go on with another of the same name, whose
     /// records have other numbers.
     pub(super) fn begin_again(&mut self) {
-        (0..self.clients.all.len()).for_each(|at| self.hang_up(at));
+        for at in 0..self.clients.all.len() {
+            let client = &self.clients.all[at];
+            // A request that names its topic would reach the new one.
+            if let Some(connection) = client.connection.as_ref().filter(|_| client.speaks_kafka) {
+                self.network.lose_from_client(connection.wire);
+            }
+            self.hang_up(at);
+        }
         self.topic.0[0] += 1;
         self.first += RECORDS;
         let topic = self.topic;
@@ -164,28 +149,25 @@ impl Cluster {
     pub(super) fn drive_clients(&mut self) -> Result<(), Violation> {
         for at in 0..self.clients.all.len() {
             let client = &self.clients.all[at];
-            if self.clients.is_done(client) {
+            if client.next_at > self.now || self.clients.is_done(client) {
                 continue;
             }
-            match client.asked {
-                Some((_, until)) if until <= self.now => self.hang_up(at),
-                None if client.next_at <= self.now => self.ask(at),
-                _ => {}
+            let is_misrouted = |connection: &Connection| connection.route != client.role.route();
+            match client.is_waiting || client.connection.as_ref().is_some_and(is_misrouted) {
+                true => self.hang_up(at),
+                false => self.send_next(at),
             }
         }
         Ok(())
     }
 
-    /// Gives a connection up; the same is asked elsewhere.
+    /// Gives a connection up; the request is repeated elsewhere.
     fn hang_up(&mut self, at: usize) {
         let pause = self.clients.rng.between(5, 60) * MS;
         let client = &mut self.clients.all[at];
-        client.asked = None;
-        client.inbox.clear();
-        client.next_at = self.now + pause;
-        if let Some((wire, _)) = client.wire.take() {
-            self.clients.by_wire.remove(&wire);
-            self.network.close_from_client(self.now, wire);
+        (client.is_waiting, client.next_at) = (false, self.now + pause);
+        if let Some(connection) = client.connection.take() {
+            self.network.close_from_client(self.now, connection.wire);
         }
     }
 
@@ -208,207 +190,147 @@ impl Cluster {
         self.is_up(node).then_some(node)
     }
 
-    fn ask(&mut self, at: usize) {
-        let partition = self.clients.all[at].partition;
-        if self.clients.all[at].wire.is_none() {
-            let Some(node) = self.believed(partition) else {
-                self.clients.all[at].next_at = self.now + 20 * MS;
-                return;
-            };
-            let conn = self.incoming_conn(node);
-            let wire = self.network.dial((node, conn));
-            self.clients.by_wire.insert(wire, at);
-            self.clients.all[at].wire = Some((wire, node));
-            self.accept(node, conn, 0);
-            let hello = Request::Hello(HelloRequest {
-                role: Role::Client,
-                cluster: ClusterId([0; 16]),
-                node: None,
-                generation: 0,
-                shard: None,
-                software: "simulated".to_owned(),
-            });
-            self.send_request(at, &hello);
-        }
-        let request = match self.clients.all[at].kind {
-            // As a client that follows the metadata: a deposed leader refuses what names a later epoch.
-            Kind::Writer => {
-                self.told(partition);
-                let epoch = self.clients.epochs.get(&partition).copied().map(LeaderEpoch);
-                self.clients.next_batch(at, epoch)
-            }
-            Kind::Reader => self.clients.next_fetch(at),
-        };
-        self.send_request(at, &request);
+    fn connect(&mut self, at: usize) -> Option<Connection> {
+        let nodes = self.nodes();
         let client = &mut self.clients.all[at];
-        client.asked = Some((client.correlation, self.now + TIMEOUT_NS));
+        let (route, speaks_kafka) = (client.role.route(), client.speaks_kafka);
+        let node = match (client.redirect.take(), route) {
+            (Some(leader), _) => leader,
+            (None, Route::LeaderOf(partition)) if !speaks_kafka => self.believed(partition)?,
+            (None, _) => *self.clients.rng.pick(&nodes),
+        };
+        if !self.is_up(node) {
+            return None;
+        }
+        let conn = self.incoming_conn(node);
+        let wire = self.network.dial((node, conn));
+        let codec: Box<dyn Codec> = if speaks_kafka {
+            self.accept(node, conn, KAFKA_LISTENER);
+            Box::new(Kafka::new(self.clients.rng.fork(), &self.wanted.name))
+        } else {
+            self.accept(node, conn, 0);
+            // A Hello that names a shard moves the connection there.
+            let shard = self.shards(node).nth(self.variety.rng().index(4));
+            let (codec, hello) = Native::open(shard.map(|shard| shard.0));
+            self.network.send_from_client(self.now, wire, hello);
+            Box::new(codec)
+        };
+        let leads = (!speaks_kafka || route == Route::AnyNode).then(Vec::new);
+        Some(Connection {
+            wire,
+            node,
+            route,
+            codec,
+            inbox: Vec::new(),
+            leads,
+        })
     }
 
-    fn send_request(&mut self, at: usize, request: &Request<BufSlice>) {
+    /// The role of a connected client, and what it may see; `None` while the connection needs metadata.
+    fn role(&mut self, at: usize) -> Option<(&mut dyn Role, Context<'_>)> {
+        let epoch = match self.clients.all[at].role.route() {
+            Route::AnyNode => None,
+            Route::LeaderOf(partition) => {
+                self.told(partition);
+                self.clients.epochs.get(&partition).copied()
+            }
+        };
         let client = &mut self.clients.all[at];
-        client.correlation += 1;
-        let bytes = request.encode(client.correlation).into_vec();
-        if let Some((wire, _)) = client.wire {
-            self.network.send_from_client(self.now, wire, bytes);
+        let connection = client.connection.as_ref()?;
+        let cx = Context {
+            rng: &mut self.clients.rng,
+            judge: &mut self.judge,
+            summary: &mut self.summary,
+            plain: self.plan.plain,
+            rots: self.rotting.is_some(),
+            node: connection.node,
+            leads: connection.leads.as_deref()?,
+            epoch,
+        };
+        Some((client.role.as_mut(), cx))
+    }
+
+    fn send_next(&mut self, at: usize) {
+        self.clients.all[at].next_at = self.now + IDLE_NS;
+        if self.clients.all[at].connection.is_none() {
+            self.clients.all[at].connection = self.connect(at);
+        }
+        let call = self
+            .role(at)
+            .map_or(Some(Call::Metadata), |(role, mut cx)| role.call(&mut cx));
+        let client = &mut self.clients.all[at];
+        if let (Some(call), Some(connection)) = (call, &mut client.connection) {
+            self.network
+                .send_from_client(self.now, connection.wire, connection.codec.encode(call));
+            (client.is_waiting, client.next_at) = (true, self.now + TIMEOUT_NS);
         }
     }
 
     pub(super) fn on_arrival(&mut self, (wire, bytes): Arrival) -> Result<(), Violation> {
-        let Some(at) = self.clients.by_wire.get(&wire).copied() else {
+        let mut connections = self
+            .clients
+            .all
+            .iter_mut()
+            .enumerate()
+            .filter_map(|(at, client)| Some((at, client.connection.as_mut()?)));
+        let Some((at, connection)) = connections.find(|(_, connection)| connection.wire == wire) else {
             return Ok(());
         };
         let Some(bytes) = bytes else {
             self.hang_up(at);
             return Ok(());
         };
-        self.clients.all[at].inbox.extend(bytes);
-        loop {
-            let client = &mut self.clients.all[at];
-            let header = match Header::peek(&client.inbox, MAX_FRAME) {
-                Ok(Some(header)) if header.frame_len() <= client.inbox.len() => header,
-                _ => return Ok(()),
-            };
-            let frame: Vec<u8> = client.inbox.drain(..header.frame_len()).collect();
-            if client.asked.is_none_or(|(asked, _)| asked != header.correlation) {
-                continue;
-            }
-            let api = match client.kind {
-                Kind::Writer => Api::Produce,
-                Kind::Reader => Api::Fetch,
-            };
-            let frame = Frame::open(BufSlice::copy_of(&frame), MAX_FRAME);
-            let response = frame.ok().and_then(|frame| Response::decode(api, &frame).ok());
-            client.asked = None;
-            match response {
-                Some(response) => self.on_response(at, response)?,
-                None => return Err(Violation("an answer cannot be read".to_owned())),
-            }
-        }
+        connection.inbox.extend(bytes);
+        let reply = connection.codec.decode(&mut connection.inbox);
+        let reply = reply.map_err(|error| Violation(format!("a response cannot be read: {error}")))?;
+        reply.map_or(Ok(()), |reply| self.on_reply(at, reply))
     }
 
-    fn on_response(&mut self, at: usize, response: Response<BufSlice>) -> Result<(), Violation> {
+    fn on_reply(&mut self, at: usize, reply: Reply) -> Result<(), Violation> {
         let pause = self.clients.rng.between(0, 30) * MS;
-        let from = self.clients.all[at].wire.map_or(0, |(_, node)| node);
-        let partition = self.clients.all[at].partition;
-        let error = match response {
-            Response::Produce(answer) => {
-                let part = &answer.partitions[0];
-                if part.error.is_none() {
-                    let client = &mut self.clients.all[at];
-                    let batch = client.batch.take().expect("it waits for this answer");
-                    client.sequence += batch.count as i32;
-                    client.next_at = self.now + pause;
-                    self.summary.acknowledged += batch.count;
-                    let base = part.base_offset.map_or(0, |base| base.0);
-                    tracing::debug!(us = self.now / 1000, from, %partition, base, first = batch.first, "acknowledged");
-                    return self.judge.acknowledged(partition, base, batch.first, batch.count);
-                }
-                if let Some(WireError::OutOfOrderSequenceNumber | WireError::UnknownProducerId) = part.error {
-                    let batch = self.clients.all[at].batch.as_ref();
-                    let first = batch.map_or(0, |batch| batch.first);
-                    return Err(Violation(format!(
-                        "{partition}: record {first} at node {from}: {}",
-                        part.message
-                    )));
-                }
-                part.error
-            }
-            Response::Fetch(mut answer) => {
-                let part = answer.partitions.remove(0);
-                if part.error.is_none() {
-                    self.judge.answered(from, &part)?;
-                    let bytes: Vec<u8> = part.records.iter().flat_map(|piece| piece.to_vec()).collect();
-                    let records = batch::records(&bytes);
-                    let client = &mut self.clients.all[at];
-                    client.next_at = self.now + pause;
-                    let first = client.next;
-                    let fresh = records.iter().filter(|record| record.offset as u64 >= first);
-                    let fresh: Vec<_> = fresh.cloned().collect();
-                    client.next += fresh.len() as u64;
-                    self.summary.consumed += fresh.len() as u64;
-                    return self.judge.consumed(partition, first, &fresh);
-                }
-                part.error
-            }
-            Response::Refused(refusal) => refusal.error,
-            other => return Err(Violation(format!("{other:?} is no answer to a client"))),
+        let _time = tracing::debug_span!("client", us = self.now / 1000).entered();
+        let next = match self.role(at) {
+            Some((role, mut cx)) => role.on_reply(&mut cx, reply)?,
+            None => self.on_metadata(at, reply)?,
         };
-        match error {
-            Some(error) if error.retriable() => {
-                self.hang_up(at);
-                Ok(())
-            }
-            // A leader that does not know yet what is committed, or a reader that came back from a zombie.
-            Some(WireError::OffsetOutOfRange) if self.clients.all[at].kind == Kind::Reader => {
-                // Or retention was faster.
-                let life = self.hosts.get(&from).and_then(|host| host.life.as_ref());
-                let view = life.and_then(|life| life.view(partition));
-                let client = &mut self.clients.all[at];
-                client.next = client.next.max(view.map_or(0, |view| view.log_start.0));
-                self.hang_up(at);
-                Ok(())
-            }
-            // Who has the others' copy may be down.
-            Some(WireError::DamagedRange) if self.rotting.is_some() => {
-                self.hang_up(at);
-                Ok(())
-            }
-            other => Err(Violation(format!(
-                "{partition}: {:?} gets {other:?} from node {from}",
-                self.clients.all[at].kind
-            ))),
+        let client = &mut self.clients.all[at];
+        client.is_waiting = false;
+        match next {
+            Next::Continue => client.next_at = self.now + pause,
+            Next::Sleep(nanos) => client.next_at = self.now + nanos,
+            Next::Reconnect => self.hang_up(at),
         }
-    }
-}
-
-impl Clients {
-    fn next_batch(&mut self, at: usize, epoch: Option<LeaderEpoch>) -> Request<BufSlice> {
-        let client = &mut self.all[at];
-        if client.batch.is_none() {
-            let (first, count) = (client.written, self.rng.between(1, 4));
-            let values: Vec<Vec<u8>> = (first..first + count).map(value).collect();
-            let values: Vec<&[u8]> = values.iter().map(Vec::as_slice).collect();
-            let producer = Producer {
-                id: 100 + i64::from(client.partition.index),
-                epoch: 0,
-                sequence: client.sequence,
-            };
-            client.written += count;
-            client.batch = Some(Batch {
-                first,
-                count,
-                bytes: batch::build(&values, 1_700_000_000_000, producer),
-            });
-        }
-        let bytes = client.batch.as_ref().map_or(&[][..], |batch| &batch.bytes);
-        Request::Produce(ProduceRequest {
-            acks: Acks::All,
-            timeout_ms: 1_000,
-            batches: vec![ProduceBatch {
-                partition: client.partition,
-                epoch,
-                records: BufSlice::copy_of(bytes),
-            }],
-        })
+        Ok(())
     }
 
-    fn next_fetch(&mut self, at: usize) -> Request<BufSlice> {
-        let client = &self.all[at];
-        Request::Fetch(FetchRequest {
-            max_wait_ms: 300,
-            min_bytes: 1,
-            max_bytes: 200_000,
-            isolation: Isolation::Uncommitted,
-            replica: None,
-            generation: 0,
-            partitions: vec![FetchPartition {
-                partition: client.partition,
-                epoch: None,
-                offset: Offset(client.next),
-                max_bytes: 200_000,
-                last_fetched_epoch: None,
-                durable_end: None,
-            }],
-        })
+    /// Stays with a node that leads the client's partition, else turns to the leader that it names.
+    fn on_metadata(&mut self, at: usize, reply: Reply) -> Result<Next, Violation> {
+        let client = &mut self.clients.all[at];
+        let (partition, mut leaders) = match (client.role.route(), reply) {
+            (Route::LeaderOf(partition), Reply::Metadata(topic, leaders)) if topic == partition.topic => {
+                (partition, leaders)
+            }
+            (_, Reply::Failed(error)) if !error.retriable() => {
+                return Err(Violation(format!("Metadata fails with {error:?}")));
+            }
+            _ => return Ok(Next::Reconnect),
+        };
+        let latest = self.clients.epochs.get(&partition).copied().unwrap_or(0);
+        // Clients ignore metadata older than what they have seen (KIP-320).
+        let leader = leaders
+            .iter()
+            .find(|leader| leader.index == partition.index && leader.epoch >= latest)
+            .map(|leader| leader.node);
+        let Some(connection) = client
+            .connection
+            .as_mut()
+            .filter(|connection| Some(connection.node) == leader)
+        else {
+            client.redirect = leader;
+            return Ok(Next::Reconnect);
+        };
+        leaders.retain(|leader| leader.node == connection.node);
+        connection.leads = Some(leaders);
+        Ok(Next::Continue)
     }
 }

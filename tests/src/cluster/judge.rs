@@ -1,18 +1,19 @@
 //! The judge: what was acknowledged or read once stays where it is, whoever leads; in the end all logs are equal.
 
+mod deletions;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_broker::metadata::records::PartitionRecord;
-use ringfence_broker::native::FetchedPartition;
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::PartitionId;
 
 use super::clients::number;
-use super::recovered::Recovered;
-use super::{Cluster, KEPT};
+use super::recovered::{Log, Recovered};
+use super::{Cluster, KEPT, LOOK_NS, SECOND};
 use crate::batch::{self, Record};
 use crate::sim::Violation;
+use deletions::Deletions;
 
 /// What the cluster has promised.
 #[derive(Debug, Default)]
@@ -23,6 +24,8 @@ pub(super) struct Judge {
     reigns: BTreeMap<(PartitionId, u32), (u32, u64)>,
     /// The latest leader and partition epoch of each record, and who led.
     epochs: BTreeMap<PartitionId, (u32, u32, Option<u32>)>,
+    pub(super) deletions: Deletions,
+    producer_ids: BTreeSet<i64>,
     pub(super) distrusts: bool,
     /// Disks may break their promises: then a leader may lack what a replica in sync knows to be committed.
     expects_losses: bool,
@@ -105,28 +108,31 @@ impl Judge {
         }
     }
 
-    /// One node leads in an epoch, and its watermark never falls.
-    pub(super) fn answered(&mut self, from: u32, part: &FetchedPartition<BufSlice>) -> Result<(), Violation> {
-        let (Some(epoch), Some(watermark)) = (part.epoch, part.high_watermark) else {
-            return Ok(());
-        };
-        let reign = self.reigns.entry((part.partition, epoch.0)).or_insert((from, 0));
-        if reign.0 != from {
-            let id = part.partition;
+    /// A node served a fetch as the leader of an epoch; no other does.
+    pub(super) fn led(
+        &mut self,
+        id: PartitionId,
+        epoch: u32,
+        node: u32,
+        watermark: u64,
+    ) -> Result<(), Violation> {
+        let reign = self.reigns.entry((id, epoch)).or_insert((node, 0));
+        if reign.0 != node {
             return Err(Violation(format!(
-                "{id}: nodes {} and {from} both lead epoch {epoch}",
+                "{id}: nodes {} and {node} both lead epoch {epoch}",
                 reign.0
             )));
         }
-        // A partition has one reader, which asks one question after another.
-        if watermark.0 < reign.1 {
-            let (id, before) = (part.partition, reign.1);
-            return Err(Violation(format!(
-                "{id}: the watermark of epoch {epoch} fell from {before} to {watermark}"
-            )));
-        }
-        reign.1 = watermark.0;
+        reign.1 = reign.1.max(watermark);
         Ok(())
+    }
+
+    /// No producer id is handed out twice.
+    pub(super) fn producer_id(&mut self, id: i64) -> Result<(), Violation> {
+        match self.producer_ids.insert(id) {
+            true => Ok(()),
+            false => Err(Violation(format!("producer id {id} was handed out twice"))),
+        }
     }
 }
 
@@ -155,6 +161,9 @@ impl Cluster {
             };
             let Some(record) = self.record(at) else { continue };
             self.judge.recorded(at, &record)?;
+            if self.now % (5 * SECOND) < LOOK_NS {
+                self.log_replicas(at, &record);
+            }
             let committed = self.judge.committed(at);
             for node in &record.isr {
                 let host = &self.hosts[node];
@@ -162,7 +171,11 @@ impl Cluster {
                     .life
                     .as_ref()
                     .filter(|_| host.member.is_some() && !self.bare.contains(node));
-                let synced = life.and_then(|life| life.view(at)).map(|view| match memory {
+                let view = life.and_then(|life| life.view(at));
+                if let Some(view) = &view {
+                    self.check_start(at, *node, view.log_start.0)?;
+                }
+                let synced = view.map(|view| match memory {
                     true => view.log_end.0,
                     false => view.durable_end.0,
                 });
@@ -182,6 +195,19 @@ impl Cluster {
             self.bare.retain(|node| in_sync.contains(node));
         }
         Ok(())
+    }
+
+    /// For whoever replays a run that gets stuck.
+    fn log_replicas(&self, at: PartitionId, record: &PartitionRecord) {
+        for node in &record.replicas {
+            let view = self.hosts[node].life.as_ref().and_then(|life| life.view(at));
+            tracing::debug!(us = self.now / 1000, at.index, node, record.leader, ?record.isr, ?view, "replica");
+        }
+    }
+
+    fn check_start(&self, id: PartitionId, node: u32, start: u64) -> Result<(), Violation> {
+        let checked = self.judge.deletions.get(id).check(start, self.plan.retains());
+        checked.map_err(|what| Violation(format!("{id}: node {node} is in sync and {what}")))
     }
 
     /// What a power cut would leave now on the disks of those in sync: below what is committed their logs are equal, and hold all that was
@@ -222,7 +248,7 @@ impl Cluster {
     pub(super) fn compare_logs(&mut self) -> Result<(), Violation> {
         let nodes: Vec<u32> = self.hosts.keys().copied().collect();
         nodes.iter().for_each(|node| self.crash(*node, Crash::Power));
-        let mut logs: BTreeMap<PartitionId, Vec<(u32, Vec<u8>)>> = BTreeMap::new();
+        let mut logs: BTreeMap<PartitionId, Vec<(u32, Log)>> = BTreeMap::new();
         for node in nodes {
             let Some(disk) = self.hosts.get_mut(&node).and_then(|host| host.disk.take()) else {
                 continue;
@@ -262,28 +288,30 @@ impl Cluster {
     }
 
     /// Compares logs from where the last of them begins, and with what was promised below `end`. Returns that first offset.
-    fn compare(&self, id: PartitionId, copies: &[(u32, Vec<u8>)], end: u64) -> Result<u64, Violation> {
-        let begins = |(_, log): &(u32, Vec<u8>)| {
-            batch::records(log)
-                .first()
-                .map_or(0, |record| record.offset as u64)
-        };
-        let start = copies.iter().map(begins).max().unwrap_or(0);
+    fn compare(&self, id: PartitionId, copies: &[(u32, Log)], end: u64) -> Result<u64, Violation> {
+        for (node, log) in copies {
+            self.check_start(id, *node, log.start)?;
+        }
+        let start = copies.iter().map(|(_, log)| log.start).max().unwrap_or(0);
         let (first, log) = &copies[0];
-        let log = from_offset(log, start);
-        if let Some((other, _)) = copies.iter().find(|(_, other)| from_offset(other, start) != log) {
+        let log = from_offset(&log.batches, start);
+        if let Some((other, _)) = copies
+            .iter()
+            .find(|(_, other)| from_offset(&other.batches, start) != log)
+        {
             return Err(Violation(format!(
                 "{id}: the logs of nodes {first} and {other} differ"
             )));
         }
         let kept: u64 = KEPT.parse().expect("a number");
-        if start > 0 && (log.len() as u64) < kept && end == u64::MAX {
+        if start > self.judge.deletions.get(id).requested() && (log.len() as u64) < kept && end == u64::MAX {
             let left = log.len();
             return Err(Violation(format!(
                 "{id}: it begins at {start} with {left} bytes left of {kept}"
             )));
         }
-        let records = batch::records(log);
+        let mut records = batch::records(log);
+        records.retain(|record| record.offset as u64 >= start);
         for (offset, record) in (start..).zip(&records) {
             let found = record.value.as_deref().and_then(number);
             // Each is written once, in order.

@@ -182,6 +182,13 @@ impl Network {
         self.send(now, wire, 0, Packet::Bytes(bytes));
     }
 
+    /// Loses what a client has sent and its node has not received.
+    pub(super) fn lose_from_client(&mut self, wire: u64) {
+        if let Some(wire) = self.wires.get_mut(&wire) {
+            wire.ends[1].packets.clear();
+        }
+    }
+
     pub(super) fn close_from_client(&mut self, now: u64, wire: u64) {
         self.send(now, wire, 0, Packet::Close);
         self.forget(wire, 0);

@@ -11,6 +11,12 @@ use super::process;
 use crate::shared_disk;
 use crate::sim::Violation;
 
+/// A replica's log. Its first batch may begin below its start.
+pub(super) struct Log {
+    pub(super) start: u64,
+    pub(super) batches: Vec<u8>,
+}
+
 /// The stores of a node, by shard.
 pub(super) struct Recovered {
     disk: SimDisk,
@@ -41,8 +47,8 @@ impl Recovered {
         store.view(id).ok_or_else(|| Violation(format!("{id} is gone")))
     }
 
-    /// The batches of a log that end at or below `limit`.
-    pub(super) fn read_log(&mut self, id: PartitionId, limit: u64) -> Result<Vec<u8>, Violation> {
+    /// The start of a log, and its batches that end at or below `limit`.
+    pub(super) fn read_log(&mut self, id: PartitionId, limit: u64) -> Result<Log, Violation> {
         let view = self.open(id)?;
         let end = view.log_end.min(Offset(limit));
         let (mut next, mut bytes) = (view.log_start, Vec::new());
@@ -57,7 +63,10 @@ impl Recovered {
             }
             next = read.next;
         }
-        Ok(bytes)
+        Ok(Log {
+            start: view.log_start.0,
+            batches: bytes,
+        })
     }
 
     fn read(&mut self, id: PartitionId, offset: Offset, limit: Offset) -> Result<ReadBytes, Violation> {

@@ -1,0 +1,77 @@
+//! What a simulated client does, apart from connections and protocols.
+
+use ringfence_broker::error::WireError;
+use ringfence_engine::io::rng::Rng;
+use ringfence_engine::types::PartitionId;
+
+use super::calls::{Call, Leader, Reply};
+use crate::cluster::Summary;
+use crate::cluster::judge::Judge;
+use crate::sim::Violation;
+
+/// Where a client's next request goes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Route {
+    AnyNode,
+    LeaderOf(PartitionId),
+}
+
+/// What a client does after a response.
+pub(super) enum Next {
+    Continue,
+    /// Continue after so many nanoseconds.
+    Sleep(u64),
+    Reconnect,
+}
+
+/// What a role sees of the simulation.
+pub(super) struct Context<'a> {
+    pub(super) rng: &'a mut Rng,
+    pub(super) judge: &'a mut Judge,
+    pub(super) summary: &'a mut Summary,
+    /// See [`crate::cluster::Plan::plain`].
+    pub(super) plain: bool,
+    /// Some disk rots.
+    pub(super) rots: bool,
+    /// The node at the other end, and what it leads by its Metadata response, if there was one.
+    pub(super) node: u32,
+    pub(super) leads: &'a [Leader],
+    /// The latest leader epoch that clients know of the partition of the route.
+    pub(super) epoch: Option<u32>,
+}
+
+/// A producer, a consumer, an administrator.
+pub(super) trait Role {
+    fn route(&self) -> Route;
+
+    /// The next request; `None` to be asked again later.
+    fn call(&mut self, cx: &mut Context<'_>) -> Option<Call>;
+
+    fn on_reply(&mut self, cx: &mut Context<'_>, reply: Reply) -> Result<Next, Violation>;
+
+    /// What it has begun and must still finish.
+    fn unfinished(&self) -> Option<String>;
+
+    /// Whether it stops when the run winds down.
+    fn writes(&self) -> bool;
+}
+
+/// Retries a retriable error; any other response that a role did not expect is a violation.
+pub(super) fn retry(
+    cx: &Context<'_>,
+    who: &str,
+    partition: PartitionId,
+    reply: &Reply,
+) -> Result<Next, Violation> {
+    match reply {
+        // The replica with an intact copy may be down.
+        Reply::Failed(WireError::DamagedRange | WireError::CorruptMessage) if cx.rots => Ok(Next::Reconnect),
+        Reply::Failed(error) if error.retriable() && *error != WireError::CorruptMessage => {
+            Ok(Next::Reconnect)
+        }
+        other => Err(Violation(format!(
+            "{partition}: {who} gets {other:?} from node {}",
+            cx.node
+        ))),
+    }
+}
