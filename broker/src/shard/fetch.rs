@@ -461,11 +461,16 @@ impl Shard {
         self.finish(now, task.call, WorkResult::Fetch(results), out);
     }
 
-    pub(super) fn fetched(&self, part: FetchPart) -> FetchedPartition<BufSlice> {
+    pub(super) fn fetched(&self, mut part: FetchPart) -> FetchedPartition<BufSlice> {
         let leader = self
             .partitions
             .get(&part.partition)
             .and_then(|state| state.leader());
+        // Leadership ended while it was read, or waited for its turn: there is no high watermark to report.
+        if leader.is_none() && part.error.is_none() {
+            part.error = Some(WireError::NotLeaderOrFollower);
+            part.records.clear();
+        }
         let view = self.store.view(part.partition);
         FetchedPartition {
             partition: part.partition,
