@@ -144,7 +144,7 @@ keys! {
         |d, v| put(&mut d.config.limits.replica_lag_ms, number(v, 100, 86_400_000)?);
     "num.replica.fetchers", "Connections from each shard to each shard of another node that leads partitions of it.",
         |d, v| put(&mut d.config.limits.replica_fetchers, number(v, 1, 64)? as u16);
-    "leader.replication.throttled.rate", "Bytes per second that this node sends to replicas outside the in-sync sets, an equal share per shard; 0 is unlimited.",
+    "leader.replication.throttled.rate", "Bytes per second that this node sends to replicas outside the in-sync sets, shared by the shards that have any; 0 is unlimited.",
         |d, v| put(&mut d.config.limits.catch_up_rate, number(v, 0, 1 << 40)?);
     "fetch.max.bytes", "Most bytes one fetch is answered with.",
         |d, v| put(&mut d.config.limits.max_fetch_bytes, number(v, 1024, 1 << 30)? as usize);

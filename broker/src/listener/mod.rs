@@ -178,6 +178,16 @@ pub struct Listener {
     stats: Arc<ShardStats>,
 }
 
+/// Requests that one connection may have in work. A follower's acknowledgements queue behind its parked fetches, so a low limit meant for
+/// clients would delay every produce.
+fn max_in_flight(limits: &Limits, is_broker: bool) -> usize {
+    const LEAST_FOR_BROKERS: usize = 64;
+    match is_broker {
+        true => limits.max_in_flight.max(LEAST_FOR_BROKERS),
+        false => limits.max_in_flight,
+    }
+}
+
 impl Listener {
     /// No connections yet. `shards` share `limits.max_connections`.
     #[must_use]
@@ -445,7 +455,7 @@ impl Listener {
             // Before Hello one frame is taken; what follows may belong to another shard.
             let most = match conn.stage {
                 Stage::Greeting { .. } => 1,
-                _ => limits.max_in_flight,
+                _ => max_in_flight(&limits, conn.is_broker),
             };
             // A first frame is small and must get through however busy the shard is.
             let greeting = matches!(conn.stage, Stage::Greeting { .. });
@@ -715,7 +725,10 @@ impl Listener {
         let Some(conn) = self.conns.get_mut(&id) else {
             return;
         };
-        if !conn.paused || !matches!(conn.stage, Stage::Open) || conn.in_flight >= self.limits.max_in_flight {
+        if !conn.paused
+            || !matches!(conn.stage, Stage::Open)
+            || conn.in_flight >= max_in_flight(&self.limits, conn.is_broker)
+        {
             return;
         }
         let backlog = conn.assembler.take_backlog();

@@ -450,7 +450,33 @@ impl Shard {
         } else {
             self.limits.catch_up_rate
         };
-        self.feeds.throttle.change(share_of(rate, self.node.shards));
+        let shards = if rate > 0 { self.throttled_shards() } else { 1 };
+        self.feeds.throttle.change(share_of(rate, shards));
+    }
+
+    /// Divides the node's rate again: other shards may have begun or finished copying.
+    pub(super) fn review_throttle(&mut self) {
+        self.throttle(self.feeds.granted);
+    }
+
+    /// This shard, and the others that lead a partition with a live replica outside the ISR. All shards have the same records, so they agree.
+    fn throttled_shards(&self) -> u16 {
+        let mut shards = BTreeSet::from([self.id]);
+        for topic in self.topics.by_id.values() {
+            for (index, record) in (0..).zip(&topic.partitions) {
+                let catches_up = |node| !record.isr.contains(node) && self.brokers.contains_key(node);
+                if record.leader == Some(self.node.node.0) && record.replicas.iter().any(catches_up) {
+                    shards.insert(
+                        PartitionId {
+                            topic: topic.id,
+                            index,
+                        }
+                        .shard(self.node.shards),
+                    );
+                }
+            }
+        }
+        shards.len() as u16
     }
 
     /// Reads for followers and answers them. To be called at the end of each turn.

@@ -730,6 +730,9 @@ impl Shard {
         for id in led {
             self.review(now, lag, id, out);
         }
+        if !self.restless.is_empty() {
+            self.review_throttle();
+        }
         self.heal(now, out);
     }
 

@@ -87,7 +87,7 @@ fn main() -> ExitCode {
                         ("damaged ranges restored", summary.restored),
                         ("copies begun anew", summary.renewed),
                         ("copies inspected", summary.inspected),
-                        ("records gone by retention", summary.retired),
+                        ("records below the log start", summary.retired),
                         ("simulated seconds", summary.simulated_ns / 1_000_000_000),
                     ];
                     let faults = summary.faults.into_iter();

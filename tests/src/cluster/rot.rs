@@ -171,9 +171,17 @@ impl Cluster {
         await_isr(self, 3)?;
         self.crash(3, Crash::Kill);
         await_isr(self, 2)?;
-        let load = self.rng.between(500, 1_500) * MS;
-        self.run_for(load)?;
         let old = self.record(at).and_then(|record| record.leader).unwrap_or(1);
+        // After a checkpoint the journal no longer has all of the file that gets lost.
+        let checkpoints = |cluster: &Cluster| {
+            let host = &cluster.hosts[&old];
+            let shard = usize::from(at.shard(host.settings.shards).0);
+            Some(host.life.as_ref()?.stats().nth(shard)?.checkpoints.get())
+        };
+        self.run_for(SECOND)?;
+        let before = checkpoints(self);
+        self.wait(PATIENCE_NS, |cluster| checkpoints(cluster) > before)?;
+        let old = self.record(at).and_then(|record| record.leader).unwrap_or(old);
         self.network.cut(old, 3 - old);
         self.run_for(200 * MS)?;
         self.crash(old, Crash::Kill);
