@@ -1,7 +1,7 @@
 //! The consumer: long polls to the owning shards, checked batches in order per partition.
 //!
 //! One fetch per shard is under way at a time and asks for all partitions that shard leads; answers are prefetched up to
-//! a limit. No task runs in the background: [`Consumer::next`] drives everything, dropping the consumer ends it.
+//! a limit. [`Consumer::next`] drives all fetching; only offset lookups run in the background. Dropping the consumer ends both.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashSet, VecDeque};
@@ -12,7 +12,7 @@ use ringfence_engine::limits::MAX_BATCH_BYTES;
 use ringfence_engine::types::{Offset, PartitionId, ShardId};
 use tokio::sync::mpsc;
 
-use super::{Bytes, Client, ClientError, Leader, backoff};
+use super::{Bytes, Client, ClientError, Leader, Lookups, backoff};
 use crate::error::WireError;
 use crate::native::{
     FetchPartition, FetchRequest, FetchedPartition, Isolation, NodeId, Records, Request, Response,
@@ -61,6 +61,22 @@ pub enum StartAt {
     End,
     /// This offset.
     Offset(Offset),
+}
+
+impl StartAt {
+    /// The offset that this stands for now; may wait for the partition's leader.
+    pub(crate) async fn resolve(
+        self,
+        client: &Client,
+        partition: PartitionId,
+    ) -> Result<Offset, ClientError> {
+        let timestamp = match self {
+            StartAt::Offset(offset) => return Ok(offset),
+            StartAt::Beginning => TIMESTAMP_EARLIEST,
+            StartAt::End => TIMESTAMP_LATEST,
+        };
+        Ok(client.offset_for(partition, timestamp).await?.unwrap_or_default())
+    }
 }
 
 /// Checked batches of one partition.
@@ -132,6 +148,8 @@ pub struct Consumer {
     client: Client,
     config: ConsumerConfig,
     positions: BTreeMap<PartitionId, Position>,
+    /// Partitions whose first offset is not known yet.
+    starts: Lookups<Offset>,
     busy: HashSet<Group>,
     ready: VecDeque<Fetched>,
     ready_bytes: usize,
@@ -151,6 +169,7 @@ impl Consumer {
             client: client.clone(),
             config,
             positions: BTreeMap::new(),
+            starts: Lookups::new(),
             busy: HashSet::new(),
             ready: VecDeque::new(),
             ready_bytes: 0,
@@ -161,25 +180,33 @@ impl Consumer {
         }
     }
 
-    /// Adds a partition; returns the offset it begins with.
+    /// Adds a partition; returns the offset it begins with. Unless that is given, this waits for the partition's leader:
+    /// for several partitions see [`Consumer::assign_deferred`].
     pub async fn assign(&mut self, partition: PartitionId, start: StartAt) -> Result<Offset, ClientError> {
-        let next = match start {
-            StartAt::Offset(offset) => offset,
-            StartAt::Beginning => self.offset_of(partition, TIMESTAMP_EARLIEST).await?,
-            StartAt::End => self.offset_of(partition, TIMESTAMP_LATEST).await?,
-        };
+        let next = start.resolve(&self.client, partition).await?;
+        self.starts.cancel(partition);
+        self.begin_at(partition, next);
+        Ok(next)
+    }
+
+    /// Adds a partition without waiting, so one that has no leader does not hold up the others.
+    ///
+    /// It has no [`Consumer::position`] until its leader has told where `start` is. If that fails for good,
+    /// [`Consumer::next`] returns the error once and the partition is no longer assigned.
+    pub fn assign_deferred(&mut self, partition: PartitionId, start: StartAt) {
+        self.unassign(partition);
+        let client = self.client.clone();
+        self.starts
+            .begin(partition, async move { start.resolve(&client, partition).await });
+    }
+
+    fn begin_at(&mut self, partition: PartitionId, next: Offset) {
         let position = Position {
             next,
             high_watermark: None,
             trouble: None,
         };
         self.positions.insert(partition, position);
-        Ok(next)
-    }
-
-    async fn offset_of(&self, partition: PartitionId, timestamp: i64) -> Result<Offset, ClientError> {
-        let found = self.client.offset_for(partition, timestamp).await?;
-        Ok(found.unwrap_or_default())
     }
 
     /// The offset after the last record fetched of a partition; handed out already or not.
@@ -196,6 +223,7 @@ impl Consumer {
 
     /// Takes a partition out; what was fetched of it and not taken yet is dropped.
     pub fn unassign(&mut self, partition: PartitionId) {
+        self.starts.cancel(partition);
         self.positions.remove(&partition);
         self.ready.retain(|fetched| fetched.partition != partition);
         self.ready_bytes = self.ready.iter().map(|fetched| fetched.batches.len()).sum();
@@ -206,6 +234,9 @@ impl Consumer {
     pub async fn next(&mut self) -> Result<Fetched, ClientError> {
         loop {
             let now = Instant::now();
+            while let Some((partition, start)) = self.starts.try_next() {
+                self.begin_at(partition, start?);
+            }
             while let Ok(event) = self.events.try_recv() {
                 self.absorb(event)?;
             }
@@ -225,14 +256,10 @@ impl Consumer {
                 .map(|trouble| trouble.retry_at)
                 .filter(|at| *at > now)
                 .min();
-            let event = match retry {
-                None => self.events.recv().await,
-                Some(at) => tokio::time::timeout_at(at.into(), self.events.recv())
-                    .await
-                    .unwrap_or(None),
-            };
-            if let Some(event) = event {
-                self.absorb(event)?;
+            tokio::select! {
+                Some(event) = self.events.recv() => self.absorb(event)?,
+                Some((partition, start)) = self.starts.next() => self.begin_at(partition, start?),
+                () = tokio::time::sleep_until(retry.unwrap_or(now).into()), if retry.is_some() => {}
             }
         }
     }

@@ -16,6 +16,7 @@ mod connection;
 mod consumer;
 mod error;
 mod look;
+mod lookups;
 mod partitioner;
 mod producer;
 #[cfg(test)]
@@ -39,6 +40,7 @@ pub use connection::Connection;
 pub use consumer::{Consumer, ConsumerConfig, Fetched, StartAt};
 pub use error::ClientError;
 pub use look::Look;
+pub(crate) use lookups::Lookups;
 pub use partitioner::Partitioner;
 pub use producer::{Delivered, Delivery, OutgoingRecord, Producer, ProducerConfig, Totals};
 pub use topology::{Leader, Topic, Topology};
@@ -136,6 +138,8 @@ struct Inner {
     /// Held while connecting or refreshing, so that many waiters cause one connection and one question.
     connecting: tokio::sync::Mutex<()>,
     refreshing: tokio::sync::Mutex<()>,
+    /// The same for the shards of each broker, so that a silent one does not hold up connections to the others.
+    connecting_to: RefCell<HashMap<NodeId, Rc<tokio::sync::Mutex<()>>>>,
 }
 
 impl Client {
@@ -151,6 +155,7 @@ impl Client {
                 shards: RefCell::default(),
                 connecting: tokio::sync::Mutex::new(()),
                 refreshing: tokio::sync::Mutex::new(()),
+                connecting_to: RefCell::default(),
             }),
         };
         client.any_connection().await?;
@@ -209,7 +214,8 @@ impl Client {
         if let Some(connection) = self.live_shard(node, shard) {
             return Ok(connection);
         }
-        let _one_at_a_time = self.inner.connecting.lock().await;
+        let connecting = Rc::clone(self.inner.connecting_to.borrow_mut().entry(node).or_default());
+        let _one_at_a_time = connecting.lock().await;
         if let Some(connection) = self.live_shard(node, shard) {
             return Ok(connection);
         }

@@ -1,6 +1,7 @@
 //! Client against a scripted broker: retries, repetitions, reconnects, order, damage.
 
 mod fake;
+mod leaderless;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -57,6 +57,8 @@ pub(super) struct Model {
     pub(super) deposed: bool,
     /// So many more times it tells that the first node leads.
     pub(super) late: u32,
+    /// A partition that it names no leader for.
+    pub(super) leaderless: Option<u32>,
     /// How often it was asked for topics.
     pub(super) questions: u32,
 }
@@ -288,7 +290,7 @@ fn metadata(request: &MetadataRequest, address: SocketAddr, model: &mut Model) -
     let partition = |index| PartitionInfo {
         error: None,
         index,
-        leader: Some(NodeId(leader)),
+        leader: (model.leaderless != Some(index)).then_some(NodeId(leader)),
         leader_epoch: LeaderEpoch(leader + 1),
         partition_epoch: leader,
         shard: ShardId((index % u32::from(SHARDS)) as u16),

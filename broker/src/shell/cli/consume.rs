@@ -1,8 +1,8 @@
 //! `ringfence consume`: records of a topic to stdout.
 
-use std::collections::BTreeMap;
+mod reader;
+
 use std::io::{BufWriter, StdoutLock, Write};
-use std::ops::ControlFlow;
 
 use clap::Args;
 use ringfence_engine::batch::Record;
@@ -10,9 +10,9 @@ use ringfence_engine::types::{Offset, PartitionId};
 use serde_json::{Map, Value, json};
 
 use super::Remote;
-use super::output::{self, CliError};
-use crate::client::{Client, ClientError, Consumer, ConsumerConfig, Fetched, StartAt, Topic};
-use crate::native::TIMESTAMP_LATEST;
+use super::output::CliError;
+use crate::client::{ClientError, Fetched, StartAt, Topic};
+use reader::Reader;
 
 /// Print the records of a topic
 #[derive(Debug, Args)]
@@ -21,7 +21,8 @@ use crate::native::TIMESTAMP_LATEST;
   ringfence consume events --partition 3 --from 1000 --max 10 --json
   ringfence consume events --from end --follow
 
-Ends at the last record there was when it began, unless --follow is given. Records of one partition come in order.")]
+Ends at the last record there was when it began, unless --follow is given. Records of one partition come in order.
+Partitions without a leader do not hold up the others; the command fails if one has none for 30 s.")]
 pub(super) struct Consume {
     /// The topic
     topic: String,
@@ -60,36 +61,17 @@ impl Consume {
         let client = self.remote.connect().await?;
         let topic = client.topic(&self.topic).await?;
         let partitions = self.partitions(&topic)?;
-        let mut consumer = Consumer::new(&client, ConsumerConfig::default());
-        let places = async {
-            for partition in &partitions {
-                consumer.assign(*partition, self.from).await?;
-            }
-            match self.follow {
-                true => Ok(BTreeMap::new()),
-                false => self.ends(&client, &consumer, &partitions).await,
-            }
-        };
-        let waits =
-            "trying again: not every partition has a leader that answers; `ringfence cluster` shows why";
-        let mut ends = output::say_if_slow(places, waits).await?;
+        let mut reader = Reader::open(&client, &partitions, self.from, self.follow).await?;
         let mut printer = Printer {
             out: BufWriter::new(std::io::stdout().lock()),
             json: self.remote.json,
             key_separator: self.key_separator.as_deref(),
             left: self.max.unwrap_or(u64::MAX),
         };
-        while printer.left > 0 && (self.follow || !ends.is_empty()) {
-            let fetched = consumer.next().await?;
-            let end = ends.get(&fetched.partition).copied();
-            let flow = printer.print(&fetched, end)?;
-            if end.is_some_and(|end| fetched.next >= end) {
-                ends.remove(&fetched.partition);
-                consumer.unassign(fetched.partition);
-            }
-            if flow.is_break() {
-                break;
-            }
+        while printer.left > 0
+            && let Some((fetched, end)) = reader.next().await?
+        {
+            printer.print(&fetched, end)?;
         }
         Ok(printer.out.flush()?)
     }
@@ -111,33 +93,6 @@ impl Consume {
         }
         Ok(wanted.into_iter().map(|index| topic.partition(index)).collect())
     }
-
-    /// Where each partition ends now; those with nothing to read are left out.
-    async fn ends(
-        &self,
-        client: &Client,
-        consumer: &Consumer,
-        partitions: &[PartitionId],
-    ) -> Result<BTreeMap<PartitionId, Offset>, CliError> {
-        let mut ends = BTreeMap::new();
-        for partition in partitions {
-            let end = client
-                .offset_for(*partition, TIMESTAMP_LATEST)
-                .await?
-                .unwrap_or_default();
-            let begin = consumer.position(*partition).unwrap_or_default();
-            if begin > end {
-                return Err(CliError::failed(format!(
-                    "offset {begin} lies behind the end {end} of partition {}; choose one up to it",
-                    partition.index
-                )));
-            }
-            if begin < end {
-                ends.insert(*partition, end);
-            }
-        }
-        Ok(ends)
-    }
 }
 
 struct Printer<'a> {
@@ -148,15 +103,15 @@ struct Printer<'a> {
 }
 
 impl Printer<'_> {
-    /// Prints the records below `end`; breaks when enough were printed.
-    fn print(&mut self, fetched: &Fetched, end: Option<Offset>) -> Result<ControlFlow<()>, CliError> {
+    /// Prints the records below `end`, as many as are left to print.
+    fn print(&mut self, fetched: &Fetched, end: Option<Offset>) -> Result<(), CliError> {
         for record in fetched.records() {
             let record = record?;
             if end.is_some_and(|end| record.offset >= end) {
                 break;
             }
             if self.left == 0 {
-                return Ok(ControlFlow::Break(()));
+                break;
             }
             self.left -= 1;
             if self.json {
@@ -168,7 +123,7 @@ impl Printer<'_> {
         }
         // A follower of the output shall see what there is.
         self.out.flush()?;
-        Ok(ControlFlow::Continue(()))
+        Ok(())
     }
 
     fn plain(&mut self, record: &Record<'_>) -> Result<(), CliError> {

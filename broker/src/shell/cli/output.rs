@@ -2,8 +2,6 @@
 
 use std::fmt::Write as _;
 use std::io::{self, ErrorKind, Write};
-use std::pin::pin;
-use std::time::Duration;
 
 use serde::Serialize;
 
@@ -128,16 +126,4 @@ pub(super) fn or_dash<T: ToString>(value: Option<T>) -> String {
 pub(super) fn joined<T: ToString>(items: &[T]) -> String {
     let items: Vec<String> = items.iter().map(ToString::to_string).collect();
     items.join(",")
-}
-
-/// Does something, and says on stderr what it waits for when that takes long.
-pub(super) async fn say_if_slow<T>(work: impl Future<Output = T>, waits: &str) -> T {
-    let mut work = pin!(work);
-    match tokio::time::timeout(Duration::from_secs(3), &mut work).await {
-        Ok(done) => done,
-        Err(_) => {
-            eprintln!("{waits}");
-            work.await
-        }
-    }
 }
