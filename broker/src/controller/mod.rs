@@ -451,6 +451,10 @@ impl Controller {
             Event::Refused { node, generation } => self.lose(node, generation),
             Event::Restored if canary::has(Canary::BackupUnnoticed) => {}
             Event::Restored => self.outgrow(self.epoch, out),
+            // The scans below visit all pending partitions, which is quadratic if done per commit. The next tick does them.
+            Event::Committed { write, result } if self.writes.is_burst() => {
+                return self.on_committed(now, write, result, out);
+            }
             Event::Committed { write, result } => self.on_committed(now, write, result, out),
         }
         if self.over {

@@ -9,6 +9,7 @@ use ringfence_engine::types::PartitionId;
 use super::comparison::{self, Reports, is_candidate};
 use super::election::{Wanted, has_lost_tail, is_doubtful};
 use super::{ChunkId, Controller, MS, chunk_of};
+use crate::metadata::records::CHUNK;
 use crate::native::ReplicaEnd;
 
 /// Replicas have so long to answer.
@@ -197,6 +198,8 @@ impl Controller {
 
     /// Whether a survey of a chunk's partitions is under way.
     pub(super) fn is_surveyed(&self, (topic, chunk): ChunkId) -> bool {
-        self.surveys.keys().any(|at| chunk_of(*at) == (topic, chunk))
+        let index = chunk * CHUNK;
+        let next = self.surveys.range(PartitionId { topic, index }..).next();
+        next.is_some_and(|(at, _)| chunk_of(*at) == (topic, chunk))
     }
 }

@@ -26,6 +26,9 @@ const MOST_OPS: usize = 100;
 /// Bytes of one transaction; etcd takes 1.5 MiB.
 const MOST_BYTES: usize = 900 << 10;
 
+/// More chunks in flight than this are a burst.
+const BURST_CHUNKS: usize = 10 * MOST_OPS;
+
 /// A store without room is tried again after so long.
 const PAUSE_NS: u64 = 1_000 * MS;
 
@@ -117,6 +120,11 @@ impl Writes {
     /// Whether a part of a decision is done, and the rest will be in a moment.
     pub(super) fn is_halfway(&self, now: u64) -> bool {
         self.batches.iter().any(|batch| batch.until > now)
+    }
+
+    /// Whether many more commits are about to finish.
+    pub(super) fn is_burst(&self) -> bool {
+        self.flying.len() > BURST_CHUNKS
     }
 
     pub(super) fn has(&self, chunk: ChunkId) -> bool {
@@ -373,9 +381,10 @@ impl Controller {
             let mut open = self.writes.open.values();
             open.any(|write| matches!(write, Write::Broker { node, .. } if waiter.admits(*node)))
         };
+        // From the end: chunks are written in order, so the last one is busy longest.
         let (waiting, done) = waiters
             .into_iter()
-            .partition::<Vec<_>, _>(|waiter| waiter.chunks.iter().any(busy) || written(waiter));
+            .partition::<Vec<_>, _>(|waiter| waiter.chunks.iter().rev().any(busy) || written(waiter));
         self.waiters = waiting;
         for waiter in done {
             match waiter.then {

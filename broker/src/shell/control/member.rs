@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use ringfence_engine::io::Socket;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::uring::now;
-use ringfence_engine::types::ShardId;
+use ringfence_engine::types::{PartitionId, ShardId};
 use tokio::sync::Notify;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
@@ -87,7 +87,7 @@ struct Voice {
 
 #[derive(Debug, Default, Clone)]
 struct Telling {
-    wanted: Vec<IsrWanted>,
+    wanted: BTreeMap<PartitionId, IsrWanted>,
     dropped: Vec<PartitionsDropped>,
     ends: Vec<ReplicaEnd>,
     leaving: bool,
@@ -172,8 +172,7 @@ impl Member {
     /// Asks the controller for another in-sync set.
     pub(super) fn want(&self, wanted: IsrWanted) {
         self.tell(|news| {
-            news.wanted.retain(|other| other.partition != wanted.partition);
-            news.wanted.push(wanted);
+            news.wanted.insert(wanted.partition, wanted);
         });
     }
 
@@ -542,7 +541,7 @@ impl Session {
             suspect: news.suspect.clone(),
             rebooted: self.joining.rebooted && !news.verified,
             lives: self.joining.lives.clone(),
-            wanted: std::mem::take(&mut news.wanted),
+            wanted: std::mem::take(&mut news.wanted).into_values().collect(),
             dropped: dropped.clone(),
             ends: std::mem::take(&mut news.ends),
         }));
