@@ -22,7 +22,7 @@ use crate::process::{PATIENCE, http_get, next_port, own_address, scratch, skip, 
 /// Has etcd sync nothing: no test cuts the power, and a slow disk would make it miss the times that it has to keep.
 pub const UNSYNCED: &str = "--unsafe-no-fsync";
 
-/// A running etcd of one member.
+/// A running member of etcd; the only one, unless it comes from [`Etcd::cluster`].
 #[derive(Debug)]
 pub struct Etcd {
     child: Child,
@@ -82,12 +82,43 @@ impl Etcd {
         Etcd::in_folder(scratch(), ip, test, scheme, args)
     }
 
+    /// The members of one etcd cluster.
+    ///
+    /// # Panics
+    /// When they do not start in time.
+    #[must_use]
+    pub fn cluster(test: &str, count: usize) -> Option<Vec<Etcd>> {
+        let ip = own_address();
+        let ports: Vec<u16> = (0..count).map(|_| next_port()).collect();
+        let peers = ports
+            .iter()
+            .map(|port| format!("{port}=http://{ip}:{}", port + 1));
+        let peers = peers.collect::<Vec<_>>().join(",");
+        let launch = |port: u16| {
+            let args = [UNSYNCED, "--name", &port.to_string(), "--initial-cluster", &peers];
+            Etcd::launch(scratch(), (ip, port), test, "http", &args)
+        };
+        let members: Vec<Etcd> = ports.into_iter().map(launch).collect::<Option<_>>()?;
+        members.iter().for_each(Etcd::wait_ready);
+        Some(members)
+    }
+
     fn in_folder(folder: TempDir, ip: IpAddr, test: &str, scheme: &str, args: &[&str]) -> Option<Etcd> {
+        Etcd::launch(folder, (ip, next_port()), test, scheme, args).inspect(Etcd::wait_ready)
+    }
+
+    /// Starts the process on `port` and the next two; `args` override the usual ones.
+    fn launch(
+        folder: TempDir,
+        (ip, port): (IpAddr, u16),
+        test: &str,
+        scheme: &str,
+        args: &[&str],
+    ) -> Option<Etcd> {
         if Command::new("etcd").arg("--version").output().is_err() {
             skip(test, "there is no etcd in PATH");
             return None;
         }
-        let port = next_port();
         let [address, peers, health] = [0, 1, 2].map(|i| SocketAddr::new(ip, port + i));
         let data = folder.path().join("data").display().to_string();
         let urls = [
@@ -103,16 +134,14 @@ impl Etcd {
             .into_iter()
             .flat_map(|(name, value)| [name.to_string(), value]);
         let args: Vec<String> = urls.chain(args.iter().map(ToString::to_string)).collect();
-        let etcd = Etcd {
+        Some(Etcd {
             child: spawn(&args, &folder),
             address,
             health,
             args,
             disk: None,
             folder,
-        };
-        etcd.wait_ready();
-        Some(etcd)
+        })
     }
 
     /// How a store reaches it.
@@ -123,18 +152,39 @@ impl Etcd {
         config
     }
 
-    /// Transactions and other changes that it has agreed on since it was started.
+    /// Its revision, which rises with each transaction that changes a key.
     ///
     /// # Panics
     /// When it does not tell.
     #[must_use]
     pub fn changes(&self) -> u64 {
-        let (_, page) = http_get(self.health, "/metrics").expect("etcd tells its figures");
-        let count = page
-            .lines()
-            .find_map(|line| line.strip_prefix("etcd_server_proposals_committed_total "));
-        let count = count.and_then(|count| count.parse::<f64>().ok());
-        count.expect("etcd counts its proposals") as u64
+        self.metric("etcd_debugging_mvcc_current_revision")
+    }
+
+    /// How many calls of a gRPC method it has answered with a status code.
+    #[must_use]
+    pub fn responses(&self, method: &str, code: &str) -> u64 {
+        self.metric(&format!(
+            "grpc_server_handled_total{{grpc_code=\"{code}\",grpc_method=\"{method}\""
+        ))
+    }
+
+    /// Whether this member leads its cluster.
+    #[must_use]
+    pub fn is_leader(&self) -> bool {
+        self.metric("etcd_server_is_leader") == 1
+    }
+
+    /// The first of its metrics whose line begins with `prefix`.
+    ///
+    /// # Panics
+    /// When there is none.
+    #[must_use]
+    pub fn metric(&self, prefix: &str) -> u64 {
+        let (_, page) = http_get(self.health, "/metrics").expect("etcd serves its metrics");
+        let line = page.lines().find(|line| line.starts_with(prefix));
+        let value = line.and_then(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
+        value.unwrap_or_else(|| panic!("etcd has no metric {prefix}")) as u64
     }
 
     /// Stops it in its tracks: connections stay, nothing is answered.

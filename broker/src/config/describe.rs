@@ -63,6 +63,7 @@ const BROKER_KEYS: &[(&str, ValueType, Option<&str>)] = &[
     ("advertised.listeners", List, None),
     ("metadata.store", Text, Some("embedded")),
     ("etcd.password", Password, None),
+    ("etcd.compaction", Text, Some("auto")),
     ("broker.session.timeout.ms", Int, Some("3000")),
     ("unclean.recovery.wait.ms", Long, Some("30000")),
     ("default.replication.factor", Int, Some("0")),

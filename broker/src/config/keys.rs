@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use super::{Cores, Draft, HostPort, MetadataChoice, topic};
+use crate::metadata::etcd::CompactionMode;
 
 /// One setting of a node.
 #[derive(Debug)]
@@ -48,6 +49,8 @@ keys! {
         |d, v| put(&mut d.etcd_tls[1], Some(PathBuf::from(v)));
     "etcd.ssl.key", "PEM file with its key.",
         |d, v| put(&mut d.etcd_tls[2], Some(PathBuf::from(v)));
+    "etcd.compaction", "Whether the controller discards etcd's history, that of its other users too: auto (only if etcd holds no other keys), always, never.",
+        |_, v| v.parse::<CompactionMode>().map(drop);
     "broker.session.timeout.ms", "A broker that the controller does not hear of for so long is gone. The same on all brokers.",
         |d, v| put(&mut d.config.cluster.session_ms, number(v, 1_000, 60_000)?);
     "unclean.recovery.wait.ms", "With durability=memory: when all who were in sync started anew, the replica with most leads, once all are back or after this time. Also caps the wait for missing replicas (three session timeouts) before the logs of crashed ones are compared.",

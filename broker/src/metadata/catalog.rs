@@ -340,6 +340,10 @@ impl<S: MetadataStore> Catalog<S> {
         }
     }
 
+    pub(crate) fn store_mut(&mut self) -> &mut S {
+        &mut self.store
+    }
+
     /// The node's defaults of topic settings.
     #[must_use]
     pub fn defaults(&self) -> &TopicSettings {

@@ -7,14 +7,22 @@
 //!
 //! Invariant: a copy that missed a commit is removed before that commit returns. So the copy alone is never behind what was
 //! promised.
+//!
+//! After an I/O error redb refuses everything, and after a failed sync the file cannot be trusted. So the committed records
+//! are also kept in memory. They serve all reads, and a failed file is replaced by a new one written from them, without the
+//! transaction that failed.
 
+mod reserve;
+
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
 use redb::{Database, DatabaseError, ReadableDatabase, ReadableTable, TableDefinition, TableError};
-use rustix::fs::{FallocateFlags, fallocate};
 
+use super::memory::Memory;
+use super::records::PARTITIONS;
 use super::{Commit, MetadataError, MetadataStore, Transaction, Version, Versioned};
 
 /// Key -> (version, value).
@@ -28,13 +36,15 @@ const REVISION: &str = "revision";
 #[derive(Debug)]
 pub struct Embedded {
     path: PathBuf,
-    database: Database,
+    committed: Memory,
+    /// The file, or the error that made it unusable.
+    database: Result<Database, MetadataError>,
     /// The second copy, when there is one that holds the same.
     copy: Option<Database>,
 }
 
-/// Least space kept allocated for the file.
-const RESERVE: u64 = 4 << 20;
+/// redb's cache only serves commits.
+const CACHE_BYTES: usize = 1 << 20;
 
 fn storage(error: impl std::fmt::Display) -> MetadataError {
     MetadataError::Storage(error.to_string())
@@ -51,10 +61,10 @@ enum Unusable {
     Because(String),
 }
 
-/// A file that was opened and checked, with the last revision in it.
+/// A file that was opened and checked, with its contents.
 struct Opened {
     database: Database,
-    revision: u64,
+    contents: Memory,
 }
 
 impl Embedded {
@@ -71,28 +81,29 @@ impl Embedded {
     /// When another process holds it, or neither file can be read and written.
     pub fn open(path: &Path) -> Result<Embedded, MetadataError> {
         if !Embedded::exists(path) {
-            write_new(path, None)?;
+            write_new(path, &Memory::default())?;
         }
         let (main, copy) = (open_checked(path), open_checked(&copy_of(path)));
         let (main, copy) = match (main, copy) {
             (Err(Unusable::InUse), _) | (_, Err(Unusable::InUse)) => return Err(MetadataError::InUse),
-            (Ok(main), Ok(copy)) if main.revision < copy.revision => {
+            (Ok(main), Ok(copy)) if main.contents.revision() < copy.contents.revision() => {
                 drop(main);
                 (
-                    replace(path, &copy.database, "it is older than its copy")?,
+                    replace(path, &copy.contents, "it is older than its copy")?,
                     Some(copy),
                 )
             }
             (Ok(main), copy) => (main, copy.ok()),
             (Err(Unusable::Because(reason)), Ok(copy)) => {
-                (replace(path, &copy.database, &reason)?, Some(copy))
+                (replace(path, &copy.contents, &reason)?, Some(copy))
             }
             (Err(Unusable::Because(reason)), Err(_)) => return Err(named(path)(reason)),
         };
-        let same = copy.filter(|copy| copy.revision == main.revision);
+        let same = copy.filter(|copy| copy.contents.revision() == main.contents.revision());
         Ok(Embedded {
             path: path.to_owned(),
-            database: main.database,
+            committed: main.contents,
+            database: Ok(main.database),
             copy: same.map(|copy| copy.database),
         })
     }
@@ -108,11 +119,7 @@ impl Embedded {
         }
         let path = copy_of(&self.path);
         remove(&path)?;
-        let made = write_new(&path, Some(&self.database)).and_then(|()| {
-            reserve(&path);
-            create(&path).map_err(storage)
-        });
-        match made {
+        match rewrite(&path, &self.committed) {
             Ok(copy) => self.copy = Some(copy),
             Err(error) => {
                 tracing::warn!(%error, "there is no second copy of the metadata until the next start");
@@ -120,6 +127,54 @@ impl Embedded {
             }
         }
         Ok(())
+    }
+
+    /// Why nothing can be committed, until [`Embedded::recover`] succeeds.
+    pub(crate) fn failure(&self) -> Option<&MetadataError> {
+        self.database.as_ref().err()
+    }
+
+    /// Replaces the file if it has failed.
+    pub(crate) fn recover(&mut self) {
+        if self.database.is_ok() {
+            return;
+        }
+        self.database = rewrite(&self.path, &self.committed).and_then(|database| {
+self.keep_copy()?;
+tracing::info!(path = %self.path.display(), "the metadata file was rewritten and takes changes again");
+Ok(database)
+});
+    }
+
+    fn files(&self) -> impl Iterator<Item = PathBuf> {
+        let copy = self.copy.as_ref().map(|_| copy_of(&self.path));
+        std::iter::once(self.path.clone()).chain(copy)
+    }
+
+    /// New partitions must bring their own space; the reserve is for everything else.
+    fn make_room(&self, transaction: &Transaction) -> Result<(), MetadataError> {
+        let partitions = transaction
+            .writes
+            .iter()
+            .filter(|(key, _)| key.starts_with(PARTITIONS));
+        let bytes: usize = partitions.flat_map(|(_, value)| value).map(Vec::len).sum();
+        if bytes == 0 {
+            return Ok(());
+        }
+        let reserved = self
+            .files()
+            .try_for_each(|path| reserve::reserve(&path, bytes as u64));
+        reserved.map_err(|error| named(&self.path)(format!("{error}; free disk space or delete topics")))
+    }
+
+    fn commit_to_files(&mut self, transaction: &Transaction) -> Result<Commit, MetadataError> {
+        let database = self.database.as_ref().map_err(Clone::clone)?;
+        let outcome = commit_to(database, transaction)?;
+        if matches!(outcome, Commit::Applied(_)) {
+            self.repeat(transaction, &outcome)?;
+        }
+        self.files().for_each(|path| reserve::renew(&path));
+        Ok(outcome)
     }
 
     /// Gives the copy a transaction that the first file has applied as `outcome`.
@@ -141,7 +196,10 @@ fn copy_of(path: &Path) -> PathBuf {
 }
 
 fn create(path: &Path) -> Result<Database, DatabaseError> {
-    Database::builder().set_check_integrity_on_open(true).create(path)
+    Database::builder()
+        .set_cache_size(CACHE_BYTES)
+        .set_check_integrity_on_open(true)
+        .create(path)
 }
 
 /// Opens a file and checks every page of it.
@@ -150,13 +208,29 @@ fn open_checked(path: &Path) -> Result<Opened, Unusable> {
     if !path.exists() {
         return Err(because("it is missing".to_owned()));
     }
-    reserve(path);
+    reserve::renew(path);
     let database = create(path).map_err(|error| match error {
         DatabaseError::DatabaseAlreadyOpen => Unusable::InUse,
         other => because(other.to_string()),
     })?;
-    let revision = revision(&database).map_err(|error| because(error.to_string()))?;
-    Ok(Opened { database, revision })
+    let contents = load(&database).map_err(|error| because(error.to_string()))?;
+    Ok(Opened { database, contents })
+}
+
+fn load(database: &Database) -> Result<Memory, MetadataError> {
+    let read = database.begin_read().map_err(storage)?;
+    let mut records = BTreeMap::new();
+    match read.open_table(RECORDS) {
+        Ok(table) => {
+            for entry in table.iter().map_err(storage)? {
+                let (key, value) = entry.map_err(storage)?;
+                records.insert(key.value().to_owned(), versioned(value.value()));
+            }
+        }
+        Err(TableError::TableDoesNotExist(_)) => {}
+        Err(error) => return Err(storage(error)),
+    }
+    Ok(Memory::at(revision(database)?, records))
 }
 
 fn revision(database: &Database) -> Result<u64, MetadataError> {
@@ -172,30 +246,37 @@ fn revision(database: &Database) -> Result<u64, MetadataError> {
 }
 
 /// Puts what `source` holds in the place of a file that is not usable.
-fn replace(path: &Path, source: &Database, reason: &str) -> Result<Opened, MetadataError> {
+fn replace(path: &Path, source: &Memory, reason: &str) -> Result<Opened, MetadataError> {
     tracing::error!(path = %path.display(), reason, "the metadata file is not usable; its copy takes its place");
     let aside = path.with_extension("redb.damaged");
     match fs::rename(path, aside) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(named(path)(error.to_string())),
         _ => {}
     }
-    write_new(path, Some(source))?;
+    write_new(path, source)?;
     open_checked(path).map_err(|error| match error {
         Unusable::InUse => MetadataError::InUse,
         Unusable::Because(reason) => named(path)(reason),
     })
 }
 
+/// Puts a new file with `contents` at `path` and opens it.
+fn rewrite(path: &Path, contents: &Memory) -> Result<Database, MetadataError> {
+    write_new(path, contents)?;
+    reserve::renew(path);
+    create(path).map_err(storage)
+}
+
 /// Makes a file with what `source` holds, whole before it has its name (D4): a power cut would otherwise leave a name
 /// without redb's header, which no later start takes.
-fn write_new(path: &Path, source: Option<&Database>) -> Result<(), MetadataError> {
+fn write_new(path: &Path, source: &Memory) -> Result<(), MetadataError> {
     let temporary = path.with_extension("redb.tmp");
     remove(&temporary)?;
-    let database = create(&temporary).map_err(|error| named(path)(error.to_string()))?;
-    if let Some(source) = source {
-        copy_all(source, &database)?;
+    if let Err(error) = fill(&temporary, source) {
+        // It may hold the last free blocks of the disk.
+        remove(&temporary)?;
+        return Err(named(path)(error.to_string()));
     }
-    drop(database);
     let name = || -> io::Result<()> {
         File::open(&temporary)?.sync_all()?;
         fs::rename(&temporary, path)?;
@@ -204,23 +285,18 @@ fn write_new(path: &Path, source: Option<&Database>) -> Result<(), MetadataError
     name().map_err(|error| named(path)(error.to_string()))
 }
 
-fn copy_all(source: &Database, target: &Database) -> Result<(), MetadataError> {
-    let read = source.begin_read().map_err(storage)?;
-    let write = target.begin_write().map_err(storage)?;
-    match read.open_table(RECORDS) {
-        Ok(records) => {
-            let mut copied = write.open_table(RECORDS).map_err(storage)?;
-            for entry in records.iter().map_err(storage)? {
-                let (key, value) = entry.map_err(storage)?;
-                copied.insert(key.value(), value.value()).map_err(storage)?;
-            }
-            let mut counters = write.open_table(COUNTERS).map_err(storage)?;
-            counters.insert(REVISION, revision(source)?).map_err(storage)?;
-        }
-        Err(TableError::TableDoesNotExist(_)) => {}
-        Err(error) => return Err(storage(error)),
+fn fill(path: &Path, source: &Memory) -> Result<(), redb::Error> {
+    let database = create(path)?;
+    let write = database.begin_write()?;
+    let mut records = write.open_table(RECORDS)?;
+    for (key, record) in source.records() {
+        records.insert(key.as_str(), (record.version.0, record.value.as_slice()))?;
     }
-    write.commit().map_err(storage)
+    drop(records);
+    write.open_table(COUNTERS)?.insert(REVISION, source.revision())?;
+    write.commit()?;
+    // Closing syncs too, and dropping would hide an error of that.
+    Ok(database.close()?)
 }
 
 /// Removes a file for good, if there is one.
@@ -238,59 +314,27 @@ fn sync_parent(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Allocates the holes of the file and room for its growth, as far as there is space: a commit that meets a full disk
-/// would end all later ones of this process, and a full disk must still let a node start and topics go. The length
-/// stays as it is.
-fn reserve(path: &Path) {
-    let Ok(file) = File::options().write(true).open(path) else {
-        return;
-    };
-    let wanted = file
-        .metadata()
-        .map_or(RESERVE, |meta| RESERVE.max(2 * meta.len()));
-    if let Err(error) = fallocate(&file, FallocateFlags::KEEP_SIZE, 0, wanted) {
-        tracing::warn!(%error, bytes = wanted, "no space could be kept for the metadata file");
-    }
-}
-
 impl MetadataStore for Embedded {
     fn read(&self, key: &str) -> Result<Option<Versioned>, MetadataError> {
-        let read = self.database.begin_read().map_err(storage)?;
-        let table = match read.open_table(RECORDS) {
-            Ok(table) => table,
-            Err(TableError::TableDoesNotExist(_)) => return Ok(None),
-            Err(error) => return Err(storage(error)),
-        };
-        Ok(table
-            .get(key)
-            .map_err(storage)?
-            .map(|entry| versioned(entry.value())))
+        self.committed.read(key)
     }
 
     fn list(&self, prefix: &str) -> Result<Vec<(String, Versioned)>, MetadataError> {
-        let read = self.database.begin_read().map_err(storage)?;
-        let table = match read.open_table(RECORDS) {
-            Ok(table) => table,
-            Err(TableError::TableDoesNotExist(_)) => return Ok(Vec::new()),
-            Err(error) => return Err(storage(error)),
-        };
-        let mut found = Vec::new();
-        for entry in table.range(prefix..).map_err(storage)? {
-            let (key, value) = entry.map_err(storage)?;
-            if !key.value().starts_with(prefix) {
-                break;
-            }
-            found.push((key.value().to_owned(), versioned(value.value())));
-        }
-        Ok(found)
+        self.committed.list(prefix)
     }
 
     fn commit(&mut self, transaction: Transaction) -> Result<Commit, MetadataError> {
-        let outcome = commit_to(&self.database, &transaction)?;
-        if matches!(outcome, Commit::Applied(_)) {
-            self.repeat(&transaction, &outcome)?;
+        self.recover();
+        self.make_room(&transaction)?;
+        match self.commit_to_files(&transaction) {
+            Ok(Commit::Applied(_)) => self.committed.commit(transaction),
+            Ok(conflict) => Ok(conflict),
+            Err(error) => {
+                tracing::error!(%error, path = %self.path.display(), "the metadata file takes no changes until it can be rewritten");
+                self.database = Err(error.clone());
+                Err(error)
+            }
         }
-        Ok(outcome)
     }
 }
 

@@ -1,4 +1,4 @@
-//! A metadata store in memory, for simulators and tests: what was committed survives whoever decided it.
+//! A metadata store in memory: for simulators and tests, and as the embedded store's view of what it committed.
 
 use std::collections::BTreeMap;
 
@@ -12,6 +12,18 @@ pub struct Memory {
 }
 
 impl Memory {
+    pub(super) fn at(revision: u64, records: BTreeMap<String, Versioned>) -> Memory {
+        Memory { revision, records }
+    }
+
+    pub(super) fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    pub(super) fn records(&self) -> &BTreeMap<String, Versioned> {
+        &self.records
+    }
+
     /// Every record, by key.
     #[must_use]
     pub fn snapshot(&self) -> Vec<(String, Versioned)> {

@@ -1,13 +1,12 @@
 //! Admin HTTP: `/metrics`, `/livez`, `/readyz`, answered on the control thread.
 //!
-//! A small server for GET of fixed pages: one request per connection, bounded in number, size and time. Figures are
-//! read from the shards' [`ShardStats`] without stopping them.
+//! Metrics are read from the shards' [`ShardStats`] without stopping them.
 
-use std::cell::Cell;
+mod metadata;
+mod server;
+
 use std::collections::BTreeMap;
 use std::fmt;
-use std::fs::File;
-use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -22,21 +21,17 @@ use prometheus_client::registry::Registry;
 use ringfence_engine::io::FileClass;
 use ringfence_engine::io::fault::Effect;
 use ringfence_engine::types::ShardId;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
 
 use crate::controller::{self, Occasion};
 use crate::error::WireError;
 use crate::native::Api;
 use crate::space::DiskSpace;
 use crate::stats::{BOUNDS, CutCause, Figure, FollowerLag, Histogram, Kind, METRICS, Metric, ShardStats};
+use metadata::MetadataHealth;
+pub(super) use metadata::{Blocker, Blockers};
+pub(super) use server::serve;
 
-/// Connections served at once; more are closed.
-const MAX_CONNECTIONS: usize = 64;
-/// Longest request head.
-const MAX_REQUEST: usize = 8 << 10;
-/// Time for a whole exchange.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TEXT: &str = "text/plain; charset=utf-8";
 /// A shard that has not looked at its clock for this long is stuck.
 const STUCK: Duration = Duration::from_secs(10);
 
@@ -54,6 +49,11 @@ pub(super) struct Seated {
 }
 
 impl Seated {
+    /// Whether this node is the controller and has loaded the records.
+    pub(super) fn is_active(&self) -> bool {
+        self.figures.lock().is_ok_and(|figures| figures.is_some())
+    }
+
     /// The controller counts this now; nothing when this node is it no more.
     pub(super) fn publish(&self, figures: Option<controller::Figures>) {
         if figures.is_none() {
@@ -74,6 +74,7 @@ pub(super) struct Health {
     registry: Registry,
     /// Of the controller, while this node is it.
     pub(super) controller: Arc<Seated>,
+    pub(super) metadata: MetadataHealth,
 }
 
 impl Health {
@@ -89,11 +90,14 @@ impl Health {
         registry.register_collector(Box::new(SpaceFigures(space)));
         let controller = Arc::new(Seated::default());
         registry.register_collector(Box::new(ControllerFigures(Arc::clone(&controller))));
+        let metadata = MetadataHealth::default();
+        registry.register_collector(Box::new(metadata.clone()));
         Health {
             not_ready: std::cell::RefCell::new("starting".to_owned()),
             stats,
             registry,
             controller,
+            metadata,
         }
     }
 
@@ -149,21 +153,27 @@ impl Health {
             .collect()
     }
 
+    fn readiness(&self) -> (u16, String) {
+        match (self.not_ready.borrow().as_str(), self.stuck()) {
+            ("", None) => match self.stalled() + &self.metadata.local_failure() {
+                lines if lines.is_empty() => (200, format!("ok\n{}", self.full())),
+                lines => (503, lines),
+            },
+            ("", Some(shard)) => (503, format!("shard {shard} does not turn\n")),
+            (why, _) => (503, format!("{why}\n")),
+        }
+    }
+
     fn page(&self, path: &str) -> (u16, &'static str, String) {
-        const TEXT: &str = "text/plain; charset=utf-8";
         match path {
             "/livez" => match self.stuck() {
                 None => (200, TEXT, "ok\n".to_owned()),
                 Some(shard) => (503, TEXT, format!("shard {shard} does not turn\n")),
             },
-            "/readyz" => match (self.not_ready.borrow().as_str(), self.stuck()) {
-                ("", None) => match self.stalled() {
-                    lines if lines.is_empty() => (200, TEXT, format!("ok\n{}", self.full())),
-                    lines => (503, TEXT, lines),
-                },
-                ("", Some(shard)) => (503, TEXT, format!("shard {shard} does not turn\n")),
-                (why, _) => (503, TEXT, format!("{why}\n")),
-            },
+            "/readyz" => {
+                let (status, text) = self.readiness();
+                (status, TEXT, text + &self.metadata.warnings())
+            }
             "/metrics" => {
                 let mut text = String::new();
                 match encode(&mut text, &self.registry) {
@@ -430,109 +440,9 @@ impl Collector for ControllerFigures {
     }
 }
 
-/// A descriptor kept back: when there is none left, whoever wants to know why nothing works gets its place.
-fn spare() -> Option<File> {
-    File::open("/dev/null").ok()
-}
-
-/// Serves pages until the runtime ends.
-pub(super) async fn serve(listener: TcpListener, health: Rc<Health>) {
-    let open = Rc::new(Cell::new(0usize));
-    let mut kept = spare();
-    loop {
-        let mut stream = match listener.accept().await {
-            Ok((mut stream, _)) if kept.is_none() => {
-                // One after the other, for there is one place.
-                let _ = tokio::time::timeout(PATIENCE, exchange(&mut stream, &health)).await;
-                drop(stream);
-                kept = spare();
-                continue;
-            }
-            Ok((stream, _)) => stream,
-            Err(error) if kept.take().is_some() => {
-                tracing::warn!(%error, "admin listener: accept failed; the descriptor kept for that is used");
-                continue;
-            }
-            Err(error) => {
-                tracing::warn!(%error, "admin listener: accept failed");
-                tokio::time::sleep(Duration::from_millis(100)).await;
-                continue;
-            }
-        };
-        if open.get() >= MAX_CONNECTIONS {
-            continue;
-        }
-        open.set(open.get() + 1);
-        let (health, open) = (Rc::clone(&health), Rc::clone(&open));
-        tokio::task::spawn_local(async move {
-            if tokio::time::timeout(PATIENCE, exchange(&mut stream, &health))
-                .await
-                .is_err()
-            {
-                tracing::debug!("admin connection closed: too slow");
-            }
-            open.set(open.get() - 1);
-        });
-    }
-}
-
-/// One request and its answer; errors of the connection end it.
-async fn exchange(stream: &mut TcpStream, health: &Health) {
-    let mut head = Vec::new();
-    while !head.windows(4).any(|window| window == b"\r\n\r\n") {
-        match stream.read_buf(&mut head).await {
-            Ok(count) if count > 0 && head.len() <= MAX_REQUEST => {}
-            _ => return,
-        }
-    }
-    let (status, kind, body) = match request_path(&head) {
-        Some(path) => health.page(path),
-        None => (
-            405,
-            "text/plain; charset=utf-8",
-            "only GET is served\n".to_owned(),
-        ),
-    };
-    let reason = match status {
-        200 => "OK",
-        404 => "Not Found",
-        405 => "Method Not Allowed",
-        500 => "Internal Server Error",
-        _ => "Service Unavailable",
-    };
-    let answer = format!(
-        "HTTP/1.1 {status} {reason}\r\ncontent-type: {kind}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{body}",
-        body.len()
-    );
-    if let Err(error) = stream.write_all(answer.as_bytes()).await {
-        tracing::debug!(%error, "admin answer not sent");
-    }
-}
-
-/// The path of a GET, without its query.
-fn request_path(head: &[u8]) -> Option<&str> {
-    let line = head.split(|byte| *byte == b'\r').next()?;
-    let mut words = std::str::from_utf8(line).ok()?.split(' ');
-    if words.next() != Some("GET") {
-        return None;
-    }
-    words.next()?.split('?').next()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn requests_are_read() {
-        assert_eq!(request_path(b"GET /readyz HTTP/1.1\r\n\r\n"), Some("/readyz"));
-        assert_eq!(
-            request_path(b"GET /metrics?x=1 HTTP/1.1\r\n\r\n"),
-            Some("/metrics")
-        );
-        assert_eq!(request_path(b"POST / HTTP/1.1\r\n\r\n"), None);
-        assert_eq!(request_path(b"\xff\r\n\r\n"), None);
-    }
 
     #[test]
     fn figures_are_summed_over_shards() {

@@ -26,7 +26,7 @@ const ENOSPC: Effect = Effect::Fail(libc::ENOSPC);
 type Faulty = Fixture<FaultyDir>;
 
 /// A broker on a failing directory that does not fail yet; says so where there can be none.
-fn faulty(test: &str) -> Option<Faulty> {
+pub(super) fn faulty(test: &str) -> Option<Faulty> {
     faulty_with(test, &[])
 }
 

@@ -27,7 +27,7 @@ impl Fixture {
 }
 
 /// Takes all space that is left.
-fn fill(path: &Path) {
+pub(super) fn fill(path: &Path) {
     let mut file = File::create(path).expect("the volume is writable");
     for size in [1 << 20, 4096, 1] {
         let chunk = vec![0xba; size];

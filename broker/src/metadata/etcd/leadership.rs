@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use etcd_client::{Client, Error, KeyValue, PutOptions, Txn, TxnOp, TxnOpResponse};
 
-use super::members::says;
+use super::failure::says;
 use super::{Etcd, revision, version};
 use crate::metadata::records::{CONTROLLER, CONTROLLER_EPOCH, ControllerEpochRecord, decode, encode};
 use crate::metadata::{ControllerEpoch, MetadataError, Version};
@@ -157,7 +157,7 @@ impl Etcd {
                 Err(error) => Err(error),
             }
         };
-        self.members.ask(call).await
+        Ok(self.members.ask(call).await?)
     }
 
     /// Ends our own reign, so that others need not wait for the lease.
@@ -175,7 +175,7 @@ impl Etcd {
                 answer => answer.map(drop),
             }
         };
-        self.members.ask(call).await
+        Ok(self.members.ask(call).await?)
     }
 
     /// Ends the reign that began at `create_revision`, and no other. Whether it was still on.
@@ -186,7 +186,12 @@ impl Etcd {
         let request = Txn::new()
             .when([self.is_controller(create_revision)])
             .and_then([TxnOp::delete(self.key(CONTROLLER), None)]);
-        Ok(self.transact(request).await?.succeeded())
+        // Safe to repeat, so a silent member does not cost the whole timeout.
+        let call = |mut client: Client| {
+            let request = request.clone();
+            async move { client.txn(request).await }
+        };
+        Ok(self.members.ask(call).await?.succeeded())
     }
 }
 

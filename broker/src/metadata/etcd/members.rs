@@ -3,18 +3,17 @@
 //! One member is asked until it fails; then the next one is. What changes nothing is tried on each of them. What changes
 //! something is sent once, to a member that answered the last call: so a member that is down costs no doubtful outcome.
 
-use std::error::Error as _;
 use std::future::Future;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{fs, path::Path};
 
 use etcd_client::{Certificate, Client, ConnectOptions, Error, GetOptions, Identity, TlsOptions};
-use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout};
 
 use super::EtcdConfig;
 use super::config::EtcdTls;
+use super::failure::{Failure, FailureKind, is_stale_token};
 use crate::metadata::MetadataError;
 use crate::metadata::records::CONTROLLER;
 
@@ -35,7 +34,7 @@ struct Member {
     /// `HOST:PORT`.
     endpoint: String,
     /// Made when it is first asked: a user must be let in, and the member may be down.
-    client: OnceCell<Client>,
+    client: tokio::sync::Mutex<Option<Arc<Client>>>,
 }
 
 /// Who is asked.
@@ -44,6 +43,8 @@ struct Choice {
     member: usize,
     /// It answered the last call.
     answers: bool,
+    /// How often a member was left.
+    switches: u64,
 }
 
 impl Members {
@@ -54,7 +55,7 @@ impl Members {
         }
         let member = |endpoint: &String| Member {
             endpoint: endpoint.clone(),
-            client: OnceCell::new(),
+            client: tokio::sync::Mutex::default(),
         };
         Ok(Members {
             members: config.endpoints.iter().map(member).collect(),
@@ -62,6 +63,7 @@ impl Members {
             choice: Mutex::new(Choice {
                 member: 0,
                 answers: false,
+                switches: 0,
             }),
             probe: format!("{}{CONTROLLER}", config.prefix),
             timeout: config.timeout,
@@ -69,25 +71,38 @@ impl Members {
     }
 
     /// Makes a call that changes nothing, or may be made twice: on one member after the other until one answers.
-    pub(super) async fn ask<T, F>(&self, call: impl Fn(Client) -> F) -> Result<T, MetadataError>
+    pub(super) async fn ask<T, F>(&self, call: impl Fn(Client) -> F) -> Result<T, Failure>
     where
         F: Future<Output = Result<T, Error>>,
     {
         let end = Instant::now() + self.timeout;
         let share = self.timeout / u32::try_from(self.members.len()).unwrap_or(u32::MAX);
-        for _ in 0..self.members.len() {
-            let answer = self.call(share, &call).await;
-            if !matches!(answer, Err(MetadataError::Storage(_))) || Instant::now() >= end {
-                return answer;
+        let mut failure = match self.call(share, &call).await {
+            Ok(response) => return Ok(response),
+            Err(failure) => failure,
+        };
+        // The first member gets a second try: only a call finds out that an idle connection broke.
+        for attempt in 1..=self.members.len() {
+            let left = end.saturating_duration_since(Instant::now());
+            if failure.kind == FailureKind::Full || left.is_zero() {
+                break;
+            }
+            let limit = if attempt < self.members.len() { share } else { left };
+            match self.call(limit, &call).await {
+                Ok(response) => return Ok(response),
+                Err(next) => failure = std::cmp::max_by_key(failure, next, |failure| failure.kind),
             }
         }
-        // Once more: that a connection broke while nobody used it, the first call on it finds out.
-        self.call(end.saturating_duration_since(Instant::now()), &call)
-            .await
+        Err(failure)
+    }
+
+    /// Rises whenever a call fails and the next member is chosen.
+    pub(super) fn switches(&self) -> u64 {
+        self.choice().switches
     }
 
     /// Makes a call that changes something: once. After an error it may or may not have had its effect.
-    pub(super) async fn order<T, F>(&self, call: impl FnOnce(Client) -> F) -> Result<T, MetadataError>
+    pub(super) async fn order<T, F>(&self, call: impl Fn(Client) -> F) -> Result<T, Failure>
     where
         F: Future<Output = Result<T, Error>>,
     {
@@ -103,23 +118,21 @@ impl Members {
             .await
     }
 
-    async fn call<T, F>(&self, limit: Duration, call: impl FnOnce(Client) -> F) -> Result<T, MetadataError>
+    async fn call<T, F>(&self, limit: Duration, call: impl Fn(Client) -> F) -> Result<T, Failure>
     where
         F: Future<Output = Result<T, Error>>,
     {
         let Choice { member, .. } = *self.choice();
         let asked = &self.members[member];
-        let answer = timeout(limit, async { call(asked.client(&self.options).await?).await }).await;
-        let answer = match answer {
-            Ok(answer) => answer.map_err(|error| failure(&asked.endpoint, &error)),
-            Err(_) => Err(MetadataError::Storage(format!(
-                "etcd at {} did not answer within {} ms",
-                asked.endpoint,
-                limit.as_millis()
-            ))),
+        let result = match timeout(limit, asked.call(&self.options, call)).await {
+            Ok(result) => result.map_err(|error| Failure::new(&asked.endpoint, &error)),
+            Err(_) => Err(Failure::timeout(&asked.endpoint, limit)),
         };
-        self.learn(member, !matches!(answer, Err(MetadataError::Storage(_))));
-        answer
+        let failed = result
+            .as_ref()
+            .is_err_and(|failure| failure.kind != FailureKind::Full);
+        self.learn(member, !failed);
+        result
     }
 
     /// Notes how a call went; a member that failed is left for the next one.
@@ -130,20 +143,44 @@ impl Members {
             choice.answers = answers;
             if !answers {
                 choice.member = (member + 1) % self.members.len();
+                choice.switches += 1;
             }
         }
     }
 
     fn choice(&self) -> MutexGuard<'_, Choice> {
-        // Two plain values are whole whoever panicked.
+        // Plain values are whole whoever panicked.
         self.choice.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Member {
-    async fn client(&self, options: &ConnectOptions) -> Result<Client, Error> {
-        let connect = || Client::connect([&self.endpoint], Some(options.clone()));
-        self.client.get_or_try_init(connect).await.cloned()
+    async fn call<T, F>(&self, options: &ConnectOptions, call: impl Fn(Client) -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let client = self.client(options, None).await?;
+        match call(Client::clone(&client)).await {
+            Err(error) if is_stale_token(&error) => {}
+            result => return result,
+        }
+        let client = self.client(options, Some(&client)).await?;
+        call(Client::clone(&client)).await
+    }
+
+    /// Logs in unless there is a client other than `stale`. Concurrent calls share one login, which costs etcd a bcrypt hash.
+    async fn client(
+        &self,
+        options: &ConnectOptions,
+        stale: Option<&Arc<Client>>,
+    ) -> Result<Arc<Client>, Error> {
+        let mut current = self.client.lock().await;
+        current.take_if(|client| stale.is_some_and(|stale| Arc::ptr_eq(client, stale)));
+        if let Some(client) = &*current {
+            return Ok(Arc::clone(client));
+        }
+        let client = Client::connect([&self.endpoint], Some(options.clone())).await?;
+        Ok(Arc::clone(current.insert(Arc::new(client))))
     }
 }
 
@@ -175,28 +212,4 @@ fn tls(files: &EtcdTls) -> Result<TlsOptions, MetadataError> {
 
 fn read(path: &Path) -> Result<Vec<u8>, MetadataError> {
     fs::read(path).map_err(|error| MetadataError::Storage(format!("{}: {error}", path.display())))
-}
-
-fn failure(endpoint: &str, error: &Error) -> MetadataError {
-    if says(error, "database space exceeded") {
-        return MetadataError::Full;
-    }
-    let (mut text, mut cause) = match error {
-        Error::GRpcStatus(status) => (status.message().to_owned(), status.source()),
-        other => (other.to_string(), other.source()),
-    };
-    // The causes say that nobody listens, or what is wrong with a certificate; and much twice.
-    while let Some(error) = cause {
-        let more = error.to_string();
-        if !text.contains(&more) {
-            text = format!("{text}: {more}");
-        }
-        cause = error.source();
-    }
-    MetadataError::Storage(format!("etcd at {endpoint}: {text}"))
-}
-
-/// Whether etcd refused a call for this reason. Its texts are part of its interface: its own client tells errors by them.
-pub(super) fn says(error: &Error, reason: &str) -> bool {
-    matches!(error, Error::GRpcStatus(status) if status.message().contains(reason))
 }

@@ -6,9 +6,14 @@
 //! Runs on a tokio runtime. Each request ends within the time that the configuration gives it; a snapshot and an election are
 //! several, and end with the first that fails.
 
+mod compaction;
 mod config;
+mod failure;
 mod leadership;
+mod listing;
+mod maintenance;
 mod members;
+mod outcome;
 mod watch;
 
 use std::collections::BTreeMap;
@@ -19,9 +24,13 @@ use etcd_client::{
     Compare, CompareOp, GetOptions, GetResponse, KeyValue, Txn, TxnOp, TxnOpResponse, TxnResponse,
 };
 
+pub(crate) use compaction::{CompactionMode, Compactor};
 pub use config::{EtcdAddressError, EtcdConfig, EtcdTls, EtcdUser};
+pub(crate) use failure::{Failure, FailureKind};
 pub use leadership::{Campaign, Controller, Leadership, Renewal};
-use members::{Members, says};
+pub(crate) use maintenance::DatabaseSize;
+use members::Members;
+use outcome::Expected;
 
 use super::records::CONTROLLER;
 use super::{Commit, MetadataError, Transaction, Version, Versioned};
@@ -31,14 +40,6 @@ pub const MAX_OPERATIONS: usize = 128;
 /// Most bytes of keys and values in a transaction; etcd takes 1.5 MiB with everything around them.
 pub const MAX_BYTES: usize = 1 << 20;
 
-/// Bytes that a page of a listing should have.
-const PAGE_BYTES: usize = 256 << 10;
-/// Records of the first page, whose size nobody knows.
-const FIRST_PAGE: usize = 16;
-/// Most records of any page: also of full partition records, which may follow smaller ones, it stays below 1 MiB.
-const LONGEST_PAGE: usize = 64;
-/// Largest page that is taken, whatever its records are.
-const PAGE_LIMIT: usize = LONGEST_PAGE * (MAX_BYTES + 1024);
 /// Listings begun anew because etcd forgot their revision meanwhile.
 const LISTINGS: usize = 5;
 
@@ -81,13 +82,13 @@ impl Etcd {
         Ok(answer.take_kvs().pop().map(versioned))
     }
 
-    /// Every record under the prefix, at one revision, in pages well below 1 MiB.
+    /// Every record under the prefix, at one revision.
     ///
     /// # Errors
     /// When etcd does not answer, or a key is not text.
     pub async fn snapshot(&self) -> Result<Snapshot, MetadataError> {
         for _ in 0..LISTINGS {
-            if let Some(snapshot) = self.list().await? {
+            if let Some(snapshot) = listing::list(self).await? {
                 return Ok(snapshot);
             }
         }
@@ -117,15 +118,19 @@ impl Etcd {
         let found = found.map(|key| TxnOp::get(self.key(key), Some(GetOptions::new().with_keys_only())));
         // etcd takes a key once: the last write counts.
         let writes: BTreeMap<String, Option<Vec<u8>>> = writes.into_iter().collect();
-        let writes = writes.into_iter().map(|(key, value)| match value {
-            Some(value) => TxnOp::put(self.key(&key), value, None),
-            None => TxnOp::delete(self.key(&key), None),
+        let expected = Expected::of(self, &guards, &writes).await?;
+        let writes = writes.iter().map(|(key, value)| match value {
+            Some(value) => TxnOp::put(self.key(key), value.as_slice(), None),
+            None => TxnOp::delete(self.key(key), None),
         });
         let request = Txn::new()
             .when(reign.into_iter().chain(versions).collect::<Vec<_>>())
             .and_then(writes.collect::<Vec<_>>())
             .or_else(found.collect::<Vec<_>>());
-        let answer = self.transact(request).await?;
+        let answer = match self.transact(request).await {
+            Err(MetadataError::Full) => return expected.resolve(self, leadership).await,
+            response => response?,
+        };
         if answer.succeeded() {
             return Ok(Commit::Applied(revision(answer.header())));
         }
@@ -133,8 +138,11 @@ impl Etcd {
     }
 
     async fn transact(&self, request: Txn) -> Result<TxnResponse, MetadataError> {
-        let call = |mut client: etcd_client::Client| async move { client.txn(request).await };
-        self.members.order(call).await
+        let call = |mut client: etcd_client::Client| {
+            let request = request.clone();
+            async move { client.txn(request).await }
+        };
+        Ok(self.members.order(call).await?)
     }
 
     async fn get(&self, key: &str) -> Result<GetResponse, MetadataError> {
@@ -143,74 +151,11 @@ impl Etcd {
             let key = key.clone();
             async move { client.get(key, None).await }
         };
-        self.members.ask(call).await
-    }
-
-    /// One attempt at a snapshot; `None` when etcd forgot the revision of its first page.
-    async fn list(&self) -> Result<Option<Snapshot>, MetadataError> {
-        let mut snapshot = Snapshot {
-            revision: Version(0),
-            records: Vec::new(),
-        };
-        let (mut from, mut limit) = (self.prefix.as_bytes().to_vec(), FIRST_PAGE);
-        loop {
-            let Some(mut page) = self.page(&from, limit, snapshot.revision).await? else {
-                return Ok(None);
-            };
-            if snapshot.revision == Version(0) {
-                snapshot.revision = revision(page.header());
-            }
-            let (more, found) = (page.more(), page.take_kvs());
-            let bytes: usize = found.iter().map(|kv| kv.key().len() + kv.value().len()).sum();
-            // The first key after the last one.
-            if let Some(last) = found.last() {
-                from = [last.key(), &[0]].concat();
-            }
-            let fitting = PAGE_BYTES * found.len() / bytes.max(1);
-            limit = fitting.clamp(1, (2 * limit).min(LONGEST_PAGE));
-            for kv in found {
-                snapshot.records.push((self.name(&kv)?, versioned(kv)));
-            }
-            if !more {
-                return Ok(Some(snapshot));
-            }
-        }
-    }
-
-    async fn page(
-        &self,
-        from: &[u8],
-        limit: usize,
-        at: Version,
-    ) -> Result<Option<GetResponse>, MetadataError> {
-        let options = GetOptions::new()
-            .with_range(end_of(&self.prefix))
-            .with_limit(signed(limit as u64))
-            .with_revision(signed(at.0));
-        let call = |client: etcd_client::Client| {
-            let (from, options) = (from.to_vec(), options.clone());
-            let mut client = client.kv_client().max_decoding_message_size(PAGE_LIMIT);
-            async move {
-                match client.get(from, Some(options)).await {
-                    Err(error) if says(&error, "has been compacted") => Ok(None),
-                    answer => answer.map(Some),
-                }
-            }
-        };
-        self.members.ask(call).await
+        Ok(self.members.ask(call).await?)
     }
 
     fn key(&self, key: &str) -> String {
         format!("{}{key}", self.prefix)
-    }
-
-    /// The key of a record without the prefix.
-    fn name(&self, kv: &KeyValue) -> Result<String, MetadataError> {
-        let name = kv.key().strip_prefix(self.prefix.as_bytes()).unwrap_or(kv.key());
-        String::from_utf8(name.to_vec()).map_err(|error| MetadataError::Damaged {
-            key: String::from_utf8_lossy(name).into_owned(),
-            reason: format!("the key is not text: {error}"),
-        })
     }
 
     fn has_version(&self, key: &str, version: Version) -> Compare {

@@ -2,12 +2,14 @@
 //!
 //! Whatever ends a watch (a lost connection, a compaction, a member without a leader), the key is read again and watched from there:
 //! changes in between may be missed, the last one never is.
+//!
+//! A watch on a frozen member looks like one without changes, so a quiet watch is checked by reading the key.
 
 use std::time::Duration;
 
 use etcd_client::{Client, EventType, WatchOptions};
 use tokio::sync::mpsc;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::leadership::{Controller, controller};
 use super::{Etcd, signed};
@@ -16,6 +18,8 @@ use crate::metadata::records::CONTROLLER;
 
 /// Time before a failed call is made again.
 const PAUSE: Duration = Duration::from_millis(200);
+/// How long a watch may be quiet before it is checked. With a member's share of the timeout, less than a controller's lease.
+const POLL: Duration = Duration::from_millis(400);
 /// Changes that wait for the reader; then etcd keeps them.
 const WAITING: usize = 16;
 
@@ -97,8 +101,12 @@ impl Watcher {
     async fn follow(&mut self, revision: Version) {
         let key = self.store.key(CONTROLLER);
         let options = WatchOptions::new().with_start_revision(signed(revision.0 + 1));
-        let call = |mut client: Client| async move { client.watch(key, Some(options)).await };
-        let mut stream = match self.store.members.order(call).await {
+        let call = |mut client: Client| {
+            let (key, options) = (key.clone(), options.clone());
+            async move { client.watch(key, Some(options)).await }
+        };
+        let switches = self.store.members.switches();
+        let mut stream = match self.store.members.ask(call).await {
             Ok(stream) => stream,
             Err(error) => {
                 tracing::debug!(%error, "the controller cannot be watched");
@@ -106,8 +114,9 @@ impl Watcher {
             }
         };
         loop {
-            let answer = match stream.message().await {
-                Ok(Some(answer)) if !answer.canceled() => answer,
+            let answer = match timeout(POLL, stream.message()).await {
+                Ok(Ok(Some(answer))) if !answer.canceled() => answer,
+                Err(_) if self.poll(switches).await => continue,
                 end => {
                     tracing::debug!(?end, "the watch on the controller ended");
                     return;
@@ -118,6 +127,16 @@ impl Watcher {
                 self.tell(present.map(controller)).await;
             }
         }
+    }
+
+    /// Reads the key and tells any change. Whether the watch missed nothing and is still on the member in use.
+    async fn poll(&mut self, switches: u64) -> bool {
+        let Ok(controller) = self.store.controller().await else {
+            return false;
+        };
+        let is_known = self.told.as_ref() == Some(&controller);
+        self.tell(controller).await;
+        is_known && self.store.members.switches() == switches
     }
 
     async fn tell(&mut self, news: News) {

@@ -121,6 +121,11 @@ impl<S: MetadataStore> Desk<S> {
         }
     }
 
+    /// The node's own metadata store.
+    pub(super) fn store_mut(&mut self) -> &mut S {
+        self.catalog.store_mut()
+    }
+
     fn shards(&self) -> impl Iterator<Item = ShardId> + use<S> {
         (0..self.node.shards).map(ShardId)
     }

@@ -14,11 +14,15 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// Between two attempts.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Connects to etcd, however long that takes, or until `deadline`.
-async fn connect(config: &EtcdConfig, deadline: Option<Instant>) -> Result<Etcd, MetadataError> {
+/// Connects to etcd, however long that takes, or until `deadline`; each failed attempt goes to `report`.
+async fn connect(
+    config: &EtcdConfig,
+    deadline: Option<Instant>,
+    report: impl Fn(&MetadataError),
+) -> Result<Etcd, MetadataError> {
     let mut told = false;
     loop {
-        match Etcd::connect(config).await {
+        match Etcd::connect(config).await.inspect_err(&report) {
             Ok(store) => return Ok(store),
             Err(error) if deadline.is_some_and(|deadline| Instant::now() > deadline) => return Err(error),
             Err(error) if !told => tracing::warn!(%error, "waiting for the cluster's metadata"),
@@ -47,7 +51,7 @@ pub(super) async fn cluster(store: &Etcd) -> Result<Option<ClusterId>, MetadataE
 /// When etcd does not answer in time.
 pub(in crate::shell) fn found_or_join(config: &EtcdConfig, now_ms: i64) -> Result<ClusterId, MetadataError> {
     let found = executor::run(async {
-        let store = connect(config, Some(Instant::now() + PATIENCE)).await?;
+        let store = connect(config, Some(Instant::now() + PATIENCE), |_| {}).await?;
         loop {
             if let Some(cluster) = cluster(&store).await? {
                 return Ok(cluster);
@@ -69,14 +73,20 @@ pub(in crate::shell) fn found_or_join(config: &EtcdConfig, now_ms: i64) -> Resul
     found.map_err(|error| MetadataError::Storage(error.to_string()))?
 }
 
-/// Connects to the metadata of `own`, the cluster that this node belongs to.
+/// Connects to the metadata of `own`, the cluster that this node belongs to. Each failed attempt goes to `report`.
 ///
 /// # Errors
 /// What is there instead.
-pub(super) async fn enter(config: &EtcdConfig, own: ClusterId) -> Result<Etcd, String> {
+pub(super) async fn enter(
+    config: &EtcdConfig,
+    own: ClusterId,
+    report: impl Fn(&MetadataError),
+) -> Result<Etcd, String> {
     loop {
-        let store = connect(config, None).await.map_err(|error| error.to_string())?;
-        match cluster(&store).await {
+        let store = connect(config, None, &report)
+            .await
+            .map_err(|error| error.to_string())?;
+        match cluster(&store).await.inspect_err(&report) {
             Ok(Some(found)) if found == own => return Ok(store),
             Ok(Some(found)) => {
                 return Err(format!(

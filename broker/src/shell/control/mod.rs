@@ -7,6 +7,7 @@ mod desk;
 pub(in crate::shell) mod entry;
 pub(in crate::shell) mod faults;
 pub(in crate::shell) mod member;
+mod monitor;
 mod office;
 mod port;
 mod reachability;
@@ -47,6 +48,7 @@ use crate::stats::ShardStats;
 use desk::{Desk, Orders};
 use faults::{Act, FaultDesk};
 use member::{Happening, Joining, Member};
+use monitor::Monitor;
 use office::{Horizon, Office};
 use port::Port;
 use seat::{Holder, own_loopback};
@@ -59,6 +61,8 @@ const LEAVE_PATIENCE: Duration = Duration::from_secs(10);
 const LOOK: Duration = Duration::from_millis(10);
 /// How often the space of the data directory is looked at.
 const LOOK_AT_SPACE: Duration = Duration::from_secs(1);
+/// Between attempts to replace a failed metadata file.
+const RECOVER_EVERY: Duration = Duration::from_secs(1);
 
 /// What the control thread starts with.
 pub(super) struct Setup {
@@ -215,7 +219,10 @@ impl Control {
         let mut orders = Orders::new();
         control.desk.start(&mut orders)?;
         control.send(orders);
+        let mut recovery = tokio::time::interval(RECOVER_EVERY);
+        recovery.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         while control.alive > 0 {
+            let store_failed = control.publish_store_health();
             if control.endpoint.begin_wait() {
                 let retry = control.outgoing.is_waiting();
                 tokio::select! {
@@ -223,6 +230,7 @@ impl Control {
                     Some(happening) = control.happenings.1.recv() => control.on_happening(happening)?,
                     _ = terminate.recv() => control.stop("SIGTERM"),
                     _ = interrupt.recv() => control.stop("SIGINT"),
+                    _ = recovery.tick(), if store_failed => control.desk.store_mut().recover(),
                     () = tokio::time::sleep(RETRY), if retry => {}
                     () = tokio::time::sleep(LOOK), if matches!(control.phase, Phase::Leaving(_)) => {}
                 }
@@ -235,6 +243,13 @@ impl Control {
             Some(why) => Err(ServeError::Expelled(why)),
             None => Ok(()),
         }
+    }
+
+    /// Whether the node's own metadata store has failed.
+    fn publish_store_health(&mut self) -> bool {
+        let failure = self.desk.store_mut().failure();
+        self.health.metadata.set_local_failure(failure.cloned());
+        failure.is_some()
     }
 
     fn turn(&mut self) -> Result<(), ServeError> {
@@ -341,7 +356,10 @@ impl Control {
                     let (metadata, cluster) = (membership.metadata.clone(), self.node.cluster);
                     let happenings = self.happenings.0.clone();
                     tokio::task::spawn_local(async move {
-                        let entered = entry::enter(&metadata, cluster).await;
+                        let entered = entry::enter(&metadata, cluster, |error| {
+                            let _ = happenings.send(Happening::Waiting(error.to_string()));
+                        });
+                        let entered = entered.await;
                         // Nobody listens any more when the thread is on its way down.
                         let _ = happenings.send(Happening::Entered(entered));
                     });
@@ -369,6 +387,9 @@ impl Control {
         tokio::task::spawn_local(port::serve(listener, port));
         let session_ms = membership.settings.session_ms;
         let heard = Rc::new(Cell::new(Instant::now()));
+        self.health.not_ready("waiting for the cluster");
+        let session = Duration::from_millis(session_ms);
+        tokio::task::spawn_local(Monitor::new(&store, &self.node, &self.health, &heard, session).run());
         let office = Office {
             store: store.clone(),
             seats: seats.clone(),

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::uring::now;
 use ringfence_engine::types::TopicId;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::entry::cluster;
 use super::port::{Desk, Heard};
@@ -23,7 +23,7 @@ use super::seat::{Holder, Seats, has_ended};
 use crate::controller::{Controller, Effect, Event, Outbox, Settings};
 use crate::metadata::etcd::{Campaign, Etcd, Leadership, Renewal};
 use crate::metadata::records::CLUSTER;
-use crate::metadata::{Commit, MetadataError, Version};
+use crate::metadata::{Commit, MetadataError, Transaction, Version};
 use crate::native::{ClusterId, Response};
 use crate::shell::http::Seated;
 
@@ -38,6 +38,9 @@ const PAUSE: Duration = Duration::from_millis(200);
 const OTHERS_FIRST: Duration = Duration::from_secs(1);
 /// Who heard no controller for so many sessions' time may not reach the others. When one is gone, all others heard it a moment ago.
 const OUT_OF_TOUCH: u32 = 3;
+
+/// Transactions at etcd at one time. A large failover has hundreds; queued at etcd they would run into their timeout.
+const CONCURRENT_COMMITS: usize = 32;
 
 /// What a candidate needs.
 pub(super) struct Office {
@@ -217,6 +220,7 @@ impl Office {
             lease: lease.clone(),
             calls: HashMap::new(),
             next_call: 0,
+            commit_slots: Rc::new(Semaphore::new(CONCURRENT_COMMITS)),
             events,
             horizon: self.horizon.clone(),
             seated: Arc::clone(&self.seated),
@@ -286,6 +290,14 @@ impl Horizon {
         Version(self.0.get().0 + 1)
     }
 
+    /// What a transaction sent now must reach. Removing keys that are gone already raises no revision.
+    fn after(&self, transaction: &Transaction) -> Version {
+        match transaction.writes.iter().any(|(_, value)| value.is_some()) {
+            true => self.next(),
+            false => self.0.get(),
+        }
+    }
+
     /// Takes a revision that etcd tells, which must be `least` at least; whether it has gone back.
     fn saw(&self, least: Version, revision: Version) -> bool {
         let back = revision < least;
@@ -324,6 +336,7 @@ struct Term {
     lease: Lease,
     calls: HashMap<u64, oneshot::Sender<Response<BufSlice>>>,
     next_call: u64,
+    commit_slots: Rc<Semaphore>,
     events: mpsc::UnboundedSender<Event>,
     horizon: Horizon,
     seated: Arc<Seated>,
@@ -415,8 +428,14 @@ impl Term {
             Effect::Commit { write, transaction } => {
                 let (store, leadership) = (self.store.clone(), self.leadership.clone());
                 let (events, horizon) = (self.events.clone(), self.horizon.clone());
+                let slots = Rc::clone(&self.commit_slots);
                 tokio::task::spawn_local(async move {
-                    let least = horizon.next();
+                    let _slot = slots.acquire().await;
+                    // The term may have ended meanwhile.
+                    if events.is_closed() {
+                        return;
+                    }
+                    let least = horizon.after(&transaction);
                     let result: Result<_, MetadataError> = store.commit(transaction, Some(&leadership)).await;
                     if let Ok(Commit::Applied(revision)) = result
                         && horizon.saw(least, revision)

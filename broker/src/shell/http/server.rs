@@ -1,0 +1,159 @@
+//! The admin port's HTTP server: GET and HEAD, one request per connection, bounded in number, size and time.
+
+use std::cell::Cell;
+use std::convert::Infallible;
+use std::fs::File;
+use std::future::ready;
+use std::rc::Rc;
+use std::time::Duration;
+
+use hyper::header::{ALLOW, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Method, Request, Response, StatusCode};
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpListener;
+
+use super::{Health, TEXT};
+
+/// Connections served at once; more are closed.
+const MAX_CONNECTIONS: usize = 64;
+/// Longest request head.
+const MAX_REQUEST: usize = 8 << 10;
+/// Time for a whole exchange.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A descriptor held in reserve, so that the pages are still served when the process has run out of them.
+fn spare() -> Option<File> {
+    File::open("/dev/null").ok()
+}
+
+/// Serves pages until the runtime ends.
+pub(in crate::shell) async fn serve(listener: TcpListener, health: Rc<Health>) {
+    let open = Rc::new(Cell::new(0usize));
+    let mut kept = spare();
+    loop {
+        let stream = match listener.accept().await {
+            Ok((stream, _)) if kept.is_none() => {
+                // One at a time: there is only the one descriptor.
+                exchange(stream, &health).await;
+                kept = spare();
+                continue;
+            }
+            Ok((stream, _)) => stream,
+            Err(error) if kept.take().is_some() => {
+                tracing::warn!(%error, "admin listener: accept failed; the descriptor kept for that is used");
+                continue;
+            }
+            Err(error) => {
+                tracing::warn!(%error, "admin listener: accept failed");
+                tokio::time::sleep(Duration::from_millis(100)).await;
+                continue;
+            }
+        };
+        if open.get() >= MAX_CONNECTIONS {
+            continue;
+        }
+        open.set(open.get() + 1);
+        let (health, open) = (Rc::clone(&health), Rc::clone(&open));
+        tokio::task::spawn_local(async move {
+            exchange(stream, &health).await;
+            open.set(open.get() - 1);
+        });
+    }
+}
+
+/// One request and its response.
+async fn exchange(stream: impl AsyncRead + AsyncWrite + Unpin, health: &Health) {
+    let service = service_fn(|request| ready(Ok::<_, Infallible>(respond(&request, health))));
+    let connection = http1::Builder::new()
+        .keep_alive(false)
+        .half_close(true)
+        .max_buf_size(MAX_REQUEST)
+        .serve_connection(TokioIo::new(stream), service);
+    match tokio::time::timeout(TIMEOUT, connection).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => tracing::debug!(%error, "admin connection failed"),
+        Err(_) => tracing::debug!("admin connection closed: too slow"),
+    }
+}
+
+/// The response to GET; for HEAD, hyper leaves out the body.
+fn respond<B>(request: &Request<B>, health: &Health) -> Response<String> {
+    let (status, content_type, body) = match *request.method() {
+        Method::GET | Method::HEAD => health.page(request.uri().path()),
+        _ => (405, TEXT, "only GET and HEAD are served\n".to_owned()),
+    };
+    let headers = [
+        (CONTENT_TYPE, HeaderValue::from_static(content_type)),
+        (CONTENT_LENGTH, body.len().into()),
+        (ALLOW, HeaderValue::from_static("GET, HEAD")),
+    ];
+    let mut response = Response::new(body);
+    *response.status_mut() = StatusCode::from_u16(status).expect("pages use standard status codes");
+    response.headers_mut().extend(headers);
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+
+    /// Sends a request with this first line, checks the status, and returns head and body.
+    #[track_caller]
+    fn check(line: &str, status: &str) -> (String, String) {
+        let health = Health::new(Vec::new(), Arc::default());
+        health.ready();
+        let mut response = String::new();
+        let request = format!("{line}\r\nHost: localhost\r\n\r\n");
+        crate::executor::run(async {
+            let (mut client, server) = tokio::io::duplex(1 << 20);
+            client.write_all(request.as_bytes()).await.unwrap();
+            client.shutdown().await.unwrap();
+            exchange(server, &health).await;
+            client.read_to_string(&mut response).await.unwrap();
+        })
+        .unwrap();
+        assert_eq!(response.split(' ').nth(1), Some(status), "{response}");
+        let (head, body) = response.split_once("\r\n\r\n").unwrap();
+        (head.to_owned(), body.to_owned())
+    }
+
+    #[test]
+    fn head_is_get_without_the_body() {
+        let (head, body) = check("HEAD /readyz HTTP/1.1", "200");
+        assert!(head.contains("content-length: 3"), "{head}");
+        assert_eq!(body, "");
+        assert_eq!(check("HEAD /nope HTTP/1.1", "404").1, "");
+    }
+
+    #[test]
+    fn every_form_of_target_is_served() {
+        for line in [
+            "GET /readyz?x=1 HTTP/1.1",
+            "GET /readyz HTTP/1.0",
+            "GET http://localhost:9644/readyz HTTP/1.1",
+        ] {
+            assert_eq!(check(line, "200").1, "ok\n");
+        }
+    }
+
+    #[test]
+    fn refusals_name_their_cause() {
+        assert!(
+            check("POST /readyz HTTP/1.1", "405")
+                .0
+                .contains("allow: GET, HEAD")
+        );
+        check("no HTTP at all", "400");
+        check(
+            &format!("GET / HTTP/1.1\r\nX: {}", "x".repeat(4 * MAX_REQUEST)),
+            "431",
+        );
+    }
+}
