@@ -10,6 +10,7 @@ mod partitions;
 mod reading;
 mod replication;
 mod restart;
+mod take_over;
 mod throughput;
 
 use std::path::{Path, PathBuf};
@@ -103,7 +104,7 @@ fn apart(plan: &Plan, name: &str, group: Group) -> Outcome<Vec<Figure>> {
 
 type Group = fn(&Plan) -> Outcome<Vec<Figure>>;
 
-const GROUPS: [(&str, Group); 19] = [
+const GROUPS: [(&str, Group); 20] = [
     ("engine", engine),
     ("throughput", throughput::saturated),
     ("kafka", kafka::figures),
@@ -118,6 +119,7 @@ const GROUPS: [(&str, Group); 19] = [
     ("restart", restart::figures),
     ("replication", replication::figures),
     ("controller", controller::figures),
+    ("take-over", take_over::figures),
     ("rolling-restart", controller::rolling),
     ("catch-up", catch_up::figures),
     ("idle-replicas", catch_up::idle),
