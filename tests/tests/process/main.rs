@@ -8,11 +8,13 @@ mod cluster;
 mod commands;
 mod connections;
 mod damage;
+mod etcd;
 mod faults;
 mod gone;
 mod isolation;
 mod kafka;
 mod kills;
+mod leaderless;
 mod stale;
 mod topics;
 
