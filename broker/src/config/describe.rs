@@ -214,7 +214,7 @@ impl<'a> Describer<'a> {
                 value: Some(value),
                 value_type: topic_value_type(name),
                 candidates: own.into_iter().chain(self.candidates(inherited(name))).collect(),
-                doc: None,
+                doc: TopicSettings::docs().find_map(|(key, doc)| (key == name).then_some(doc)),
             }
         });
         described.collect()

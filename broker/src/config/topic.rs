@@ -127,6 +127,11 @@ impl TopicSettings {
         }
     }
 
+    /// The name and description of every setting that has an effect.
+    pub fn docs() -> impl Iterator<Item = (&'static str, &'static str)> {
+        TOPIC_KEYS.iter().map(|key| (key.name, key.doc))
+    }
+
     /// Every setting, as text.
     #[must_use]
     pub fn describe(&self) -> BTreeMap<&'static str, String> {
@@ -140,6 +145,7 @@ impl TopicSettings {
 /// One topic setting: how it is read into and shown from [`TopicSettings`].
 struct TopicKey {
     name: &'static str,
+    doc: &'static str,
     set: fn(&mut TopicSettings, &str) -> Result<(), String>,
     show: fn(&TopicSettings) -> String,
 }
@@ -147,16 +153,19 @@ struct TopicKey {
 const TOPIC_KEYS: &[TopicKey] = &[
     TopicKey {
         name: "retention.ms",
+        doc: "Age after which a segment is deleted; -1 is unlimited.",
         set: |s, v| put(&mut s.retention_ms, limit(v)?),
         show: |s| show_limit(s.retention_ms),
     },
     TopicKey {
         name: "retention.bytes",
+        doc: "Partition size above which the oldest segments are deleted; -1 is unlimited.",
         set: |s, v| put(&mut s.retention_bytes, limit(v)?),
         show: |s| show_limit(s.retention_bytes),
     },
     TopicKey {
         name: "segment.bytes",
+        doc: "Size at which a segment rolls.",
         // Kafka takes a block more than a segment can have here.
         set: |s, v| {
             let bytes = within(v, BLOCK as u64, i32::MAX as u64)?;
@@ -166,11 +175,13 @@ const TOPIC_KEYS: &[TopicKey] = &[
     },
     TopicKey {
         name: "segment.ms",
+        doc: "Age at which a segment rolls.",
         set: |s, v| put(&mut s.segment_ms, within(v, 1, i64::MAX as u64)?),
         show: |s| s.segment_ms.to_string(),
     },
     TopicKey {
         name: "max.message.bytes",
+        doc: "Maximum size of a record batch.",
         set: |s, v| {
             put(
                 &mut s.max_message_bytes,
@@ -181,16 +192,19 @@ const TOPIC_KEYS: &[TopicKey] = &[
     },
     TopicKey {
         name: "min.insync.replicas",
+        doc: "Smallest ISR that accepts acks=all. Topics created with three or more replicas get 2.",
         set: |s, v| put(&mut s.min_insync_replicas, within(v, 1, 1000)? as u32),
         show: |s| s.min_insync_replicas.to_string(),
     },
     TopicKey {
         name: "message.timestamp.type",
+        doc: "CreateTime, or LogAppendTime to stamp records with the broker's clock.",
         set: |s, v| put(&mut s.timestamp_type, timestamp_type(v)?),
         show: |s| show_timestamp_type(s.timestamp_type).to_owned(),
     },
     TopicKey {
         name: "message.timestamp.before.max.ms",
+        doc: "How far a record's timestamp may be behind the broker's clock.",
         set: |s, v| {
             put(
                 &mut s.timestamp_bounds.0,
@@ -201,6 +215,7 @@ const TOPIC_KEYS: &[TopicKey] = &[
     },
     TopicKey {
         name: "message.timestamp.after.max.ms",
+        doc: "How far a record's timestamp may be ahead of the broker's clock.",
         set: |s, v| {
             put(
                 &mut s.timestamp_bounds.1,
@@ -212,26 +227,31 @@ const TOPIC_KEYS: &[TopicKey] = &[
     // Two that tools of Kafka set and look for, with the only value that each has here.
     TopicKey {
         name: "cleanup.policy",
+        doc: "Only delete is supported.",
         set: |_, v| only(v, "delete", "topics are not compacted"),
         show: |_| "delete".to_owned(),
     },
     TopicKey {
         name: "compression.type",
+        doc: "Only producer is supported.",
         set: |_, v| only(v, "producer", "records stay as their producer compressed them"),
         show: |_| "producer".to_owned(),
     },
     TopicKey {
         name: "unclean.leader.election.enable",
+        doc: "Whether a replica that lacks committed records may become leader.",
         set: |s, v| put(&mut s.unclean, super::keys::truth(v)?),
         show: |s| s.unclean.to_string(),
     },
     TopicKey {
         name: "deletion.protection",
+        doc: "Whether requests to delete the topic are refused.",
         set: |s, v| put(&mut s.protected, super::keys::truth(v)?),
         show: |s| s.protected.to_string(),
     },
     TopicKey {
         name: "durability",
+        doc: "sync, or memory to acknowledge records before they are synced.",
         set: |s, v| put(&mut s.durability, durability(v)?),
         show: |s| show_durability(s.durability).to_owned(),
     },
