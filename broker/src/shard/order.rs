@@ -241,9 +241,7 @@ impl Shard {
     /// Partitions that the start found damaged.
     #[must_use]
     pub fn suspects(&self) -> Vec<PartitionId> {
-        let all = self.store.partitions().map(|(id, _)| id);
-        let damaged = all.filter(|id| self.store.view(*id).is_some_and(|view| view.fenced.is_some()));
-        damaged.collect()
+        self.store.fenced_partitions().collect()
     }
 
     /// How far the logs of replicas go, for an election among those that are left.

@@ -744,3 +744,39 @@ fn logs_with_many_epochs_of_their_own_come_together() {
     let log = nodes.compare();
     assert_eq!(batch::batches(&log).count(), 3 + 130);
 }
+
+/// The controller must know before it assigns the partition, or a replica that takes no records stays in the ISR.
+#[test]
+fn a_partition_that_recovery_fenced_is_reported_before_it_is_served() {
+    let mut nodes = Nodes::new(1);
+    nodes.lead(1, 1, &[1], &[1]);
+    nodes.write(1, 3, 100);
+    nodes.run(20 * MS);
+    let before = nodes.disk(1).clone();
+    nodes.write(1, 3, 100);
+    nodes.run(20 * MS);
+    let after = nodes.disk(1).clone();
+    // A later frame proves that those in between were durable.
+    let (epoch, topics) = (LeaderEpoch(1), vec![topic(2, 1, &[])]);
+    nodes.order(
+        1,
+        Order::Topics {
+            token: 2,
+            epoch,
+            topics,
+        },
+    );
+    nodes.run(20 * MS);
+    let mut disk = nodes.disk(1).clone().crash(Crash::Power, 1);
+    for file in after.names("journal/1/0").unwrap() {
+        let path = format!("journal/1/0/{}", file.name);
+        let [old, new] = [&before, &after].map(|disk| disk.peek(&path).unwrap_or_default());
+        let sectors = (0u64..).zip(old.chunks(512).zip(new.chunks(512)));
+        for (sector, _) in sectors.filter(|(_, (old, new))| old != new) {
+            (0..512)
+                .step_by(8)
+                .for_each(|at| assert!(disk.flip_bit(&path, sector * 512 + at, 0)));
+        }
+    }
+    assert!(start(1, 2, disk).shard.suspects().contains(&partition()));
+}
