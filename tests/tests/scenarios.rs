@@ -61,6 +61,11 @@ fn a_log_damaged_where_it_has_to_be_cut_comes_back() {
 }
 
 #[test]
+fn an_eligible_replica_damaged_where_it_diverges_rejoins_the_isr() {
+    told(Scenario::DamagedEligible, 10);
+}
+
+#[test]
 fn a_controller_that_is_cut_off_leaves_the_office_to_others() {
     told(Scenario::CutController, 20);
 }

@@ -30,6 +30,13 @@ impl Wish {
         present == (Some(self.from), self.leader_epoch.0, self.partition_epoch)
     }
 
+    /// Whether it comes from a follower that gives up its eligibility: its log is damaged where it diverges from the present leader's, and only
+    /// a replica that no clean election chooses may truncate below the damage.
+    fn is_withdrawal(&self, record: &PartitionRecord) -> bool {
+        self.isr.is_empty()
+            && (self.leader_epoch.0, self.partition_epoch) == (record.leader_epoch, record.partition_epoch)
+    }
+
     /// The set that it gets: who comes has to live as it says, and to want to stay. One that may not come keeps no other out.
     fn granted(&self, record: &PartitionRecord, brokers: &Brokers, at: PartitionId) -> Vec<u32> {
         let may_be = |(node, generation): &&(u32, u64)| {
@@ -97,6 +104,14 @@ pub(super) fn settled(
         set_isr(&mut next, winners.copied().collect(), least);
     }
     keep_who_is_there(&mut next, &record.isr, at, settings, brokers);
+    // Without the leader a damaged copy is better than none.
+    if let Some(wish) = causes.wish.filter(|wish| wish.is_withdrawal(record))
+        && next
+            .leader
+            .is_some_and(|leader| next.isr.contains(&leader) && brokers.may_lead(leader, at))
+    {
+        next.eligible.retain(|node| *node != wish.from);
+    }
     next.dropping
         .retain(|node| brokers.knows(*node) && !causes.dropped.contains(node));
     if let Some(target) = causes.target {
