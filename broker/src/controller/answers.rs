@@ -193,7 +193,11 @@ impl Controller {
             let Some(held) = self.topics.get(&id) else {
                 continue;
             };
-            let state = topics.entry(id).or_insert_with(|| TopicState::of(&held.topic));
+            let state = topics.entry(id).or_insert_with(|| {
+                let mut state = TopicState::of(&held.topic);
+                self.defaults.complete(node, &held.topic, &mut state.settings);
+                state
+            });
             if let Some(index) = index {
                 state.add(index, &held.topic.partitions[index as usize]);
             }

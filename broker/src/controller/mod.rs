@@ -14,6 +14,7 @@ mod balance;
 mod brokers;
 mod changes;
 mod comparison;
+pub mod defaults;
 mod deletion;
 pub mod election;
 mod figures;
@@ -51,6 +52,7 @@ use balance::Balance;
 use brokers::{Brokers, Heard};
 use changes::{Changes, Item};
 use comparison::{Verdict, is_candidate};
+use defaults::{ClusterDefaults, Profile};
 use deletion::Deletion;
 use election::{Wanted, Wish};
 pub use figures::{Figures, Occasion};
@@ -167,6 +169,7 @@ pub struct Controller {
     settings: Settings,
     epoch: ControllerEpoch,
     brokers: Brokers,
+    defaults: ClusterDefaults,
     topics: BTreeMap<TopicId, Held>,
     names: BTreeMap<String, TopicId>,
     deletions: BTreeMap<TopicId, Deletion>,
@@ -231,6 +234,7 @@ impl Controller {
         out: &mut Outbox,
     ) -> Result<Controller, MetadataError> {
         let mut controller = Controller {
+            defaults: ClusterDefaults::new(settings.defaults.clone()),
             settings,
             epoch,
             brokers: Brokers::default(),
@@ -283,6 +287,7 @@ impl Controller {
             if let Some(node) = key.strip_prefix(BROKERS) {
                 let record: BrokerRecord = decode(key, value)?;
                 if let Ok(node) = node.parse() {
+                    self.defaults.set(node, decode(key, value)?);
                     self.brokers.know(node, record, found.version);
                 }
             } else if let Some(id) = key.strip_prefix(TOMBSTONES) {
@@ -351,7 +356,7 @@ impl Controller {
             topic: Topic {
                 id,
                 name: name.to_owned(),
-                settings: record.settings.over(&self.settings.defaults),
+                settings: record.settings.over(self.defaults.agreed()),
                 config: record.settings,
                 partitions,
             },
@@ -364,7 +369,9 @@ impl Controller {
     }
 
     /// A topic is there from now on.
-    fn hold(&mut self, held: Held) {
+    fn hold(&mut self, mut held: Held) {
+        // The defaults may have changed while it was written.
+        held.topic.settings = held.topic.config.over(self.defaults.agreed());
         let id = held.topic.id;
         self.changes.note(Item::Topic(id));
         for (index, record) in (0u32..).zip(&held.topic.partitions) {
@@ -539,6 +546,7 @@ impl Controller {
                 }
             }
         }
+        self.take_profile(node, Profile::reported(&request.ends));
         for wanted in &request.wanted {
             let wish = Wish {
                 from: node,
@@ -558,6 +566,19 @@ impl Controller {
         }
         self.on_ends(node, &request.ends);
         self.park(now, call, &request, out);
+    }
+
+    /// Applies a broker's defaults and limits to all topics, if they change anything.
+    fn take_profile(&mut self, node: u32, profile: Profile) {
+        if !self.defaults.set(node, profile) {
+            return;
+        }
+        for (id, held) in &mut self.topics {
+            held.topic.settings = held.topic.config.over(self.defaults.agreed());
+            self.changes.note(Item::Topic(*id));
+            self.dirty
+                .extend((0..held.chunks.len() as u32).map(|chunk| (*id, chunk)));
+        }
     }
 
     /// A new life of a broker: what the last one led has to begin anew, and what it lost must be known first.

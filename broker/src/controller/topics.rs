@@ -217,7 +217,7 @@ impl Controller {
             .map(|setting| (&*setting.key, &*setting.value));
         let mut config = TopicConfig::new(pairs).map_err(|error| refused(error.into()))?;
         self.name_minimum(&mut config, factor)?;
-        let settings = config.over(&self.settings.defaults);
+        let settings = config.over(self.defaults.agreed());
         self.settings.limits.check_settings(&config).map_err(refused)?;
         check_replicas(&settings, factor, self.size()).map_err(refused)?;
         if request.validate_only {
@@ -271,8 +271,8 @@ impl Controller {
         }
         let usual = if factor >= 3 { 2 } else { 1 };
         let least = self
-            .settings
             .defaults
+            .agreed()
             .min_insync_replicas
             .max(usual)
             .min(u32::from(factor).max(1));
@@ -349,7 +349,7 @@ impl Controller {
         }
         let factor = topic.replication_factor();
         self.name_minimum(&mut topic.config, factor)?;
-        topic.settings = topic.config.over(&self.settings.defaults);
+        topic.settings = topic.config.over(self.defaults.agreed());
         self.settings
             .limits
             .check_settings(&topic.config)
@@ -489,7 +489,7 @@ impl Controller {
                 let id = topic.id;
                 if let Some(held) = self.topics.get_mut(&id) {
                     held.topic.config = topic.config;
-                    held.topic.settings = topic.settings;
+                    held.topic.settings = held.topic.config.over(self.defaults.agreed());
                     (held.version, held.busy) = (version, false);
                 }
                 self.changes.note(Item::Topic(id));

@@ -7,6 +7,7 @@
 use super::Controller;
 use super::brokers::Standing;
 use super::changes::Item;
+use super::defaults::Profile;
 use crate::error::WireError;
 use crate::metadata::Transaction;
 use crate::metadata::records::{PartitionRecord, THROTTLE, ThrottleRecord, broker_key, encode};
@@ -61,6 +62,7 @@ impl Controller {
     pub(super) fn on_forgotten(&mut self, node: u32) {
         tracing::info!(node, "broker forgotten");
         self.brokers.forget(node);
+        self.take_profile(node, Profile::default());
         let brokers = &self.brokers;
         for deletion in self.deletions.values_mut() {
             deletion.keep(|node| brokers.knows(node));

@@ -432,7 +432,10 @@ impl Controller {
         };
         let mut transaction = Transaction::default();
         transaction.guard(broker_key(node), broker.version);
-        transaction.put(broker_key(node), encode(broker.record()));
+        transaction.put(
+            broker_key(node),
+            encode(self.defaults.stored_with(node, broker.record())),
+        );
         let generation = broker.info.generation;
         self.writes
             .commit(transaction, Write::Broker { node, generation }, out);

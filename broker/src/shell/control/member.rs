@@ -108,6 +108,8 @@ pub(super) struct Joining {
     /// See [`Boot`](crate::metadata::catalog::Boot).
     pub(super) rebooted: bool,
     pub(super) lives: Vec<u64>,
+    /// See [`crate::controller::defaults`].
+    pub(super) profile: Vec<ReplicaEnd>,
     /// The controller waits so long for a broker.
     pub(super) session_ns: u64,
     /// See [`Office`](super::office::Office::heard).
@@ -543,7 +545,7 @@ impl Session {
             lives: self.joining.lives.clone(),
             wanted: std::mem::take(&mut news.wanted).into_values().collect(),
             dropped: dropped.clone(),
-            ends: std::mem::take(&mut news.ends),
+            ends: news.ends.drain(..).chain(self.joining.profile.clone()).collect(),
         }));
         let answers = answers.clone();
         connection.send(

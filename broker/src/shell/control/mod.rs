@@ -385,7 +385,9 @@ impl Control {
         };
         let listener = listen(membership.port)?;
         tokio::task::spawn_local(port::serve(listener, port));
-        let session_ms = membership.settings.session_ms;
+        let settings = &membership.settings;
+        let session_ms = settings.session_ms;
+        let profile = crate::controller::defaults::report(&settings.defaults, settings.limits.message_bytes);
         let heard = Rc::new(Cell::new(Instant::now()));
         self.health.not_ready("waiting for the cluster");
         let session = Duration::from_millis(session_ms);
@@ -417,6 +419,7 @@ impl Control {
             followed: self.desk.followed(),
             rebooted: membership.rebooted,
             lives: membership.lives,
+            profile,
             session_ns: session_ms * 1_000_000,
             heard,
         };
