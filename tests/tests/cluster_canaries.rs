@@ -37,6 +37,7 @@ fn simulated(canary: Canary, first: u64) -> Option<String> {
         Canary::Replica(Replica::AckPastSession) => Some(Scenario::PastSession),
         Canary::Replica(Replica::EligibleBelowMinimum) => Some(Scenario::LoweredMinimum),
         Canary::Replica(Replica::DecidesAlone) => Some(Scenario::CutController),
+        Canary::Mutant(Mutant::DamagedStaysEligible) => Some(Scenario::DamagedEligible),
         _ => None,
     };
     (first..first + SEEDS).find_map(|seed| {
@@ -363,6 +364,16 @@ fn every_canary_is_caught() {
 fn assert_caught(mutant: Mutant) {
     let how = simulated(Canary::Mutant(mutant), 1);
     println!("{mutant:?}: {}", how.expect("no seed noticed it"));
+}
+
+#[test]
+fn random_seeds_find_brokers_that_apply_their_own_defaults() {
+    assert_caught(Mutant::BrokersKeepOwnDefaults);
+}
+
+#[test]
+fn a_damaged_replica_that_stays_eligible_is_noticed() {
+    assert_caught(Mutant::DamagedStaysEligible);
 }
 
 #[test]

@@ -1,10 +1,32 @@
 //! The settings of simulated brokers. They differ from node to node, and now and then a restart changes them.
 
+use std::collections::BTreeMap;
+
 use ringfence_broker::config::{Config, Layer};
+use ringfence_broker::controller::defaults;
 use ringfence_broker::native::{CreateTopic, ReplicaEnd, Setting};
+use ringfence_engine::config::StoreConfig;
 use ringfence_engine::io::rng::Rng;
+use ringfence_engine::types::ShardId;
 
 use super::{KEPT, Plan, Scenario};
+
+/// Settings that one broker in three has, each. None may cost a record or keep a replica out of the ISR: the controllers run with stock
+/// defaults, and those win.
+const ODD: &[&[(&str, &str)]] = &[
+    &[("num.replica.fetchers", "3")],
+    &[("leader.replication.throttled.rate", "300000")],
+    &[("fetch.max.bytes", "8192")],
+    &[
+        ("message.max.bytes", "2000"),
+        ("socket.request.max.bytes", "8192"),
+    ],
+    &[("log.retention.bytes", "1")],
+    &[("log.durability", "memory")],
+    &[("unclean.leader.election.enable", "true")],
+    &[("min.insync.replicas", "3")],
+    &[("log.message.timestamp.before.max.ms", "1")],
+];
 
 /// What one broker is started with.
 #[derive(Clone)]
@@ -36,22 +58,40 @@ impl Variety {
 
     pub(super) fn settings(&mut self) -> NodeSettings {
         let seed = self.plan.seed as usize;
-        let flags = [
+        let mut flags = BTreeMap::from([
             ("log.dirs", "unused"),
             ("replica.lag.time.max.ms", "700"),
             ("num.replica.fetchers", ["1", "1", "2"][seed % 3]),
             ("leader.replication.throttled.rate", ["0", "100000"][seed % 2]),
-        ];
-        let flags = flags.map(|(key, value)| (key.to_owned(), value.to_owned()));
+        ]);
+        let (mut shards, mut journal_blocks) = (1, 129);
+        if !self.plan.plain {
+            shards = *self.rng.pick(&[1, 2, 2, 3]);
+            journal_blocks = *self.rng.pick(&[65, 129]);
+            flags.extend(
+                ODD.iter()
+                    .filter(|_| self.rng.odds(1, 3))
+                    .flat_map(|odd| odd.iter().copied()),
+            );
+            // Scenarios are timed for the usual lag.
+            if self.plan.scenario.is_none() {
+                flags.insert("replica.lag.time.max.ms", *self.rng.pick(&["400", "700", "2000"]));
+            }
+        }
+        let flags = flags
+            .into_iter()
+            .map(|(key, value)| (key.to_owned(), value.to_owned()));
+        let config = Config::from_layers(&[Layer::flags(flags.collect())]).expect("good settings");
+        let journal_file_bytes = journal_blocks * 4096;
+        let store = StoreConfig {
+            journal_file_bytes,
+            ..StoreConfig::new(0, ShardId(0))
+        };
         NodeSettings {
-            shards: if self.plan.plain {
-                1
-            } else {
-                *self.rng.pick(&[1, 2, 2, 3])
-            },
-            journal_file_bytes: 129 * 4096,
-            profile: Vec::new(),
-            config: Config::from_layers(&[Layer::flags(flags.to_vec())]).expect("good settings"),
+            shards,
+            journal_file_bytes,
+            profile: defaults::report(&config.topic_defaults, store.max_batch_bytes(4096)),
+            config,
         }
     }
 
@@ -85,6 +125,8 @@ pub(super) fn topic(rng: &mut Rng, plan: Plan) -> CreateTopic {
         ("retention.ms", "-1"),
         ("retention.bytes", kept),
     ]);
+    // These are left to the brokers' defaults.
+    let pairs = pairs.filter(|pair| !matches!(pair, ("durability", "sync") | ("retention.bytes", "-1")));
     let settings = pairs.map(|(key, value)| Setting {
         key: key.to_owned(),
         value: value.to_owned(),

@@ -15,8 +15,10 @@ mod isolation;
 mod kafka;
 mod kills;
 mod leaderless;
+mod log_start;
 mod stale;
 mod topics;
+mod unequal;
 
 use ringfence_engine::types::{PartitionId, TopicId};
 use ringfence_tests::batch::{self, Producer};

@@ -13,8 +13,8 @@ use crate::event::{News, Order};
 use crate::metadata::catalog::Topic;
 use crate::metadata::records::PartitionRecord;
 use crate::native::{
-    Acks, BrokerInfo, ClusterId, FetchPartition, FetchRequest, HelloRequest, Isolation, NodeId, Request,
-    Response, Role,
+    Acks, BrokerInfo, ClusterId, FetchPartition, FetchRequest, HelloRequest, Isolation, NodeId, RecordsCut,
+    Request, Response, Role,
 };
 
 /// Rate of the throttle: so many bytes per second.
@@ -372,4 +372,76 @@ fn sets_that_shrink_and_grow_are_counted() {
         [2, 2, 0, 0],
     ];
     assert_eq!(figures, expected);
+}
+
+#[test]
+fn one_partition_gets_the_whole_rate_of_a_node_with_several_shards() {
+    let mut rig = Rig::with(
+        4,
+        Limits {
+            catch_up_rate: RATE,
+            ..limits()
+        },
+    );
+    let mut partitions = (0..4).map(|index| at(TopicId([1; 16]), index));
+    let outside = partitions.find(|id| id.shard(4) == ShardId(0)).unwrap();
+    let mut sets: [&[u32]; 4] = [&[1, 2, 3]; 4];
+    sets[outside.index as usize] = &[1];
+    serve(&mut rig, &copied(&sets, 0));
+    let writer = rig.connect(0);
+    for _ in 0..20 {
+        rig.ask(writer, &produce(Acks::Leader, vec![(outside, record(50_000))]));
+    }
+    rig.run(200 * MS);
+    let mut follower = Follower::connect(&mut rig, 3);
+    follower.ask(&mut rig, &[outside]);
+    follower.run(&mut rig, 500);
+    let copied = follower.bytes(outside);
+    assert!((400_000..=700_000).contains(&copied), "{copied}");
+}
+
+/// The follower chose a wait of 100 ms, which is all the lag that this leader allows.
+#[test]
+fn an_idle_follower_is_polled_within_the_leaders_lag() {
+    let mut rig = Rig::with(
+        1,
+        Limits {
+            replica_lag_ms: 100,
+            ..limits()
+        },
+    );
+    let id = at(serve(&mut rig, &copied(&[&[1, 2]], 0)), 0);
+    let mut follower = Follower::connect(&mut rig, 2);
+    follower.ask(&mut rig, &[id]);
+    follower.run(&mut rig, 90);
+    assert_eq!(follower.answers, 3);
+}
+
+/// Scripted followers report no log start, like those of the previous release.
+#[test]
+fn a_deletion_waits_for_every_live_follower_of_an_older_version() {
+    let mut rig = Rig::new(1);
+    let id = at(serve(&mut rig, &copied(&[&[1]], 0)), 0);
+    let client = rig.connect(0);
+    rig.ask(client, &produce(Acks::All, vec![(id, record(10))]));
+    let mut followers = [2, 3].map(|node| Follower::connect(&mut rig, node));
+    for follower in &mut followers {
+        follower.ask(&mut rig, &[id]);
+        follower.run(&mut rig, 10);
+    }
+    rig.send(
+        client,
+        &Request::DeleteRecords(vec![RecordsCut {
+            partition: id,
+            before: None,
+        }]),
+    );
+    for follower in &mut followers {
+        assert!(!rig.has_heard(client));
+        follower.run(&mut rig, 150);
+    }
+    let Response::DeleteRecords(parts) = rig.answer(client) else {
+        panic!("another response")
+    };
+    assert_eq!((parts[0].error, parts[0].log_start), (None, Some(Offset(1))));
 }
