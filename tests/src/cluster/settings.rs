@@ -73,9 +73,9 @@ impl Variety {
                     .filter(|_| self.rng.odds(1, 3))
                     .flat_map(|odd| odd.iter().copied()),
             );
-            // Scenarios are timed for the usual lag.
+            // Scenarios are timed for the usual lag; a shorter one is within the delays of a healthy network.
             if self.plan.scenario.is_none() {
-                flags.insert("replica.lag.time.max.ms", *self.rng.pick(&["400", "700", "2000"]));
+                flags.insert("replica.lag.time.max.ms", *self.rng.pick(&["700", "1000", "2000"]));
             }
         }
         let flags = flags
