@@ -118,8 +118,9 @@ impl Shard {
                 ),
             };
             let topic = |name: String, _, mut partitions: Vec<PartitionOffset>| {
+                let errors = refused.get(&name);
                 for part in &mut partitions {
-                    if let Some(error) = refused.get(&name).and_then(|errors| *errors.get(&part.index)?) {
+                    if let Some(error) = errors.and_then(|errors| *errors.get(&part.index)?) {
                         *part = PartitionOffset {
                             index: part.index,
                             error: error.code(),

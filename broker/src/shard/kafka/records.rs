@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ringfence_engine::batch;
+use ringfence_engine::batch::{BatchError, BatchHeader};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 
@@ -40,6 +40,16 @@ fn in_words_of(knows_storage_error: bool, error: Option<WireError>) -> Option<Wi
         WireError::StorageError if !knows_storage_error => WireError::NotLeaderOrFollower,
         error => error,
     })
+}
+
+/// Refuses the batches for which Kafka has another error than the native protocol. The owner of the partition checks the rest.
+fn check_framing(records: &[u8], knows_zstd: bool) -> Result<(), WireError> {
+    match BatchHeader::parse(records) {
+        Err(BatchError::TooShort { .. }) => Err(WireError::InvalidRecord),
+        Err(BatchError::Length(_) | BatchError::Magic(3..)) => Err(WireError::CorruptMessage),
+        Ok(header) if header.codec() == ZSTD && !knows_zstd => Err(WireError::UnsupportedCompressionType),
+        _ => Ok(()),
+    }
 }
 
 /// New leaders that an answer names, for clients that need not ask for them then (KIP-951).
@@ -118,9 +128,7 @@ impl Shard {
             |partition, part| {
                 let records = part.records.0.into_iter().next();
                 let records = records.unwrap_or_else(|| BufSlice::copy_of(&[]));
-                if !knows_zstd && batch::peek(&records).is_some_and(|header| header.codec() == ZSTD) {
-                    return Err(WireError::UnsupportedCompressionType);
-                }
+                check_framing(&records, knows_zstd)?;
                 Ok(ProduceBatch {
                     partition,
                     epoch: None,
@@ -185,9 +193,10 @@ impl Shard {
             topics.map(|topic| (topic.name, topic.id, topic.partitions)),
             |part| part.index,
             |partition, part| {
-                let offset = u64::try_from(part.offset).map_err(|_| WireError::OffsetOutOfRange)?;
+                // A negative offset is as far out of range as the largest; the owner checks leadership and the epoch first.
+                let offset = u64::try_from(part.offset).unwrap_or(i64::MAX.cast_unsigned());
                 let current = known(part.current_epoch, LeaderEpoch);
-                let last = known(part.last_epoch, LeaderEpoch);
+                let last = known(part.last_epoch, LeaderEpoch).filter(|_| part.offset >= 0);
                 if self.is_unheard_of(partition, current, last) {
                     return Err(WireError::OffsetOutOfRange);
                 }

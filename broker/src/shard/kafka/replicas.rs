@@ -25,7 +25,8 @@ use crate::native::{
 const LOG_DIR_NOT_FOUND: i16 = 57;
 const REPLICA_NOT_AVAILABLE: i16 = 9;
 
-/// An election of whoever is there.
+/// Election types.
+const PREFERRED: i8 = 0;
 const UNCLEAN: i8 = 1;
 
 /// Partitions of a topic, each with an answer that is known at once, or with none.
@@ -59,7 +60,14 @@ impl Shard {
         let asked = asked.within(now, request.timeout_ms);
         let kind = match request.kind {
             UNCLEAN => ElectionKind::Unclean,
-            _ => ElectionKind::Preferred,
+            PREFERRED => ElectionKind::Preferred,
+            _ => {
+                let response = ElectLeadersResponse {
+                    error: WireError::InvalidRequest.code(),
+                    ..ElectLeadersResponse::default()
+                };
+                return self.tell_kafka(now, &asked, &response, out);
+            }
         };
         let all = request.topics.is_none();
         let every = |topic: &std::sync::Arc<Topic>| TopicIndexes {
@@ -188,6 +196,9 @@ impl Shard {
         let mut nodes = Vec::new();
         for node in replicas.iter().flatten() {
             match u32::try_from(*node).ok().filter(|node| self.is_broker(*node)) {
+                Some(node) if nodes.contains(&NodeId(node)) => {
+                    return invalid(format!("broker {node} is named twice"));
+                }
                 Some(node) => nodes.push(NodeId(node)),
                 None => return invalid(format!("there is no broker {node}, or not now")),
             }
@@ -197,9 +208,9 @@ impl Shard {
         }
         let present = record.replicas.len() - record.adding.len();
         if !other_factor && !nodes.is_empty() && nodes.len() != present {
-            return invalid(format!(
-                "the partition has {present} replicas, and shall keep as many"
-            ));
+            let message =
+                format!("the partition has {present} replicas, and the request forbids changing that");
+            return Err(Refusal::because(WireError::InvalidReplicationFactor, message));
         }
         let settled = record.adding.is_empty() && record.removing.is_empty();
         if settled
@@ -267,10 +278,7 @@ impl Shard {
         request: AlterLogDirsRequest,
         out: &mut Outbox,
     ) {
-        let error = |path: &str, name: &str, index: i32| match record(
-            self.topics.named(name).map(|topic| &**topic),
-            index,
-        ) {
+        let error = |path: &str, topic: Option<&Topic>, index: i32| match record(topic, index) {
             _ if path != self.node.data_dir => LOG_DIR_NOT_FOUND,
             Ok(record) if record.replicas.contains(&self.node.node.0) => 0,
             Ok(_) => REPLICA_NOT_AVAILABLE,
@@ -278,9 +286,10 @@ impl Shard {
         };
         let topics = request.dirs.iter().flat_map(|dir| {
             dir.topics.iter().map(|topic| {
+                let known = self.topics.named(&topic.name).map(|topic| &**topic);
                 let placed = |&index: &i32| PartitionPlaced {
                     index,
-                    error: error(&dir.path, &topic.name, index),
+                    error: error(&dir.path, known, index),
                 };
                 TopicPlaced {
                     name: topic.name.clone(),

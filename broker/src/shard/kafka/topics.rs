@@ -22,6 +22,9 @@ const TWICE: &str = "the topic is named twice in this request";
 const NAME_AND_ID: &str = "a topic needs either its name or its id";
 const GAPS: &str = "replicas have to be named for each partition once, from 0 on";
 
+/// A request that validates more topics gets none of their settings, which would be a hundred times its size.
+const MAX_PREVIEWED_TOPICS: usize = 10_000;
+
 /// From this version on clients know that deletion may be disabled.
 const KNOWS_DISABLED: i16 = 3;
 
@@ -67,6 +70,7 @@ impl Shard {
                 false => to_make(topic, validate_only),
             });
         let wishes = wishes.collect();
+        let omits_settings = validate_only && request.topics.len() > MAX_PREVIEWED_TOPICS;
         let tell = move |shard: &Shard, outcomes: Vec<_>| {
             let topics = request.topics.into_iter().zip(outcomes);
             let topics = topics.map(|(topic, mut outcome)| {
@@ -77,7 +81,7 @@ impl Shard {
                 {
                     outcome = refused(&TopicError::Exists(topic.name.clone()).refusal());
                 }
-                shard.kafka_made(topic, outcome)
+                shard.kafka_made(topic, outcome, omits_settings)
             });
             Box::new(CreateTopicsResponse {
                 throttle_ms: 0,
@@ -88,7 +92,7 @@ impl Shard {
     }
 
     /// The result for one topic, with the settings that it has or would have.
-    fn kafka_made(&self, asked: TopicToMake, outcome: Outcome) -> TopicMade {
+    fn kafka_made(&self, asked: TopicToMake, outcome: Outcome, omits_settings: bool) -> TopicMade {
         let Outcome {
             error,
             message,
@@ -99,6 +103,7 @@ impl Shard {
             .as_ref()
             .map(|shape| match self.topics.by_id.get(&shape.id) {
                 Some(topic) => describer.topic(&topic.config, &topic.settings),
+                None if omits_settings => Vec::new(),
                 None => {
                     let config = settings(&asked)
                         .and_then(|given| parse_settings(&given))
@@ -176,6 +181,9 @@ impl Shard {
 
     fn to_delete(&self, name: Option<&str>, id: TopicId) -> Wish {
         let name = match name {
+            Some(name) if check_topic_name(name).is_err() => {
+                return Err(Refusal::of(WireError::UnknownTopicOrPartition));
+            }
             Some(name) => name.to_owned(),
             None => {
                 let topic = self.topics.by_id.get(&id);

@@ -253,6 +253,8 @@ fn a_check_tells_what_a_topic_would_be() {
         .settings
         .as_ref()
         .expect("Java's client needs them with the number");
-    assert_eq!(settings.len(), 1);
-    assert_eq!(settings[0].value.as_deref(), Some("9000"));
+    for (key, value, source) in [("retention.ms", "9000", 1), ("segment.ms", "604800000", 5)] {
+        let setting = settings.iter().find(|setting| setting.name == key).expect(key);
+        assert_eq!((setting.value.as_deref(), setting.source), (Some(value), source));
+    }
 }

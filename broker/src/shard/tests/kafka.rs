@@ -20,7 +20,10 @@ use crate::kafka::records::{
     FetchRequest, FetchResponse, PartitionAppended, PartitionFetched, PartitionProduced, PartitionWanted,
     ProduceRequest, ProduceResponse, TopicProduced, TopicWanted,
 };
-use crate::kafka::topics::{CreateTopicsRequest, CreateTopicsResponse, TopicToMake};
+use crate::kafka::topics::{
+    AlterConfigsRequest, AlterConfigsResponse, CreateTopicsRequest, CreateTopicsResponse,
+    DescribeConfigsRequest, DescribeConfigsResponse, ResourceToSet, ResourceWanted, TopicToMake,
+};
 use crate::kafka::wire::Records;
 use crate::metadata::catalog::Topic;
 use crate::native::{Acks, BrokerInfo, NodeId};
@@ -119,7 +122,7 @@ fn records_of_old_clients_and_of_wrong_clocks_are_refused_by_name() {
             13,
             free,
             BufSlice::copy_of(&[2; 40]),
-            Some(WireError::CorruptMessage),
+            Some(WireError::InvalidRecord),
         ),
         (
             13,
@@ -435,4 +438,40 @@ fn a_leader_that_clients_cannot_dial_is_none() {
         leaders,
         [(moved, Some(2)), (moved, None), (moved, None), (moved, None)]
     );
+}
+
+#[test]
+fn an_empty_key_list_describes_every_setting_with_its_default() {
+    let mut rig = Rig::new(1);
+    rig.topic(1, 1, &[]);
+    for (kind, name, key) in [(2, "topic-1", "max.message.bytes"), (4, "1", "message.max.bytes")] {
+        let request = DescribeConfigsRequest {
+            resources: vec![ResourceWanted {
+                kind,
+                name: name.into(),
+                keys: Some(Vec::new()),
+            }],
+            ..DescribeConfigsRequest::default()
+        };
+        let response: DescribeConfigsResponse = rig.ask_kafka(Api::DescribeConfigs, 4, &request);
+        let mut settings = response.resources[0].settings.iter();
+        let setting = settings.find(|setting| setting.name == key).expect(key);
+        assert_eq!((setting.value.as_deref(), setting.source), (Some("1048588"), 5));
+    }
+}
+
+#[test]
+fn the_error_for_group_settings_names_groups() {
+    let request = AlterConfigsRequest {
+        resources: vec![ResourceToSet {
+            kind: 32,
+            name: "group".into(),
+            settings: Vec::new(),
+        }],
+        validate_only: false,
+    };
+    let response: AlterConfigsResponse = Rig::new(1).ask_kafka(Api::AlterConfigs, 2, &request);
+    let result = &response.resources[0];
+    assert_eq!(result.error, WireError::InvalidRequest.code());
+    assert!(result.message.as_ref().unwrap().contains("consumer groups"));
 }
