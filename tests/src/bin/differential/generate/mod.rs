@@ -1,0 +1,296 @@
+//! Seeded requests, mostly valid. The generator follows Kafka's responses to know which topics, offsets and sequences exist.
+
+mod cluster;
+mod configs;
+mod records;
+mod topics;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::{Range, RangeInclusive};
+
+use ringfence_engine::io::rng::Rng;
+use serde_json::{Value, json};
+
+use crate::connection::Request;
+use crate::json::{int, items, text};
+use crate::symbols::UNKNOWN_TOPIC_ID;
+
+/// The served versions of each API.
+pub(crate) type Versions = BTreeMap<String, RangeInclusive<i16>>;
+
+/// Makes a request body for a version.
+type Generate = fn(&mut Generator, i16) -> Value;
+
+/// API, weight, generator.
+const GENERATORS: &[(&str, usize, Generate)] = &[
+    ("Produce", 30, records::produce),
+    ("Fetch", 18, records::fetch),
+    ("ListOffsets", 10, records::list_offsets),
+    ("OffsetForLeaderEpoch", 2, records::offset_for_leader_epoch),
+    ("DeleteRecords", 3, records::delete_records),
+    ("InitProducerId", 2, records::init_producer_id),
+    ("DescribeProducers", 2, records::describe_producers),
+    ("Metadata", 4, topics::metadata),
+    ("CreateTopics", 4, topics::create_topics),
+    ("DeleteTopics", 2, topics::delete_topics),
+    ("CreatePartitions", 2, topics::create_partitions),
+    ("DescribeConfigs", 2, configs::describe),
+    ("AlterConfigs", 2, configs::alter),
+    ("IncrementalAlterConfigs", 4, configs::alter_incrementally),
+    ("ApiVersions", 2, cluster::api_versions),
+    ("DescribeCluster", 1, cluster::describe_cluster),
+    ("FindCoordinator", 2, cluster::find_coordinator),
+    ("ElectLeaders", 1, cluster::elect_leaders),
+    ("AlterPartitionReassignments", 1, cluster::alter_reassignments),
+    ("ListPartitionReassignments", 1, cluster::list_reassignments),
+    ("DescribeLogDirs", 1, cluster::describe_log_dirs),
+    ("AlterReplicaLogDirs", 1, cluster::alter_log_dirs),
+];
+
+const TIMEOUT_MS: i32 = 60_000;
+
+/// A topic that may or may not exist.
+#[derive(Clone)]
+struct Topic {
+    name: String,
+    id: String,
+    /// Log start offset to high watermark, per partition. Empty when there is no such topic.
+    logs: Vec<Range<i64>>,
+}
+
+pub(crate) struct Generator {
+    rng: Rng,
+    prefix: String,
+    /// Deleted topics stay, with their last id.
+    topics: BTreeMap<String, Topic>,
+    producers: records::Producers,
+    /// Each of Kafka's topic settings, with a value that it has reported.
+    configs: BTreeMap<String, String>,
+    planned: VecDeque<Request>,
+}
+
+impl Generator {
+    pub(crate) fn new(seed: u64, prefix: String) -> Generator {
+        let topic = json!({"Name": format!("{prefix}a"), "NumPartitions": 3, "ReplicationFactor": 1});
+        let planned = [
+            Request::new("CreateTopics", 7, json!({"Topics": [topic]})),
+            Request::new("InitProducerId", 4, json!({"TransactionalId": null})),
+        ];
+        Generator {
+            rng: Rng::new(seed),
+            prefix,
+            topics: BTreeMap::new(),
+            producers: records::Producers::new(),
+            configs: BTreeMap::new(),
+            planned: planned.into(),
+        }
+    }
+
+    pub(crate) fn request(&mut self, versions: &Versions) -> Request {
+        if let Some(request) = self.planned.pop_front() {
+            return request;
+        }
+        let weighted = GENERATORS.iter().flat_map(|row| std::iter::repeat_n(row, row.1));
+        let (api, _, generate) = *self.pick(&weighted.collect::<Vec<_>>());
+        let version = self.pick(&versions[api].clone().collect::<Vec<_>>());
+        Request::new(api, version, generate(self, version))
+    }
+
+    /// Learns from Kafka's response to a generated request.
+    pub(crate) fn observe(&mut self, request: &Request, response: &Value) {
+        match request.api {
+            "InitProducerId" | "Produce" => self.producers.observe(request, response),
+            "Fetch" if self.one_in(4) => self
+                .planned
+                .extend(records::satisfied_long_poll(request, response)),
+            "CreateTopics" if self.configs.is_empty() => {
+                let configs = items(&response["Topics"][0]["Configs"]).iter();
+                self.configs = configs
+                    .map(|config| (text(&config["Name"]).into(), text(&config["Value"]).into()))
+                    .collect();
+            }
+            _ => {}
+        }
+    }
+
+    /// Learns from Kafka's response to one of the `all_` requests.
+    pub(crate) fn observe_state(&mut self, query: &Request, response: &Value) {
+        if query.api == "Metadata" {
+            self.topics.values_mut().for_each(|topic| topic.logs.clear());
+        }
+        for found in items(&response["Topics"]) {
+            let (name, partitions) = (text(&found["Name"]).to_owned(), items(&found["Partitions"]));
+            if query.api == "Metadata" {
+                let (id, logs) = (text(&found["TopicId"]).to_owned(), vec![0..0; partitions.len()]);
+                self.topics.insert(name.clone(), Topic { name, id, logs });
+            } else if let Some(topic) = self.topics.get_mut(&name) {
+                for partition in partitions {
+                    let log = &mut topic.logs[int(&partition["PartitionIndex"]) as usize];
+                    match int(&query.body["Topics"][0]["Partitions"][0]["Timestamp"]) {
+                        -1 => log.end = int(&partition["Offset"]),
+                        _ => log.start = int(&partition["Offset"]),
+                    }
+                }
+            }
+        }
+    }
+
+    pub(crate) fn all_metadata() -> Request {
+        Request::new("Metadata", 12, json!({"Topics": null}))
+    }
+
+    pub(crate) fn all_configs(&self) -> Request {
+        let keys: BTreeSet<&str> = configs::VALID.iter().map(|(key, _)| *key).collect();
+        let resources = self
+            .existing()
+            .map(|topic| json!({"ResourceType": 2, "ResourceName": topic.name, "ConfigurationKeys": keys}));
+        Request::new(
+            "DescribeConfigs",
+            1,
+            json!({"Resources": resources.collect::<Value>()}),
+        )
+    }
+
+    pub(crate) fn all_offsets(&self, timestamp: i64) -> Request {
+        let topics = self.all_partitions(
+            "Name",
+            |index, _| json!({"PartitionIndex": index, "Timestamp": timestamp}),
+        );
+        Request::new("ListOffsets", 1, json!({"ReplicaId": -1, "Topics": topics}))
+    }
+
+    pub(crate) fn all_records(&self) -> Request {
+        let topics = self.all_partitions(
+            "Topic",
+            |index, start| json!({"Partition": index, "FetchOffset": start, "PartitionMaxBytes": 1 << 20}),
+        );
+        Request::new("Fetch", 12, json!({"Topics": topics}))
+    }
+
+    fn all_partitions(&self, name_field: &str, partition: impl Fn(usize, i64) -> Value) -> Value {
+        let topics = self.existing().map(|topic| {
+            let partitions = topic
+                .logs
+                .iter()
+                .enumerate()
+                .map(|(index, log)| partition(index, log.start));
+            json!({name_field: topic.name, "Partitions": partitions.collect::<Value>()})
+        });
+        topics.collect()
+    }
+
+    fn existing(&self) -> impl Iterator<Item = &Topic> {
+        self.topics.values().filter(|topic| !topic.logs.is_empty())
+    }
+
+    fn one_in(&mut self, count: u64) -> bool {
+        self.rng.odds(1, count)
+    }
+
+    fn between(&mut self, low: i64, high: i64) -> i64 {
+        low + self.rng.below((high - low + 1) as u64) as i64
+    }
+
+    fn pick<T: Clone>(&mut self, choices: &[T]) -> T {
+        self.rng.pick(choices).clone()
+    }
+
+    fn mostly<T: Clone>(&mut self, usual: T, unusual: &[T]) -> T {
+        if self.one_in(8) { self.pick(unusual) } else { usual }
+    }
+
+    /// Sometimes lists the first element again.
+    fn maybe_repeat(&mut self, list: &mut Value) {
+        if let Some(list) = list
+            .as_array_mut()
+            .filter(|list| !list.is_empty() && self.one_in(15))
+        {
+            list.push(list[0].clone());
+        }
+    }
+
+    /// A topic that may exist, be missing or have an invalid name.
+    fn any_topic(&mut self) -> Topic {
+        let letter = self.pick(&["a", "b", "c", "D_1", "e.2"]);
+        let name = self.mostly(
+            format!("{}{letter}", self.prefix),
+            &["", "..", "a b", &"x".repeat(250)].map(String::from),
+        );
+        let known = self.topics.get(&name).cloned();
+        known.unwrap_or(Topic {
+            name,
+            id: UNKNOWN_TOPIC_ID.to_owned(),
+            logs: Vec::new(),
+        })
+    }
+
+    /// A topic that usually exists.
+    fn topic(&mut self) -> Topic {
+        let existing: Vec<Topic> = self.existing().cloned().collect();
+        if existing.is_empty() || self.one_in(8) {
+            self.any_topic()
+        } else {
+            self.pick(&existing)
+        }
+    }
+
+    /// A list with an element for each of one or two distinct topics.
+    fn per_topic(
+        &mut self,
+        choose: fn(&mut Self) -> Topic,
+        mut element: impl FnMut(&mut Self, &Topic) -> Value,
+    ) -> Value {
+        let mut topics: Vec<Topic> = (0..self.pick(&[1, 1, 2])).map(|_| choose(self)).collect();
+        topics.dedup_by(|a, b| a.id == b.id);
+        topics.iter().map(|topic| element(self, topic)).collect()
+    }
+
+    /// A list with an element for each of a few distinct partitions, which usually exist.
+    fn per_partition(
+        &mut self,
+        topic: &Topic,
+        mut element: impl FnMut(&mut Self, i64, Range<i64>) -> Value,
+    ) -> Value {
+        let count = topic.logs.len() as i64;
+        let (mut seen, mut list) = (BTreeSet::new(), Vec::new());
+        for _ in 0..self.between(1, 3) {
+            let index = if count == 0 || self.one_in(25) {
+                self.pick(&[-1, count])
+            } else {
+                self.between(0, count - 1)
+            };
+            if seen.insert(index) {
+                list.push(element(
+                    self,
+                    index,
+                    topic.logs.get(index as usize).cloned().unwrap_or_default(),
+                ));
+            }
+        }
+        list.into()
+    }
+
+    /// A list of topics, each with a list of partitions, under the given field names.
+    fn partitions(
+        &mut self,
+        [name, list]: [&str; 2],
+        mut element: impl FnMut(&mut Self, i64, Range<i64>) -> Value,
+    ) -> Value {
+        self.per_topic(
+            Self::topic,
+            |g, topic| json!({name: topic.name, list: g.per_partition(topic, &mut element)}),
+        )
+    }
+
+    fn partition_indexes(&mut self, fields: [&str; 2]) -> Value {
+        self.partitions(fields, |_, index, _| json!(index))
+    }
+
+    /// The brokers of a partition; only `[1]` is valid.
+    fn replicas(&mut self) -> Value {
+        self.mostly(
+            json!([1]),
+            &[json!([]), json!([2]), json!([1, 1]), json!([1, 2]), json!([-1])],
+        )
+    }
+}

@@ -1,0 +1,251 @@
+//! The intended differences from Kafka. An entry that no longer applies fails the test.
+//!
+//! One more is in [`crate::side`]: Kafka's first response about an automatically created topic is an error, so it is asked again.
+
+use ringfence_broker::config::KEYS;
+use serde_json::{Value, json};
+
+use crate::compare::Difference;
+use crate::connection::Request;
+use crate::json::{find, int};
+
+/// A request and both responses.
+pub(crate) struct Exchange<'a> {
+    pub(crate) request: &'a Request,
+    pub(crate) kafka: &'a Value,
+    pub(crate) ringfence: &'a Value,
+}
+
+pub(crate) struct Intended {
+    pub(crate) reason: &'static str,
+    pub(crate) evidence: Evidence,
+}
+
+pub(crate) enum Evidence {
+    /// Recognizes the difference in seeded runs.
+    Matches(fn(&Exchange<'_>, &Difference) -> bool),
+    /// Requests that the generators avoid, for a given topic, each with the error codes of Kafka and Ringfence.
+    Examples(fn(&str) -> Vec<(Request, Value)>),
+}
+
+impl Intended {
+    pub(crate) fn explains(&self, exchange: &Exchange<'_>, difference: &Difference) -> bool {
+        matches!(self.evidence, Evidence::Matches(matches) if matches(exchange, difference))
+    }
+}
+
+pub(crate) const INTENDED: &[Intended] = &[
+    Intended {
+        reason: "APIs and feature flags of groups, transactions, security, quotas and KRaft are not served, so they are not advertised",
+        evidence: Evidence::Matches(|e, d| e.request.api == "ApiVersions" && d.ringfence.is_null()),
+    },
+    Intended {
+        reason: "Transactions, group settings, compaction and recompression are not implemented, so they are refused rather than ignored",
+        evidence: Evidence::Examples(|topic| {
+            vec![
+                (
+                    Request::new("FindCoordinator", 3, json!({"Key": "t", "KeyType": 1})),
+                    json!([15, 42]),
+                ),
+                (
+                    Request::new(
+                        "InitProducerId",
+                        4,
+                        json!({"TransactionalId": "t", "TransactionTimeoutMs": 1000}),
+                    ),
+                    json!([16, 42]),
+                ),
+                (
+                    validate(32, "g", "consumer.session.timeout.ms", "50000"),
+                    json!([0, 42]),
+                ),
+                (validate(2, topic, "cleanup.policy", "compact"), json!([0, 40])),
+                (validate(2, topic, "compression.type", "lz4"), json!([0, 40])),
+            ]
+        }),
+    },
+    Intended {
+        reason: "No fetch session is created, which the protocol allows; clients then send full fetches",
+        evidence: Evidence::Matches(|_, d| d.path == "/SessionId" && d.ringfence == 0),
+    },
+    Intended {
+        reason: "A fetch returns whole batches only, so later partitions get the room that Kafka fills with a partial one",
+        evidence: Evidence::Matches(|e, d| {
+            let sum = |response, field| find(response, field).into_iter().map(int).sum::<i64>();
+            let limit = int(&e.request.body["MaxBytes"]);
+            let uses_room = || {
+                sum(e.kafka, "Bytes") + sum(e.kafka, "PartialBytes") == limit
+                    && sum(e.ringfence, "Bytes") <= limit
+            };
+            d.path.ends_with("/PartialBytes") && d.ringfence == 0
+                || d.path.contains("/Batches/") && d.kafka.is_null() && uses_room()
+        }),
+    },
+    Intended {
+        reason: "Followers use the native protocol, so a client cannot pose as a replica to read uncommitted records",
+        evidence: Evidence::Examples(|topic| {
+            let body = json!({"ReplicaId": 2, "Topics": [{"Topic": topic, "Partitions": [{"PartitionMaxBytes": 100}]}]});
+            vec![(Request::new("Fetch", 11, body), json!([6, 42]))]
+        }),
+    },
+    Intended {
+        reason: "Produce 0 to 2 gets an error that names the cause, where Kafka disconnects",
+        evidence: Evidence::Examples(|topic| {
+            (0..=2)
+                .map(|version| (produce(version, topic, ""), json!(["disconnected", 43])))
+                .collect()
+        }),
+    },
+    Intended {
+        reason: "Wrong offset deltas or record lengths, and bytes after a batch, are refused; Kafka serves them or drops them silently",
+        evidence: Evidence::Examples(|topic| {
+            let mut compressed = produce(9, topic, "record length");
+            compressed.body["TopicData"][0]["PartitionData"][0]["Records"]["Codec"] = json!(1);
+            let requests = [
+                compressed,
+                produce(9, topic, "offset deltas"),
+                produce(9, topic, "trailing bytes"),
+            ];
+            requests.map(|request| (request, json!([0, 87]))).into()
+        }),
+    },
+    Intended {
+        reason: "Where bad input makes Kafka throw and return UNKNOWN_SERVER_ERROR, the error names the cause",
+        evidence: Evidence::Matches(|_, d| {
+            d.path.ends_with("/ErrorCode") && d.kafka == -1 && int(&d.ringfence) > 0
+        }),
+    },
+    Intended {
+        reason: "Harmless input that Kafka refuses is accepted: a base offset, any client name, topics that differ only in '.' and '_'",
+        evidence: Evidence::Examples(|topic| {
+            let create = |suffix: &str| {
+                let topic =
+                    json!({"Name": format!("{topic}{suffix}"), "NumPartitions": 1, "ReplicationFactor": 1});
+                Request::new("CreateTopics", 7, json!({"Topics": [topic]}))
+            };
+            vec![
+                (produce(9, topic, "base offset"), json!([87, 0])),
+                (
+                    Request::new("ApiVersions", 3, json!({"ClientSoftwareName": "a b"})),
+                    json!([42, 0]),
+                ),
+                (create("."), json!([0, 0])),
+                (create("_"), json!([17, 0])),
+            ]
+        }),
+    },
+    Intended {
+        reason: "Future timestamps are accepted by default, because retention counts them as the time of writing",
+        evidence: Evidence::Matches(|_, d| {
+            d.path.ends_with("timestamp.after.max.ms/Value")
+                && d.kafka == "3600000"
+                && d.ringfence == "9223372036854775807"
+        }),
+    },
+    Intended {
+        reason: "The synonyms of a setting are the broker settings that determine it here",
+        evidence: Evidence::Matches(|_, d| {
+            let synonym = d
+                .path
+                .split("/Synonyms/")
+                .nth(1)
+                .and_then(|rest| rest.split('/').next());
+            let is_foreign = |name: &str| KEYS.iter().all(|key| key.name != name);
+            let has_several_units = |name: &str| {
+                name.starts_with("log.roll.") || matches!(name, "log.retention.ms" | "log.retention.hours")
+            };
+            (d.ringfence.is_null() || d.kafka.is_null())
+                && synonym.is_some_and(|name| is_foreign(name) || has_several_units(name))
+        }),
+    },
+    Intended {
+        reason: "Topic settings that could not be honored are refused, and segments may be smaller",
+        evidence: Evidence::Examples(|topic| {
+            vec![
+                (validate(2, topic, "min.insync.replicas", "2"), json!([0, 40])),
+                (validate(2, topic, "retention.bytes", "-2"), json!([0, 40])),
+                (validate(2, topic, "segment.bytes", "65536"), json!([40, 0])),
+            ]
+        }),
+    },
+    Intended {
+        reason: "Topics have two more settings",
+        evidence: Evidence::Matches(|_, d| {
+            d.kafka.is_null() && (d.path.contains("/durability/") || d.path.contains("/deletion.protection/"))
+        }),
+    },
+    Intended {
+        reason: "Broker settings are read-only, so the configuration file always shows what is in effect",
+        evidence: Evidence::Matches(|_, d| {
+            d.path.starts_with("/Results/4:") && d.path.ends_with("/ReadOnly") && d.ringfence == true
+        }),
+    },
+    Intended {
+        reason: "A malformed batch fails its own partition, not the others in the request",
+        evidence: Evidence::Examples(|topic| {
+            let mut request = produce(9, topic, "magic 3");
+            let partitions = &mut request.body["TopicData"][0]["PartitionData"];
+            *partitions = json!([partitions[0], {"Index": 1, "Records": {"Timestamps": [1]}}]);
+            vec![(request, json!([2, 0]))]
+        }),
+    },
+    Intended {
+        reason: "An unknown producer that starts mid-sequence retries for a second, so its earlier batches in flight are not shut out",
+        evidence: Evidence::Examples(|topic| {
+            let mut request = produce(9, topic, "");
+            request.body["TopicData"][0]["PartitionData"][0]["Records"]["Producer"] =
+                json!({"ProducerId": 0, "Sequence": 5});
+            vec![(produce(9, topic, ""), json!([0, 0])), (request, json!([0, 6]))]
+        }),
+    },
+    Intended {
+        reason: "Producers expire by the time of their last write, which is what is reported, so loading old records keeps idempotence",
+        evidence: Evidence::Matches(|_, d| d.path.ends_with("/LastTimestamp") && d.ringfence == "now"),
+    },
+    Intended {
+        reason: "The response to a duplicate has no append time, which producer state does not keep; the stored records have it",
+        evidence: Evidence::Matches(|e, d| {
+            d.path.ends_with("/LogAppendTimeMs")
+                && d.ringfence == -1
+                && !find(&e.request.body, "Producer").is_empty()
+        }),
+    },
+    Intended {
+        reason: "A topic that is only validated gets no id; Kafka returns one that it never uses",
+        evidence: Evidence::Matches(|e, d| {
+            d.path.ends_with("/TopicId") && e.request.body["validateOnly"] == true && d.ringfence == "0"
+        }),
+    },
+    Intended {
+        reason: "The size of a partition excludes deleted records",
+        evidence: Evidence::Matches(|_, d| {
+            d.path.ends_with("/PartitionSize") && d.ringfence.is_u64() && int(&d.ringfence) < int(&d.kafka)
+        }),
+    },
+    Intended {
+        reason: "In a cluster min.insync.replicas is stored with the topic, so all brokers apply the same value",
+        evidence: Evidence::Matches(|_, d| {
+            d.path.contains("/min.insync.replicas/") && d.path.ends_with("Source") && d.ringfence == 1
+        }),
+    },
+];
+
+fn validate(kind: i8, resource: &str, key: &str, value: &str) -> Request {
+    let resource =
+        json!({"ResourceType": kind, "ResourceName": resource, "Configs": [{"Name": key, "Value": value}]});
+    Request::new(
+        "IncrementalAlterConfigs",
+        1,
+        json!({"Resources": [resource], "ValidateOnly": true}),
+    )
+}
+
+fn produce(version: i16, topic: &str, flaw: &str) -> Request {
+    let records = json!({"Timestamps": [1, 2], "Flaw": flaw});
+    let topics = json!([{"Name": topic, "PartitionData": [{"Records": records}]}]);
+    Request::new(
+        "Produce",
+        version,
+        json!({"Acks": 1, "TimeoutMs": 60_000, "TopicData": topics}),
+    )
+}

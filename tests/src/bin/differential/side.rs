@@ -1,0 +1,185 @@
+//! One of the two brokers: takes symbolic requests, and returns symbolic responses once their effects are visible.
+
+use std::net::SocketAddr;
+use std::time::Instant;
+
+use serde_json::{Value, json};
+
+use crate::connection::{Connection, Request};
+use crate::json::{edit_fields, find, int, items, text};
+use crate::schema::Schemas;
+use crate::symbols::Symbols;
+
+/// The `MaxWaitMs` of a fetch that has no reason to wait.
+pub(crate) const LONG_WAIT_MS: u128 = 30_000;
+
+const UNKNOWN_TOPIC_OR_PARTITION: i64 = 3;
+const LEADER_NOT_AVAILABLE: i64 = 5;
+const NOT_LEADER_OR_FOLLOWER: i64 = 6;
+const COORDINATOR_LOAD_IN_PROGRESS: i64 = 14;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Product {
+    Kafka,
+    /// Ringfence with embedded metadata.
+    Standalone,
+    /// Ringfence as the only broker of a cluster, where the controller administers topics.
+    Clustered,
+}
+
+pub(crate) struct Side<'a> {
+    product: Product,
+    connection: Connection<'a>,
+    symbols: Symbols,
+    /// The names of this run's topics begin with it.
+    prefix: String,
+    /// A topic outside the runs; see [`Self::await_metadata`].
+    marker: String,
+    marks: u64,
+}
+
+impl<'a> Side<'a> {
+    pub(crate) fn connect(product: Product, schemas: &'a Schemas, address: SocketAddr) -> Side<'a> {
+        Side {
+            product,
+            connection: Connection::open(schemas, address),
+            symbols: Symbols::new(0),
+            prefix: String::new(),
+            marker: format!("marker-{}", std::process::id()),
+            marks: 0,
+        }
+    }
+
+    /// Starts a run whose topics begin with `prefix`.
+    pub(crate) fn begin(&mut self, prefix: &str) {
+        let request = Request::new("Metadata", 12, json!({"Topics": [{"Name": self.marker}]}));
+        let metadata = self
+            .connection
+            .poll(&request, |response| response["Topics"][0]["ErrorCode"] == 0);
+        let log_dirs = self.raw("DescribeLogDirs", 4, json!({"Topics": null}));
+        self.prefix = prefix.to_owned();
+        self.symbols = Symbols::new(int(&metadata["Topics"][0]["Partitions"][0]["LeaderEpoch"]));
+        self.symbols.learn("ClusterId", "cluster", &metadata["ClusterId"]);
+        self.symbols
+            .learn("Host", "host", &metadata["Brokers"][0]["Host"]);
+        self.symbols
+            .learn("Port", "port", &metadata["Brokers"][0]["Port"]);
+        self.symbols
+            .learn("LogDir", "dir", &log_dirs["Results"][0]["LogDir"]);
+    }
+
+    /// Deletes the topics of the run.
+    pub(crate) fn end(&mut self) {
+        let topics = self.topics();
+        self.raw(
+            "DeleteTopics",
+            5,
+            json!({"TopicNames": find(&topics, "Name"), "TimeoutMs": 60_000}),
+        );
+    }
+
+    pub(crate) fn call(&mut self, request: &Request) -> Value {
+        let mut request = request.clone();
+        self.symbols.resolve(&mut request.body);
+        let started = Instant::now();
+        let mut response = self.call_and_retry(&request);
+        if request.api == "Fetch" {
+            response["Waited"] = json!(started.elapsed().as_millis() >= LONG_WAIT_MS);
+        }
+        if request.api == "InitProducerId" && response["ErrorCode"] == 0 {
+            self.symbols
+                .learn("ProducerId", "producer", &response["ProducerId"]);
+        }
+        if may_change_metadata(&request) {
+            self.await_metadata();
+            for topic in items(&self.topics()) {
+                self.symbols
+                    .learn("TopicId", text(&topic["Name"]), &topic["TopicId"]);
+            }
+        }
+        if asks_for_all_topics(&request) {
+            self.hide_other_topics(&mut response);
+        }
+        self.symbols.symbolize(&mut response);
+        response
+    }
+
+    /// Retries, as any client does, while producer ids are allocated or a topic is created in the background.
+    fn call_and_retry(&mut self, request: &Request) -> Value {
+        let transient: &[i64] = match self.product {
+            Product::Kafka if creates_missing_topics(request) => &[UNKNOWN_TOPIC_OR_PARTITION],
+            Product::Clustered if creates_missing_topics(request) => {
+                &[UNKNOWN_TOPIC_OR_PARTITION, LEADER_NOT_AVAILABLE]
+            }
+            // The audit after each metadata change thereby waits for new partitions to open.
+            Product::Clustered if request.api == "ListOffsets" => {
+                &[LEADER_NOT_AVAILABLE, NOT_LEADER_OR_FOLLOWER]
+            }
+            _ => &[COORDINATOR_LOAD_IN_PROGRESS],
+        };
+        self.connection.poll(request, |response| {
+            find(response, "ErrorCode")
+                .into_iter()
+                .all(|code| !transient.contains(&int(code)))
+        })
+    }
+
+    /// A controller may respond before the broker has applied a metadata change. The broker applies changes in order, so once a later one is visible the
+    /// earlier one is in effect. It takes two marks because the first may be applied together with the change.
+    fn await_metadata(&mut self) {
+        if self.product == Product::Standalone {
+            return;
+        }
+        for _ in 0..2 {
+            self.marks += 1;
+            let (key, mark) = ("delete.retention.ms", json!(self.marks.to_string()));
+            let change = json!({"ResourceType": 2, "ResourceName": self.marker, "Configs": [{"Name": key, "Value": mark}]});
+            self.raw("IncrementalAlterConfigs", 1, json!({"Resources": [change]}));
+            let resource =
+                json!({"ResourceType": 2, "ResourceName": self.marker, "ConfigurationKeys": [key]});
+            let request = Request::new("DescribeConfigs", 4, json!({"Resources": [resource]}));
+            self.connection
+                .poll(&request, |response| find(response, "Value") == [&mark]);
+        }
+    }
+
+    fn topics(&mut self) -> Value {
+        let mut metadata = self.raw("Metadata", 12, json!({"Topics": null}));
+        self.hide_other_topics(&mut metadata);
+        metadata["Topics"].take()
+    }
+
+    fn hide_other_topics(&self, response: &mut Value) {
+        edit_fields(response, &mut |field, value| {
+            if let ("Topics", Some(topics)) = (field, value.as_array_mut()) {
+                topics.retain(|topic| text(&topic["Name"]).starts_with(&self.prefix));
+            }
+        });
+    }
+
+    fn raw(&mut self, api: &'static str, version: i16, body: Value) -> Value {
+        self.connection.call(&Request::new(api, version, body))
+    }
+}
+
+fn asks_for_all_topics(request: &Request) -> bool {
+    request
+        .body
+        .get("Topics")
+        .is_some_and(|topics| items(topics).is_empty())
+}
+
+fn creates_missing_topics(request: &Request) -> bool {
+    request.api == "Metadata" && (request.version < 4 || request.body["AllowAutoTopicCreation"] == true)
+}
+
+pub(crate) fn may_change_metadata(request: &Request) -> bool {
+    let changes = [
+        "CreateTopics",
+        "DeleteTopics",
+        "CreatePartitions",
+        "AlterConfigs",
+        "IncrementalAlterConfigs",
+    ];
+    changes.contains(&request.api) || creates_missing_topics(request)
+}
