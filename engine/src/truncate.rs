@@ -183,7 +183,10 @@ impl Store {
     pub(crate) fn truncate_may_go_on(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
         let Some(log) = self.log(no) else { return };
         let LogState::Cutting {
-            to, recorded: false, ..
+            token,
+            to,
+            recorded: false,
+            ..
         } = log.state
         else {
             return;
@@ -199,8 +202,8 @@ impl Store {
             return;
         }
         if drained && self.is_out_of_space() && self.commit.control_room() < CUT_RECORD_ROOM {
-            // Refused at the end of the turn: once carried out in memory it could only wait.
-            return;
+            // Once carried out in memory it could only wait.
+            return self.abandon_cut(now, no, token, CommandError::NoSpace, out);
         }
         if drained {
             if log.lies_outside(to) {
@@ -233,7 +236,6 @@ impl Store {
         else {
             return;
         };
-        let partition = log.id;
         let result = result.map_err(|error| {
             // Where what is damaged begins is known, and a cut there takes nothing else.
             let may = |(end, _): &(Offset, bool)| reach == Reach::Readable || *end == to;
@@ -247,16 +249,18 @@ impl Store {
             // Nothing of the segment is left: no byte of it is needed.
             Err((_, Some((end, true)))) => self.record_cut(now, no, end, end, Pos(0), &[], out),
             Err((_, Some((end, false)))) => self.locate(now, no, Edge::Behind(Offset(end.0 - 1)), out),
-            Err((error, None)) => {
-                log.state = LogState::Open;
-                out.events.push(StoreEvent::Done {
-                    token,
-                    partition,
-                    result: Err(CommandError::Unreadable(error)),
-                });
-                self.drain_waiting(now, no, out);
-            }
+            Err((error, None)) => self.abandon_cut(now, no, token, CommandError::Unreadable(error), out),
         }
+    }
+
+    /// Refuses a truncation that has changed nothing, and resumes what paused for it. A checkpoint may be waiting for
+    /// the write-back.
+    fn abandon_cut(&mut self, now: Now, no: LogNo, token: u64, error: CommandError, out: &mut Outbox) {
+        let Some(log) = self.log_mut(no) else { return };
+        log.state = LogState::Open;
+        crate::store::answer(token, log.id, Err(error), out);
+        self.drain_waiting(now, no, out);
+        self.queue_write_back(no);
     }
 
     fn record_start_at(&mut self, now: Now, no: LogNo, offset: Offset, out: &mut Outbox) {
@@ -409,16 +413,7 @@ impl Store {
             self.cuts.push(no);
             return;
         }
-        let partition = log.id;
-        if let Some(log) = self.log_mut(no) {
-            log.state = LogState::Open;
-        }
-        out.events.push(StoreEvent::Done {
-            token,
-            partition,
-            result: Err(CommandError::NoSpace),
-        });
-        self.drain_waiting(now, no, out);
+        self.abandon_cut(now, no, token, CommandError::NoSpace, out);
     }
 
     /// Gives up a cut whose place is not found yet: the partition was fenced.
