@@ -1,9 +1,9 @@
 //! Idempotent producers that a partition does not know, and when they may begin in the middle of their sequence.
 //!
-//! It happens when a topic was deleted and made anew, or after a week of silence; Kafka's clients count on being taken then. But a client has
+//! It happens when a topic was deleted and made anew, or after `producer.id.expiration.ms` of silence; Kafka's clients count on being taken then. But a client has
 //! several batches on their way: *the first one ever is refused for the moment, or by a broker that leads no longer; the one behind it is
 //! taken; the first cannot be any more.* So who is not known is refused for [`PAUSE_NS`], in which whatever came before comes again, and
-//! begins with the lowest sequence. All are forgotten when there are too many.
+//! begins with the lowest sequence. When too many are waiting, further ones wait for their turn.
 
 use std::collections::BTreeMap;
 
@@ -16,11 +16,15 @@ const PAUSE_NS: u64 = 1_000_000_000;
 /// What was not sent again for so long was given up.
 const GIVEN_UP_NS: u64 = 10_000_000_000;
 /// Most that are remembered.
-const MOST: usize = 10_000;
+const MOST: usize = 100_000;
 
 /// Producers whose batches were refused lately. Times are monotonic nanoseconds.
 #[derive(Debug, Default)]
-pub struct Strangers(BTreeMap<(PartitionId, i64), Stranger>);
+pub struct Strangers {
+    refused: BTreeMap<(PartitionId, i64), Stranger>,
+    /// When entries that were given up are dropped next.
+    sweep_at: u64,
+}
 
 #[derive(Debug, Clone, Copy)]
 struct Stranger {
@@ -33,15 +37,20 @@ struct Stranger {
 impl Strangers {
     /// A batch was refused, for whatever reason, of this producer and with this first sequence.
     pub fn refused(&mut self, now: u64, partition: PartitionId, (producer, sequence): (i64, i32)) {
-        if self.0.len() == MOST {
-            self.0.clear();
+        if now >= self.sweep_at {
+            self.sweep_at = now + PAUSE_NS;
+            self.refused
+                .retain(|_, stranger| now <= stranger.lowest_at + GIVEN_UP_NS);
+        }
+        if self.refused.len() == MOST && !self.refused.contains_key(&(partition, producer)) {
+            return;
         }
         let new = Stranger {
             lowest: sequence,
             lowest_at: now,
             since: now,
         };
-        let stranger = self.0.entry((partition, producer)).or_insert(new);
+        let stranger = self.refused.entry((partition, producer)).or_insert(new);
         if now > stranger.lowest_at + GIVEN_UP_NS {
             *stranger = new;
         } else if is_up_to(sequence, stranger.lowest) {
@@ -52,7 +61,7 @@ impl Strangers {
     /// Whether the producer, should it not be known, may begin with this sequence.
     #[must_use]
     pub fn may_begin(&self, now: u64, partition: PartitionId, (producer, sequence): (i64, i32)) -> bool {
-        let stranger = self.0.get(&(partition, producer));
+        let stranger = self.refused.get(&(partition, producer));
         canary::has(Canary::StrangersAtOnce)
             || stranger.is_some_and(|stranger| {
                 stranger.lowest == sequence
@@ -70,6 +79,18 @@ fn is_up_to(sequence: i32, other: i32) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn more_producers_than_are_tracked_all_get_their_turn() {
+        let at = PartitionId::default();
+        let mut strangers = Strangers::default();
+        let mut waiting: Vec<i64> = (0..MOST as i64 + 10).collect();
+        for now in (0..20).map(|second| second * PAUSE_NS) {
+            waiting.retain(|id| !strangers.may_begin(now, at, (*id, 5)));
+            waiting.iter().for_each(|id| strangers.refused(now, at, (*id, 5)));
+        }
+        assert_eq!(waiting, [0; 0]);
+    }
 
     #[test]
     fn sequences_go_on_at_0() {
