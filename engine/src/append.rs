@@ -16,17 +16,36 @@ use crate::producers::Verdict as ProducerVerdict;
 use crate::segment::{FileState, Tail};
 use crate::store::{AppendRequest, Appended, Outbox, Store, StoreEvent};
 use crate::types::{LeaderEpoch, Now, Offset, PartitionId, Pos};
+use crate::validation::Validated;
 
 /// Bytes of appends that may wait in the store; beyond it they are refused as busy.
 const MAX_WAITING_BYTES: u64 = 64 << 20;
 
 impl Store {
     /// Appends one batch as the leader; answered by `Appended`, at once or when place and room are there.
+    ///
+    /// The header of a compressed batch is trusted. Batches from clients go through [`crate::validation`] and
+    /// [`Store::append_validated`] instead.
     pub fn append(&mut self, now: Now, request: AppendRequest, out: &mut Outbox) {
         let checked = self
             .check_target(&request, false)
             .and_then(|no| Ok((no, batch::validate(&request.batch)?)));
         self.take(now, request, false, checked, out);
+    }
+
+    /// Like [`Store::append`], for a batch that passed validation.
+    pub fn append_validated(&mut self, now: Now, validated: Validated, out: &mut Outbox) {
+        let Validated { request, header } = validated;
+        let checked = self.check_target(&request, false).map(|no| (no, header));
+        self.take(now, request, false, checked, out);
+    }
+
+    /// The checks of [`Store::append`] that do not read the batch, so that none is validated in vain.
+    ///
+    /// # Errors
+    /// What the append would be refused with now.
+    pub fn check_append(&self, request: &AppendRequest) -> Result<(), AppendError> {
+        self.check_target(request, false).map(drop)
     }
 
     /// Appends one batch as a follower: as it stands in the leader's log, whose offsets, epoch and time it has. Answered by
@@ -379,17 +398,13 @@ impl Store {
         let end = segment.end();
         let memory = segment.tail.memory() - memory;
         segment.next = header.next_offset();
-        segment.last_append_ms = now.wall_ms;
-        if segment.first_append_ms == 0 {
-            segment.first_append_ms = now.wall_ms.max(1);
-        }
         segment.index_batch(partition, &header, pos, &stamped.head);
         let body = match end.0 - pos.0 >= BLOCK_BODY_BYTES {
             true => block_body(&segment.tail, pos, end),
             false => Body::Inline(segment.tail.slices(pos, end)),
         };
         let segment_base = segment.base;
-        log.producers.record(&header, base, now.wall_ms);
+        log.record_append(&header, now.wall_ms);
 
         let next = header.next_offset();
         let batch = PlacedBatch {
@@ -501,8 +516,7 @@ fn stamped(
     time: Option<i64>,
 ) -> Stamped {
     let mut head = [0; batch::HEADER_BYTES];
-    let stated = batch::peek(bytes).map(|h| h.max_timestamp);
-    if time.is_some() || stated != Some(header.max_timestamp) {
+    if time.is_some() || batch::peek(bytes).as_ref() != Some(header) {
         let mut whole = bytes.to_vec();
         batch::stamp(&mut whole, &mut header.clone(), base, epoch, time);
         head.copy_from_slice(&whole[..batch::HEADER_BYTES]);

@@ -2,18 +2,21 @@
 //!
 //! Invariants:
 //! - Nothing here panics on foreign bytes or allocates in proportion to a count it read.
-//! - [`validate`] is the only gate for bytes of a producer: what passes has a length field that equals the slice,
+//! - [`validate`] is the first gate for bytes of a producer: what passes has a length field that equals the slice,
 //!   a correct CRC-32C, one offset per record without gaps, and (uncompressed) records that fill it exactly.
 //! - [`stamp`] changes only the fields a leader owns: base offset, leader epoch, maximum timestamp and the timestamp
 //!   type bit. The first two lie outside the CRC; the others cost a new CRC.
-//! - Compressed payloads are stored and served as they are; only [`plain`] opens them.
+//! - Compressed payloads are stored and served as they are; [`crate::validation`] checks their records.
 //!
 //! All integers of a batch are big-endian. The layout is Kafka's, published in its protocol guide; field positions
 //! are in [`field`], the table is in `engine/README.md`.
 
 mod builder;
 mod compression;
+mod decoder;
 mod records;
+pub(crate) mod scheduler;
+pub(crate) mod stream;
 #[cfg(test)]
 mod tests;
 
@@ -21,7 +24,9 @@ use thiserror::Error;
 
 pub(crate) use builder::empty;
 pub use builder::{BatchBuilder, NewRecord};
-pub use compression::plain;
+pub(crate) use compression::check_framing;
+pub use compression::{compress, plain};
+pub(crate) use records::TimeRange;
 pub use records::{Headers, Record, RecordFault, Records, records};
 
 use crate::limits::MAX_BATCH_BYTES;
@@ -113,7 +118,7 @@ pub enum BatchError {
     Crc { stated: u32, found: u32 },
     #[error("base offset {0} is negative")]
     BaseOffset(i64),
-    #[error("attributes {0:#06x} are reserved or not for producers (transaction, control, append time)")]
+    #[error("attributes {0:#06x} are reserved or not for producers (transaction, control)")]
     Attributes(u16),
     #[error("codec {0} is unknown")]
     Codec(u16),
@@ -133,7 +138,7 @@ pub enum BatchError {
     BytesAfterRecords(usize),
     #[error("records of a compressed batch (codec {0}) are opaque")]
     Compressed(u16),
-    #[error("what codec {0} made of its records is damaged, or more than can be opened")]
+    #[error("the records cannot be decompressed (codec {0}): damaged, incomplete or too large")]
     Packed(u16),
 }
 
@@ -205,6 +210,15 @@ impl BatchHeader {
             TimestampType::CreateTime
         } else {
             TimestampType::LogAppendTime
+        }
+    }
+
+    /// A producer's header as the leader stores it: with the true maximum timestamp, and not marked as append time.
+    pub(crate) fn corrected(self, times: TimeRange) -> BatchHeader {
+        BatchHeader {
+            attributes: self.attributes & !attribute::LOG_APPEND_TIME,
+            max_timestamp: times.max_timestamp(),
+            ..self
         }
     }
 
@@ -283,25 +297,26 @@ fn take<const N: usize>(raw: &[u8; HEADER_BYTES], at: usize) -> [u8; N] {
 ///
 /// Two fields follow Kafka's tolerance, because real clients depend on it: base offset and leader epoch are ignored
 /// (the leader stamps them), and the stated maximum timestamp of an uncompressed batch may be wrong. The header
-/// returned carries the true one; [`stamp`] writes it. A sequence without a producer id is ignored too.
+/// returned carries the true one; [`stamp`] writes it. A sequence without a producer id is ignored too, and the append time
+/// bit is cleared.
 pub fn validate(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
-    let mut header = BatchHeader::parse(bytes)?;
+    inspect(bytes).map(|(header, times)| header.corrected(times))
+}
+
+/// The checks of [`validate`]. Returns the header as stated, and the timestamps that are visible without decompression.
+pub(crate) fn inspect(bytes: &[u8]) -> Result<(BatchHeader, TimeRange), BatchError> {
+    let header = BatchHeader::parse(bytes)?;
     if header.size < bytes.len() {
         return Err(BatchError::TrailingBytes(bytes.len() - header.size));
     }
-    let (crc, latest) = match header.codec() {
+    let (crc, times) = match header.codec() {
         0 => records::walk(bytes, &header),
-        // Some clients state none. It is no earlier than that of the first record.
-        _ => (
-            batch_crc(bytes),
-            Ok(header.max_timestamp.max(header.base_timestamp)),
-        ),
+        _ => (batch_crc(bytes), Ok(TimeRange::stated(&header))),
     };
     // Before the rules: damaged bytes shall not be taken for a client's mistake, which it would not send again.
     compare_crc(header.crc, crc)?;
     check_producer_rules(&header)?;
-    header.max_timestamp = latest?;
-    Ok(header)
+    Ok((header, times?))
 }
 
 /// Checks that `bytes` are exactly one batch as a leader has it in its log: offsets, epoch and time stand in it. Its
@@ -324,7 +339,7 @@ pub fn validate_copy(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
 
 /// The rules on header fields for a batch that comes from a client.
 fn check_producer_rules(header: &BatchHeader) -> Result<(), BatchError> {
-    if header.attributes & !attribute::FROM_PRODUCER != 0 {
+    if header.attributes & !(attribute::FROM_PRODUCER | attribute::LOG_APPEND_TIME) != 0 {
         return Err(BatchError::Attributes(header.attributes));
     }
     if header.codec() > CODEC_MAX {
@@ -339,11 +354,6 @@ fn check_producer_rules(header: &BatchHeader) -> Result<(), BatchError> {
             // parse_head took it from an i32
             last_offset_delta: header.last_offset_delta as i32,
         });
-    }
-    for timestamp in [header.base_timestamp, header.max_timestamp] {
-        if timestamp < -1 {
-            return Err(BatchError::Timestamp(timestamp));
-        }
     }
     let (id, epoch, sequence) = (header.producer_id, header.producer_epoch, header.base_sequence);
     if id < -1 || (id >= 0 && (epoch < 0 || sequence < 0)) {

@@ -113,7 +113,12 @@ impl StoreConfig {
 /// The canaries that [`Canary`] cannot take: it is exhaustive, so a new variant would break its users.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Mutant {}
+pub enum Mutant {
+    /// A full producer table evicts its quietest producer, whose retry is then stored twice.
+    EvictProducers,
+    /// Snapshots do not keep when segments were written, so retention starts over at each restart.
+    ForgetAppendTimes,
+}
 
 #[cfg(feature = "canary")]
 thread_local! {

@@ -5,6 +5,7 @@
 //! below the **older** of the two newest snapshots are recycled. So the newest one may rot and the older one still finds
 //! its journal, also while the next one is being written over the third. Phases move in one place, `Checkpointer::set_phase`.
 
+use crate::append_times;
 use crate::canary::Canary;
 use crate::error::FenceReason;
 use crate::io::buf::AppendBuf;
@@ -80,6 +81,8 @@ pub struct Checkpointer {
     newer_carried: u64,
     phase: Phase,
     body: Vec<u8>,
+    /// Joins `body` when all entries are captured.
+    append_times: Vec<u8>,
     count: u32,
     lsn: Lsn,
     applied: Lsn,
@@ -133,6 +136,7 @@ impl Checkpointer {
             newer_carried: 0,
             phase: Phase::Idle,
             body: Vec::new(),
+            append_times: Vec::new(),
             count: 0,
             lsn,
             applied: lsn,
@@ -186,7 +190,7 @@ impl Checkpointer {
 
     /// Whether the snapshot has place for the bytes of a log that have none of their own.
     fn can_carry(&self, log: &Log) -> bool {
-        let with_it = (BLOCK + self.body.len()) as u64 + log.dirty();
+        let with_it = (BLOCK + self.body.len() + self.append_times.len()) as u64 + log.dirty();
         log.is_displaced && with_it < self.allocated[self.target()]
     }
 
@@ -321,6 +325,7 @@ impl Store {
         checkpoint.due_at = None;
         checkpoint.carried = self.commit.carried();
         checkpoint.body.clear();
+        checkpoint.append_times.clear();
         checkpoint.count = 0;
         checkpoint.lsn = lsn;
         checkpoint.applied = lsn;
@@ -338,6 +343,9 @@ impl Store {
         self.stats.checkpoint_slices += 1;
         self.checkpoint.applied = applied;
         let done = last == self.logs.len();
+        if done {
+            self.checkpoint.body.append(&mut self.checkpoint.append_times);
+        }
         self.checkpoint.drained_at = self.stats.written_back_bytes + self.write_back.dirty;
         self.checkpoint.set_phase(if done {
             Phase::Draining
@@ -361,6 +369,7 @@ impl Store {
         let seed = entry_seed(&self.cfg, self.cfg.term, number);
         let told = carry && !(log.is_displaced && self.cfg.has(Canary::DisplacedLeftOut));
         encode_entry(log, seed, applied, told, &mut self.checkpoint.body);
+        append_times::encode(log, &mut self.checkpoint.append_times);
         self.checkpoint.count += 1;
         if !carry && !log.is_dropping() && !log.is_written() {
             log.pin = Some((log.active().base, log.active().end().floor(BLOCK as u64)));

@@ -11,7 +11,8 @@ use crate::canary::Canary;
 use crate::config::StoreConfig;
 use crate::io::{DiskOp, FileId, OpId};
 use crate::journal::{
-    Body, Directory, FRAME_HEADER_BYTES, FileHeader, FrameStamp, MAX_RECORDS, Record, encode_frame, frame_len,
+    Body, Directory, FRAME_HEADER_BYTES, FileHeader, FrameStamp, MAX_RECORDS, Record, encode_frame_at,
+    frame_len,
 };
 use crate::limits::MAX_FRAMES_IN_FLIGHT;
 use crate::log::LogNo;
@@ -299,6 +300,14 @@ impl Commit {
         (rest + free * self.file_capacity()).saturating_sub(self.group_bytes as u64)
     }
 
+    /// Whether a new epoch or log start may be recorded. The last half file is kept for deletions, which let the snapshot
+    /// fit again, and for the frame that every restart writes.
+    pub(crate) fn has_command_room(&self) -> bool {
+        // The next frame repeats the directory, so commands that wait in the reserve count twice.
+        let repeated = (self.group_bytes as u64).min(self.file_capacity());
+        self.control_room() > self.file_capacity() / 2 + repeated
+    }
+
     /// Bytes of frames that data may use in all.
     #[must_use]
     pub fn data_capacity(&self) -> u64 {
@@ -451,7 +460,7 @@ impl Commit {
             .filter(|(record, _)| *record != Record::Mark)
             .count() as u64;
         let payload: usize = records.iter().map(|(_, body)| body.bytes()).sum();
-        let (bufs, directory) = encode_frame(stamp, &mut records, &self.prev_dir, self.grain);
+        let (bufs, directory) = encode_frame_at(now.wall_ms, stamp, &mut records, &self.prev_dir, self.grain);
         self.prev_dir = directory;
         self.prev_lsn = self.next;
         self.promised = self.durable;

@@ -57,7 +57,7 @@ pub struct StoreConfig {
     pub retention_check_ms: u64,
     /// Entries kept in a partition's epoch table (`leader.epoch.checkpoint.max.entries`).
     pub epoch_entries: usize,
-    /// Idempotent producers remembered per partition.
+    /// A partition that knows this many idempotent producers refuses new ones (`max.producers.per.partition`).
     pub producers: usize,
     /// A producer is forgotten after this long without a batch (`producer.id.expiration.ms`).
     pub producer_expiry_ms: u64,
@@ -114,7 +114,7 @@ impl StoreConfig {
             delete_delay_ms: 60_000,
             retention_check_ms: 5_000,
             epoch_entries: 100,
-            producers: 10_000,
+            producers: 1_000_000,
             producer_expiry_ms: crate::producers::DEFAULT_EXPIRATION_MS,
             scrub_bytes_per_second: 0,
             scrub_interval_ms: 86_400_000,

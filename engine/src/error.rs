@@ -70,9 +70,9 @@ pub enum AppendError {
         found: i32,
         expected: i32,
     },
-    /// With a `full` table it may have been driven out a moment ago, so it cannot go on; else it may, when nothing before that batch is
+    /// With a `full` table no new producer is admitted; else it may go on, when nothing before that batch is
     /// on its way ([`crate::store::AppendRequest`]).
-    #[error("producer {producer_id} is not known and begins at sequence {found}, not at 0")]
+    #[error("producer {producer_id} is not known and {}", why_unknown(*found, *full))]
     UnknownProducer {
         producer_id: i64,
         found: i32,
@@ -96,6 +96,14 @@ pub enum AppendError {
     /// Placing the partition's files failed for another reason than space.
     #[error("placing the segment failed: {0}")]
     Place(crate::io::DiskError),
+}
+
+fn why_unknown(sequence: i32, full: bool) -> String {
+    match full {
+        true => "the partition has reached max.producers.per.partition; reuse producers, raise the limit or lower \
+                 producer.id.expiration.ms".to_owned(),
+        false => format!("begins at sequence {sequence}, not at 0"),
+    }
 }
 
 impl AppendError {

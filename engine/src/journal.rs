@@ -463,8 +463,18 @@ pub struct FrameHeader {
     body_crc: u32,
 }
 
+/// Where a frame header holds the wall time (ms) at which it was issued. Earlier versions write zeros there and ignore it.
+const FRAME_TIME_AT: usize = 80;
+
+/// When a checked frame was issued, if it says so.
+pub(crate) fn frame_time(frame: &[u8]) -> Option<i64> {
+    Reader::new(frame.get(FRAME_TIME_AT..)?)
+        .i64()
+        .filter(|wall_ms| *wall_ms > 0)
+}
+
 impl FrameHeader {
-    fn encode(&self) -> [u8; FRAME_HEADER_BYTES] {
+    fn encode(&self, wall_ms: i64) -> [u8; FRAME_HEADER_BYTES] {
         let mut bytes = Vec::with_capacity(FRAME_HEADER_BYTES);
         bytes.put_u32(FRAME_MAGIC);
         bytes.put_u32(FORMAT_VERSION);
@@ -481,6 +491,8 @@ impl FrameHeader {
         bytes.put_u32(self.dir_crc);
         bytes.put_u32(self.prev_dir_crc);
         bytes.put_u32(self.body_crc);
+        debug_assert_eq!(bytes.len(), FRAME_TIME_AT);
+        bytes.put_i64(wall_ms);
         let mut out = [0; FRAME_HEADER_BYTES];
         out[..bytes.len()].copy_from_slice(&bytes);
         let crc = crc32fast::hash(&out[..FRAME_HEADER_BYTES - 4]);
@@ -658,6 +670,17 @@ pub fn encode_frame(
     prev: &Directory,
     grain: usize,
 ) -> (Vec<BufSlice>, Directory) {
+    encode_frame_at(0, stamp, records, prev, grain)
+}
+
+/// [`encode_frame`] with the wall time for [`frame_time`].
+pub(crate) fn encode_frame_at(
+    wall_ms: i64,
+    stamp: FrameStamp,
+    records: &mut [(Record, Body)],
+    prev: &Directory,
+    grain: usize,
+) -> (Vec<BufSlice>, Directory) {
     assert!(
         records.len() <= MAX_RECORDS,
         "the group is split before it has too many records"
@@ -709,7 +732,7 @@ pub fn encode_frame(
         prev_dir_crc: crc32fast::hash(&prev.bytes),
         body_crc: body_crc.finalize(),
     };
-    head.patch(0, &header.encode());
+    head.patch(0, &header.encode(wall_ms));
     let mut bufs = vec![head.freeze()];
     bufs.append(&mut blocks);
     (

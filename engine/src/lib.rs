@@ -5,6 +5,7 @@
 //! ring ([`io::uring`]) and the seeded simulator ([`io::sim`]). `engine/README.md` is the code map.
 
 mod append;
+mod append_times;
 pub mod batch;
 pub mod canary;
 pub mod checkpoint;
@@ -41,5 +42,6 @@ pub mod stall;
 pub mod store;
 pub mod truncate;
 pub mod types;
+pub mod validation;
 mod view;
 pub mod writeback;

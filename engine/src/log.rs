@@ -7,6 +7,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use crate::append::Waiting;
+use crate::append_times::AppendTimes;
 use crate::batch::BatchHeader;
 use crate::damage::{Damage, GivenUp};
 use crate::epochs::EpochTable;
@@ -20,7 +21,7 @@ use crate::rebuild::Rebuild;
 use crate::refill::Refill;
 use crate::restore::Restoring;
 use crate::retention::is_past;
-use crate::segment::{FileState, Segment, SegmentState};
+use crate::segment::{FileState, IndexState, Segment, SegmentState};
 use crate::snapshot::Entry;
 use crate::store::{LogSettings, PartitionView};
 use crate::truncate::Reach;
@@ -83,6 +84,7 @@ pub struct Log {
     pub high_watermark: Offset,
     pub durable_end: Offset,
     pub segments: VecDeque<Segment>,
+    pub(crate) append_times: AppendTimes,
     pub listing: Listing,
     /// Recovery let segments go whose files may still be there under their own names; a listing sets them aside.
     pub leftovers: bool,
@@ -179,6 +181,7 @@ impl Log {
             high_watermark: Offset(0),
             durable_end: Offset(0),
             segments: VecDeque::from([Segment::empty(id, Offset(0))]),
+            append_times: AppendTimes::default(),
             listing: Listing::Known,
             leftovers: false,
             vouched: Vec::new(),
@@ -455,11 +458,30 @@ impl Log {
         let Some(keep) = self.settings.retention_ms.filter(|_| active.next > active.base) else {
             return false;
         };
-        let newest = match active.tells_age(now.wall_ms) {
+        let newest = match self.append_times.tells_age(active, now.wall_ms) {
             true => active.max_timestamp(),
             false => Some(active.last_append_ms),
         };
         newest.is_some_and(|newest| is_past(keep, newest, now))
+    }
+
+    /// Whether the active segment may be past `retention.ms`, and only its index, which is not loaded, can tell.
+    pub(crate) fn active_age_is_unknown(&self, now: Now) -> bool {
+        let active = self.active();
+        let may_be_past = |keep| is_past(keep, self.append_times.known_max_timestamp(active), now);
+        matches!(active.index, IndexState::Unloaded) && self.settings.retention_ms.is_some_and(may_be_past)
+    }
+
+    /// Notes when a batch was appended, for its segment and its producer.
+    pub(crate) fn record_append(&mut self, header: &BatchHeader, wall_ms: i64) {
+        if let Some(active) = self.segments.back_mut() {
+            self.append_times.record(active, header.max_timestamp, wall_ms);
+        }
+        self.producers.record(header, header.base_offset, wall_ms);
+    }
+
+    pub(crate) fn restore_append_times(&mut self) {
+        self.append_times.restore(&mut self.segments, self.oldest);
     }
 
     /// Adds a new active segment that begins at `base`.
@@ -531,6 +553,7 @@ impl Log {
         self.push_segment(offset);
         self.epochs.truncate_from_end(Offset(0));
         self.epochs_dirty = true;
+        self.append_times = AppendTimes::default();
         self.producers.clear();
         self.trusted_producers.clear();
         self.vouched.clear();
@@ -583,6 +606,8 @@ impl Log {
             // Entries above the cut would pass for entries of what is appended there: offsets and positions may agree.
             self.active_mut().index_distrusted = true;
             self.stale_indexes.insert(segment);
+            self.append_times.truncate(segment, offset);
+            self.restore_append_times();
         }
         // Of what a running checkpoint captured only what is left can be written. Replay finds the cut behind it.
         self.pin = self.pin.map(|pin| pin.min((segment, pos.floor(BLOCK as u64))));

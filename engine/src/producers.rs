@@ -6,8 +6,8 @@
 //! answered with the offsets of the original.
 //!
 //! One rule is stricter than Kafka's: a producer id without state may only start at sequence 0. Kafka takes any
-//! sequence then, which lets a later batch in before the first, and a retry in twice when the state was evicted. Who
-//! appends may lift the rule for a batch ([`crate::store::AppendRequest`]), but not while the table is full.
+//! sequence then, which lets a later batch in before the first, and a retry in twice when the state has expired. Who
+//! appends may lift the rule for a batch ([`crate::store::AppendRequest`]).
 //!
 //! Invariants:
 //! - A producer in the table has up to [`CACHED_BATCHES`] batches, contiguous in sequence, rising in offset, all of one
@@ -17,8 +17,8 @@
 //! - A batch that continues nothing known here, and does not begin a producer's life or epoch at sequence 0, has others
 //!   before it in the log: whose first one it is, is short too. So is who was short before it. Replay meets such batches
 //!   where the table was stale at the snapshot and was built again, in memory, before they came.
-//! - At most `max_producers` producers; the one whose last batch lies lowest in the log goes first. That order, unlike
-//!   the time, is a function of the log.
+//! - State goes only by time. `max_producers` limits whom a leader admits; what is already in the log (replicated or
+//!   replayed) is entered beyond it, so replicas with different limits know the same producers.
 //! - [`ProducerTable::truncate`] never leaves a batch of the removed part behind.
 
 mod codec;
@@ -28,6 +28,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::batch::BatchHeader;
+use crate::canary::Mutant;
 use crate::types::Offset;
 
 pub use codec::{ProducersError, decode_file, encode_file};
@@ -36,7 +37,7 @@ pub use codec::{ProducersError, decode_file, encode_file};
 pub const CACHED_BATCHES: usize = 5;
 
 /// `producer.id.expiration.ms`: default life of a silent producer's state.
-pub const DEFAULT_EXPIRATION_MS: u64 = 7 * 24 * 60 * 60 * 1000;
+pub const DEFAULT_EXPIRATION_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// Default bound of a partition's table.
 pub const DEFAULT_MAX_PRODUCERS: usize = 1000;
@@ -121,7 +122,7 @@ pub enum Verdict {
     Duplicate { base: Offset, end: Offset },
     /// Its first sequence is not the expected one.
     OutOfOrder { expected: i32 },
-    /// Nothing is known of the producer, and it does not begin at sequence 0.
+    /// Nothing is known of the producer, and it does not begin at sequence 0 or the table is full.
     Unknown,
     /// A newer instance of the producer has taken over.
     Fenced { current: i16 },
@@ -131,7 +132,7 @@ pub enum Verdict {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProducerTable {
     producers: BTreeMap<i64, Producer>,
-    /// (end of the last batch, id) of each producer: the order of eviction.
+    /// (end of the last batch, id) of each producer: finds those that a truncation touches.
     by_end: BTreeSet<(Offset, i64)>,
     /// Producers that are short.
     short: usize,
@@ -145,7 +146,7 @@ impl Default for ProducerTable {
 }
 
 impl ProducerTable {
-    /// An empty table of at most `max_producers` (at least 1) producers.
+    /// An empty table that admits up to `max_producers` (at least 1) producers.
     #[must_use]
     pub fn new(max_producers: usize) -> ProducerTable {
         ProducerTable {
@@ -164,7 +165,7 @@ impl ProducerTable {
         }
         let Some(producer) = self.producers.get(&header.producer_id) else {
             return match header.base_sequence {
-                0 => Verdict::Append,
+                0 if !self.is_full() || Mutant::EvictProducers.is_on() => Verdict::Append,
                 _ => Verdict::Unknown,
             };
         };
@@ -210,14 +211,10 @@ impl ProducerTable {
         producer.push(batch);
         producer.last_ms = now_ms;
         self.insert(header.producer_id, producer);
-        self.evict();
-    }
-
-    fn evict(&mut self) {
-        while self.producers.len() > self.max_producers {
-            let Some((_, oldest)) = self.by_end.first().copied() else {
-                break;
-            };
+        if Mutant::EvictProducers.is_on()
+            && self.len() > self.max_producers
+            && let Some(&(_, oldest)) = self.by_end.first()
+        {
             self.remove(oldest);
         }
     }
@@ -239,17 +236,22 @@ impl ProducerTable {
     /// expires nothing.
     pub fn expire(&mut self, now_ms: i64, expiration_ms: u64) -> usize {
         let before = self.producers.len();
-        let (by_end, short) = (&mut self.by_end, &mut self.short);
-        self.producers.retain(|id, producer| {
+        self.retain(|_, producer| {
             let silent = now_ms.saturating_sub(producer.last_ms);
-            let keep = u64::try_from(silent).map_or(true, |silent| silent < expiration_ms);
-            if !keep {
-                by_end.remove(&(producer.end(), *id));
-                *short -= usize::from(producer.short);
-            }
-            keep
+            u64::try_from(silent).map_or(true, |silent| silent < expiration_ms)
         });
         before - self.producers.len()
+    }
+
+    fn retain(&mut self, mut keep: impl FnMut(i64, &mut Producer) -> bool) {
+        self.producers.retain(|id, producer| {
+            let kept = keep(*id, producer);
+            if !kept {
+                self.by_end.remove(&(producer.end(), *id));
+                self.short -= usize::from(producer.short);
+            }
+            kept
+        });
     }
 
     /// The log was cut to end at `end`: forgets every batch that reaches beyond it. A producer that lost all its cached
@@ -298,7 +300,6 @@ impl ProducerTable {
         // Nor may it expire before the table was built again.
         producer.last_ms = producer.last_ms.max(now_ms);
         self.insert(header.producer_id, producer);
-        self.evict();
     }
 
     /// Keeps the producers of `older` known that are not in this table, which was built from the log from `first` on. Those
@@ -316,7 +317,15 @@ impl ProducerTable {
                 self.insert(id, known);
             }
         }
-        self.evict();
+    }
+
+    /// Takes over from `live` who has expired and when the others last wrote, which the log does not tell.
+    pub(crate) fn adopt_lifetimes(&mut self, live: &ProducerTable) {
+        self.retain(|id, producer| {
+            live.get(id)
+                .inspect(|known| producer.last_ms = known.last_ms)
+                .is_some()
+        });
     }
 
     /// The log was read, and holds no more of anybody than what this table tells: nobody is short.
@@ -350,7 +359,7 @@ impl ProducerTable {
         self.producers.iter().map(|(id, producer)| (*id, producer))
     }
 
-    /// Whether the next unknown producer drives another one out: then who is not known may have been here a moment ago.
+    /// Whether new producers are refused.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.producers.len() >= self.max_producers

@@ -6,10 +6,13 @@
 //! checks are damage of exactly their offsets, never served, never a cut (STORAGE.md section 6).
 
 mod checks;
+mod search;
 mod times;
 
 use std::collections::{HashMap, VecDeque};
+use std::task::Poll;
 
+use crate::batch::scheduler::{Budget, Scan, Scheduler, Turn};
 use crate::batch::{self, HEADER_BYTES};
 use crate::damage::Damage;
 use crate::epochs::older::{EpochOf, Missing};
@@ -24,11 +27,14 @@ use crate::truncate::Edge;
 use crate::types::{Now, Offset, PartitionId, Pos};
 
 pub(crate) use checks::{Checked, batches_are_good, check_bytes};
-use times::{find_time, next_for_time};
+use search::{Hit, Search};
+use times::{Target, next_for_time};
 
 const B: u64 = BLOCK as u64;
 /// Readers at once; more are refused as busy.
 const MAX_JOBS: usize = 16_384;
+/// Compressed bytes that may wait to be searched; further lookups are refused as busy.
+const MAX_SEARCH_BYTES: usize = 128 << 20;
 /// Disk reads are at least this large: the next fetch of a sequential reader then finds whole intervals too.
 const READ_AHEAD: u64 = 256 << 10;
 /// And at most this large, beside one whole interval.
@@ -45,7 +51,7 @@ enum Want {
     Batches(ReadRequest),
     Time {
         token: u64,
-        timestamp: i64,
+        target: Target,
         limit: Offset,
     },
     /// That the store can tell of epochs below the table's bound.
@@ -67,6 +73,7 @@ enum Blocked {
     Index(Offset),
     File(Offset),
     Disk { segment: Offset, from: Pos, to: Pos },
+    Search,
 }
 
 #[derive(Debug)]
@@ -123,9 +130,15 @@ pub(crate) struct Reads {
     by_log: HashMap<LogNo, Vec<u64>>,
     /// Sealed segments whose files are open, longest open first.
     open_sealed: VecDeque<(LogNo, Offset)>,
+    searches: Scheduler<Search>,
 }
 
 impl Reads {
+    /// At once while compressed batches are being searched.
+    pub(crate) fn next_wake(&self) -> Option<u64> {
+        (!self.searches.is_idle()).then_some(0)
+    }
+
     /// Whether anybody reads this log (or looks for the place of a cut).
     pub(crate) fn is_reading(&self, no: LogNo) -> bool {
         self.by_log.contains_key(&no)
@@ -187,7 +200,7 @@ impl Store {
     }
 
     /// Looks the first record below `limit` up whose timestamp is at or after `timestamp`; answered by
-    /// [`StoreEvent::TimeFound`]. Of a compressed batch the batch's first offset is told: its records are opaque here.
+    /// [`StoreEvent::TimeFound`]. Compressed batches are searched in slices, by [`Store::turn_end`].
     pub fn offset_for_time(
         &mut self,
         now: Now,
@@ -202,11 +215,28 @@ impl Store {
             partition,
             Want::Time {
                 token,
-                timestamp,
+                target: Target::AtOrAfter(timestamp),
                 limit,
             },
             out,
         );
+    }
+
+    /// Looks up the first record with the largest timestamp below `limit`; answered by [`StoreEvent::TimeFound`]. As in Kafka,
+    /// it may lie below the log start.
+    pub fn offset_of_max_timestamp(
+        &mut self,
+        now: Now,
+        token: u64,
+        partition: PartitionId,
+        limit: Offset,
+        out: &mut Outbox,
+    ) {
+        let target = Target::Max {
+            with_deleted: true,
+            in_last_interval: None,
+        };
+        self.start_job(now, partition, Want::Time { token, target, limit }, out);
     }
 
     /// Reads what is needed to answer a question about epochs that the table no longer holds; answered by
@@ -318,7 +348,7 @@ impl Store {
                     self.open_segment(no, base, false, out);
                 }
             }
-            Blocked::Nothing | Blocked::Disk { .. } => {}
+            Blocked::Nothing | Blocked::Disk { .. } | Blocked::Search => {}
         }
     }
 
@@ -335,7 +365,7 @@ impl Store {
                 }),
                 None => next_for_offset(log, request.offset, job.wanted(request.max_bytes)),
             },
-            Want::Time { timestamp, limit, .. } => next_for_time(log, job.searched, *timestamp, *limit),
+            Want::Time { target, limit, .. } => next_for_time(log, job.searched, *target, *limit),
             Want::Epochs { of, .. } => next_for_epochs(log, *of),
             Want::Cut { edge } => next_for_offset(log, edge.offset(), job.wanted(1)),
         }
@@ -513,6 +543,14 @@ impl Store {
             Checked::StaleIndex | Checked::Bad(_) if !reindexed => return self.reindex(id, no, segment),
             Checked::StaleIndex => bytes.len(),
             Checked::Bad(damage) => {
+                // Damage below the log start is not remembered, so the lookup would run into it again.
+                if let Some(Want::Time {
+                    target: Target::Max { with_deleted, .. },
+                    ..
+                }) = self.reads.jobs.get_mut(&id).map(|job| &mut job.want)
+                {
+                    *with_deleted = false;
+                }
                 self.note_damage(now, no, damage);
                 return true;
             }
@@ -524,20 +562,20 @@ impl Store {
             return false;
         };
         let bytes = bytes.slice(0..good);
-        let answer = match &job.want {
+        let answer = match &mut job.want {
             Want::Bytes(request) | Want::Batches(request) => disk_bytes(log, request, &bytes),
             Want::Cut { edge } => cut_place(log, segment, from, *edge, &bytes, &job.lead),
             // Answered from indexes: no bytes are read for it.
             Want::Epochs { .. } => Answer::Epochs,
-            Want::Time { timestamp, limit, .. } => match find_time(&bytes, log.log_start, *timestamp) {
-                Some((offset, time)) => Answer::Time((offset < *limit).then_some((offset, time))),
-                None => {
-                    // Records below the log start carried the time: go on behind this interval.
-                    let after = batch::batches(&bytes)
-                        .filter_map(Result::ok)
-                        .last()
-                        .map(|(h, _)| h.next_offset());
-                    job.searched = after.unwrap_or(job.searched).max(job.searched.plus(1));
+            Want::Time { target, limit, .. } => match target.resolve(log, *limit) {
+                Ok((first, timestamp)) => {
+                    return self.start_search(now, Search::new(id, bytes, first, timestamp), out);
+                }
+                Err(next) => {
+                    if matches!(next, Next::Range { segment: base, from: pos, .. } if (base, pos) == (segment, from))
+                    {
+                        target.read_last_interval(&bytes, *limit);
+                    }
                     return true;
                 }
             },
@@ -546,6 +584,54 @@ impl Store {
             return false;
         };
         self.answer(now, &job, answer, out);
+        false
+    }
+
+    /// Searches uncompressed batches at once and queues the rest. Whether the job should be looked at again.
+    fn start_search(&mut self, now: Now, mut search: Search, out: &mut Outbox) -> bool {
+        if let Poll::Ready(hit) = search.advance(&mut Budget(0)) {
+            return self.search_done(now, &search, hit, out);
+        }
+        if self.reads.searches.bytes() < MAX_SEARCH_BYTES {
+            self.set_blocked(search.job(), Blocked::Search);
+            self.reads.searches.push(search);
+        } else if let Some(job) = self.reads.remove(search.job()) {
+            self.answer(now, &job, Answer::Refused(ReadError::Busy), out);
+        }
+        false
+    }
+
+    /// Does one turn's slice of the searches in compressed batches.
+    pub(crate) fn pump_searches(&mut self, now: Now, out: &mut Outbox) {
+        let mut turn = Turn::new();
+        while let Some((search, hit)) = self.reads.searches.run(&mut turn) {
+            self.set_blocked(search.job(), Blocked::Nothing);
+            if self.search_done(now, &search, hit, out) {
+                self.advance_read(now, search.job(), out);
+            }
+        }
+    }
+
+    /// Ends a lookup with its hit. Whether the job should be looked at again instead.
+    fn search_done(&mut self, now: Now, search: &Search, hit: Hit, out: &mut Outbox) -> bool {
+        let Some(job) = self.reads.jobs.get_mut(&search.job()) else {
+            return false;
+        };
+        let Want::Time { target, limit, .. } = job.want else {
+            return false;
+        };
+        let Some((offset, _)) = hit else {
+            job.searched = search.searched().max(job.searched.plus(1));
+            return true;
+        };
+        let no = job.log;
+        // The log start may have passed the hit while the search was paused.
+        if matches!(target, Target::AtOrAfter(_)) && self.log(no).is_some_and(|log| offset < log.log_start) {
+            return true;
+        }
+        if let Some(job) = self.reads.remove(search.job()) {
+            self.answer(now, &job, Answer::Time(hit.filter(|_| offset < limit)), out);
+        }
         false
     }
 
@@ -690,7 +776,10 @@ impl Store {
 
     /// Readers that were waiting when the log was cut look at it anew; disk reads in flight find out by themselves.
     pub(crate) fn reads_were_cut(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
-        for id in self.reads.of_log(no, |b| !matches!(b, Blocked::Disk { .. })) {
+        for id in self
+            .reads
+            .of_log(no, |b| !matches!(b, Blocked::Disk { .. } | Blocked::Search))
+        {
             self.set_blocked(id, Blocked::Nothing);
             self.advance_read(now, id, out);
         }

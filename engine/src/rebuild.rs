@@ -23,8 +23,8 @@ use crate::types::{Now, Offset};
 
 /// Bytes of one read of the log.
 const STEP: usize = 1 << 20;
-/// No `.producers` file is larger.
-const MAX_FILE: u64 = 16 << 20;
+/// A larger `.producers` file is not read; the log is instead.
+const MAX_FILE: u64 = 256 << 20;
 /// Files that a log remembers as good; a cut below the oldest of them reads from its first segment on.
 const MAX_TRUSTED: usize = 8;
 
@@ -280,6 +280,7 @@ impl Store {
             let mut table = rebuild.table;
             // Whose first batch left is in the middle of its sequence wrote the others where nobody can read them.
             table.settle();
+            table.adopt_lifetimes(&log.producers);
             if !rebuild.complete {
                 table.keep_known(&log.producers, rebuild.first);
             }

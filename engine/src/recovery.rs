@@ -12,8 +12,11 @@ mod ring;
 mod set;
 mod unproven;
 
+use std::collections::HashMap;
+
 use thiserror::Error;
 
+use crate::append_times::{self, AppendTimes};
 use crate::canary::Canary;
 use crate::checkpoint::{Checkpointer, FIRST_PLACE};
 use crate::commit::{Commit, Effect};
@@ -233,6 +236,7 @@ pub(crate) struct Snapshots {
     /// lsn of the one before it while that looks valid: the journal is kept from there on.
     pub(crate) keep: Lsn,
     pub(crate) entries: Vec<Entry>,
+    pub(crate) append_times: HashMap<PartitionId, AppendTimes>,
     pub(crate) older_used: bool,
 }
 
@@ -252,6 +256,7 @@ fn open_snapshots(files: &mut Files<'_>, cfg: &StoreConfig) -> Result<Snapshots,
         lsn: Lsn(0),
         keep: Lsn(0),
         entries: Vec::new(),
+        append_times: HashMap::new(),
         older_used: false,
     };
     let mut headers = Vec::new();
@@ -287,6 +292,7 @@ fn open_snapshots(files: &mut Files<'_>, cfg: &StoreConfig) -> Result<Snapshots,
                 snapshots.term = header.term;
                 snapshots.keep = lsns.get(at + 1).copied().unwrap_or(header.lsn).min(header.lsn);
                 snapshots.entries = entries;
+                snapshots.append_times = append_times::decode(&header, &body);
                 return Ok(snapshots);
             }
             Err(error) => {

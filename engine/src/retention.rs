@@ -3,6 +3,8 @@
 //! Order of effects: the `LogStart`, `Truncate` or `Drop` record is durable before a file is set aside under a
 //! `-delete` name (see [`crate::removal`]). `log_start` never passes the high watermark (F43).
 
+use std::ops::Range;
+
 use crate::commit::Effect;
 use crate::error::ReadError;
 use crate::journal::{Body, Record};
@@ -13,6 +15,10 @@ use crate::types::{Now, Offset, PartitionId};
 
 /// Partitions looked at in one tick.
 const CHECK_SLICE: usize = 256;
+/// Producers are checked for expiry ten times per `producer.id.expiration.ms`, and at least this often.
+const PRODUCER_CHECK_MS: u64 = 600_000;
+/// Indexes of active segments that one tick starts to load.
+const LOADS_PER_SLICE: usize = 16;
 /// Extensions of the files that belong to a segment.
 const EXTENSIONS: [&str; 3] = ["log", "index", "producers"];
 
@@ -21,11 +27,26 @@ const EXTENSIONS: [&str; 3] = ["log", "index", "producers"];
 pub(crate) struct Retention {
     next: usize,
     due: u64,
+    /// Whether this round expires producers, which walks every table; and when a round does so next.
+    expires_producers: bool,
+    producers_due: u64,
 }
 
 impl Retention {
     pub(crate) fn new() -> Retention {
-        Retention { next: 0, due: 0 }
+        Retention {
+            next: 0,
+            due: 0,
+            expires_producers: false,
+            producers_due: 0,
+        }
+    }
+
+    fn begin_round(&mut self, now: Now, producer_expiry_ms: u64) {
+        self.expires_producers = now.mono >= self.producers_due;
+        if self.expires_producers {
+            self.producers_due = now.after_ms(PRODUCER_CHECK_MS.min(producer_expiry_ms / 10));
+        }
     }
 
     pub(crate) fn next_wake(&self) -> Option<u64> {
@@ -36,6 +57,12 @@ impl Retention {
 /// Whether a time lies more than `keep` milliseconds back.
 pub(crate) fn is_past(keep: u64, time_ms: i64, now: Now) -> bool {
     u64::try_from(now.wall_ms.saturating_sub(time_ms)).is_ok_and(|age| age > keep)
+}
+
+/// Whether retention applies to the log now.
+fn is_retained(log: &Log) -> bool {
+    let limited = log.settings.retention_bytes.is_some() || log.settings.retention_ms.is_some();
+    limited && log.served && log.fenced.is_none() && log.state == LogState::Open
 }
 
 impl Store {
@@ -52,10 +79,14 @@ impl Store {
             return;
         }
         let from = self.retention.next;
+        if from == 0 {
+            self.retention.begin_round(now, self.cfg.producer_expiry_ms);
+        }
         let to = (from + CHECK_SLICE).min(self.logs.len());
         for no in from..to {
             self.check_retention(now, LogNo(no as u32), out);
         }
+        self.load_active_indexes(now, from..to, out);
         let done = to == self.logs.len();
         self.retention.next = if done { 0 } else { to };
         self.retention.due = if done {
@@ -65,19 +96,44 @@ impl Store {
         };
     }
 
+    /// After a restart an active segment's index is loaded on demand; retention is such a demand.
+    fn load_active_indexes(&mut self, now: Now, logs: Range<usize>, out: &mut Outbox) {
+        let wanted = logs.map(|no| LogNo(no as u32)).filter_map(|no| {
+            let log = self
+                .log(no)
+                .filter(|log| is_retained(log) && log.active_age_is_unknown(now))?;
+            Some((no, log.active().base))
+        });
+        for (no, base) in wanted.take(LOADS_PER_SLICE).collect::<Vec<_>>() {
+            self.load_index(no, base, out);
+        }
+    }
+
+    fn expire_producers(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
+        let expiry = self.cfg.producer_expiry_ms;
+        if self
+            .log_mut(no)
+            .is_some_and(|log| log.producers.expire(now.wall_ms, expiry) > 0)
+        {
+            // Appends may be waiting for a rebuild of the table that is no longer needed.
+            self.drain_waiting(now, no, out);
+        }
+    }
+
     fn check_retention(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
         self.forget_stale_refills(no, out);
-        let expiry = self.cfg.producer_expiry_ms;
+        if self.retention.expires_producers {
+            self.expire_producers(now, no, out);
+        }
         let Some(log) = self.log_mut(no) else { return };
-        log.producers.expire(now.wall_ms, expiry);
-        // What is older than this start counts as written now, should its records not tell their times.
+        log.restore_append_times();
+        // Snapshots of earlier versions have no append times: their records count as written now.
         if let Some(last) = log.segments.iter_mut().rev().find(|s| s.next > s.base)
             && last.last_append_ms == 0
         {
             last.last_append_ms = now.wall_ms;
         }
-        let limited = log.settings.retention_bytes.is_some() || log.settings.retention_ms.is_some();
-        if !limited || !log.served || log.fenced.is_some() || log.state != LogState::Open {
+        if !is_retained(log) {
             return;
         }
         if log.listing != Listing::Known && log.oldest < log.segments[0].base {
@@ -101,6 +157,7 @@ impl Store {
         };
         if let Some(log) = self.log(no)
             && start > log.log_start
+            && self.commit.has_command_room()
         {
             self.raise_log_start(now, no, start, None);
         }
@@ -138,12 +195,12 @@ impl Store {
         let Some(keep) = log.settings.retention_ms else {
             return Ok(false);
         };
-        // Where not all times are known, or one is in the future, as a client's clock may be absurd, the last append tells. If that was
-        // before this start, the segment goes when the one behind it goes: it is older.
+        // Where not all times are known, or one is in the future, as a client's clock may be absurd, the last append tells. If that is
+        // not known, the segment goes when the one behind it goes: it is older.
         let mut newest = -1;
         for segment in log.segments.iter().filter(|s| s.base >= base) {
             let stated = segment.max_timestamp().ok_or(segment.base)?;
-            if segment.tells_age(now.wall_ms) {
+            if log.append_times.tells_age(segment, now.wall_ms) {
                 return Ok(is_past(keep, newest.max(stated), now));
             }
             if segment.last_append_ms > 0 {

@@ -537,6 +537,7 @@ impl Store {
         epoch: LeaderEpoch,
     ) -> Result<(), CommandError> {
         let no = self.command_target(partition)?;
+        self.check_command_room()?;
         let Some(log) = self.log_mut(no) else {
             return Err(CommandError::UnknownPartition(partition));
         };
@@ -556,6 +557,14 @@ impl Store {
         };
         self.journal(now, no, record, Body::None, Effect::Command { log: no, token });
         Ok(())
+    }
+
+    fn check_command_room(&self) -> Result<(), CommandError> {
+        match self.commit.has_command_room() {
+            true => Ok(()),
+            false if self.is_out_of_space() => Err(CommandError::NoSpace),
+            false => Err(CommandError::Busy),
+        }
     }
 
     /// The log that a command is for, when it may change it.
@@ -599,6 +608,7 @@ impl Store {
                     log_end,
                 });
             }
+            self.check_command_room()?;
             let start = offset.max(log_start);
             self.raise_log_start(now, no, start, Some(token));
             Ok(())
@@ -818,6 +828,7 @@ impl Store {
     /// To be called once per loop turn, after all events: issues the next journal frames, write-back, and a slice of a
     /// checkpoint.
     pub fn turn_end(&mut self, now: Now, out: &mut Outbox) {
+        self.pump_searches(now, out);
         self.refuse_for_space(now, out);
         self.drain_admission(now, out);
         self.watch_for_stalls(now, out);
@@ -895,6 +906,7 @@ impl Store {
                 .filter(|_| self.fenced.is_none() && !self.stop.is_finishing()),
             self.retention.next_wake().filter(|_| self.fenced.is_none()),
             self.removal.next_wake(),
+            self.reads.next_wake(),
             self.scrub
                 .next_wake()
                 .filter(|_| self.fenced.is_none() && !self.is_stopping()),

@@ -2,7 +2,7 @@
 //!
 //! `cargo test -p ringfence-tests --features canary --test canaries -- --nocapture` prints what caught what.
 
-use ringfence_engine::canary::Canary;
+use ringfence_engine::canary::{Canary, Mutant};
 use ringfence_engine::io::sim::Crash;
 use ringfence_tests::sim::{Plan, Script, replay_command, run};
 
@@ -123,4 +123,26 @@ fn a_cut_that_ignores_a_checkpoint_is_caught() {
     };
     let violation = run(&broken).expect_err("the bug is noticed");
     println!("{}: {violation:.160}", Canary::CutIgnoresCheckpoint);
+}
+
+/// What the simulator says of `script` with the bug; it passes without.
+fn violation_with(mutant: Mutant, script: Script) -> String {
+    let plan = Plan::scripted(script, None);
+    passes(&plan);
+    Mutant::set(Some(mutant));
+    let result = run(&plan);
+    Mutant::set(None);
+    result.expect_err("the bug is noticed").to_string()
+}
+
+#[test]
+fn evicting_producers_is_caught() {
+    let violation = violation_with(Mutant::EvictProducers, Script::ProducerLimit);
+    assert!(violation.contains("duplicate: false"), "{violation}");
+}
+
+#[test]
+fn forgetting_append_times_is_caught() {
+    let violation = violation_with(Mutant::ForgetAppendTimes, Script::Ageing);
+    assert!(violation.contains("outlives retention.ms"), "{violation}");
 }

@@ -1,18 +1,13 @@
-//! Batches in the clear, for whoever wants to see records. What a producer compressed is stored and served as it is.
+//! Compresses and decompresses whole batches, for clients and tools. The broker stores and serves them as they arrive.
 
 use std::borrow::Cow;
-use std::io::{self, Read};
+use std::io::{self, Write};
 
-use super::{BatchError, BatchHeader, HEADER_BYTES, attribute, field};
+use super::decoder::{Decoder, GZIP, LZ4, SNAPPY, ZSTD, lz4_frame_len};
+use super::{BatchError, BatchHeader, HEADER_BYTES, LENGTH_OVERHEAD, attribute, batch_crc, field, put};
 
-/// Begins what Java's producers make with snappy: blocks, each with its length. Others write one bare block.
-const XERIAL: &[u8] = b"\x82SNAPPY\0";
-/// Two version numbers follow.
-const XERIAL_VERSIONS: usize = 8;
-/// Snappy makes no more of a byte than this: three bytes copy 64.
-const SNAPPY_RATIO: usize = 22;
-/// Memory that a zstd frame may ask for to look back in: up to what its highest levels use, where so much may come out of it.
-const ZSTD_WINDOW: std::ops::RangeInclusive<usize> = 8 << 20..=128 << 20;
+/// Output per call of the decoder.
+const STEP: usize = 32 << 10;
 
 /// The batch as it was before its producer compressed it, but for its checksum, which stays that of the compressed one. One that is not
 /// compressed comes back as it is.
@@ -28,68 +23,92 @@ pub fn plain(batch: &[u8], most: usize) -> Result<Cow<'_, [u8]>, BatchError> {
     if codec == 0 {
         return Ok(Cow::Borrowed(batch));
     }
-    let (head, packed) = batch.split_at(HEADER_BYTES);
-    let mut out = head.to_vec();
-    let opened = match codec {
-        1 => take(flate2::read::MultiGzDecoder::new(packed), most, &mut out),
-        2 => snappy(packed, most, &mut out),
-        3 => take(lz4_flex::frame::FrameDecoder::new(packed), most, &mut out),
-        4 => {
-            let window = most.clamp(*ZSTD_WINDOW.start(), *ZSTD_WINDOW.end());
-            ruzstd::decoding::StreamingDecoder::new_with_max_window_size(packed, window as u64)
-                .map_err(io::Error::other)
-                .and_then(|reader| take(reader, most, &mut out))
+    let mut decoder = Decoder::new(codec, batch)?;
+    let mut out = batch[..HEADER_BYTES].to_vec();
+    let mut piece = [0; STEP];
+    loop {
+        let progress = decoder
+            .decode(&mut piece)
+            .map_err(|_| BatchError::Packed(codec))?;
+        if out.len() - HEADER_BYTES + progress.written > most {
+            return Err(BatchError::Packed(codec));
         }
+        out.extend_from_slice(&piece[..progress.written]);
+        if progress.finished {
+            relabel(&mut out, header.attributes & !attribute::CODEC);
+            return Ok(Cow::Owned(out));
+        }
+    }
+}
+
+/// Compresses everything behind the header of an uncompressed batch with `codec` (see [`attribute::CODEC`]) at its default
+/// level. The records are not checked.
+///
+/// # Errors
+/// When `batch` does not start with an uncompressed batch, or the codec is unknown.
+pub fn compress(batch: &[u8], codec: u16) -> Result<Vec<u8>, BatchError> {
+    let header = BatchHeader::parse(batch)?;
+    if header.codec() != 0 {
+        return Err(BatchError::Compressed(header.codec()));
+    }
+    let (head, records) = batch.split_at(HEADER_BYTES);
+    let body = match codec {
+        0 => Ok(records.to_vec()),
+        GZIP => gzip(records),
+        SNAPPY => snap::raw::Encoder::new()
+            .compress_vec(records)
+            .map_err(io::Error::from),
+        LZ4 => lz4(records),
+        ZSTD => zstd(records),
         other => return Err(BatchError::Codec(other)),
     };
-    opened.map_err(|_| BatchError::Packed(codec))?;
-    let len = (out.len() - field::LEADER_EPOCH) as u32;
-    out[field::BATCH_LENGTH..][..4].copy_from_slice(&len.to_be_bytes());
-    let attributes = header.attributes & !attribute::CODEC;
-    out[field::ATTRIBUTES..][..2].copy_from_slice(&attributes.to_be_bytes());
-    Ok(Cow::Owned(out))
+    let mut out = [head, &body.map_err(|_| BatchError::Packed(codec))?].concat();
+    relabel(&mut out, header.attributes | codec);
+    let crc = batch_crc(&out);
+    put(&mut out, field::CRC, crc.to_be_bytes());
+    Ok(out)
 }
 
-/// All that `reader` brings, if it is no more than `most` bytes.
-fn take(reader: impl Read, most: usize, out: &mut Vec<u8>) -> io::Result<()> {
-    let count = reader.take(most as u64 + 1).read_to_end(out)?;
-    match count > most {
-        true => Err(io::ErrorKind::FileTooLarge.into()),
-        false => Ok(()),
-    }
-}
-
-fn snappy(packed: &[u8], most: usize, out: &mut Vec<u8>) -> io::Result<()> {
-    let Some(blocks) = packed.strip_prefix(XERIAL) else {
-        return snappy_block(packed, most, out);
-    };
-    let mut rest = blocks
-        .get(XERIAL_VERSIONS..)
-        .ok_or(io::ErrorKind::UnexpectedEof)?;
-    while !rest.is_empty() {
-        let (len, behind) = rest.split_first_chunk().ok_or(io::ErrorKind::UnexpectedEof)?;
-        let len = u32::from_be_bytes(*len) as usize;
-        let (block, behind) = behind.split_at_checked(len).ok_or(io::ErrorKind::UnexpectedEof)?;
-        snappy_block(block, most, out)?;
-        rest = behind;
+/// Refuses framing that the decoder tolerates but consumers do not.
+pub(crate) fn check_framing(header: &BatchHeader, batch: &[u8]) -> Result<(), BatchError> {
+    let body = &batch[HEADER_BYTES..];
+    if header.codec() == LZ4 && lz4_frame_len(body) != Some(body.len()) {
+        return Err(BatchError::Packed(LZ4));
     }
     Ok(())
 }
 
-fn snappy_block(block: &[u8], most: usize, out: &mut Vec<u8>) -> io::Result<()> {
-    let (from, len) = (out.len(), snap::raw::decompress_len(block)?);
-    if from - HEADER_BYTES + len > most || len > block.len() * SNAPPY_RATIO {
-        return Err(io::ErrorKind::FileTooLarge.into());
-    }
-    out.resize(from + len, 0);
-    snap::raw::Decoder::new().decompress(block, &mut out[from..])?;
-    Ok(())
+/// Writes the length and attributes of a batch whose body was replaced.
+fn relabel(batch: &mut [u8], attributes: u16) {
+    let len = (batch.len() - LENGTH_OVERHEAD) as u32;
+    put(batch, field::BATCH_LENGTH, len.to_be_bytes());
+    put(batch, field::ATTRIBUTES, attributes.to_be_bytes());
+}
+
+fn gzip(records: &[u8]) -> io::Result<Vec<u8>> {
+    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
+    encoder.write_all(records)?;
+    encoder.finish()
+}
+
+fn lz4(records: &[u8]) -> io::Result<Vec<u8>> {
+    use lz4_flex::frame::{BlockSize, FrameEncoder, FrameInfo};
+    let mut encoder =
+        FrameEncoder::with_frame_info(FrameInfo::new().block_size(BlockSize::Max64KB), Vec::new());
+    encoder.write_all(records)?;
+    Ok(encoder.finish()?)
+}
+
+fn zstd(records: &[u8]) -> io::Result<Vec<u8>> {
+    Ok(ruzstd::encoding::compress_to_vec(
+        records,
+        ruzstd::encoding::CompressionLevel::Fastest,
+    ))
 }
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write;
-
+    use super::super::decoder::XERIAL;
     use super::super::{BatchBuilder, NewRecord, batches, records};
     use super::*;
 
@@ -134,7 +153,7 @@ mod tests {
             xerial.extend((block.len() as u32).to_be_bytes());
             xerial.extend(block);
         }
-        let zstd = ruzstd::encoding::compress_to_vec(body, ruzstd::encoding::CompressionLevel::Fastest);
+        let zstd = zstd(body).expect("memory");
         vec![
             (1, gzip.finish().expect("memory")),
             (2, bare(body)),

@@ -2,6 +2,8 @@
 //!
 //! Records borrow from the batch; nothing is copied or allocated.
 
+use std::ops::RangeInclusive;
+
 use crc_fast::{CrcAlgorithm, Digest};
 use thiserror::Error;
 
@@ -142,9 +144,6 @@ impl<'a> Records<'a> {
         if delta != i64::from(index) {
             return Err(RecordFault::OffsetDelta(delta));
         }
-        if timestamp < -1 {
-            return Err(RecordFault::Timestamp(timestamp));
-        }
         let key = field(record)?;
         let value = field(record)?;
         let headers = headers(record)?;
@@ -166,36 +165,89 @@ impl<'a> Iterator for Records<'a> {
     }
 }
 
+/// The earliest and latest timestamp of some records; those without one (-1) do not count.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct TimeRange {
+    earliest: i64,
+    latest: i64,
+}
+
+impl TimeRange {
+    pub(crate) const EMPTY: TimeRange = TimeRange {
+        earliest: i64::MAX,
+        latest: i64::MIN,
+    };
+
+    /// What a header claims.
+    pub(super) fn stated(header: &BatchHeader) -> TimeRange {
+        let mut times = TimeRange::EMPTY;
+        times.add(header.base_timestamp);
+        times.add(header.max_timestamp);
+        times
+    }
+
+    #[inline(always)]
+    pub(crate) fn add(&mut self, timestamp: i64) {
+        if timestamp != -1 {
+            self.earliest = self.earliest.min(timestamp);
+            self.latest = self.latest.max(timestamp);
+        }
+    }
+
+    /// The header field: -1 also when all records date from before 1970, as in Kafka.
+    pub(super) fn max_timestamp(self) -> i64 {
+        self.latest.max(-1)
+    }
+
+    /// A timestamp that is not `allowed`.
+    pub(crate) fn outside(self, allowed: &RangeInclusive<i64>) -> Option<i64> {
+        let early = (self.earliest < *allowed.start()).then_some(self.earliest);
+        early.or((self.latest > *allowed.end()).then_some(self.latest))
+    }
+}
+
 /// Bytes that are summed before their records are looked at: they are still in the nearest cache then, where a large
 /// batch is not.
 const PIECE: usize = 16 << 10;
 
 /// Sums an uncompressed batch, and checks every record of it on the way and that they fill it. Returns its CRC-32C and,
-/// of its records, the largest timestamp or the first fault.
-pub(super) fn walk(batch: &[u8], header: &BatchHeader) -> (u32, Result<i64, BatchError>) {
+/// of its records, the timestamps or the first fault.
+pub(super) fn walk(batch: &[u8], header: &BatchHeader) -> (u32, Result<TimeRange, BatchError>) {
     let mut sum = Digest::new(CrcAlgorithm::Crc32Iscsi);
-    let mut checked = Records::new(batch, header).map(|records| (records, -1));
+    let mut checked = Records::new(batch, header).map(|records| {
+        (
+            Records {
+                append_time: None,
+                ..records
+            },
+            TimeRange::EMPTY,
+        )
+    });
     let mut left = batch.len() - at::ATTRIBUTES;
     for piece in batch[at::ATTRIBUTES..].chunks(PIECE) {
         sum.update(piece);
         left -= piece.len();
-        checked = checked.and_then(|(records, latest)| walk_to(left, records, latest));
+        checked = checked.and_then(|(records, times)| walk_to(left, records, times));
     }
-    let latest = checked.and_then(|(records, latest)| match records.rest.len() {
-        0 => Ok(latest),
+    let times = checked.and_then(|(records, times)| match records.rest.len() {
+        0 => Ok(times),
         more => Err(BatchError::BytesAfterRecords(more)),
     });
     // The state of a CRC of 32 bits.
-    (sum.finalize() as u32, latest)
+    (sum.finalize() as u32, times)
 }
 
 /// Checks records until no more than `left` bytes of the batch are behind the last one. With nothing left all of them have to
 /// be there.
-fn walk_to(left: usize, mut records: Records<'_>, mut latest: i64) -> Result<(Records<'_>, i64), BatchError> {
+fn walk_to(
+    left: usize,
+    mut records: Records<'_>,
+    mut times: TimeRange,
+) -> Result<(Records<'_>, TimeRange), BatchError> {
     while (records.rest.len() > left || left == 0) && records.index < records.count {
-        latest = latest.max(records.advance()?.timestamp);
+        times.add(records.advance()?.timestamp);
     }
-    Ok((records, latest))
+    Ok((records, times))
 }
 
 /// Checks the headers at the end of a record and returns an iterator over them.
@@ -240,7 +292,7 @@ fn field<'a>(input: &mut &'a [u8]) -> Result<Option<&'a [u8]>, RecordFault> {
 
 /// A zigzag varint of at most 5 bytes that fits an i32.
 #[inline(always)]
-fn varint(input: &mut &[u8]) -> Result<i64, RecordFault> {
+pub(super) fn varint(input: &mut &[u8]) -> Result<i64, RecordFault> {
     let value = zigzag::<5>(input)?;
     if i32::try_from(value).is_ok() {
         Ok(value)
@@ -251,7 +303,7 @@ fn varint(input: &mut &[u8]) -> Result<i64, RecordFault> {
 
 /// A zigzag varint of at most 10 bytes that fits an i64.
 #[inline(always)]
-fn varlong(input: &mut &[u8]) -> Result<i64, RecordFault> {
+pub(super) fn varlong(input: &mut &[u8]) -> Result<i64, RecordFault> {
     zigzag::<10>(input)
 }
 

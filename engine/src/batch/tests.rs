@@ -202,13 +202,7 @@ fn header_faults_are_named() {
         with(good(), field::RECORD_COUNT, (-3i32).to_be_bytes()),
         BatchError::Count(-3),
     );
-    for bits in [
-        attribute::LOG_APPEND_TIME,
-        attribute::TRANSACTIONAL,
-        attribute::CONTROL,
-        1 << 6,
-        1 << 15,
-    ] {
+    for bits in [attribute::TRANSACTIONAL, attribute::CONTROL, 1 << 6, 1 << 15] {
         check(
             with(good(), field::ATTRIBUTES, bits.to_be_bytes()),
             BatchError::Attributes(bits),
@@ -227,9 +221,6 @@ fn header_faults_are_named() {
             with(good(), field::LAST_OFFSET_DELTA, delta.to_be_bytes()),
             expect,
         );
-    }
-    for at in [field::BASE_TIMESTAMP, field::MAX_TIMESTAMP] {
-        check(with(good(), at, (-2i64).to_be_bytes()), BatchError::Timestamp(-2));
     }
     let mut huge = with(good(), field::RECORD_COUNT, i32::MAX.to_be_bytes());
     huge = with(huge, field::LAST_OFFSET_DELTA, (i32::MAX - 1).to_be_bytes());
@@ -280,7 +271,6 @@ fn record_faults_are_named() {
     check(1, &[12, 0, 0, 0, 1, 6, 0], RecordFault::Field);
     check(1, &[14, 0, 0, 0, 1, 1, 0, 0], RecordFault::Trailing);
     check(1, &[12, 0, 0, 2, 1, 1, 0], RecordFault::OffsetDelta(1));
-    check(1, &[12, 0, 3, 0, 1, 1, 0], RecordFault::Timestamp(-2));
     check(1, &[12, 0, 0, 0, 1, 1, 1], RecordFault::HeaderCount);
     check(1, &[12, 0, 0, 0, 1, 1, 2], RecordFault::HeaderCount);
     check(1, &[16, 0, 0, 0, 1, 1, 2, 1, 1], RecordFault::HeaderKey);

@@ -54,7 +54,7 @@ impl ProducerTable {
     }
 
     /// Reads the snapshot form from the front of `bytes`; the table and the bytes after it. `None` when it is none.
-    /// A bound below the number of producers drops those that wrote least recently.
+    /// All producers are kept, also beyond `max_producers`.
     #[must_use]
     pub fn decode(bytes: &[u8], max_producers: usize) -> Option<(ProducerTable, &[u8])> {
         let mut reader = Reader::new(bytes);
@@ -69,7 +69,6 @@ impl ProducerTable {
             last_id = id;
             table.insert(id, producer);
         }
-        table.evict();
         Some((table, reader.rest()))
     }
 }

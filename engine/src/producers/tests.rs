@@ -134,7 +134,7 @@ fn silent_producers_expire() {
 }
 
 #[test]
-fn the_bound_evicts_whoever_wrote_least_recently() {
+fn the_bound_refuses_new_producers_and_evicts_none() {
     let mut table = ProducerTable::new(3);
     for (offset, id) in [(0, 1), (1, 2), (2, 3), (3, 1), (4, 4)] {
         let sequence = table
@@ -143,7 +143,9 @@ fn the_bound_evicts_whoever_wrote_least_recently() {
         table.record(&header(id, 0, sequence, 1), Offset(offset), 0);
     }
     let ids: Vec<i64> = table.iter().map(|(id, _)| id).collect();
-    assert_eq!(ids, [1, 3, 4]);
+    assert_eq!(ids, [1, 2, 3, 4]);
+    assert_eq!(table.check(&header(5, 0, 0, 1)), Verdict::Unknown);
+    assert_eq!(table.check(&header(2, 1, 0, 1)), Verdict::Append);
 }
 
 #[test]

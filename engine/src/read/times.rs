@@ -1,6 +1,6 @@
-//! The first record at or after a time: first the interval that may hold it, then the record in its bytes.
+//! Lookups by time: which interval may hold the record.
 
-use super::{Answer, Blocked, Next, refuse, refuse_damaged};
+use super::{Answer, Blocked, Next, Wanted, next_for_offset, refuse, refuse_damaged};
 use crate::batch;
 use crate::error::ReadError;
 use crate::index::Interval;
@@ -8,11 +8,86 @@ use crate::log::{Listing, Log};
 use crate::segment::IndexState;
 use crate::types::Offset;
 
-/// More than this is not decompressed for a lookup: other requests wait for it.
-const MOST_PLAIN: usize = 16 << 20;
+/// Which record a lookup wants.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Target {
+    /// The first one at or after this timestamp.
+    AtOrAfter(i64),
+    /// The first one with the largest timestamp below the lookup's limit.
+    Max {
+        /// As in Kafka, records below the log start count while their segment lives.
+        with_deleted: bool,
+        /// The largest timestamp of the last interval below the limit, once it was read. Its index entry may cover later
+        /// batches too.
+        in_last_interval: Option<i64>,
+    },
+}
 
-/// The range to look at for the first record at or after `timestamp`; what was given up is passed over.
-pub(super) fn next_for_time(log: &Log, mut searched: Offset, timestamp: i64, limit: Offset) -> Next {
+impl Target {
+    /// The offset to search from and the timestamp to search for, or what must be loaded or read to tell.
+    pub(super) fn resolve(self, log: &Log, limit: Offset) -> Result<(Offset, i64), Next> {
+        if log.listing != Listing::Known && log.oldest < log.segments[0].base {
+            return Err(Next::Wait(Blocked::Listing));
+        }
+        match self {
+            Target::AtOrAfter(timestamp) => Ok((log.log_start, timestamp)),
+            Target::Max {
+                with_deleted,
+                in_last_interval,
+            } => {
+                let first = log.segment_at(log.log_start).unwrap_or(0);
+                let from = if with_deleted {
+                    log.log_start.min(log.segments[first].base)
+                } else {
+                    log.log_start
+                };
+                Ok((from, max_below(log, first, limit, in_last_interval)?))
+            }
+        }
+    }
+
+    /// Takes in the interval that [`Target::resolve`] asked for.
+    pub(super) fn read_last_interval(&mut self, bytes: &[u8], limit: Offset) {
+        if let Target::Max { in_last_interval, .. } = self {
+            let headers = batch::batches(bytes)
+                .map_while(Result::ok)
+                .map(|(header, _)| header);
+            let below = headers.filter(|header| header.base_offset < limit);
+            *in_last_interval = Some(below.fold(-1, |max, header| max.max(header.max_timestamp)));
+        }
+    }
+}
+
+/// The largest timestamp below `limit` in the segments from number `first` on.
+fn max_below(log: &Log, first: usize, limit: Offset, in_last_interval: Option<i64>) -> Result<i64, Next> {
+    let mut max = in_last_interval.unwrap_or(-1);
+    for segment in log.segments.range(first..).take_while(|s| s.base < limit) {
+        let IndexState::Ready(builder) = &segment.index else {
+            return Err(Next::Wait(Blocked::Index(segment.base)));
+        };
+        if segment.next <= limit {
+            max = max.max(builder.max_timestamp());
+            continue;
+        }
+        let last = Offset(limit.0 - 1);
+        if in_last_interval.is_none() && last >= log.log_start && log.given_up_at(last).is_none() {
+            return Err(next_for_offset(log, last, Wanted::Interval));
+        }
+        let whole = builder
+            .index()
+            .iter()
+            .take_while(|interval| interval.next <= limit);
+        max = whole.fold(max, |max, interval| max.max(interval.max_timestamp));
+    }
+    Ok(max)
+}
+
+/// The range to look at for `target`; what was given up is passed over.
+pub(super) fn next_for_time(log: &Log, searched: Offset, target: Target, limit: Offset) -> Next {
+    let (mut searched, timestamp) = match target.resolve(log, limit) {
+        Ok((from, timestamp)) => (searched.max(from), timestamp),
+        Err(next) => return next,
+    };
     loop {
         let next = look_for_time(log, searched, timestamp, limit);
         let Next::Answer(Answer::Refused(ReadError::Damaged { from, .. })) = next else {
@@ -25,11 +100,7 @@ pub(super) fn next_for_time(log: &Log, mut searched: Offset, timestamp: i64, lim
     }
 }
 
-fn look_for_time(log: &Log, searched: Offset, timestamp: i64, limit: Offset) -> Next {
-    if log.listing != Listing::Known && log.oldest < log.segments[0].base {
-        return Next::Wait(Blocked::Listing);
-    }
-    let from = searched.max(log.log_start);
+fn look_for_time(log: &Log, from: Offset, timestamp: i64, limit: Offset) -> Next {
     if from < log.segments[0].base.min(limit) {
         // A file is missing: what it held may be the record.
         return refuse(ReadError::Damaged {
@@ -81,75 +152,4 @@ fn look_for_time(log: &Log, searched: Offset, timestamp: i64, limit: Offset) -> 
         }
     }
     Next::Answer(Answer::Time(None))
-}
-
-/// The first record at or after `timestamp` in a run of whole batches, at or above `log_start`.
-pub(super) fn find_time(bytes: &[u8], log_start: Offset, timestamp: i64) -> Option<(Offset, i64)> {
-    batch::batches(bytes)
-        .map_while(Result::ok)
-        .filter(|(h, _)| h.max_timestamp >= timestamp)
-        .find_map(|(header, batch)| {
-            let first = header.base_offset.max(log_start);
-            let whole = (first < header.next_offset()).then_some((first, header.max_timestamp));
-            if header.timestamp_type() == batch::TimestampType::LogAppendTime {
-                // All its records have this time; the log may start in its middle.
-                return whole;
-            }
-            let Ok(plain) = batch::plain(batch, MOST_PLAIN) else {
-                // Who starts at the first of them misses nothing.
-                return whole;
-            };
-            batch::records(&plain)
-                .ok()?
-                .map_while(Result::ok)
-                .find_map(|record| {
-                    let hit = record.timestamp >= timestamp && record.offset >= log_start;
-                    hit.then_some((record.offset, record.timestamp))
-                })
-        })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::types::LeaderEpoch;
-
-    /// What librdkafka makes with snappy of three records at 1000, 1001 and 1002.
-    fn compressed() -> Vec<u8> {
-        let mut builder = batch::BatchBuilder::new();
-        for timestamp in 1_000..1_003 {
-            let record = batch::NewRecord {
-                timestamp,
-                key: None,
-                value: Some(b"value"),
-                headers: &[],
-            };
-            builder.push(record).expect("it is short");
-        }
-        let whole = builder.finish().expect("records");
-        let (head, body) = whole.split_at(batch::HEADER_BYTES);
-        let body = snap::raw::Encoder::new().compress_vec(body).expect("it is short");
-        let mut packed = [head, &body].concat();
-        let len = (packed.len() - batch::field::LEADER_EPOCH) as u32;
-        packed[batch::field::BATCH_LENGTH..][..4].copy_from_slice(&len.to_be_bytes());
-        packed[batch::field::ATTRIBUTES + 1] |= 2;
-        let mut header = batch::BatchHeader::parse(&packed).expect("a header");
-        batch::stamp(&mut packed, &mut header, Offset(40), LeaderEpoch(0), None);
-        packed
-    }
-
-    #[test]
-    fn a_time_finds_the_record_in_a_compressed_batch() {
-        let packed = compressed();
-        let find = |start: u64, time| find_time(&packed, Offset(start), time).map(|(at, time)| (at.0, time));
-        assert_eq!(find(0, 5), Some((40, 1_000)));
-        assert_eq!(find(0, 1_001), Some((41, 1_001)));
-        assert_eq!(find(42, 1_001), Some((42, 1_002)));
-        assert_eq!(find(0, 1_003), None);
-        // What cannot be opened is found as a whole.
-        let mut damaged = packed.clone();
-        *damaged.last_mut().expect("bytes") ^= 0xff;
-        damaged[batch::HEADER_BYTES] = 0xff;
-        assert_eq!(find_time(&damaged, Offset(0), 1_001), Some((Offset(40), 1_002)));
-    }
 }

@@ -17,7 +17,9 @@ use crate::epochs::EpochTable;
 use crate::error::FenceReason;
 use crate::io::buf::BufSlice;
 use crate::io::{DiskOp, Done};
-use crate::journal::{Directory, FRAME_HEADER_BYTES, FileHeader, Frame, FrameHeader, PlacedBatch, Record};
+use crate::journal::{
+    Directory, FRAME_HEADER_BYTES, FileHeader, Frame, FrameHeader, PlacedBatch, Record, frame_time,
+};
 use crate::log::Log;
 use crate::producers::ProducerTable;
 use crate::segment::{Segment, SegmentState};
@@ -258,7 +260,7 @@ pub(super) fn run(
         directory: Directory::default(),
         cursor,
         extents: ExtentFiles::default(),
-        state: State::new(cfg, entries, now),
+        state: State::new(cfg, entries, snapshots, now),
         unproven: Unproven::behind(applied),
         report,
     };
@@ -412,6 +414,8 @@ impl Replay<'_> {
         records: &[Record],
         frame: FrameBytes<'_>,
     ) -> Result<(), RecoverError> {
+        let written = frame_time(frame.bytes).filter(|_| frame.whole);
+        let wall_ms = written.unwrap_or(self.state.now.wall_ms);
         for record in records {
             let found = match self.state.knows(lsn, record) {
                 true => Found::default(),
@@ -422,7 +426,7 @@ impl Replay<'_> {
             {
                 self.bridge(files, batch, &header)?;
             }
-            self.state.apply(lsn, record, found);
+            self.state.apply(lsn, record, found, wall_ms);
         }
         Ok(())
     }
@@ -742,10 +746,15 @@ struct State {
 }
 
 impl State {
-    fn new(cfg: &StoreConfig, entries: Vec<Entry>, now: Now) -> State {
+    fn new(cfg: &StoreConfig, entries: Vec<Entry>, snapshots: &Snapshots, now: Now) -> State {
         let logs = entries
             .into_iter()
-            .map(|entry| (entry.id, (Log::restored(&entry), entry.applied)))
+            .map(|entry| {
+                let mut log = Log::restored(&entry);
+                log.append_times = snapshots.append_times.get(&entry.id).cloned().unwrap_or_default();
+                log.restore_append_times();
+                (entry.id, (log, entry.applied))
+            })
             .collect();
         State {
             cfg: cfg.clone(),
@@ -795,7 +804,7 @@ impl State {
 
     /// Applies one record with the bytes that were found for it. A batch without its bytes is lost, and its place is
     /// damage.
-    fn apply(&mut self, lsn: Lsn, record: &Record, found: Found<'_>) {
+    fn apply(&mut self, lsn: Lsn, record: &Record, found: Found<'_>, wall_ms: i64) {
         let Some(id) = record.partition() else { return };
         if self.logs.get(&id).is_some_and(|(_, applied)| lsn < *applied) {
             return;
@@ -806,11 +815,10 @@ impl State {
             self.dropped.push(id);
             return;
         }
-        let now_ms = self.now.wall_ms;
         let doubted = self.doubted.remove(&id);
         let (log, _) = self.log(id);
         match record {
-            Record::Append { batch } | Record::Extent { batch } => append_to(log, batch, &found, now_ms),
+            Record::Append { batch } | Record::Extent { batch } => append_to(log, batch, &found, wall_ms),
             Record::EpochStart { epoch, start, .. } => {
                 let proves = *start == log.log_end();
                 // An epoch that is not above the table's was captured by the snapshot already.
@@ -939,11 +947,7 @@ fn take_in(log: &mut Log, bytes: &[u8], next: Offset, now_ms: i64) {
     segment.durable = segment.end();
     segment.next = next;
     segment.index_batch(id, &header, pos, bytes);
-    segment.last_append_ms = now_ms;
-    if segment.first_append_ms == 0 {
-        segment.first_append_ms = now_ms.max(1);
-    }
-    log.producers.record(&header, header.base_offset, now_ms);
+    log.record_append(&header, now_ms);
 }
 
 /// Records up to `next` and bytes up to `end` of the active segment are lost: zeros stand in their place, so that what

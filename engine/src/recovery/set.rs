@@ -6,6 +6,7 @@
 //! is switched. A crash before the switch does it again from the untouched old generation.
 
 use super::{Files, RecoverError, grain, journal_dir, replay_shard, ring, set_dropped_aside};
+use crate::append_times;
 use crate::canary::Canary;
 use crate::config::StoreConfig;
 use crate::io::buf::{AppendBuf, BufSlice};
@@ -302,6 +303,7 @@ fn write_snapshot(
     let seed = entry_seed(cfg, cfg.term, number);
     logs.iter()
         .for_each(|log| encode_entry(log, seed, Lsn(0), true, &mut body));
+    logs.iter().for_each(|log| append_times::encode(log, &mut body));
     let header = SnapshotHeader {
         node: cfg.node,
         generation: cfg.generation,

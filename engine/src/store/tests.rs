@@ -1,6 +1,7 @@
 //! The store on the simulated disk, rule by rule of STORAGE.md. Random workloads with crashes at every boundary live in
 //! the tests crate.
 
+mod ageing;
 mod belief;
 mod damage;
 mod extents;
@@ -8,13 +9,16 @@ mod faults;
 mod following;
 mod giving_up;
 mod lifecycle;
+mod liveness;
 mod old_epochs;
 mod plain;
+mod producer_limit;
 mod progress;
 mod reading;
 mod restoring;
 mod scrub;
 mod stalls;
+mod timestamps;
 mod truncation;
 
 use super::*;

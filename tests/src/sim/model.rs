@@ -3,6 +3,7 @@
 //! A partition is a list of changes in the order they were accepted. The first so many are acknowledged and so
 //! certain; of the rest a prefix may survive a crash. Log start is a bound of its own, as retention moves it too.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ringfence_engine::store::LogSettings;
@@ -331,6 +332,18 @@ impl Partition {
             Some(newest) => sequence.epoch > newest.epoch && sequence.first == 0,
             None => sequence.first == 0,
         }
+    }
+
+    /// Whether producer `id` is new to the log and `limit` others have written to it.
+    #[must_use]
+    pub(super) fn is_full_for(&self, id: i64, limit: usize) -> bool {
+        let known: BTreeSet<i64> = self
+            .state
+            .batches
+            .iter()
+            .filter_map(|batch| Some(batch.sequence?.id))
+            .collect();
+        known.len() >= limit && !known.contains(&id)
     }
 
     /// Whether a drop was asked for.

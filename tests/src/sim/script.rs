@@ -17,6 +17,9 @@ use crate::batch::{self, Producer};
 /// Grains of a journal file.
 const JOURNAL_GRAINS: u64 = 193;
 
+/// Producers that a partition admits.
+const MAX_PRODUCERS: usize = 4;
+
 /// A fixed workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Script {
@@ -54,11 +57,15 @@ pub enum Script {
     TwoLives,
     /// What was accepted finds no place after a power cut.
     NoPlace,
+    /// More producers than a partition admits, and retries of the quietest.
+    ProducerLimit,
+    /// Retention of a record without a timestamp, across a restart.
+    Ageing,
 }
 
 impl Script {
     /// All of them.
-    pub const ALL: [Script; 17] = [
+    pub const ALL: [Script; 19] = [
         Script::Append,
         Script::Roll,
         Script::Truncate,
@@ -76,6 +83,8 @@ impl Script {
         Script::GiveUp,
         Script::TwoLives,
         Script::NoPlace,
+        Script::ProducerLimit,
+        Script::Ageing,
     ];
 
     /// The faults whose contract holds.
@@ -112,6 +121,8 @@ impl Script {
             Script::GiveUp => give_up(runner),
             Script::TwoLives => two_lives(runner),
             Script::NoPlace => no_place(runner),
+            Script::ProducerLimit => producer_limit(runner),
+            Script::Ageing => ageing(runner),
         }
     }
 }
@@ -240,6 +251,42 @@ fn retry(runner: &mut Runner) -> Result<(), Violation> {
         runner.drain()?;
     }
     Ok(())
+}
+
+/// The first producer stays quiet while others fill the table; its retry is a duplicate, also after a truncation.
+fn producer_limit(runner: &mut Runner) -> Result<(), Violation> {
+    let a = runner.create_as("a", settings())?;
+    for producer in 0..MAX_PRODUCERS + 4 {
+        if producer == MAX_PRODUCERS + 2 {
+            runner.checkpoint()?;
+            runner.truncate_to(a, runner.end_of(a).saturating_sub(1))?;
+            runner.drain()?;
+            runner.begin_epoch(a)?;
+        }
+        runner.append_values(a, &[bytes(50, producer)], producer as i64)?;
+        runner.drain()?;
+        runner.retry_oldest(a)?;
+        runner.drain()?;
+    }
+    Ok(())
+}
+
+/// The record expires three seconds after it was written, not three seconds after the restart.
+fn ageing(runner: &mut Runner) -> Result<(), Violation> {
+    let a = runner.create_as(
+        "a",
+        LogSettings {
+            retention_ms: Some(3_000),
+            ..settings()
+        },
+    )?;
+    runner.append_untimed(a)?;
+    runner.drain()?;
+    runner.checkpoint()?;
+    runner.pass_time(2_000_000_000)?;
+    runner.restart(Crash::Power, false)?;
+    runner.pass_time(2_000_000_000)?;
+    runner.check_expired(a)
 }
 
 /// A snapshot goes over the last but one, which is as long; of its blocks the header survives a power cut, the body does
@@ -430,6 +477,7 @@ pub(super) fn store_config(script: Script) -> StoreConfig {
         write_back_depth: 4,
         delete_delay_ms: 10,
         retention_check_ms: 20,
+        producers: MAX_PRODUCERS,
         burst_bytes: 0,
         extent_bytes: if script == Script::Extents { 0 } else { usize::MAX },
         ..StoreConfig::new(7, ShardId(0))
@@ -456,6 +504,8 @@ impl fmt::Display for Script {
             Script::GiveUp => "give-up",
             Script::TwoLives => "two-lives",
             Script::NoPlace => "no-place",
+            Script::ProducerLimit => "producer-limit",
+            Script::Ageing => "ageing",
         })
     }
 }

@@ -174,7 +174,7 @@ impl Runner {
         if let (true, Some(sequence)) = (forgot, sequence) {
             self.forgotten.insert((id, sequence.id));
         }
-        let rotted = self.has_rotted;
+        let (rotted, max_producers) = (self.has_rotted, self.config.producers);
         let partition = self.known(id)?;
         let allowed = match error {
             // Nobody copies here.
@@ -185,6 +185,11 @@ impl Runner {
             // The epoch moved, or a cut or drop was under way.
             AppendError::WrongEpoch { .. } | AppendError::Busy => true,
             AppendError::UnknownPartition(_) => partition.is_dropping(),
+            AppendError::UnknownProducer {
+                producer_id,
+                full: true,
+                ..
+            } => partition.is_full_for(*producer_id, max_producers),
             AppendError::OutOfOrderSequence { .. }
             | AppendError::UnknownProducer { .. }
             | AppendError::InvalidProducerEpoch { .. } => sequence.is_some_and(|sequence| {
@@ -338,7 +343,9 @@ impl Runner {
                 }
                 Ok(())
             }
-            Err(CommandError::NoSpace) if what == "truncate" && may_fill => {
+            Err(CommandError::NoSpace)
+                if matches!(what, "truncate" | "begin_epoch" | "set_log_start") && may_fill =>
+            {
                 partition.refuse(token);
                 Ok(())
             }

@@ -168,6 +168,42 @@ impl Runner {
         self.send(id, epoch, bytes, time, sequence, None)
     }
 
+    /// Appends a record without a timestamp; the model ages it from now.
+    pub(in crate::sim) fn append_untimed(&mut self, id: PartitionId) -> Result<(), Violation> {
+        let Some(epoch) = self.partitions.get(&id).map(|p| p.state.epoch()) else {
+            return Ok(());
+        };
+        let now = self.node()?.now();
+        self.send(
+            id,
+            epoch,
+            batch::build(&[b"untimed"], -1, Producer::NONE),
+            now.wall_ms,
+            None,
+            None,
+        )
+    }
+
+    /// Retention must have emptied the partition by now.
+    pub(in crate::sim) fn check_expired(&mut self, id: PartitionId) -> Result<(), Violation> {
+        // A crash may take the high watermark back, and retention stops there.
+        let mut starts = 0;
+        while starts != self.summary.starts {
+            starts = self.summary.starts;
+            let end = Offset(self.end_of(id));
+            self.node()?
+                .call(id, |store, _, _| store.set_high_watermark(id, end));
+            self.pass_time(100_000_000)?;
+        }
+        match self.node()?.store_of(id).view(id) {
+            Some(view) if view.log_start < view.log_end => Err(Violation(format!(
+                "{id}: offset {} outlives retention.ms",
+                view.log_start
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     fn send(
         &mut self,
         id: PartitionId,
@@ -247,6 +283,15 @@ impl Runner {
             Some(batch) => self.send_again(id, &batch),
             None => Ok(()),
         }
+    }
+
+    /// Sends the oldest batch of a partition again.
+    pub(in crate::sim) fn retry_oldest(&mut self, id: PartitionId) -> Result<(), Violation> {
+        let oldest = self
+            .partitions
+            .get(&id)
+            .and_then(|p| p.state.batches.first().cloned());
+        oldest.map_or(Ok(()), |batch| self.send_again(id, &batch))
     }
 
     fn send_again(&mut self, id: PartitionId, batch: &Batch) -> Result<(), Violation> {
