@@ -20,6 +20,9 @@ use crate::native::{self, NodeId, PartitionStanding, ShardStanding};
 use crate::replica::leader::Leader;
 use crate::stats::{CutCause, METRICS};
 
+/// The token of a retry whose order was reported already.
+const NO_ORDER: u64 = u64::MAX;
+
 /// Orders whose effects are not all durable yet.
 #[derive(Debug, Default)]
 pub(super) struct Orders {
@@ -328,9 +331,15 @@ impl Shard {
         }
     }
 
-    /// Begins epochs again that met a cut.
+    /// Begins epochs again that met a truncation or a full journal.
     pub(super) fn retry_epochs(&mut self, now: Now, out: &mut Outbox) {
         for (order, epoch, id) in std::mem::take(&mut self.orders.epochs_again) {
+            let is_wanted = |state: &Partition| state.role() == Role::Opening && state.ordered() == epoch;
+            if !self.partitions.get(&id).is_some_and(is_wanted) {
+                // A later order has superseded it.
+                self.on_epoch(now, order, epoch, id, Ok(()), out);
+                continue;
+            }
             let call = self.store_calls.insert(StoreCall::Epoch { order, epoch });
             self.store.begin_epoch(now, call, id, epoch, &mut out.disk);
         }
@@ -368,14 +377,10 @@ impl Shard {
         result: Result<(), CommandError>,
         out: &mut Outbox,
     ) {
-        let Some(progress) = self.orders.open.get_mut(&order) else {
-            return;
-        };
         if result == Err(CommandError::Busy) {
             self.orders.epochs_again.push((order, epoch, id));
             return;
         }
-        progress.left -= 1;
         let me = self.node.node.0;
         let view = self.store.view(id);
         let topic = self.topics.by_id.get(&id.topic);
@@ -397,11 +402,14 @@ impl Shard {
                     state.lead(leader.among(now.mono, me, record, known));
                     self.restless.insert(id);
                 }
+                // The order fails now, but the partition opens by itself when space returns.
+                (Err(CommandError::NoSpace), ..) => self.orders.epochs_again.push((NO_ORDER, epoch, id)),
                 _ => state.enter(Role::Failed),
             }
         }
-        if let Err(error) = result {
-            progress.failed.push((id, error));
+        if let Some(progress) = self.orders.open.get_mut(&order) {
+            progress.left -= 1;
+            progress.failed.extend(result.err().map(|error| (id, error)));
         }
         self.advanced(now, id, true, out);
         self.close_order(order, out);

@@ -1,13 +1,16 @@
 //! A shard whose disk hangs steps aside: new records are refused at once, everything else goes on.
 
-use ringfence_engine::io::FileClass;
-use ringfence_engine::io::sim::{Fault, FaultKind, OpKind, When};
-use ringfence_engine::types::PartitionId;
+use std::sync::Arc;
 
-use super::rig::{MS, Rig, STALL_LIMIT, at, batch_of, fetch, fetched, produce, produced};
+use ringfence_engine::io::sim::{Fault, FaultKind, OpKind, When};
+use ringfence_engine::io::{DiskError, FileClass};
+use ringfence_engine::types::{LeaderEpoch, PartitionId};
+
+use super::rig::{MS, Rig, STALL_LIMIT, at, batch, batch_of, fetch, fetched, produce, produced, topic};
 use super::{metadata, stall_journal};
 use crate::error::WireError;
 use crate::event::{News, Order};
+use crate::metadata::records::PartitionRecord;
 use crate::native::{Acks, Response, ShardStanding};
 
 /// One partition on each of two shards, the first of which is the one whose disk will hang.
@@ -144,4 +147,33 @@ fn write_back_that_hangs_does_not_keep_clients_waiting() {
         "at once"
     );
     assert!(standing(&mut rig).fenced.contains("write-back"));
+}
+
+#[test]
+fn an_epoch_refused_for_space_begins_when_space_returns() {
+    let mut rig = Rig::new(1);
+    let id = rig.topic(1, 1, &[]);
+    let no_space = Fault::new(FaultKind::Error(DiskError::NoSpace), When::From(0));
+    rig.disk(0)
+        .add_fault(no_space.class(FileClass::Checkpoint).kind(OpKind::Write));
+    let refused = (2..10_000).map(LeaderEpoch).any(|epoch| {
+        let mut next = topic(1, 1, &[]);
+        Arc::make_mut(&mut next).partitions[0] = PartitionRecord::single(1, epoch);
+        rig.order(|token| Order::Topics {
+            token,
+            epoch,
+            topics: vec![Arc::clone(&next)],
+        }) > 0
+    });
+    assert!(refused, "the journal never filled up");
+    let client = rig.connect(0);
+    let request = produce(Acks::All, vec![(at(id, 0), batch(1))]);
+    assert_eq!(
+        produced(rig.ask(client, &request)),
+        [(Some(WireError::LeaderNotAvailable), None)]
+    );
+    rig.disk(0).clear_faults();
+    rig.run(2_000 * MS);
+    let client = rig.connect(0);
+    assert_eq!(produced(rig.ask(client, &request)), [(None, Some(0))]);
 }
