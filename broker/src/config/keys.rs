@@ -91,6 +91,12 @@ keys! {
         |d, v| topic::set_default(&mut d.config.topic_defaults, "max.message.bytes", v);
     "min.insync.replicas", "Default of the topic setting.",
         |d, v| topic::set_default(&mut d.config.topic_defaults, "min.insync.replicas", v);
+    "log.validate.compressed.batches", "Whether compressed batches are decompressed to check their records; false trusts their headers. Default: true.",
+        |_, v| truth(v).map(drop);
+    "producer.id.expiration.ms", "A partition forgets an idempotent producer that has been silent for this long. Default: one day.",
+        |_, v| number(v, 1, i32::MAX as u64).map(drop);
+    "max.producers.per.partition", "A partition that knows this many idempotent producers refuses new ones. Default: 1000000.",
+        |_, v| number(v, 1, 10_000_000).map(drop);
     "log.message.timestamp.type", "Default of message.timestamp.type.",
         |d, v| topic::set_default(&mut d.config.topic_defaults, "message.timestamp.type", v);
     "log.message.timestamp.before.max.ms", "Default of message.timestamp.before.max.ms: records that are older by more are refused.",

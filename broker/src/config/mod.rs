@@ -7,6 +7,7 @@
 pub(crate) mod describe;
 mod inert;
 mod keys;
+pub(crate) mod produce;
 mod topic;
 
 use std::collections::BTreeMap;

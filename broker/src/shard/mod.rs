@@ -40,7 +40,9 @@ use ringfence_engine::io::{ConnId, NetEvent};
 use ringfence_engine::stall::Wait;
 use ringfence_engine::store::{Store, StoreEvent};
 use ringfence_engine::types::{LeaderEpoch, Now, PartitionId, ShardId, TopicId};
+use ringfence_engine::validation::Validator;
 
+use crate::config::produce::validates_compressed;
 use crate::config::{HostPort, Limits};
 use crate::error::WireError;
 use crate::event::{CallRef, Event, Mail, News, Outbox, Peer, Work, WorkDone, WorkKind, WorkResult};
@@ -147,8 +149,6 @@ enum StoreCall {
     Restore,
     /// A new log start, of a trim task's part.
     Trim { task: u64, part: u32 },
-    /// The indexes that tell the largest time, of a lookup task's part.
-    Newest { task: u64, part: u32 },
     /// A leader's batch.
     Copy,
     /// A cut or a log start that a leader's answer demands.
@@ -241,6 +241,8 @@ pub struct Shard {
     /// (deadline, task).
     deadlines: BTreeSet<(u64, u64)>,
     strangers: Strangers,
+    validator: Validator,
+    validates_compressed: bool,
     /// (partition slot, fetch task), of parked fetches.
     waiters: BTreeSet<(u32, u64)>,
     /// (fetch task, partition slot) to be looked at again in this step.
@@ -302,6 +304,13 @@ impl Shard {
             id,
             listener: Listener::new(limits.clone(), node.shards, Arc::clone(&stats)),
             home: Home::new(node.shards),
+            // Back-pressure keeps requests below this; only batches that outlive their request can reach it.
+            validator: Validator::new(
+                limits
+                    .max_shard_bytes
+                    .saturating_add(limits.max_forward_bytes.saturating_mul(node.shards.into())),
+            ),
+            validates_compressed: validates_compressed(&node.settings),
             controller: node.node,
             session: None,
             is_leaving: false,
@@ -354,6 +363,7 @@ impl Shard {
             deadline,
             self.listener.next_deadline(),
             self.store.next_wake(),
+            (!self.validator.is_idle()).then_some(0),
             Some(self.publish_at),
             self.feeds.next_wake(),
             self.links.next_wake(),
@@ -384,6 +394,7 @@ impl Shard {
 
     /// To be called once per loop turn, after all its events: lets the store issue what it collected.
     pub fn turn_end(&mut self, now: Now, out: &mut Outbox) {
+        self.pump_validation(now, out);
         self.store.turn_end(now, &mut out.disk);
         self.pump(now, out);
         self.pump_feeds(now, out);

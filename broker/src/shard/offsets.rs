@@ -130,47 +130,14 @@ impl Shard {
                     self.settle_lookup(now, task, part, Ok(Some((offset, -1))), Some(epoch), out);
                     return;
                 }
-                if question.timestamp == TIMESTAMP_NEWEST {
-                    self.look_for_newest(now, task, part, id, false, out);
-                    return;
-                }
                 let token = self.store_calls.insert(StoreCall::Time { task, part });
-                self.store
-                    .offset_for_time(now, token, id, question.timestamp, high_watermark, &mut out.disk);
+                let (store, disk) = (&mut self.store, &mut out.disk);
+                match question.timestamp {
+                    TIMESTAMP_NEWEST => store.offset_of_max_timestamp(now, token, id, high_watermark, disk),
+                    timestamp => store.offset_for_time(now, token, id, timestamp, high_watermark, disk),
+                }
             }
         }
-    }
-
-    /// Looks for the record with the largest time. Where not all indexes are in memory, a search for a time that nobody has reads them
-    /// first; `again` is after that.
-    fn look_for_newest(
-        &mut self,
-        now: Now,
-        task: u64,
-        part: u32,
-        id: PartitionId,
-        again: bool,
-        out: &mut Outbox,
-    ) {
-        let limit = match self.leading(id, None) {
-            Ok(state) => state.leader().map_or(Offset(0), |leader| leader.high_watermark()),
-            Err(error) => return self.settle_lookup(now, task, part, Err(error), None, out),
-        };
-        let (time, call) = match self.store.newest_time(id) {
-            Ok(None) => {
-                let epoch = self.partitions.get(&id).and_then(|state| state.leader());
-                let epoch = epoch.map(|leader| leader.epoch());
-                return self.settle_lookup(now, task, part, Ok(None), epoch, out);
-            }
-            Ok(Some(time)) => (time, StoreCall::Time { task, part }),
-            Err(Unread) if again => {
-                return self.settle_lookup(now, task, part, Err(WireError::OffsetNotAvailable), None, out);
-            }
-            Err(Unread) => (i64::MAX, StoreCall::Newest { task, part }),
-        };
-        let token = self.store_calls.insert(call);
-        self.store
-            .offset_for_time(now, token, id, time, limit, &mut out.disk);
     }
 
     pub(super) fn on_time_found(
@@ -181,17 +148,8 @@ impl Shard {
         result: Result<Option<(Offset, i64)>, ReadError>,
         out: &mut Outbox,
     ) {
-        let (task, part) = match self.store_calls.remove(token) {
-            Some(StoreCall::Time { task, part }) => (task, part),
-            Some(StoreCall::Newest { task, part }) => {
-                return match result {
-                    Ok(_) => self.look_for_newest(now, task, part, partition, true, out),
-                    Err(error) => {
-                        self.settle_lookup(now, task, part, Err(WireError::from(&error)), None, out);
-                    }
-                };
-            }
-            _ => return,
+        let Some(StoreCall::Time { task, part }) = self.store_calls.remove(token) else {
+            return;
         };
         let leader = self.partitions.get(&partition).and_then(|state| state.leader());
         let epoch = leader.map(|leader| leader.epoch());

@@ -1,10 +1,11 @@
-//! Produce at the owner: append, wait for what the acks demand, answer.
+//! Produce at the owner: validate, append, wait for what the acks demand, answer.
 
-use ringfence_engine::batch::{self, TimestampType};
+use ringfence_engine::batch;
 use ringfence_engine::error::AppendError;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::store::{AppendRequest, Appended};
 use ringfence_engine::types::{LeaderEpoch, Now, PartitionId};
+use ringfence_engine::validation::{Outcome, Rejection, Rules};
 
 use super::session::OUT_OF_TOUCH;
 use super::{Shard, StoreCall, Task};
@@ -68,6 +69,16 @@ fn refused(partition: PartitionId, error: WireError, message: String) -> Produce
     }
 }
 
+fn rejection_code(rejection: &Rejection) -> WireError {
+    match rejection {
+        Rejection::Invalid(error) => error.into(),
+        Rejection::Timestamp { .. } | Rejection::TimestampType => WireError::InvalidTimestamp,
+        Rejection::ExpandsTooFar => WireError::MessageTooLarge,
+        Rejection::Busy => WireError::Overloaded,
+        _ => WireError::InvalidRecord,
+    }
+}
+
 impl Shard {
     pub(super) fn begin_produce(
         &mut self,
@@ -114,7 +125,6 @@ impl Shard {
         let partition = batch.partition;
         match self.admit(now, acks, &batch) {
             Ok(epoch) => {
-                self.count_pending(partition);
                 let token = self.store_calls.insert(StoreCall::Append { task, part, epoch });
                 let producer = producer_of(&batch.records);
                 let request = AppendRequest {
@@ -126,7 +136,7 @@ impl Shard {
                         .is_some_and(|producer| self.strangers.may_begin(now.mono, partition, producer)),
                     is_awaited: true,
                 };
-                self.store.append(now, request, &mut out.disk);
+                self.validate(now, request, out);
             }
             Err((error, why)) => {
                 let answer = refused(partition, error, why.to_owned());
@@ -150,32 +160,64 @@ impl Shard {
         if self.may_be_deposed(now, at, leader) {
             return Err((WireError::NotLeaderOrFollower, OUT_OF_TOUCH));
         }
-        self.check_times(now, at, &batch.records).map_err(plain)?;
         Ok(leader.epoch())
     }
 
-    /// Holds the times that a batch names against the broker's clock: its first record's and its latest. The others are not read, as
-    /// they may be compressed.
-    fn check_times(&self, now: Now, partition: PartitionId, records: &[u8]) -> Result<(), WireError> {
-        let settings = self
-            .topics
-            .by_id
-            .get(&partition.topic)
-            .map(|topic| &topic.settings);
-        let (before, after) = match settings {
-            Some(settings) if settings.timestamp_type == TimestampType::CreateTime => {
-                settings.timestamp_bounds
+    fn validation_rules(&self, now: Now, partition: PartitionId) -> Rules {
+        let mut rules = Rules::default();
+        rules.decompress = self.validates_compressed;
+        if let Some(topic) = self.topics.by_id.get(&partition.topic) {
+            let (before, after) = topic.settings.timestamp_bounds;
+            rules.timestamp_type = topic.settings.timestamp_type;
+            rules.timestamps = now.wall_ms.saturating_sub(before)..=now.wall_ms.saturating_add(after);
+        }
+        rules
+    }
+
+    fn validate(&mut self, now: Now, request: AppendRequest, out: &mut Outbox) {
+        if let Err(error) = self.store.check_append(&request) {
+            let response = self.not_appended(request.partition, (&error).into(), error.to_string());
+            return self.cancel_append(now, request.token, response, out);
+        }
+        let rules = self.validation_rules(now, request.partition);
+        if let Some(outcome) = self.validator.submit(request, rules) {
+            self.on_validated(now, outcome, out);
+        }
+    }
+
+    /// Does one turn's slice of validation and appends the batches that passed.
+    pub(super) fn pump_validation(&mut self, now: Now, out: &mut Outbox) {
+        for outcome in self.validator.run() {
+            let Some(&mut StoreCall::Append { epoch, .. }) = self.store_calls.get_mut(outcome.token) else {
+                continue;
+            };
+            // The store would still take the batch: a follower's log keeps its epoch until it has replicated a newer one.
+            if self.leading(outcome.partition, Some(epoch)).is_ok() {
+                self.on_validated(now, outcome, out);
+            } else {
+                let response = refused(outcome.partition, WireError::NotLeaderOrFollower, String::new());
+                self.cancel_append(now, outcome.token, response, out);
             }
-            _ => return Ok(()),
-        };
-        let Some(header) = batch::peek(records).filter(|_| (before, after) != (i64::MAX, i64::MAX)) else {
-            return Ok(());
-        };
-        let is_early = now.wall_ms.saturating_sub(header.base_timestamp) > before;
-        let is_late = header.max_timestamp.saturating_sub(now.wall_ms) > after;
-        match is_early || is_late {
-            true => Err(WireError::InvalidTimestamp),
-            false => Ok(()),
+        }
+    }
+
+    fn on_validated(&mut self, now: Now, outcome: Outcome, out: &mut Outbox) {
+        match outcome.result {
+            Ok(validated) => {
+                self.count_pending(outcome.partition);
+                self.store.append_validated(now, validated, &mut out.disk);
+            }
+            Err(why) => {
+                let response = self.not_appended(outcome.partition, rejection_code(&why), why.to_string());
+                self.cancel_append(now, outcome.token, response, out);
+            }
+        }
+    }
+
+    /// Responds for a batch that did not reach the store.
+    fn cancel_append(&mut self, now: Now, token: u64, response: ProducedPartition, out: &mut Outbox) {
+        if let Some(StoreCall::Append { task, part, .. }) = self.store_calls.remove(token) {
+            self.settle_produce(now, task, part, response, out);
         }
     }
 
@@ -206,7 +248,7 @@ impl Shard {
         let appended = match result {
             Ok(appended) => appended,
             Err(error) => {
-                let answer = self.not_appended(partition, &error);
+                let answer = self.not_appended(partition, (&error).into(), error.to_string());
                 self.settle_produce(now, task, part, answer, out);
                 return;
             }
@@ -222,11 +264,11 @@ impl Shard {
         self.wake_followers(partition);
     }
 
-    fn not_appended(&self, partition: PartitionId, error: &AppendError) -> ProducedPartition {
+    fn not_appended(&self, partition: PartitionId, error: WireError, message: String) -> ProducedPartition {
         ProducedPartition {
             // Kafka's clients want it to tell a producer that was forgotten from records that were lost.
             log_start: self.store.view(partition).map(|view| view.log_start),
-            ..refused(partition, error.into(), error.to_string())
+            ..refused(partition, error, message)
         }
     }
 

@@ -33,6 +33,7 @@ use super::control::entry::found_or_join;
 use super::control::faults::{FaultOrder, RuleCount, carry_out, numbered};
 use super::control::{self, Membership, random_id};
 use super::datadir::{DataDir, DataDirError};
+use crate::config::produce::set_producer_limits;
 use crate::config::{Config, Cores, HostPort, MetadataChoice, is_loopback};
 use crate::controller;
 use crate::event::{Event, Mail, News, Outbox, Peer};
@@ -591,6 +592,7 @@ fn store_config(config: &Config, shard: ShardId) -> StoreConfig {
     store.linger_ns = config.linger_us.saturating_mul(1000);
     store.stall_ns = config.stall_limit_ms.saturating_mul(1_000_000);
     store.delete_delay_ms = config.delete_delay_ms;
+    set_producer_limits(&config.given, &mut store);
     store.epoch_entries = config.epoch_entries;
     store.scrub_interval_ms = config.scrub_interval_ms;
     let all = store.journal_file_bytes * store.journal_files as u64;

@@ -15,6 +15,7 @@ use ringfence_broker::kafka::records::{
 };
 use ringfence_broker::kafka::wire::{Field, Records};
 use ringfence_broker::kafka::{self, Api, Header, LENGTH};
+use ringfence_engine::batch::compress;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::TopicId;
 use ringfence_tests::batch::{self, Producer, at};
@@ -178,7 +179,8 @@ fn batches_pass_through_byte_for_byte() {
         .create_topic(TOPIC, 1, &[])
         .expect("a good topic");
     let mut sent = vec![batch::build(&[b"plain"], 1_000, Producer::NONE)];
-    sent.extend((1..=4).map(|codec| batch::compressed(codec, 3, &[codec as u8 * 61; 2_000])));
+    let three = batch::build(&[&[61; 2_000], b"two", b"three"], 1_000, Producer::NONE);
+    sent.extend((1..=4).map(|codec| compress(&three, codec).expect("a known codec")));
     let mut client = TcpStream::connect(fixture.broker.setup.kafka).expect("the broker listens");
     for records in &sent {
         let request = ProduceRequest {

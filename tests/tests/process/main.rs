@@ -4,6 +4,7 @@
 
 mod bad_days;
 mod bad_input;
+mod batches;
 mod cluster;
 mod commands;
 mod connections;

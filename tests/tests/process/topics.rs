@@ -238,10 +238,10 @@ fn offsets_by_timestamp() {
     check(&mut f.connect());
 }
 
-/// The broker looks at the header of a compressed batch only: its bytes come back as they went in.
+/// With validation off the broker looks at the header of a compressed batch only: its bytes come back as they went in.
 #[test]
 fn codecs_pass_through_untouched() {
-    let mut f = Fixture::new();
+    let mut f = Fixture::with(|setup| setup.config("log.validate.compressed.batches", "false"));
     let mut native = f.connect();
     let topic = native.create_topic("codecs", 1, &[]).expect("a good topic");
     let p = partition(topic, 0);

@@ -10,6 +10,7 @@ mod replicas;
 mod request_limits;
 mod rig;
 mod stalls;
+mod validation;
 
 use std::sync::Arc;
 
