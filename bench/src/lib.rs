@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 pub mod batches;
+pub mod codecs;
 pub mod device;
 pub mod disk;
 pub mod engine;

@@ -5,7 +5,7 @@
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use ringfence_bench::{disk, load, log, report, subject, torture};
+use ringfence_bench::{codecs, disk, load, log, report, subject, torture};
 
 /// Measures the device, the engine and the broker, and prints them side by side
 #[derive(Debug, Parser)]
@@ -24,6 +24,8 @@ enum Command {
     Disk(disk::DiskArgs),
     /// The engine without network, beside the device
     Log(log::LogArgs),
+    /// CPU cost of validating batches, per codec
+    Codecs(codecs::CodecsArgs),
     /// Every figure, written to a Markdown and a JSON file
     Report(report::ReportArgs),
     /// A broker under load: open-loop rate or saturation, beside the device
@@ -39,6 +41,7 @@ fn main() -> ExitCode {
     let result = match cli.command {
         Command::Disk(args) => disk::run(&args).map(done),
         Command::Log(args) => log::run(&args).map(done),
+        Command::Codecs(args) => codecs::run(&args).map(done),
         Command::Report(args) => report::run(&args).map(done),
         Command::Load(args) => load::run(&args).map(done),
         Command::Torture(args) => torture::run(&args),
