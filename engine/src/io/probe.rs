@@ -10,7 +10,9 @@ mod storage;
 
 use std::path::Path;
 
+pub(super) use kernel::page_size;
 pub use kernel::{raise_descriptor_limit, release};
+pub(super) use storage::directory_grain;
 pub use storage::{BlockSizes, block_sizes, device_name, file_system_name};
 
 /// How bad a finding is.
@@ -77,9 +79,21 @@ pub struct Needs {
 /// a few blocks to a nameless file.
 #[must_use]
 pub fn examine(data_dir: &Path, needs: Needs) -> Vec<Finding> {
-    let mut findings = kernel::findings(data_dir, needs);
-    findings.extend(storage::findings(data_dir));
+    examine_for_shards(data_dir, needs, 1)
+}
+
+/// Like [`examine`], with the limits that `shards` shards need.
+#[must_use]
+pub fn examine_for_shards(data_dir: &Path, needs: Needs, shards: u16) -> Vec<Finding> {
+    let mut findings = kernel::findings(data_dir, needs, shards);
+    findings.extend(examine_storage(data_dir));
     findings
+}
+
+/// Looks only at the file system and device of `dir`.
+#[must_use]
+pub fn examine_storage(dir: &Path) -> Vec<Finding> {
+    storage::findings(dir)
 }
 
 /// The worst of `findings`.

@@ -15,6 +15,7 @@ use std::ptr::NonNull;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use crate::io::probe::page_size;
 use crate::limits::BLOCK;
 
 /// Size and alignment of a slab: one huge page.
@@ -134,12 +135,20 @@ impl Shared {
         })
     }
 
-    /// What has lain about longest of the class that has most.
+    /// The class with the most free bytes among those that consist of whole pages. The kernel rounds MADV_DONTNEED up to a
+    /// page, so releasing a smaller chunk would zero its live neighbours.
+    fn class_to_release(&self, page: usize) -> Option<usize> {
+        (0..CLASSES)
+            .filter(|class| capacity_of(*class) >= page)
+            .max_by_key(|class| self.free[*class].len() * capacity_of(*class))
+    }
+
+    /// The least recently used chunk of that class, while memory is over its limit.
     fn surplus(&mut self) -> Option<(usize, Chunk)> {
         if RESIDENT.load(Ordering::Relaxed) <= LIMIT.load(Ordering::Relaxed) {
             return None;
         }
-        let class = (0..CLASSES).max_by_key(|class| self.free[*class].len() * capacity_of(*class))?;
+        let class = self.class_to_release(page_size())?;
         let chunk = self.free[class].pop_front()?;
         RESIDENT.fetch_sub(capacity_of(class), Ordering::Relaxed);
         Some((class, chunk))
@@ -278,6 +287,7 @@ fn new_slab(chunk: usize) -> NonNull<u8> {
 
 /// Maps `len` zeroed bytes, aligned to a huge page when at least that long, and asks for huge pages.
 fn map(len: usize) -> NonNull<u8> {
+    let len = len.next_multiple_of(page_size());
     let padded = len.saturating_add(SLAB);
     let (protection, flags) = (
         libc::PROT_READ | libc::PROT_WRITE,
@@ -365,10 +375,25 @@ mod tests {
         }
     }
 
+    #[test]
+    fn only_whole_pages_are_released() {
+        let mut shared = Shared {
+            free: [const { VecDeque::new() }; CLASSES],
+            bare: [const { Vec::new() }; CLASSES],
+        };
+        let sizes = [(4 << 10, 1000), (16 << 10, 100), (64 << 10, 1)];
+        for (capacity, count) in sizes {
+            shared.free[class_of(capacity)].resize_with(count, || Chunk(NonNull::dangling()));
+        }
+        for (page, _) in sizes {
+            assert_eq!(shared.class_to_release(page).map(capacity_of), Some(page));
+        }
+    }
+
     /// Pages of this process in memory, in bytes.
     fn resident() -> usize {
         let statm = std::fs::read_to_string("/proc/self/statm").unwrap();
-        statm.split(' ').nth(1).unwrap().parse::<usize>().unwrap() * 4096
+        statm.split(' ').nth(1).unwrap().parse::<usize>().unwrap() * page_size()
     }
 
     #[test]
@@ -376,7 +401,7 @@ mod tests {
         const ROUND: usize = 384 << 20;
         let before = resident();
         limit_memory(ROUND);
-        for capacity in [BLOCK, 2 * BLOCK, 4 * BLOCK, 8 * BLOCK, 16 * BLOCK, 2 * BLOCK] {
+        for capacity in [1, 2, 4, 8, 16, 2].map(|pages| pages * page_size()) {
             let buffers: Vec<AppendBuf> = (0..ROUND / capacity)
                 .map(|n| {
                     let mut buffer = AppendBuf::with_capacity(capacity);

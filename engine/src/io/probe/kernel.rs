@@ -15,12 +15,30 @@ const KERNEL: (u32, u32) = (6, 1);
 /// How long bytes may take over loopback before the ring counts as broken, in nanoseconds.
 const PATIENCE: u64 = 2_000_000_000;
 
-/// What the ring itself and the buffers of a shard may lock on kernels that still count it (before 5.12).
-const MEMLOCK: u64 = 8 << 20;
+/// The kernel's default RLIMIT_MEMLOCK. All processes of a user share it, so less is never advised.
+const USUAL_MEMLOCK: u64 = 8 << 20;
 
-pub(super) fn findings(data_dir: &Path, needs: Needs) -> Vec<Finding> {
+/// The three queues of a ring (83 KiB), with room for an ended process whose rings the kernel has not freed yet.
+const RING_BYTES: u64 = 192 << 10;
+/// Each of those queues is rounded up to a page.
+const RING_MAPPINGS: u64 = 6;
+
+/// Locked memory for `shards` rings. Some kernels count rings against the limit (before 5.12, and 6.14), others do not.
+fn memlock_needed(shards: u16, page: usize) -> u64 {
+    (u64::from(shards) * (RING_BYTES + RING_MAPPINGS * page as u64)).max(USUAL_MEMLOCK)
+}
+
+fn raise_memlock(needed: u64) -> String {
+    format!("raise RLIMIT_MEMLOCK to {needed} bytes or more (systemd: LimitMEMLOCK=infinity)")
+}
+
+pub(super) fn findings(data_dir: &Path, needs: Needs, shards: u16) -> Vec<Finding> {
     let memlock = limit(libc::RLIMIT_MEMLOCK);
-    let mut findings = vec![kernel(&release())];
+    let needed = memlock_needed(shards, page_size());
+    let mut findings = vec![
+        kernel(&release()),
+        Finding::ok("page size", format!("{} bytes", page_size())),
+    ];
     // The directory has findings of its own; the ring is tried without it when it cannot be used.
     let anywhere = Path::new("/");
     let dir = if super::block_sizes(data_dir).is_ok() {
@@ -31,14 +49,20 @@ pub(super) fn findings(data_dir: &Path, needs: Needs) -> Vec<Finding> {
     match Reactor::new(&RingConfig::new(dir)) {
         Ok(reactor) => {
             findings.extend(ring(reactor));
-            findings.push(memlock_finding(memlock));
+            findings.push(memlock_finding(memlock, needed));
         }
-        Err(error) => findings.push(no_ring(&error, memlock)),
+        Err(error) => findings.push(no_ring(&error, memlock, needed)),
     }
     findings.push(descriptors(limit(libc::RLIMIT_NOFILE), needs.descriptors));
     findings.extend(governor());
     findings.extend(clock_source());
     findings
+}
+
+/// Bytes of a memory page: 4 KiB on x86-64, up to 64 KiB on arm64.
+pub(in crate::io) fn page_size() -> usize {
+    // SAFETY: the call touches no memory.
+    usize::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).expect("Linux reports its page size")
 }
 
 /// Release of the running kernel, as uname prints it.
@@ -67,7 +91,7 @@ fn kernel(release: &str) -> Finding {
     Finding::warn("kernel", release.to_owned(), fix)
 }
 
-fn no_ring(error: &RingError, memlock: u64) -> Finding {
+fn no_ring(error: &RingError, memlock: u64, needed: u64) -> Finding {
     let sysctl = std::fs::read_to_string("/proc/sys/kernel/io_uring_disabled").unwrap_or_default();
     let sysctl = match sysctl.trim() {
         "" => "not present",
@@ -78,11 +102,10 @@ fn no_ring(error: &RingError, memlock: u64) -> Finding {
         bytes_or_unlimited(memlock)
     );
     let fix = match error {
-        RingError::Setup { errno: libc::ENOMEM } => {
-            format!(
-                "raise RLIMIT_MEMLOCK to {MEMLOCK} bytes per shard or more (systemd: LimitMEMLOCK=infinity)"
-            )
-        }
+        RingError::Setup { errno: libc::ENOMEM }
+        | RingError::Resource {
+            errno: libc::ENOMEM, ..
+        } => raise_memlock(needed),
         RingError::Setup {
             errno: libc::EPERM | libc::EACCES,
         } if sysctl != "0" && sysctl != "not present" => "set sysctl kernel.io_uring_disabled=0".to_owned(),
@@ -95,13 +118,12 @@ fn no_ring(error: &RingError, memlock: u64) -> Finding {
 }
 
 /// One ring fits, as just seen; more of them, or larger buffers, may not.
-fn memlock_finding(memlock: u64) -> Finding {
+fn memlock_finding(memlock: u64, needed: u64) -> Finding {
     let found = format!("RLIMIT_MEMLOCK {}", bytes_or_unlimited(memlock));
-    if memlock >= MEMLOCK {
+    if memlock >= needed {
         return Finding::ok("memlock", found);
     }
-    let fix = format!("raise it to {MEMLOCK} bytes per shard or more (systemd: LimitMEMLOCK=infinity)");
-    Finding::warn("memlock", found, fix)
+    Finding::warn("memlock", found, raise_memlock(needed))
 }
 
 fn bytes_or_unlimited(limit: u64) -> String {
@@ -275,7 +297,7 @@ mod tests {
     #[test]
     fn a_refused_ring_says_what_to_change() {
         let fix = |errno| {
-            let finding = no_ring(&RingError::Setup { errno }, 65536);
+            let finding = no_ring(&RingError::Setup { errno }, 65536, USUAL_MEMLOCK);
             assert_eq!(finding.verdict, Verdict::Fail);
             assert!(
                 finding.found.contains("RLIMIT_MEMLOCK 65536 bytes"),
@@ -286,6 +308,14 @@ mod tests {
         assert!(fix(libc::ENOMEM).contains("LimitMEMLOCK"));
         assert!(fix(libc::ENOSYS).contains("seccomp"));
         assert!(fix(libc::EINVAL).contains("Linux 6.1"));
+    }
+
+    #[test]
+    fn the_memlock_check_scales_with_shards_and_pages() {
+        let verdict = |shards, page| memlock_finding(USUAL_MEMLOCK, memlock_needed(shards, page)).verdict;
+        assert_eq!(verdict(32, 4 << 10), Verdict::Ok);
+        assert_eq!(verdict(128, 4 << 10), Verdict::Warn);
+        assert_eq!(verdict(32, 64 << 10), Verdict::Warn);
     }
 
     #[test]

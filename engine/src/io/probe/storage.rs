@@ -3,7 +3,7 @@
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use super::Finding;
@@ -48,14 +48,22 @@ impl BlockSizes {
 /// # Errors
 /// When no file can be made in `dir`.
 pub fn block_sizes(dir: &Path) -> io::Result<BlockSizes> {
-    let file = scratch_file(dir, 0)?;
-    let stat = statx(&file)?;
+    block_sizes_of(&scratch_file(dir, 0)?)
+}
+
+/// The grain of the file system that holds `dir`. Creates no file, so it works on a full disk.
+pub(in crate::io) fn directory_grain(dir: &Path) -> io::Result<usize> {
+    Ok(block_sizes_of(&File::open(dir)?)?.grain())
+}
+
+fn block_sizes_of(file: &File) -> io::Result<BlockSizes> {
+    let stat = statx(file)?;
     let told = stat.stx_mask & libc::STATX_DIOALIGN != 0;
     Ok(BlockSizes {
         direct_memory: if told { stat.stx_dio_mem_align } else { 0 },
         direct_offset: if told { stat.stx_dio_offset_align } else { 0 },
         physical: physical_block(stat.stx_dev_major, stat.stx_dev_minor),
-        file_system: file_system_block(&file)?,
+        file_system: file_system_block(file)?,
     })
 }
 
@@ -169,7 +177,26 @@ pub(super) fn findings(dir: &Path) -> Vec<Finding> {
     if let Ok(stat) = statx(&file) {
         findings.extend(write_cache(stat.stx_dev_major, stat.stx_dev_minor));
     }
+    findings.push(sharing(dir));
     findings
+}
+
+/// Where other programs usually write.
+const BUSY_DIRECTORIES: [&str; 5] = ["/", "/var", "/var/log", "/tmp", "/home"];
+
+/// syncfs(2) covers the files of all programs.
+fn sharing(dir: &Path) -> Finding {
+    const NAME: &str = "dedicated file system";
+    let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
+    match BUSY_DIRECTORIES.iter().find(|other| device(Path::new(other)) == device(dir)) {
+        None => Finding::ok(NAME, "not shared with the operating system".to_owned()),
+        Some(other) => Finding::warn(
+            NAME,
+            format!("shared with {other}"),
+            "give Ringfence a file system of its own: checkpoints wait for other programs' writes, and their write errors \
+             stop all shards".to_owned(),
+        ),
+    }
 }
 
 /// File systems by the magic number of statfs(2), and what speaks against them.
@@ -375,6 +402,12 @@ mod tests {
             assert_eq!(finding.verdict, Verdict::Warn);
             assert!(!finding.fix.is_empty());
         }
+    }
+
+    #[test]
+    fn sharing_the_root_file_system_is_a_warning() {
+        assert_eq!(sharing(Path::new("/")).verdict, Verdict::Warn);
+        assert_eq!(sharing(Path::new("/proc")).verdict, Verdict::Ok);
     }
 
     #[test]

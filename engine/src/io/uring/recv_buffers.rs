@@ -11,7 +11,7 @@ use io_uring::types::BufRingEntry;
 
 use super::RingError;
 use super::ring::Ring;
-use crate::limits::BLOCK;
+use crate::io::probe::page_size;
 
 /// The only group of a reactor.
 pub(super) const GROUP: u16 = 0;
@@ -24,7 +24,8 @@ struct Region {
 
 impl Region {
     fn new(len: usize) -> Region {
-        let layout = Layout::from_size_align(len.max(1), BLOCK).expect("buffers are smaller than isize::MAX");
+        let layout =
+            Layout::from_size_align(len.max(1), page_size()).expect("buffers are smaller than isize::MAX");
         // SAFETY: the size is not zero.
         let start = unsafe { alloc_zeroed(layout) };
         let Some(start) = NonNull::new(start) else {
