@@ -118,6 +118,10 @@ pub enum Mutant {
     EvictProducers,
     /// Snapshots do not keep when segments were written, so retention starts over at each restart.
     ForgetAppendTimes,
+    /// A checkpoint syncs only the file system of the data directory itself.
+    SyncOneFileSystem,
+    /// A checkpoint syncs every file system, but flushes only the device of the journal.
+    FlushOneDevice,
 }
 
 #[cfg(feature = "canary")]

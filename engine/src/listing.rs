@@ -7,8 +7,8 @@ use crate::damage::{Cause, Damage};
 use crate::error::FenceReason;
 use crate::io::{DirEntry, DiskError, DiskOp, Done};
 use crate::log::{Listing, Log, LogNo};
+use crate::names::{deleted_from, is_partition_file, segment_base};
 use crate::refill;
-use crate::removal::DELETE_SUFFIX;
 use crate::segment::Segment;
 use crate::store::{Outbox, Pending, Store};
 use crate::types::{Now, Offset};
@@ -49,7 +49,7 @@ impl Store {
             self.list_again(no, out);
             return;
         }
-        let names = match result {
+        let mut names = match result {
             Ok(Done::Listed(names)) => names,
             Err(DiskError::NotFound) | Ok(_) => Vec::new(),
             Err(error) => {
@@ -62,6 +62,7 @@ impl Store {
                 return;
             }
         };
+        names.retain(|entry| !entry.is_dir && is_partition_file(&entry.name));
         log.listing = Listing::Known;
         log.leftovers = false;
         let dir = log.dir();
@@ -69,7 +70,7 @@ impl Store {
         let missing = missing_below(log);
         log.look_after_epochs();
         log.stale_indexes.clear();
-        for name in names.iter().filter(|n| n.name.ends_with(DELETE_SUFFIX)) {
+        for name in names.iter().filter(|n| deleted_from(&n.name).is_some()) {
             self.doom(format!("{dir}/{}", name.name), false, now.mono);
         }
         // A fenced shard does not know which of its cuts became durable.
@@ -131,11 +132,4 @@ fn missing_below(log: &Log) -> Option<Damage> {
         cause: Cause::Missing,
         since_ms: 0,
     })
-}
-
-/// Base offset of a file named `<20 digits>.<extension>`; anything else is `None` (F24).
-fn segment_base(name: &str, extension: &str) -> Option<Offset> {
-    let digits = name.strip_suffix(extension)?.strip_suffix('.')?;
-    let canonical = digits.len() == 20 && digits.bytes().all(|b| b.is_ascii_digit());
-    canonical.then(|| digits.parse().ok().map(Offset)).flatten()
 }

@@ -238,13 +238,16 @@ impl Store {
 
     fn segment_open_failed(&mut self, now: Now, no: LogNo, base: Offset, error: DiskError, out: &mut Outbox) {
         self.give_up_load(no, base);
-        let is_missing = error == DiskError::NotFound && self.note_missing_segment(now, no, base);
+        let is_missing = matches!(error, DiskError::NotFound | DiskError::DANGLING_LINK)
+            && self.note_missing_segment(now, no, base);
         self.reads_of_segment_failed(now, no, base, error, out);
         if is_missing {
             return;
         }
         if error == DiskError::NotFound {
             self.remake_segment(now, no, base, out);
+        } else if error == DiskError::DANGLING_LINK {
+            self.fence_partition(no, FenceReason::FilesMissing, out);
         } else {
             self.place_failed(now, no, error, out);
         }

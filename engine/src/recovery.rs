@@ -7,6 +7,7 @@
 //! segments only extents are read; other files open on first use.
 
 mod extents;
+mod generations;
 mod replay;
 mod ring;
 mod set;
@@ -25,13 +26,14 @@ use crate::io::{DirEntry, Disk, DiskError, DiskGone, DiskOp, Done, FileClass, Fi
 use crate::journal::{Body, Record};
 use crate::limits::BLOCK;
 use crate::log::Log;
+use crate::names;
 use crate::removal::DELETE_SUFFIX;
 use crate::snapshot::{Entry, SNAPSHOT_FILES, SnapshotHeader, decode_body};
 use crate::store::{Ops, Pending, Store};
 use crate::types::{Lsn, Now, PartitionId, Term};
 
 pub(crate) use replay::Replayed;
-pub use set::{JOURNAL_SET, open_set};
+pub use set::{JOURNAL_SET, open_moved_set, open_set};
 
 /// What recovery found.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -338,7 +340,8 @@ impl Store {
             disk,
             ops: Ops::default(),
         };
-        let (cfg, replayed, snapshots) = replay_shard(&mut files, cfg, now)?;
+        prepare_shard(&mut files, &cfg)?;
+        let (cfg, replayed, snapshots) = replay_shard(&mut files, cfg, grain, now)?;
         let Replayed {
             logs,
             dropped,
@@ -431,7 +434,8 @@ fn set_dropped_aside(
     if cfg.shard.0 == 0
         && let Done::Listed(names) = files.one("logs", DiskOp::List { path: "logs".into() })?
     {
-        let gone = |n: &&DirEntry| n.is_dir && n.name.ends_with(DELETE_SUFFIX);
+        let gone =
+            |n: &&DirEntry| n.is_dir && n.name.ends_with(DELETE_SUFFIX) && names::is_partition_dir(&n.name);
         doomed.extend(names.iter().filter(gone).map(|n| format!("logs/{}", n.name)));
     }
     for id in dropped {
@@ -486,19 +490,26 @@ fn grain(disk: &dyn Disk, cfg: &StoreConfig) -> usize {
     }
 }
 
-/// Replays a shard's snapshot and journal into memory; makes the journal when there is none.
-pub(crate) fn replay_shard(
-    files: &mut Files<'_>,
-    cfg: StoreConfig,
-    now: Now,
-) -> Result<(StoreConfig, Replayed, Snapshots), RecoverError> {
-    let grain = grain(files.disk, &cfg);
+/// Makes a shard's directories; whether it has a journal. A missing one is an error unless it was never finished.
+fn prepare_shard(files: &mut Files<'_>, cfg: &StoreConfig) -> Result<bool, RecoverError> {
     let dir = journal_dir(cfg.generation, cfg.shard.0);
     files.make_dirs(&dir)?;
-    files.make_dirs("logs")?;
-    if ring::is_missing(files, &dir)? {
-        refuse_a_lost_journal(files, &cfg, &dir, "has no journal or no checkpoint")?;
+    files.make_dirs(names::LOGS)?;
+    let is_missing = ring::is_missing(files, &dir)?;
+    if is_missing {
+        refuse_a_lost_journal(files, cfg, &dir, "has no journal or no checkpoint")?;
     }
+    Ok(!is_missing)
+}
+
+/// Replays a prepared shard's snapshot and journal into memory; makes the journal when there is none.
+fn replay_shard(
+    files: &mut Files<'_>,
+    cfg: StoreConfig,
+    grain: usize,
+    now: Now,
+) -> Result<(StoreConfig, Replayed, Snapshots), RecoverError> {
+    let dir = journal_dir(cfg.generation, cfg.shard.0);
     let (cfg, ring) = ring::open(files, cfg, grain)?;
     cfg.check(grain)?;
     let mut snapshots = open_snapshots(files, &cfg)?;

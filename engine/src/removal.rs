@@ -9,8 +9,9 @@ use std::collections::{HashMap, VecDeque};
 
 use crate::checkpoint::Phase;
 use crate::error::FenceReason;
-use crate::io::{DiskError, DiskOp, Done, FileClass, FileId, OpenHow};
+use crate::io::{DirEntry, DiskError, DiskOp, Done, FileClass, FileId, OpenHow};
 use crate::log::{Listing, LogNo};
+use crate::names::is_partition_file;
 use crate::segment::FileState;
 use crate::store::{Outbox, Pending, Store, StoreEvent};
 use crate::types::{Now, Offset, PartitionId};
@@ -308,26 +309,38 @@ impl Store {
                 self.ops.free_file(file);
                 self.unlink_top(out);
             }
-            (Step::List, Ok(Done::Listed(names))) if names.is_empty() => {
-                let Some((path, _)) = self.removal.stack.last().cloned() else {
-                    return;
-                };
-                self.removal_op(Step::RemoveDir, DiskOp::RemoveDir { path }, out);
-            }
-            (Step::List, Ok(Done::Listed(names))) => {
-                let Some((dir, _)) = self.removal.stack.last().cloned() else {
-                    return;
-                };
-                self.removal
-                    .stack
-                    .extend(names.into_iter().map(|n| (format!("{dir}/{}", n.name), n.is_dir)));
-                self.remove_top(out);
-            }
+            (Step::List, Ok(Done::Listed(entries))) => self.empty_top(entries, out),
+            // A link stood in for the directory.
+            (Step::RemoveDir, Err(DiskError::Io(libc::ENOTDIR))) => self.unlink_top(out),
             (Step::Unlink | Step::RemoveDir, Ok(_)) => {
                 self.removal.stack.pop();
             }
             (Step::Unlink | Step::RemoveDir | Step::List, _) => self.removal.stack.clear(),
         }
+    }
+
+    /// Deletes our files in the directory on top of the stack, then the directory, unless it holds somebody else's.
+    fn empty_top(&mut self, entries: Vec<DirEntry>, out: &mut Outbox) {
+        let Some((path, _)) = self.removal.stack.last().cloned() else {
+            return;
+        };
+        let (ours, foreign): (Vec<_>, Vec<_>) = entries
+            .into_iter()
+            .partition(|entry| !entry.is_dir && is_partition_file(&entry.name));
+        if !ours.is_empty() {
+            self.removal
+                .stack
+                .extend(ours.iter().map(|entry| (format!("{path}/{}", entry.name), false)));
+            return self.remove_top(out);
+        }
+        if let Some(entry) = foreign.first() {
+            tracing::info!(
+                path,
+                name = entry.name,
+                "other files in the directory of a deleted partition are kept"
+            );
+        }
+        self.removal_op(Step::RemoveDir, DiskOp::RemoveDir { path }, out);
     }
 
     fn shrink_or_close(&mut self, now: Now, file: FileId, len: u64, out: &mut Outbox) {

@@ -13,6 +13,7 @@ use crate::epochs::EpochTable;
 use crate::error::{AppendError, CommandError, FenceReason, ReadError};
 use crate::extent::{Extents, Wanted};
 use crate::finish::Stop;
+use crate::inventory::{self, Inventory};
 use crate::io::buf::BufSlice;
 use crate::io::{Completion, DiskError, DiskOp, Done, FileId, OpId};
 use crate::journal::{Body, Record};
@@ -262,6 +263,8 @@ pub(crate) enum Pending {
     Rebuild { log: LogNo },
     /// A step of the removal of a name set aside.
     Remove,
+    /// A step of the search for missing files.
+    Inventory,
     /// A read of the scrub.
     Scrub {
         log: LogNo,
@@ -410,6 +413,7 @@ pub struct Store {
     pub(crate) removal: Removal,
     pub(crate) retention: Retention,
     pub(crate) scrub: Scrub,
+    pub(crate) inventory: Inventory,
     pub(crate) stalls: Stalls,
     /// Logs whose waiting appends wait for room in the journal or in memory, in order.
     pub(crate) admission: VecDeque<LogNo>,
@@ -447,6 +451,7 @@ impl Store {
             reads: Reads::default(),
             removal: Removal::default(),
             scrub: Scrub::default(),
+            inventory: Inventory::default(),
             admission: VecDeque::new(),
             cuts: Vec::new(),
             waiting_bytes: 0,
@@ -501,10 +506,24 @@ impl Store {
             let producers = ProducerTable::new(self.cfg.producers);
             self.add_log(Log::new(partition, name, settings.clone(), epochs, producers))
         });
-        if let Some(log) = self.log_mut(no) {
+        if let Some(log) = self.logs[no.0 as usize].as_deref_mut() {
+            if !log.served {
+                self.inventory.add(no, log);
+            }
             log.name = name.into();
             log.settings = settings;
             log.served = true;
+        }
+    }
+
+    /// Looks for missing segment files of every recovered partition, in the background, as soon as it is served. What is
+    /// missing is reported like other damage. Without this call only a reader or the scrub notices.
+    pub fn check_files(&mut self) {
+        self.inventory.enable();
+        for (log, no) in self.logs.iter().zip(0..) {
+            if let Some(log) = log.as_deref().filter(|log| log.served) {
+                self.inventory.add(LogNo(no), log);
+            }
         }
     }
 
@@ -716,6 +735,7 @@ impl Store {
                 to,
                 is_dir,
             } => self.was_set_aside(now, log, (&from, to), is_dir, result, out),
+            Pending::Inventory => self.inventory.completed(result),
             Pending::Remove => self.removal_step(now, result, out),
             Pending::Scrub {
                 log,
@@ -758,7 +778,11 @@ impl Store {
             | Pending::WriteAgain { log, .. }
             | Pending::SetAside { log, .. } => Some(*log),
             Pending::Small { file } => self.small.owner(*file),
-            Pending::Journal | Pending::Close { .. } | Pending::Checkpoint | Pending::Remove => None,
+            Pending::Journal
+            | Pending::Close { .. }
+            | Pending::Checkpoint
+            | Pending::Remove
+            | Pending::Inventory => None,
         }
     }
 
@@ -843,6 +867,7 @@ impl Store {
         self.pump_stop(now, out);
         self.pump_write_back(now, out);
         self.pump_removal(now, out);
+        inventory::pump(self, now, out);
         self.pump_scrub(now, out);
     }
 

@@ -146,3 +146,19 @@ fn forgetting_append_times_is_caught() {
     let violation = violation_with(Mutant::ForgetAppendTimes, Script::Ageing);
     assert!(violation.contains("outlives retention.ms"), "{violation}");
 }
+
+#[test]
+fn a_file_system_that_a_checkpoint_leaves_out_is_caught() {
+    let plans = (0..160).map(|seed| Plan {
+        seed,
+        ..Plan::scripted(Script::Snapshots, None)
+    });
+    let plans: Vec<Plan> = plans.filter(Plan::is_spread).collect();
+    plans.iter().for_each(|plan| drop(passes(plan)));
+    for mutant in [Mutant::SyncOneFileSystem, Mutant::FlushOneDevice] {
+        Mutant::set(Some(mutant));
+        let violation = plans.iter().find_map(|plan| run(plan).err());
+        Mutant::set(None);
+        println!("{mutant:?}: {:.160}", violation.expect("the bug is noticed"));
+    }
+}

@@ -6,6 +6,7 @@
 
 pub mod buf;
 pub mod fault;
+mod file_systems;
 pub mod mailbox;
 pub mod probe;
 pub mod rng;
@@ -91,8 +92,8 @@ pub enum DiskOp {
     RemoveDir { path: String },
     /// fsync of a directory, so that names in it survive a power cut.
     SyncDir { path: String },
-    /// syncfs of the data directory's file system (on a helper thread of the driver): names survive a power cut, contents may
-    /// still be in the device's cache until the next sync of a file. Once a sync has failed, of any shard,
+    /// syncfs of every file system in use (on a helper thread of the driver): names survive a power cut, contents may
+    /// still be in the device's cache until the next sync of a file; of several devices each is flushed. Once a sync has failed, of any shard,
     /// every later one of these fails: what that covered is lost to all.
     SyncAll,
     /// Lists a directory. Completes with [`Done::Listed`].
@@ -144,6 +145,11 @@ pub enum DiskError {
     /// Any other errno; EIO above all.
     #[error("input/output error (errno {0})")]
     Io(i32),
+}
+
+impl DiskError {
+    /// The file to open is a link whose target is missing, perhaps only until its disk is mounted.
+    pub(crate) const DANGLING_LINK: DiskError = DiskError::Io(libc::ENOLINK);
 }
 
 /// The end of a disk operation.

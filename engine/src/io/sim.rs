@@ -9,6 +9,7 @@
 //! does not.
 
 mod file;
+mod mounts;
 mod tree;
 
 #[cfg(test)]
@@ -20,10 +21,12 @@ pub use super::fault::{Fault, FaultKind, OpKind, When};
 pub use super::rng::Rng;
 
 use file::{SECTOR, mix_sectors};
+use mounts::Mounts;
 use tree::{Inode, Tree};
 
 use super::buf::BufSlice;
 use super::fault::FaultPlan;
+use super::file_systems::Device;
 use super::rng;
 use super::{Completion, Disk, DiskError, DiskGone, DiskOp, Done, FileClass, FileId, OpId};
 use crate::limits::BLOCK;
@@ -140,8 +143,9 @@ pub struct SimDisk {
     trace: u64,
     /// A sync failed since the process started.
     sync_failed: bool,
-    /// What each sync of everything left in the device's cache: changes up to the first, until a file's sync after the second.
-    cached: Vec<(u64, u64)>,
+    /// What each sync of everything left in a device's cache: changes up to the first, until a file's sync after the second.
+    cached: Vec<(Device, u64, u64)>,
+    mounts: Mounts,
     /// Blocks that were read, when somebody wants to know.
     reads: Option<BTreeSet<(Inode, u64)>>,
 }
@@ -171,8 +175,14 @@ impl SimDisk {
             trace: seed,
             sync_failed: false,
             cached: Vec::new(),
+            mounts: Mounts::default(),
             reads: None,
         }
+    }
+
+    /// Puts the journal, `logs/` and most partitions on file systems of their own. To be called while the disk is empty.
+    pub fn spread_over_file_systems(&mut self) {
+        self.mounts.spread();
     }
 
     /// Adds a line to the fault plan.
@@ -334,6 +344,7 @@ impl SimDisk {
             return;
         }
         let inode = self.check(id, &op);
+        self.mounts.observe(&op);
         let kind = OpKind::of(&op);
         let fault = {
             let (class, path) = self.class_and_path(&op);
@@ -391,6 +402,7 @@ impl SimDisk {
         }
         self.files.clear();
         self.opening.clear();
+        self.mounts.process_ended();
         if kind == Crash::Power {
             let keep = *rng.pick(&[0, 1, 2, 3, 4]);
             self.tree.lose_power(keep, &mut rng);
@@ -666,8 +678,7 @@ impl SimDisk {
                     Err(error)
                 }
                 _ => {
-                    self.tree.sync_names(flight.seq);
-                    self.cached.push((flight.seq, seq));
+                    self.sync_file_systems(flight.seq, seq);
                     if self.sync_failed { Err(EIO) } else { Ok(Done::Ok) }
                 }
             },
@@ -687,7 +698,7 @@ impl SimDisk {
                 if full && self.tree.dir_exists(&path).is_err() {
                     return Err(DiskError::NoSpace);
                 }
-                self.tree.make_dir(seq, &path)?;
+                self.tree.make_dir(seq, &path, self.mounts.device_of(&path))?;
             }
             DiskOp::RemoveDir { path } => self.tree.remove_dir(seq, &path)?,
             DiskOp::SyncDir { path } => self.tree.sync_dir(&path, upto)?,
@@ -818,13 +829,30 @@ impl SimDisk {
                 Err(error)
             }
             _ => {
-                let emptied = self.cached.extract_if(.., |(_, since)| *since <= upto);
-                if let Some(all) = emptied.map(|(all, _)| all).max() {
-                    self.tree.sync_files(all);
-                }
+                self.flush(self.tree.device(inode), upto);
                 self.tree.file_mut(inode).sync(upto);
                 Ok(Done::Ok)
             }
+        }
+    }
+
+    fn sync_file_systems(&mut self, upto: u64, seq: u64) {
+        for device in self.mounts.to_sync() {
+            self.tree.sync_names(device, upto);
+            self.cached.push((device, upto, seq));
+        }
+        for device in self.mounts.to_flush() {
+            self.flush(device, seq);
+        }
+    }
+
+    /// Makes durable what syncs of everything had left in the cache of `device` by `upto`.
+    fn flush(&mut self, device: Device, upto: u64) {
+        let flushed = self
+            .cached
+            .extract_if(.., |(on, _, since)| *on == device && *since <= upto);
+        if let Some(all) = flushed.map(|(_, all, _)| all).max() {
+            self.tree.sync_files(device, all);
         }
     }
 

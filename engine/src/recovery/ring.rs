@@ -1,12 +1,14 @@
 //! The journal files of a shard at start-up: making them, opening them, reading their headers.
 
-use super::{Files, RecoverError, check_owner, journal_dir};
+use super::{Files, RecoverError, check_owner, generations, journal_dir};
 use crate::canary::Canary;
 use crate::config::StoreConfig;
 use crate::io::buf::AppendBuf;
-use crate::io::{DiskOp, Done, FileClass, FileId, OpenHow};
+use crate::io::{DirEntry, DiskOp, FileClass, FileId, OpenHow};
 use crate::journal::{FILE_HEADER_BYTES, FileHeader, FrameHeader, JournalError};
 use crate::limits::BLOCK;
+use crate::names::is_journal_file;
+use crate::snapshot::SNAPSHOT_FILES;
 use crate::types::Lsn;
 
 /// Bytes of one zeroing write.
@@ -88,7 +90,8 @@ pub(super) fn open(
     grain: usize,
 ) -> Result<(StoreConfig, Ring), RecoverError> {
     let dir = journal_dir(cfg.generation, cfg.shard.0);
-    let names = existing(files, &dir)?;
+    let entries = generations::list(files, &dir)?;
+    let names = finished(&entries);
     let (mut cfg, fresh) = (cfg, names.is_empty());
     let numbered = names.iter().enumerate();
     if let Some((number, _)) = numbered
@@ -115,6 +118,7 @@ pub(super) fn open(
     }
     cfg.check(grain)?;
     if fresh {
+        remove_surplus(files, &dir, entries, cfg.journal_files)?;
         for number in 0..cfg.journal_files {
             make_file(files, &dir, number, cfg.journal_file_bytes)?;
         }
@@ -142,17 +146,35 @@ pub(super) fn open(
 
 /// Journal files by name, with their length. An unfinished set is made anew: nothing was ever written to it.
 pub(super) fn existing(files: &mut Files<'_>, dir: &str) -> Result<Vec<(String, u64)>, RecoverError> {
-    let Done::Listed(names) = files.one(dir, DiskOp::List { path: dir.to_owned() })? else {
-        return Ok(Vec::new());
-    };
-    let journal = |name: &str| name.len() == 3 && name.bytes().all(|b| b.is_ascii_digit());
-    let found: Vec<(String, u64)> = names
+    Ok(finished(&generations::list(files, dir)?))
+}
+
+fn finished(entries: &[DirEntry]) -> Vec<(String, u64)> {
+    let is_finished = entries
         .iter()
-        .filter(|n| journal(&n.name) && !n.is_dir)
-        .map(|n| (n.name.clone(), n.len))
-        .collect();
-    let finished = names.iter().any(|n| n.name.starts_with("checkpoint-"));
-    Ok(if finished { found } else { Vec::new() })
+        .any(|entry| SNAPSHOT_FILES.contains(&entry.name.as_str()));
+    entries
+        .iter()
+        .filter(|entry| is_finished && !entry.is_dir && is_journal_file(&entry.name))
+        .map(|entry| (entry.name.clone(), entry.len))
+        .collect()
+}
+
+/// Deletes the files of an unfinished ring that a new one of `count` files does not replace: they would pass for its own.
+fn remove_surplus(
+    files: &mut Files<'_>,
+    dir: &str,
+    mut entries: Vec<DirEntry>,
+    count: usize,
+) -> Result<(), RecoverError> {
+    entries.retain(|entry| {
+        entry
+            .name
+            .trim_end_matches(".tmp")
+            .parse()
+            .is_ok_and(|number: usize| number >= count)
+    });
+    generations::remove_shard_files(files, dir, &entries)
 }
 
 /// Makes one file: temporary name, zeroed, synced, renamed.

@@ -5,12 +5,15 @@
 //! shard gets a snapshot that carries all bytes which are in no segment yet, everything is synced, and only then the set
 //! is switched. A crash before the switch does it again from the untouched old generation.
 
-use super::{Files, RecoverError, grain, journal_dir, replay_shard, ring, set_dropped_aside};
+use super::{
+    Files, RecoverError, generations, grain, journal_dir, prepare_shard, replay_shard, ring,
+    set_dropped_aside,
+};
 use crate::append_times;
 use crate::canary::Canary;
 use crate::config::StoreConfig;
 use crate::io::buf::{AppendBuf, BufSlice};
-use crate::io::{Disk, DiskError, DiskOp, Done, FileClass, FileId, OpenHow};
+use crate::io::{Disk, DiskError, DiskOp, FileClass, FileId, OpenHow};
 use crate::limits::BLOCK;
 use crate::log::Log;
 use crate::meta::JournalSet;
@@ -38,6 +41,22 @@ pub fn open_set(
     shards: u16,
     now: Now,
 ) -> Result<JournalSet, RecoverError> {
+    let written_grain = grain(disk, template);
+    open_moved_set(disk, template, shards, written_grain, now)
+}
+
+/// Like [`open_set`], for journals that were written with `written_grain`, possibly on another device. If this disk has
+/// another grain, a new generation replaces them.
+///
+/// # Errors
+/// As for [`open_set`].
+pub fn open_moved_set(
+    disk: &mut dyn Disk,
+    template: &StoreConfig,
+    shards: u16,
+    written_grain: usize,
+    now: Now,
+) -> Result<JournalSet, RecoverError> {
     let mut files = Files {
         disk,
         ops: Ops::default(),
@@ -47,7 +66,7 @@ pub fn open_set(
     let Some(old) = found else {
         // The set is durable before its first journal is made: journals without a set are not a new directory, and
         // a term counted from one again would let frames of earlier lives pass for newer ones.
-        if !list(&mut files, "journal")?.is_empty() {
+        if generations::any_exists(&mut files)? {
             let what = format!("{JOURNAL_SET} is missing although there are journals; put it back");
             return Err(RecoverError::Damaged { shard: 0, what });
         }
@@ -74,12 +93,13 @@ pub fn open_set(
         ..old
     };
     write_set(&mut files, &set)?;
-    remove_other_generations(&mut files, set.generation)?;
+    generations::remove_others(&mut files, set.generation)?;
     let is_resized = template.resize_journal && has_other_size(&mut files, template, &old)?;
-    if old.shards == shards && !is_resized {
+    let is_usable = old.shards == shards && written_grain == grain(files.disk, template);
+    if is_usable && !is_resized {
         return Ok(set);
     }
-    match make_generation(&mut files, template, &set, shards, now) {
+    match make_generation(&mut files, template, &set, shards, written_grain, now) {
         Ok(new) => {
             // From here on no error may lead back to the old journals: what the disk holds is not known then.
             write_set(&mut files, &new)?;
@@ -89,14 +109,14 @@ pub fn open_set(
         Err(RecoverError::Disk {
             error: DiskError::NoSpace,
             ..
-        }) if old.shards == shards => {
+        }) if is_usable => {
             tracing::warn!(
                 "there is no space for journals of the new size beside the old ones, which stay in use"
             );
         }
         Err(error) => return Err(error),
     }
-    remove_other_generations(&mut files, set.generation)?;
+    generations::remove_others(&mut files, set.generation)?;
     Ok(set)
 }
 
@@ -195,6 +215,7 @@ fn make_generation(
     template: &StoreConfig,
     old: &JournalSet,
     shards: u16,
+    old_grain: usize,
     now: Now,
 ) -> Result<JournalSet, RecoverError> {
     let new = JournalSet {
@@ -209,8 +230,14 @@ fn make_generation(
         ..template.clone()
     };
     let mut parts: Vec<Vec<Log>> = (0..shards).map(|_| Vec::new()).collect();
+    let mut is_unfinished = false;
     for shard in 0..old.shards {
-        let (_, replayed, snapshots) = replay_shard(files, config(old, shard), now)?;
+        // Later generations are complete before they become current.
+        if !prepare_shard(files, &config(old, shard))? && old.generation == 1 {
+            is_unfinished = true;
+            continue;
+        }
+        let (_, replayed, snapshots) = replay_shard(files, config(old, shard), old_grain, now)?;
         let open = replayed
             .resume
             .files
@@ -229,6 +256,12 @@ fn make_generation(
             .try_for_each(|log| remove_stale_indexes(files, log))?;
         for log in replayed.logs {
             parts[usize::from(log.id.shard(shards).0)].push(log);
+        }
+    }
+    if is_unfinished && parts.iter().all(Vec::is_empty) {
+        // The set never served, and the new one may need its space.
+        for shard in 0..old.shards {
+            generations::discard_unused(files, &journal_dir(old.generation, shard))?;
         }
     }
     for (shard, logs) in parts.iter().enumerate() {
@@ -387,48 +420,5 @@ fn not_as_written(cfg: &StoreConfig, path: &str) -> RecoverError {
     RecoverError::Damaged {
         shard: cfg.shard.0,
         what: format!("{path} does not read as it was written; the journals before it are kept"),
-    }
-}
-
-/// Removes generations that are not current: left from before a switch, or from one that was not finished.
-fn remove_other_generations(files: &mut Files<'_>, current: u64) -> Result<(), RecoverError> {
-    for name in list(files, "journal")? {
-        if name.parse() == Ok(current) {
-            continue;
-        }
-        let generation = format!("journal/{name}");
-        for shard in list(files, &generation)? {
-            let dir = format!("{generation}/{shard}");
-            for file in list(files, &dir)? {
-                let path = format!("{dir}/{file}");
-                files.one(&path, DiskOp::Unlink { path: path.clone() })?;
-            }
-            files.one(&dir, DiskOp::RemoveDir { path: dir.clone() })?;
-        }
-        files.one(
-            &generation,
-            DiskOp::RemoveDir {
-                path: generation.clone(),
-            },
-        )?;
-    }
-    Ok(())
-}
-
-fn list(files: &mut Files<'_>, path: &str) -> Result<Vec<String>, RecoverError> {
-    match files
-        .disk
-        .run(vec![DiskOp::List {
-            path: path.to_owned(),
-        }])?
-        .pop()
-    {
-        Some(Ok(Done::Listed(names))) => Ok(names.into_iter().map(|n| n.name).collect()),
-        Some(Err(DiskError::NotFound)) | None => Ok(Vec::new()),
-        Some(Err(error)) => Err(RecoverError::Disk {
-            path: path.to_owned(),
-            error,
-        }),
-        Some(Ok(_)) => Ok(Vec::new()),
     }
 }

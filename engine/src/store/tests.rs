@@ -8,6 +8,7 @@ mod extents;
 mod faults;
 mod following;
 mod giving_up;
+mod layout;
 mod lifecycle;
 mod liveness;
 mod old_epochs;

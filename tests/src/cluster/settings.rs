@@ -75,7 +75,10 @@ impl Variety {
             );
             // Scenarios are timed for the usual lag; a shorter one is within the delays of a healthy network.
             if self.plan.scenario.is_none() {
-                flags.insert("replica.lag.time.max.ms", *self.rng.pick(&["700", "1000", "2000"]));
+                flags.insert(
+                    "replica.lag.time.max.ms",
+                    *self.rng.pick(&["700", "1000", "2000"]),
+                );
             }
         }
         let flags = flags

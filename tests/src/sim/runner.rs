@@ -66,6 +66,13 @@ impl Plan {
         }
     }
 
+    /// Whether the data directory spans several file systems, and every start looks for missing files. Takes no random
+    /// number, so that the recorded seeds keep their timelines.
+    #[must_use]
+    pub fn is_spread(&self) -> bool {
+        self.seed % 16 == 12
+    }
+
     /// A script without faults, crashed at a boundary.
     #[must_use]
     pub fn scripted(script: Script, crash_at: Option<(u64, Crash)>) -> Plan {
@@ -171,6 +178,9 @@ impl Runner {
             ..SimConfig::default()
         };
         let mut disk = SimDisk::new(rng.bits(), disk);
+        if plan.is_spread() {
+            disk.spread_over_file_systems();
+        }
         disk.stop_at(plan.crash_at.map(|(at, _)| at));
         let (config, shards) = match plan.script {
             Some(script) => (script::store_config(script), 1),
@@ -564,6 +574,9 @@ impl Runner {
                     disk = node.crash(self.crash_kind(), self.rng.bits());
                 }
                 Ok(mut node) => {
+                    if self.plan.is_spread() {
+                        node.call_all(|store, _, _| store.check_files());
+                    }
                     if self.plan.script.is_none() {
                         node.disk.stop_at(None);
                     }

@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::file::SimFile;
+use super::mounts;
+use crate::io::file_systems::Device;
 use crate::io::rng::Rng;
 use crate::io::{DirEntry, DiskError, FileClass};
 
@@ -62,6 +64,8 @@ pub(super) struct Tree {
     changes: Vec<Change>,
     /// The durable name of every inode that has one.
     promised: BTreeMap<Inode, Place>,
+    /// The device of every inode that is not on that of the root.
+    devices: BTreeMap<Inode, Device>,
     next: Inode,
 }
 
@@ -71,6 +75,7 @@ impl Tree {
             nodes: BTreeMap::from([(ROOT, Arc::new(Node::Directory(Directory::default())))]),
             changes: Vec::new(),
             promised: BTreeMap::new(),
+            devices: BTreeMap::new(),
             next: ROOT + 1,
         }
     }
@@ -149,8 +154,15 @@ impl Tree {
         named.into_iter().collect()
     }
 
-    fn add(&mut self, node: Node) -> Inode {
+    pub(super) fn device(&self, inode: Inode) -> Device {
+        self.devices.get(&inode).copied().unwrap_or(mounts::ROOT)
+    }
+
+    fn add(&mut self, node: Node, device: Device) -> Inode {
         let inode = self.next;
+        if device != mounts::ROOT {
+            self.devices.insert(inode, device);
+        }
         self.next += 1;
         self.nodes.insert(inode, Arc::new(node));
         inode
@@ -203,7 +215,7 @@ impl Tree {
                 Ok(inode)
             }
             None if create => {
-                let inode = self.add(Node::File(SimFile::new(class)));
+                let inode = self.add(Node::File(SimFile::new(class)), self.device(place.dir));
                 self.change(seq, inode, None, Some(place));
                 Ok(inode)
             }
@@ -211,12 +223,12 @@ impl Tree {
         }
     }
 
-    pub(super) fn make_dir(&mut self, seq: u64, path: &str) -> Result<(), DiskError> {
+    pub(super) fn make_dir(&mut self, seq: u64, path: &str, device: Device) -> Result<(), DiskError> {
         let place = self.place(path)?;
         if self.lookup(&place).is_some() {
             return Err(DiskError::Exists);
         }
-        let inode = self.add(Node::Directory(Directory::default()));
+        let inode = self.add(Node::Directory(Directory::default()), device);
         self.change(seq, inode, None, Some(place));
         Ok(())
     }
@@ -298,27 +310,37 @@ impl Tree {
         Ok(())
     }
 
-    /// Promises all names up to `upto`.
-    pub(super) fn sync_names(&mut self, upto: u64) {
-        self.commit(|change| change.seq <= upto);
+    /// Promises all names on `device` up to `upto`.
+    pub(super) fn sync_names(&mut self, device: Device, upto: u64) {
+        let is_due = |change: &Change| {
+            let mut places = change.from.iter().chain(&change.to);
+            change.seq <= upto && places.any(|place| self.device(place.dir) == device)
+        };
+        let due: Vec<bool> = self.changes.iter().map(is_due).collect();
+        let mut due = due.into_iter();
+        self.commit(|_| due.next().unwrap_or(false));
     }
 
-    /// Promises what all files had up to a change.
-    pub(super) fn sync_files(&mut self, upto: u64) {
-        self.each_file(|file| file.sync(upto));
+    /// Promises what all files on `device` had up to a change.
+    pub(super) fn sync_files(&mut self, device: Device, upto: u64) {
+        self.each_file(|on, file| {
+            if on == device {
+                file.sync(upto);
+            }
+        });
     }
 
     /// A failed sync of everything: see [`SimFile::sync_failed`]; names stay unpromised.
     pub(super) fn sync_all_failed(&mut self, upto: u64, evict: bool, rng: &mut Rng) {
-        self.each_file(|file| file.sync_failed(upto, evict, rng));
+        self.each_file(|_, file| file.sync_failed(upto, evict, rng));
     }
 
-    fn each_file(&mut self, mut f: impl FnMut(&mut SimFile)) {
-        for node in self.nodes.values_mut() {
+    fn each_file(&mut self, mut f: impl FnMut(Device, &mut SimFile)) {
+        for (inode, node) in &mut self.nodes {
             if matches!(node.as_ref(), Node::File(_))
                 && let Node::File(file) = Arc::make_mut(node)
             {
-                f(file);
+                f(self.devices.get(inode).copied().unwrap_or(mounts::ROOT), file);
             }
         }
     }
@@ -359,6 +381,7 @@ impl Tree {
             alive.extend(places.into_iter().flatten().map(|place| place.dir));
         }
         self.nodes.retain(|inode, _| alive.contains(inode));
+        self.devices.retain(|inode, _| alive.contains(inode));
         self.promised.retain(|inode, _| alive.contains(inode));
     }
 

@@ -2,11 +2,11 @@
 //!
 //! Invariants: a flight owns its buffers, paths and descriptors until its final completion. A write continues after
 //! a short write with the rest of the same bytes at the same place; EINTR and EAGAIN are tried again a bounded number
-//! of times; every other error of a write and any error of a sync is final (D1). Paths never leave the data directory.
+//! of times; every other error of a write and any error of a sync is final (D1). Only links lead out of the data directory.
 //! With an [`Injector`] some operations are struck by faults as they enter (`inject`); without one nothing is asked.
 
 use std::borrow::Cow;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::ffi::CString;
 use std::hash::{BuildHasherDefault, Hasher};
 use std::os::fd::{AsRawFd, FromRawFd, IntoRawFd, OwnedFd, RawFd};
@@ -14,15 +14,19 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use io_uring::{opcode, squeue, types};
+use rustix::fs::fstat;
 
 use super::RingConfig;
-use super::helper::{Helper, SharedSyncs, Work, duplicate};
+use super::helper::{Helper, Work, duplicate};
 use super::inject::{self, Injector, Strike};
-use super::ring::{Kind, Ring, Tag, last_errno};
+use super::ring::{Kind, Ring, Tag};
 use super::slab::{Key, Slab};
+use super::syncs::SharedSyncs;
 use crate::io::buf::{AppendBuf, BufSlice};
 use crate::io::fault::FaultKind;
+use crate::io::file_systems::{Device, directory_used_by};
 use crate::io::{Completion, DiskError, DiskOp, Done, FileClass, FileId, OpId, OpenHow};
+use crate::removal::DELETE_SUFFIX;
 
 /// Longest vector one write takes (UIO_MAXIOV); longer ones continue like short writes.
 const MAX_IOVECS: usize = 1024;
@@ -46,6 +50,11 @@ pub(super) fn disk_error(errno: i32) -> DiskError {
         libc::EMFILE | libc::ENFILE => DiskError::TooManyFiles,
         _ => DiskError::Io(errno),
     }
+}
+
+/// The same for the error of a library call.
+pub(super) fn io_error(error: impl Into<std::io::Error>) -> DiskError {
+    disk_error(error.into().raw_os_error().unwrap_or(libc::EIO))
 }
 
 /// File ids are small numbers of the core's choice: one multiplication spreads them.
@@ -73,6 +82,8 @@ struct OpenFile {
     fd: Rc<OwnedFd>,
     class: FileClass,
     direct: bool,
+    /// Our name awaits deletion, but the file has another one, in a backup for instance: it must not be shrunk.
+    outlives_deletion: bool,
     /// Its name, for fault plans; `None` when there are none.
     path: Option<Rc<str>>,
 }
@@ -119,6 +130,8 @@ enum Step {
         path: CString,
         how: OpenHow,
         direct: bool,
+        /// The first attempt found a symbolic link.
+        is_link: bool,
     },
     Close(RawFd),
     Write(WriteFlight),
@@ -167,6 +180,8 @@ pub(super) struct DiskDriver {
     depth: usize,
     helper: Helper,
     syncs: Arc<SharedSyncs>,
+    /// Directories used since the last [`DiskOp::SyncAll`], which looks up their file systems on the helper thread.
+    directories: BTreeSet<String>,
     /// Ended without the ring's help; delivered by the next turn.
     ready: VecDeque<Completion>,
     direct_refused: bool,
@@ -186,6 +201,7 @@ impl DiskDriver {
             depth: cfg.disk_depth.max(1),
             helper: Helper::new()?,
             syncs: Arc::clone(&cfg.syncs),
+            directories: BTreeSet::new(),
             ready: VecDeque::new(),
             direct_refused: cfg.plain,
             plain: cfg.plain,
@@ -357,11 +373,19 @@ impl DiskDriver {
     }
 
     fn begin(&mut self, ring: &mut Ring, op: OpId, disk_op: DiskOp) {
+        let directory = directory_used_by(&disk_op).filter(|path| file_path(path).is_ok());
+        self.directories.extend(directory.map(str::to_owned));
         let started = match disk_op {
             // It needs no descriptor of its own: a sync must not fail because there is none left.
             DiskOp::SyncAll => {
                 let syncs = Arc::clone(&self.syncs);
-                self.start_helper(op, |root| Ok(Work::SyncFs(Arc::clone(root), syncs)))
+                let directories = std::mem::take(&mut self.directories);
+                self.start_helper(op, |root| Ok(Work::SyncFs(Arc::clone(root), syncs, directories)))
+            }
+            DiskOp::Resize { file, .. }
+                if self.files.get(&file).is_some_and(|open| open.outlives_deletion) =>
+            {
+                Err(DiskError::Io(libc::EMLINK))
             }
             DiskOp::List { path } => self.start_helper(op, |root| {
                 Ok(Work::List(Arc::clone(root), directory_path(&path)?))
@@ -411,6 +435,7 @@ impl DiskDriver {
                     path: file_path(&path)?,
                     how,
                     direct: wants_direct(how.class) && !self.plain,
+                    is_link: false,
                 }
             }
             DiskOp::Close { file } => Step::Close(self.take_file(file)?),
@@ -514,6 +539,14 @@ impl DiskDriver {
             }
             _ => match &mut flight.step {
                 Step::Open { .. } => self.opened(key, result),
+                Step::Rename(from, to) if result == Err(libc::EBUSY) => {
+                    let work = Work::Vacate(Arc::clone(&self.root), from.clone(), to.clone());
+                    flight.step = Step::Helper;
+                    match self.helper.run(key, work) {
+                        Ok(()) => return None,
+                        Err(error) => Next::End(Err(error)),
+                    }
+                }
                 Step::OpenDir(_) => opened_dir(&mut flight.step, result),
                 Step::Write(write) => write.advance(result),
                 Step::Read(read) => read.advance(result),
@@ -595,6 +628,7 @@ impl DiskDriver {
                     path,
                     how,
                     direct,
+                    is_link,
                 },
             ..
         }) = self.flights.get_mut(key)
@@ -609,17 +643,32 @@ impl DiskDriver {
                 self.direct_refused = true;
                 return Next::Step;
             }
+            Err(libc::ELOOP) if !*is_link => {
+                *is_link = true;
+                return Next::Step;
+            }
+            Err(libc::ENOENT) if *is_link => return Next::End(Err(DiskError::DANGLING_LINK)),
             Err(errno) => return Next::End(Err(disk_error(errno))),
         };
-        let len = match file_len(&fd) {
-            Ok(len) => len,
-            Err(errno) => return Next::End(Err(disk_error(errno))),
+        let stat = match fstat(&fd) {
+            Ok(stat) => stat,
+            Err(errno) => return Next::End(Err(io_error(errno))),
         };
+        let path = path.to_string_lossy();
+        let is_deleted = path.contains(DELETE_SUFFIX);
+        if how.write
+            && !is_deleted
+            && let Err(error) = self.syncs.add_file(&self.root, &path, &fd, Device(stat.st_dev))
+        {
+            return Next::End(Err(io_error(error)));
+        }
+        let len = u64::try_from(stat.st_size).unwrap_or(0);
         let open = OpenFile {
             fd: Rc::new(fd),
             class: how.class,
             direct: *direct,
-            path: self.faults.as_ref().map(|_| Rc::from(path.to_string_lossy())),
+            outlives_deletion: is_deleted && (*is_link || stat.st_nlink > 1),
+            path: self.faults.as_ref().map(|_| Rc::from(path)),
         };
         // An open of the same id may have overtaken this one; the core never does that, so the newer file wins.
         self.files.insert(*file, open);
@@ -744,7 +793,7 @@ impl ReadFlight {
     /// Whether the file ends where the read stopped. Spares a read after every last block; an error says no, and the
     /// next read meets it.
     fn at_end(&self) -> bool {
-        file_len(&self.fd).is_ok_and(|len| self.pos + self.got as u64 >= len)
+        fstat(&*self.fd).is_ok_and(|stat| self.pos + self.got as u64 >= stat.st_size as u64)
     }
 }
 
@@ -810,9 +859,13 @@ fn entry_of(root: types::Fd, step: &mut Step) -> squeue::Entry {
     let fd = |fd: &OwnedFd| types::Fd(fd.as_raw_fd());
     match step {
         Step::Open {
-            path, how, direct, ..
+            path,
+            how,
+            direct,
+            is_link,
+            ..
         } => opcode::OpenAt::new(root, path.as_ptr())
-            .flags(open_flags(*how, *direct))
+            .flags(open_flags(*how, *direct, *is_link))
             .mode(FILE_MODE)
             .build(),
         // On a worker: the last close of an unlinked file frees its blocks.
@@ -846,10 +899,14 @@ fn wants_direct(class: FileClass) -> bool {
     }
 }
 
-fn open_flags(how: OpenHow, direct: bool) -> i32 {
+fn open_flags(how: OpenHow, direct: bool, is_link: bool) -> i32 {
     let mut flags = libc::O_CLOEXEC;
     flags |= if how.write { libc::O_RDWR } else { libc::O_RDONLY };
-    if how.create {
+    if !is_link {
+        flags |= libc::O_NOFOLLOW;
+    }
+    // The target of a dangling link may be on a disk that is not mounted; a new file would vanish under the mount.
+    if how.create && !is_link {
         flags |= libc::O_CREAT;
     }
     if direct {
@@ -859,18 +916,6 @@ fn open_flags(how: OpenHow, direct: bool) -> i32 {
         flags |= libc::O_DSYNC;
     }
     flags
-}
-
-fn file_len(fd: &OwnedFd) -> Result<u64, i32> {
-    // SAFETY: all-zero is a valid `stat`, which lives across the call.
-    let (result, stat) = unsafe {
-        let mut stat: libc::stat = std::mem::zeroed();
-        (libc::fstat(fd.as_raw_fd(), &raw mut stat), stat)
-    };
-    if result < 0 {
-        return Err(last_errno());
-    }
-    Ok(u64::try_from(stat.st_size).unwrap_or(0))
 }
 
 /// A path below the data directory, or EINVAL.

@@ -10,6 +10,7 @@
 #![allow(unsafe_code)]
 
 mod clock;
+mod directory;
 mod disk;
 mod helper;
 mod inject;
@@ -18,6 +19,7 @@ mod recv_buffers;
 mod ring;
 mod slab;
 mod socket;
+mod syncs;
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -32,14 +34,15 @@ use io_uring::{opcode, types};
 use thiserror::Error;
 
 pub use clock::now;
-pub use helper::SharedSyncs;
 pub(super) use helper::eventfd;
 pub use inject::{CLASS_ROWS, FiredCounts, Injector};
 pub use ring::{RingFeatures, RingStats};
+pub use syncs::SharedSyncs;
 
 use super::mailbox::{self, Endpoint};
 use super::probe;
 use super::{Completion, Disk, DiskError, DiskGone, DiskOp, Done, NetEvent, NetOp, OpId};
+use crate::names;
 use crate::types::Now;
 use disk::DiskDriver;
 use net::NetDriver;
@@ -227,6 +230,12 @@ impl Reactor {
         };
         let root = OwnedFd::from(File::open(&cfg.data_dir).map_err(data_dir)?);
         let grain = probe::block_sizes(&cfg.data_dir).map_err(data_dir)?.grain();
+        // The journal may be on a device with larger blocks; a missing one will be made on this device.
+        let grain = probe::directory_grain(&cfg.data_dir.join(names::JOURNAL))
+            .map_or(grain, |journal| journal.max(grain));
+        cfg.syncs
+            .add_directory(&root, ".")
+            .map_err(|errno| data_dir(errno.into()))?;
         let mut ring = Ring::new(cfg)?;
         let disk = DiskDriver::new(root, grain, cfg).map_err(|errno| RingError::Resource {
             what: "eventfd",

@@ -1,0 +1,133 @@
+//! Syncs every file system that the shards of a data directory use.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use rustix::fs::{AtFlags, Mode, OFlags, fstat, openat, statat};
+use rustix::io::Errno;
+
+use super::directory;
+use super::disk::io_error;
+use crate::io::file_systems::{Device, FileSystems, parent};
+use crate::io::{DiskError, Done};
+
+/// A descriptor on a file system, and the path through which that was first reached.
+#[derive(Debug)]
+struct Handle {
+    file: File,
+    path: String,
+}
+
+impl Handle {
+    fn new(fd: OwnedFd, path: &str) -> Arc<Handle> {
+        Arc::new(Handle {
+            file: fd.into(),
+            path: path.to_owned(),
+        })
+    }
+}
+
+/// Syncs of the file systems on which several shards have files. What a failed one covered is lost to all of them, and the
+/// next one succeeds without it: so none succeeds any more.
+#[derive(Debug, Default)]
+pub struct SharedSyncs {
+    /// One at a time: else another one could succeed before the failure is known.
+    turn: Mutex<()>,
+    failed: AtomicBool,
+    /// Never locked during a system call: shards take this lock.
+    in_use: Mutex<FileSystems<Arc<Handle>>>,
+}
+
+impl SharedSyncs {
+    /// A sync failed.
+    pub(super) fn fail(&self) {
+        self.failed.store(true, Ordering::SeqCst);
+    }
+
+    fn in_use(&self) -> MutexGuard<'_, FileSystems<Arc<Handle>>> {
+        self.in_use.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Registers the file system of `file`, which was opened for writing at `path` below `root`.
+    pub(super) fn add_file(
+        &self,
+        root: &OwnedFd,
+        path: &str,
+        file: &OwnedFd,
+        device: Device,
+    ) -> io::Result<()> {
+        if self.in_use().is_written(device) {
+            return Ok(());
+        }
+        // An empty anonymous file where possible: holding `file` would keep its blocks after its deletion.
+        let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
+        let fd = match openat(root, parent(path), flags, Mode::RUSR | Mode::WUSR) {
+            Ok(anonymous) if Device(fstat(&anonymous)?.st_dev) == device => anonymous,
+            _ => file.try_clone()?,
+        };
+        self.in_use().add_file(device, Handle::new(fd, path));
+        Ok(())
+    }
+
+    /// Registers the file system of the directory at `path` below `root`.
+    pub(super) fn add_directory(&self, root: &OwnedFd, path: &str) -> Result<(), Errno> {
+        let device = Device(statat(root, path, AtFlags::empty())?.st_dev);
+        if !self.in_use().contains(device) {
+            let handle = Handle::new(directory::open(root, path)?, path);
+            self.in_use().add_directory(device, handle);
+        }
+        Ok(())
+    }
+
+    /// Syncs all file systems in use, including those of `directories`.
+    pub(super) fn run(&self, root: &OwnedFd, directories: &BTreeSet<String>) -> Result<Done, DiskError> {
+        let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        self.add_directories(root, directories)?;
+        let in_use = self.in_use().clone();
+        for handle in in_use.to_sync() {
+            rustix::fs::syncfs(&handle.file).map_err(|errno| self.failed_at(&handle.path, errno.into()))?;
+        }
+        for handle in in_use.to_flush() {
+            handle
+                .file
+                .sync_data()
+                .map_err(|error| self.failed_at(&handle.path, error))?;
+        }
+        match self.failed.load(Ordering::SeqCst) {
+            true => Err(DiskError::Io(libc::EIO)),
+            false => Ok(Done::Ok),
+        }
+    }
+
+    fn add_directories(&self, root: &OwnedFd, directories: &BTreeSet<String>) -> Result<(), DiskError> {
+        let mut lacks_descriptors = false;
+        for path in directories {
+            match self.add_directory(root, path) {
+                // Deleted since, or the operation could not reach it either.
+                Ok(()) | Err(Errno::NOENT | Errno::NOTDIR | Errno::ACCESS | Errno::LOOP) => {}
+                Err(Errno::MFILE | Errno::NFILE) => lacks_descriptors = true,
+                Err(errno) => return Err(self.failed_at(path, errno.into())),
+            }
+        }
+        if lacks_descriptors {
+            // A failure would fence every shard; sync(2) needs no descriptor.
+            rustix::fs::sync();
+        }
+        Ok(())
+    }
+
+    fn failed_at(&self, path: &str, error: io::Error) -> DiskError {
+        self.fail();
+        tracing::error!(
+            path,
+            %error,
+            "syncing the file system of this path failed; a write error of any program on it has this effect. Check the \
+             kernel log, then restart the broker to replay the journal"
+        );
+        io_error(error)
+    }
+}

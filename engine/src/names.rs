@@ -1,0 +1,100 @@
+//! The names that the engine creates in a data directory. Any other name belongs to somebody else: it is never read,
+//! followed or deleted.
+
+use crate::refill;
+use crate::removal::DELETE_SUFFIX;
+use crate::snapshot::SNAPSHOT_FILES;
+use crate::types::{Offset, PartitionId};
+
+/// Directory of the journals: `journal/<generation>/<shard>/`.
+pub const JOURNAL: &str = "journal";
+/// Directory of the partitions: `logs/<topic id>-<partition>/`.
+pub const LOGS: &str = "logs";
+
+/// The number of a generation or shard directory.
+#[must_use]
+pub fn number(name: &str) -> Option<u64> {
+    name.parse()
+        .ok()
+        .filter(|number: &u64| number.to_string() == name)
+}
+
+/// Whether `name` is a journal file, finished or not, or a snapshot.
+#[must_use]
+pub fn is_shard_file(name: &str) -> bool {
+    is_journal_file(name.strip_suffix(".tmp").unwrap_or(name)) || SNAPSHOT_FILES.contains(&name)
+}
+
+/// Whether `name` is a finished journal file.
+#[must_use]
+pub fn is_journal_file(name: &str) -> bool {
+    is_digits(name, 3)
+}
+
+/// Whether `name` is the directory of a partition, live or awaiting deletion.
+#[must_use]
+pub fn is_partition_dir(name: &str) -> bool {
+    PartitionId::parse_dir_name(deleted_from(name).unwrap_or(name)).is_some()
+}
+
+/// Whether `name` is a file of a partition, live or awaiting deletion.
+#[must_use]
+pub fn is_partition_file(name: &str) -> bool {
+    let name = deleted_from(name).unwrap_or(name);
+    ["partition.meta", "leader-epoch-checkpoint"].contains(&name)
+        || ["log", "index", "producers", refill::EXTENSION]
+            .iter()
+            .any(|extension| segment_base(name, extension).is_some())
+}
+
+/// Whether the engine gives `name` to a directory.
+#[must_use]
+pub fn is_directory(name: &str) -> bool {
+    [JOURNAL, LOGS].contains(&name) || number(name).is_some() || is_partition_dir(name)
+}
+
+/// The original of a name that awaits deletion: `<original>.<term>.<number>-delete`.
+pub(crate) fn deleted_from(name: &str) -> Option<&str> {
+    let (rest, unique) = name.strip_suffix(DELETE_SUFFIX)?.rsplit_once('.')?;
+    let (original, term) = rest.rsplit_once('.')?;
+    number(unique).and(number(term)).map(|_| original)
+}
+
+/// Base offset of a file named `<20 digits>.<extension>`.
+pub(crate) fn segment_base(name: &str, extension: &str) -> Option<Offset> {
+    let digits = name.strip_suffix(extension)?.strip_suffix('.')?;
+    digits.parse().ok().filter(|_| is_digits(digits, 20)).map(Offset)
+}
+
+fn is_digits(text: &str, count: usize) -> bool {
+    text.len() == count && text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn similar_names_are_not_ours() {
+        let dir = PartitionId::default().dir_name();
+        type Check = fn(&str) -> bool;
+        let ours: [(&str, Check); 7] = [
+            ("00000000000000000007.log", is_partition_file),
+            ("00000000000000000007.index.3.12-delete", is_partition_file),
+            (&dir, is_partition_dir),
+            (&format!("{dir}.3.0-delete"), is_partition_dir),
+            ("007.tmp", is_shard_file),
+            ("checkpoint-a", is_shard_file),
+            ("12", is_directory),
+        ];
+        for (name, is_ours) in ours {
+            assert!(is_ours(name), "{name}");
+            for suffix in ["~", ".bak", "-delete", ".do.not-delete", "\u{fffd}"] {
+                assert!(!is_ours(&format!("{name}{suffix}")), "{name}{suffix}");
+            }
+            for prefix in [".", "+", "0"] {
+                assert!(!is_ours(&format!("{prefix}{name}")), "{prefix}{name}");
+            }
+        }
+    }
+}
