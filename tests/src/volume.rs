@@ -128,6 +128,17 @@ impl Volume {
         }
     }
 
+    /// Mounts it at `path` instead, which is created.
+    ///
+    /// # Panics
+    /// When it cannot be mounted.
+    pub fn move_to(&mut self, path: &Path) {
+        self.unmount();
+        fs::create_dir_all(path).expect("the scratch folder is writable");
+        self.mount = path.to_owned();
+        self.mount();
+    }
+
     /// Cuts the power: from now on the file system passes nothing on, its log included, and fails every operation.
     /// What reached the device stays there; what was only in memory is gone with the next [`Volume::unmount`].
     ///

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use super::{Cores, Draft, HostPort, MetadataChoice, topic};
@@ -31,7 +31,9 @@ keys! {
         |d, v| put(&mut d.config.node_id, number(v, 0, i32::MAX as u64)? as u32);
     "log.dirs", "The data directory.",
         |d, v| put(&mut d.data_dir, Some(directory(v)?));
-    "shard.cores", "Cores that carry shards: a count (4) or a list (0,2-5 or 3-3). Default: all.",
+    "log.journal.dir", "Directory of the journal, usually on a faster device. A start moves the journal there and links to it. Default: where it is.",
+        |_, v| directory(v).map(drop);
+    "shard.cores", "Cores that carry shards: a count (4) or a list (0,2-5 or 3-3). Default: as many as the CPU quota and the memory limit allow.",
         |d, v| put(&mut d.config.cores, cores(v)?);
     "listeners", "Addresses to listen on: NATIVE://HOST:PORT,KAFKA://HOST:PORT,ADMIN://HOST:PORT,CONTROLLER://HOST:PORT. KAFKA://off serves no Kafka clients. The last is for brokers of the same cluster.",
         set_listeners;
@@ -107,9 +109,9 @@ keys! {
         |d, v| topic::set_default(&mut d.config.topic_defaults, "unclean.leader.election.enable", v);
     "log.durability", "Default of durability: sync, or memory (acknowledged before it is synced).",
         |d, v| topic::set_default(&mut d.config.topic_defaults, "durability", v);
-    "log.journal.bytes", "Journal of one shard, in bytes. Default: 1 GiB, or half of log.memory.bytes where that is less, but at least 64 MiB.",
+    "log.journal.bytes", "Journal of one shard, in bytes. Default: 1 GiB, or half of log.memory.bytes where that is less, less on a small disk, but at least 64 MiB.",
         |d, v| put(&mut d.config.journal_bytes, Some(number(v, 4 << 20, 1 << 40)?));
-    "log.memory.bytes", "Memory of one shard for records not yet in segments and for recent ones. Default: 1 GiB, and a quarter more in bursts.",
+    "log.memory.bytes", "Memory of one shard for records not yet in segments and for recent ones. Default: 1 GiB, and a quarter more in bursts; all shards take at most half of the memory limit.",
         |d, v| put(&mut d.config.memory_bytes, Some(number(v, 1 << 20, 1 << 40)?));
     "log.burst.bytes", "Bytes of large batches that take the journal before load counts as lasting. Default: chosen by the engine.",
         |d, v| put(&mut d.config.burst_bytes, Some(number(v, 0, 1 << 40)?));
@@ -185,6 +187,13 @@ fn times(text: &str, factor: i64) -> Result<String, String> {
     }
     let scaled = value.checked_mul(factor).ok_or("the number is too large")?;
     Ok(scaled.to_string())
+}
+
+impl super::Config {
+    /// `log.journal.dir`.
+    pub(crate) fn journal_dir(&self) -> Option<&Path> {
+        self.given.get("log.journal.dir").map(Path::new)
+    }
 }
 
 fn directory(text: &str) -> Result<PathBuf, String> {

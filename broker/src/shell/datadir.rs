@@ -1,7 +1,8 @@
 //! The data directory: one process at a time, the right node, the right cluster, the right format.
 //!
 //! The lock is an flock of the file `lock`, so it ends with the process however it ends. `node.meta` says whose
-//! directory this is; a directory that holds anything else's data is refused, never adopted. The file `reserve` keeps
+//! directory this is; another node's data is refused, never adopted, and other files are left alone.
+//! The file `reserve` keeps
 //! room that nobody else takes, so that a node also starts on a full disk.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -16,13 +17,15 @@ use ringfence_engine::recovery::JOURNAL_SET;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use thiserror::Error;
 
+use super::layout;
+
 /// A process that was just killed holds its lock until the kernel is done with it.
 const LOCK_TRIES: u32 = 20;
 const LOCK_PAUSE: Duration = Duration::from_millis(100);
 
 const LOCK: &str = "lock";
-const NODE_META: &str = "node.meta";
-const METADATA: &str = "metadata.redb";
+pub(super) const NODE_META: &str = "node.meta";
+pub(super) const METADATA: &str = "metadata.redb";
 const RESERVE: &str = "reserve";
 
 /// What a start writes before anybody can be refused anything: the probe's files, a new journal set, the metadata's
@@ -57,8 +60,7 @@ pub enum DataDirError {
     #[error("{path} belongs to another cluster than its directory; put the matching file back")]
     OtherCluster { path: PathBuf },
     #[error(
-        "{path} holds '{name}', which is not ringfence's, and no data of a node; name an empty directory, or one that does \
-         not exist"
+        "{path} holds '{name}', which is not ringfence's and would be overwritten; move it away, or name an empty directory"
     )]
     NotOurs { path: PathBuf, name: String },
     #[error("{path} is missing although the directory holds data; put it back, or name another --data-dir")]
@@ -97,13 +99,8 @@ impl DataDir {
             .write(true)
             .open(&file)
             .map_err(io_error("cannot open", &file))?;
-        for attempt in 0.. {
-            match lock.try_lock() {
-                Ok(()) => break,
-                Err(TryLockError::WouldBlock) if attempt < LOCK_TRIES => thread::sleep(LOCK_PAUSE),
-                Err(TryLockError::WouldBlock) => return Err(DataDirError::InUse { path }),
-                Err(TryLockError::Error(source)) => return Err(io_error("cannot lock", &file)(source)),
-            }
+        if !try_lock(&lock).map_err(io_error("cannot lock", &file))? {
+            return Err(DataDirError::InUse { path });
         }
         let data = DataDir { path, _lock: lock };
         data.release_reserve();
@@ -116,7 +113,7 @@ impl DataDir {
         let Ok(file) = File::options().write(true).open(self.path.join(RESERVE)) else {
             return; // A new directory, or one that never had room for it.
         };
-        if free >= RESERVE_BYTES {
+        if free >= RESERVE_BYTES || !self.has_identity() {
             return;
         }
         // Cut, not removed: XFS frees the blocks of a removed file some time later.
@@ -178,14 +175,11 @@ impl DataDir {
     /// When it is another node's or another format's, damaged, or holds data of no one.
     pub fn identity(&self, node: u32) -> Result<Option<NodeMeta>, DataDirError> {
         let Some(meta) = self.read(NODE_META, NodeMeta::decode)? else {
-            return match ["journal", "logs", JOURNAL_SET]
-                .iter()
-                .any(|name| self.path.join(name).exists())
-            {
+            return match self.path.join(JOURNAL_SET).exists() || layout::holds_records(&self.path) {
                 true => Err(DataDirError::Missing {
                     path: self.path.join(NODE_META),
                 }),
-                false => self.check_empty().map(|()| None),
+                false => self.check_unused().map(|()| None),
             };
         };
         if meta.node_id != node {
@@ -203,28 +197,25 @@ impl DataDir {
         Ok(Some(meta))
     }
 
-    /// A directory without an identity is taken only when there is nothing in it but what an interrupted first start left,
-    /// or a file system's own.
-    fn check_empty(&self) -> Result<(), DataDirError> {
-        let read = io_error("cannot read", &self.path);
-        let names = fs::read_dir(&self.path).and_then(|entries| {
-            entries
-                .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
-                .collect::<io::Result<Vec<String>>>()
-        });
-        let ours = |name: &str| {
-            [LOCK, RESERVE, "lost+found"].contains(&name)
-                || ["metadata.", NODE_META, "."]
-                    .iter()
-                    .any(|start| name.starts_with(start))
-        };
-        match names.map_err(read)?.into_iter().find(|name| !ours(name)) {
-            Some(name) => Err(DataDirError::NotOurs {
+    pub(super) fn has_identity(&self) -> bool {
+        self.path.join(NODE_META).exists()
+    }
+
+    /// The reserve is made after the identity, so in a new directory a file of that name and another size is somebody else's.
+    fn check_unused(&self) -> Result<(), DataDirError> {
+        if self
+            .path
+            .join(RESERVE)
+            .metadata()
+            .is_ok_and(|file| ![0, RESERVE_BYTES].contains(&file.len()))
+        {
+            return Err(DataDirError::NotOurs {
                 path: self.path.clone(),
-                name,
-            }),
-            None => Ok(()),
+                name: RESERVE.to_owned(),
+            });
         }
+        tracing::info!(path = %self.path.display(), "no node has used this directory; it starts without topics");
+        Ok(())
     }
 
     /// Marks a new directory as this node's.
@@ -232,7 +223,7 @@ impl DataDir {
     /// # Errors
     /// When it cannot be written.
     pub fn set_identity(&self, meta: &NodeMeta) -> Result<(), DataDirError> {
-        self.replace(NODE_META, &meta.encode())
+        replace(&self.path, NODE_META, &meta.encode())
     }
 
     /// The metadata file does not match the directory.
@@ -271,32 +262,47 @@ impl DataDir {
             Err(source) => Err(DataDirError::Damaged { path, source }),
         }
     }
-
-    /// Temp, fsync, rename, fsync of the directory (D4).
-    fn replace(&self, name: &str, bytes: &[u8]) -> Result<(), DataDirError> {
-        let path = self.path.join(name);
-        let temp = self.path.join(format!("{name}.tmp"));
-        let write = || -> io::Result<()> {
-            let mut file = File::create(&temp)?;
-            file.write_all(bytes)?;
-            file.sync_all()?;
-            fs::rename(&temp, &path)?;
-            File::open(&self.path)?.sync_all()
-        };
-        write().map_err(io_error("cannot write", &path))
-    }
 }
 
-fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DataDirError {
+/// Temp, fsync, rename, fsync of the directory (D4).
+pub(super) fn replace(dir: &Path, name: &str, bytes: &[u8]) -> Result<(), DataDirError> {
+    let path = dir.join(name);
+    let temp = dir.join(format!("{name}.tmp"));
+    let write = || -> io::Result<()> {
+        let mut file = File::create(&temp)?;
+        file.write_all(bytes)?;
+        file.sync_all()?;
+        fs::rename(&temp, &path)?;
+        File::open(dir)?.sync_all()
+    };
+    write().map_err(io_error("cannot write", &path))
+}
+
+/// Locks `file` until it is closed; false if another process keeps the lock.
+pub(super) fn try_lock(file: &File) -> io::Result<bool> {
+    for _ in 0..=LOCK_TRIES {
+        match file.try_lock() {
+            Ok(()) => return Ok(true),
+            Err(TryLockError::WouldBlock) => thread::sleep(LOCK_PAUSE),
+            Err(TryLockError::Error(error)) => return Err(error),
+        }
+    }
+    Ok(false)
+}
+
+pub(super) fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DataDirError {
     let path = path.to_path_buf();
     move |source| DataDirError::Io { what, path, source }
 }
 
 /// Makes `path` and its missing parents; each new name is synced in its parent.
-fn make_dirs(path: &Path) -> Result<(), DataDirError> {
+pub(super) fn make_dirs(path: &Path) -> Result<(), DataDirError> {
     if path.is_dir() {
         return Ok(());
     }
+    layout::refuse_dangling(path)
+        .map_err(io::Error::other)
+        .map_err(io_error("cannot use", path))?;
     let parent = match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
@@ -335,16 +341,22 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_with_other_files_is_not_taken() {
+    fn only_a_file_that_would_be_overwritten_stops_a_first_start() {
         let dir = tempfile::tempdir().unwrap();
-        for ours in [LOCK, "metadata.redb.tmp", "lost+found", ".probe-1-2"] {
-            fs::write(dir.path().join(ours), b"").unwrap();
+        for name in [
+            LOCK,
+            "thesis.tex",
+            "metadata.redb.tmp",
+            "lost+found",
+            ".probe-1-2",
+        ] {
+            fs::write(dir.path().join(name), b"").unwrap();
         }
         let data = DataDir::open(dir.path()).unwrap();
         assert_eq!(data.identity(1).unwrap(), None);
-        fs::write(dir.path().join("thesis.tex"), b"x").unwrap();
+        fs::write(dir.path().join(RESERVE), b"x").unwrap();
         let error = data.identity(1).unwrap_err();
-        assert!(error.to_string().contains("thesis.tex"), "{error}");
+        assert!(error.to_string().contains(RESERVE), "{error}");
         data.set_identity(&meta(1)).unwrap();
         assert_eq!(
             data.identity(1).unwrap(),
@@ -388,7 +400,8 @@ mod tests {
         fs::write(&path, &bytes).unwrap();
         assert!(data.identity(7).is_err());
         fs::remove_file(&path).unwrap();
-        fs::create_dir(dir.path().join("logs")).unwrap();
+        let partition = ringfence_engine::types::PartitionId::default();
+        fs::create_dir_all(dir.path().join(format!("logs/{partition}"))).unwrap();
         assert!(matches!(data.identity(7), Err(DataDirError::Missing { .. })));
     }
 }

@@ -404,15 +404,24 @@ struct SpaceFigures(Arc<DiskSpace>);
 
 impl Collector for SpaceFigures {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let Some((total, free)) = self.0.get() else {
-            return Ok(());
-        };
-        let help = "Bytes of the file system that holds the data directory";
-        let out = encoder.encode_descriptor("disk_total_bytes", help, None, MetricType::Gauge)?;
-        encode_value(Kind::Gauge, total, out)?;
-        let help = "Bytes of it that the broker may still use";
-        let out = encoder.encode_descriptor("disk_free_bytes", help, None, MetricType::Gauge)?;
-        encode_value(Kind::Gauge, free, out)
+        for (prefix, what, usage) in [
+            ("disk", "the segments", &self.0.segments),
+            ("journal_disk", "the journal", &self.0.journal),
+        ] {
+            let Some((total, free)) = usage.get() else {
+                continue;
+            };
+            for (name, which, bytes) in [("total", "Total", total), ("free", "Usable", free)] {
+                let name = format!("{prefix}_{name}_bytes");
+                let help = format!("{which} bytes of the file system that holds {what}");
+                encode_value(
+                    Kind::Gauge,
+                    bytes,
+                    encoder.encode_descriptor(&name, &help, None, MetricType::Gauge)?,
+                )?;
+            }
+        }
+        Ok(())
     }
 }
 

@@ -4,4 +4,6 @@ pub mod cli;
 pub mod control;
 pub mod datadir;
 pub mod http;
+mod layout;
 pub mod runtime;
+mod sizing;

@@ -1,6 +1,6 @@
 //! `serve`: from settings to running shards, and back to a clean stop.
 //!
-//! Order of a start: host, lock, identity, metadata, boot counter, term; then shards recover, each on its own pinned
+//! Order of a start: lock, host, layout, sizes, identity, metadata, boot counter, term; then shards recover, each on its own pinned
 //! thread; then they take their topics over, and only when every new leader epoch is durable they listen. Whatever
 //! fails before that ends the start with a message; whatever breaks a shard later ends the whole process with its
 //! own exit status: never half alive.
@@ -18,12 +18,13 @@ use std::time::Duration;
 
 use ringfence_engine::config::StoreConfig;
 use ringfence_engine::error::Fatal;
+use ringfence_engine::io::Disk;
 use ringfence_engine::io::buf::limit_memory;
 use ringfence_engine::io::mailbox::{Endpoint, Full, mesh};
 use ringfence_engine::io::probe::{self, Finding, Needs, Verdict, raise_descriptor_limit};
 use ringfence_engine::io::uring::{Injector, IoEvent, Reactor, RingConfig, RingError, now};
 use ringfence_engine::meta::{JournalSet, NodeMeta};
-use ringfence_engine::recovery::{RecoverError, RecoveryReport, open_set};
+use ringfence_engine::recovery::{RecoverError, RecoveryReport, open_moved_set};
 use ringfence_engine::store::Store;
 use ringfence_engine::types::ShardId;
 use thiserror::Error;
@@ -33,6 +34,8 @@ use super::control::entry::found_or_join;
 use super::control::faults::{FaultOrder, RuleCount, carry_out, numbered};
 use super::control::{self, Membership, random_id};
 use super::datadir::{DataDir, DataDirError};
+use super::layout::{self, Journals, LayoutError, Ownership};
+use super::sizing::{JournalDisk, Machine, Sizes, default_shards, journal_for};
 use crate::config::produce::set_producer_limits;
 use crate::config::{Config, Cores, HostPort, MetadataChoice, is_loopback};
 use crate::controller;
@@ -65,8 +68,6 @@ const LEAST_OTHERS: u64 = 256;
 /// Journal files are a multiple of this many bytes: the largest frame grain.
 const JOURNAL_STEP: u64 = 64 << 10;
 
-/// Smallest journal that a small budget for memory leaves: it takes batches of the usual size.
-const LEAST_JOURNAL: u64 = 64 << 20;
 /// Fewest files of a journal that the engine takes.
 const FEWEST_JOURNAL_FILES: u64 = 5;
 /// A journal that has so many files with room for batches that topics may choose, 10 MiB being a usual choice, has no smaller ones.
@@ -207,14 +208,23 @@ pub fn serve(config: &Config, faults: Option<Plan>) -> Result<(), ServeError> {
         what: "raising the limit of open files",
         source,
     })?;
-    check_host(&data, config)?;
-    warn_of_small_journals(config);
-    let cores = pick_cores(&config.cores)?;
+    let machine = Machine::detect();
+    let cores = pick_cores(&config.cores, machine)?;
     let shards = cores.len() as u16;
+    check_host(&data, config, shards)?;
+    let _ownership = open_layout(&data, config)?;
+    let journals = Journals::find(data.path()).map_err(bad_layout)?;
+    let sizes = choose_sizes(config, machine, shards, &JournalDisk::of(data.path(), &journals))?;
+    let config = &Config {
+        memory_bytes: sizes.memory,
+        journal_bytes: Some(sizes.journal),
+        ..config.clone()
+    };
+    warn_of_small_journals(config);
     let Bound { native, kafka, admin } = bind(config)?;
     let (catalog, boot, disk) = open_metadata(&data, config)?;
     let membership = membership(&data, config, &catalog, (disk, &boot))?;
-    let set = open_journals(&data, config, shards)?;
+    let set = open_journals(&data, config, shards, &journals, sizes)?;
     let node = node_info(config, native, kafka, shards, &boot);
     let mut endpoints = mesh(usize::from(shards) + 1, MAILBOX).map_err(|source| ServeError::Io {
         what: "making the mailboxes",
@@ -247,12 +257,12 @@ pub fn serve(config: &Config, faults: Option<Plan>) -> Result<(), ServeError> {
     limit_memory(usize::try_from(buffers).unwrap_or(usize::MAX));
     let ring = RingConfig::new(data.path());
     let connections = ConnectionQuota::new(config.limits.max_connections);
-    for (((core, endpoint), stats), shard) in cores.into_iter().zip(endpoints).zip(stats).zip(0..) {
+    for (((cores, endpoint), stats), shard) in cores.into_iter().zip(endpoints).zip(stats).zip(0..) {
         let id = ShardId(shard);
         let setup = ShardSetup {
             connections: connections.clone(),
             id,
-            core,
+            cores,
             ring: ring.clone(),
             store: StoreConfig {
                 generation: set.generation,
@@ -308,11 +318,57 @@ fn supervise(
     Ok(())
 }
 
-fn check_host(data: &DataDir, config: &Config) -> Result<(), ServeError> {
+fn bad_layout(error: LayoutError) -> ServeError {
+    match error {
+        LayoutError::DataDir(error) => error.into(),
+        other => ServeError::Io {
+            what: "data directory",
+            source: io::Error::other(other),
+        },
+    }
+}
+
+/// Checks and locks the linked and mounted parts of the data directory, and moves the journal where it is wanted.
+fn open_layout(data: &DataDir, config: &Config) -> Result<Ownership, ServeError> {
+    if data.has_identity() {
+        // Nothing moves in another node's directory.
+        data.identity(config.node_id)?;
+    }
+    let ownership = layout::open(data, config.journal_dir()).map_err(bad_layout)?;
+    for dir in layout::other_file_systems(data.path(), ownership.external()) {
+        // Never fatal: the probe fails on a full disk, where a node must still start.
+        for finding in layout::examine(&dir).filter(|finding| finding.verdict != Verdict::Ok) {
+            tracing::warn!(what = finding.name, found = %finding.found, fix = %finding.fix, "host");
+        }
+    }
+    Ok(ownership)
+}
+
+fn choose_sizes(
+    config: &Config,
+    machine: Machine,
+    shards: u16,
+    disk: &JournalDisk,
+) -> Result<Sizes, ServeError> {
+    let sizes = Sizes::choose(config, machine, shards, disk).map_err(|error| ServeError::Io {
+        what: "no space for the journals",
+        source: io::Error::new(io::ErrorKind::StorageFull, error),
+    })?;
+    tracing::info!(
+        shards,
+        journal_bytes = sizes.journal,
+        memory_bytes = sizes.memory,
+        ?machine,
+        "sizes per shard"
+    );
+    Ok(sizes)
+}
+
+fn check_host(data: &DataDir, config: &Config, shards: u16) -> Result<(), ServeError> {
     let needs = Needs {
         descriptors: config.limits.max_connections as u64 + OTHER_DESCRIPTORS,
     };
-    let findings = probe::examine(data.path(), needs);
+    let findings = probe::examine_for_shards(data.path(), needs, shards);
     for finding in findings.iter().filter(|finding| finding.verdict == Verdict::Warn) {
         tracing::warn!(what = finding.name, found = %finding.found, fix = %finding.fix, "host");
     }
@@ -347,10 +403,13 @@ fn open_files(descriptors: u64, shards: u16) -> usize {
     usize::try_from((descriptors - others) / u64::from(shards)).unwrap_or(usize::MAX)
 }
 
-/// The cores that carry a shard each.
-fn pick_cores(wanted: &Cores) -> Result<Vec<usize>, ServeError> {
+/// For each shard, the cores that it may run on.
+fn pick_cores(wanted: &Cores, machine: Machine) -> Result<Vec<Vec<usize>>, ServeError> {
     let allowed = affinity::get_thread_affinity().map_err(|error| ServeError::Cores(error.to_string()))?;
+    let fitting = usize::from(default_shards(machine));
     let picked = match wanted {
+        // Not pinned: all containers of a host would pick the same cores.
+        Cores::All if fitting < allowed.len() => return Ok(vec![allowed; fitting]),
         Cores::All => allowed,
         Cores::Count(count) if usize::from(*count) <= allowed.len() => {
             allowed[..usize::from(*count)].to_vec()
@@ -368,7 +427,7 @@ fn pick_cores(wanted: &Cores) -> Result<Vec<usize>, ServeError> {
             list
         }
     };
-    Ok(picked)
+    Ok(picked.into_iter().map(|core| vec![core]).collect())
 }
 
 /// Addresses of shards, known to be free, and the admin listener.
@@ -527,12 +586,23 @@ fn advertised(told: Option<&HostPort>, own: SocketAddr) -> HostPort {
 
 /// Raises the term of the journals, durably, before any of them is used; with another number of shards than at the
 /// last start everything moves to new journals first.
-fn open_journals(data: &DataDir, config: &Config, shards: u16) -> Result<JournalSet, ServeError> {
+fn open_journals(
+    data: &DataDir,
+    config: &Config,
+    shards: u16,
+    found: &Journals,
+    sizes: Sizes,
+) -> Result<JournalSet, ServeError> {
     let shard = ShardId(0);
     let mut disk =
         Reactor::new(&RingConfig::new(data.path())).map_err(|source| ServeError::Ring { shard, source })?;
-    let template = store_config(config, shard);
-    open_set(&mut disk, &template, shards, now()).map_err(|source| ServeError::Recover { shard, source })
+    let template = StoreConfig {
+        resize_journal: sizes.resize_journal,
+        ..store_config(config, shard)
+    };
+    let grain = found.grain.unwrap_or(disk.grain());
+    open_moved_set(&mut disk, &template, shards, grain, now())
+        .map_err(|source| ServeError::Recover { shard, source })
 }
 
 fn node_info(
@@ -595,12 +665,9 @@ fn store_config(config: &Config, shard: ShardId) -> StoreConfig {
     set_producer_limits(&config.given, &mut store);
     store.epoch_entries = config.epoch_entries;
     store.scrub_interval_ms = config.scrub_interval_ms;
-    let all = store.journal_file_bytes * store.journal_files as u64;
-    // A start holds in memory what the journal has and segments lack: up to three quarters of it.
-    let fits = |memory: u64| (memory / 2).clamp(LEAST_JOURNAL, all);
     let bytes = config
         .journal_bytes
-        .unwrap_or_else(|| config.memory_bytes.map_or(all, fits));
+        .unwrap_or_else(|| journal_for(config.memory_bytes));
     // A file holds eight batches of the largest size; few large files rather than many that are too small for one.
     let files = |batch: u64| bytes / (8 * (batch + JOURNAL_STEP));
     let most = match files(USUAL_LARGEST_BATCH) {
@@ -610,7 +677,6 @@ fn store_config(config: &Config, shard: ShardId) -> StoreConfig {
     let files = files(config.topic_defaults.max_message_bytes as u64).clamp(FEWEST_JOURNAL_FILES, most);
     store.journal_files = files as usize;
     store.journal_file_bytes = (bytes / files / JOURNAL_STEP * JOURNAL_STEP).max(JOURNAL_STEP);
-    store.resize_journal = config.journal_bytes.is_some() || bytes < all;
     store.checkpoint_bytes = store.checkpoint_bytes.min(bytes / 4);
     if let Some(bytes) = config.memory_bytes {
         store.memory_bytes = bytes;
@@ -665,7 +731,8 @@ fn panic_text(panic: &(dyn Any + Send)) -> &str {
 struct ShardSetup {
     connections: ConnectionQuota,
     id: ShardId,
-    core: usize,
+    /// Where its thread may run.
+    cores: Vec<usize>,
     ring: RingConfig,
     store: StoreConfig,
     node: NodeInfo,
@@ -701,15 +768,16 @@ fn injector(shard: ShardId, plan: &Plan) -> Injector {
 /// A shard's thread.
 fn run_shard(setup: ShardSetup, news: &Sender<ThreadNews>) -> Result<(), ServeError> {
     let id = setup.id;
-    affinity::set_thread_affinity([setup.core]).map_err(|error| ServeError::Cores(error.to_string()))?;
+    affinity::set_thread_affinity(&setup.cores).map_err(|error| ServeError::Cores(error.to_string()))?;
     let mut reactor = Reactor::new(&setup.ring).map_err(|source| ServeError::Ring { shard: id, source })?;
     reactor.attach(&setup.endpoint);
     reactor.report_eof();
     if let Some(plan) = &setup.faults {
         reactor.inject(injector(id, plan));
     }
-    let (store, report) = Store::recover(&mut reactor, setup.store, now())
+    let (mut store, report) = Store::recover(&mut reactor, setup.store, now())
         .map_err(|source| ServeError::Recover { shard: id, source })?;
+    store.check_files();
     let shards = usize::from(setup.node.shards);
     let mut driver = Driver {
         shard: Shard::new(id, setup.node, setup.limits, store, Arc::clone(&setup.stats)),

@@ -143,12 +143,12 @@ fn one_damaged_copy_of_identity_or_metadata_costs_nothing() {
 }
 
 #[test]
-fn a_directory_with_other_files_is_not_taken() {
+fn a_foreign_file_that_would_be_overwritten_stops_a_first_start() {
     let dir = scratch();
     let setup = setup(&dir);
     fs::create_dir(&setup.data).expect("the scratch folder is writable");
-    fs::write(setup.data.join("thesis.tex"), b"x").expect("the scratch folder is writable");
-    assert_refused(&setup, &["thesis.tex", "empty"]);
+    fs::write(setup.data.join("reserve"), b"x").expect("the scratch folder is writable");
+    assert_refused(&setup, &["reserve", "empty"]);
 }
 
 /// Files that are not the broker's, and names that are nearly its own (F24).

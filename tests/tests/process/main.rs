@@ -15,6 +15,7 @@ mod gone;
 mod isolation;
 mod kafka;
 mod kills;
+mod layout;
 mod leaderless;
 mod log_start;
 mod stale;

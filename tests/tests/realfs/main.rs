@@ -4,6 +4,7 @@
 
 mod faults;
 mod full_volume;
+mod layout;
 mod metadata_file;
 mod power_cuts;
 mod read_only;

@@ -1,12 +1,14 @@
 //! `ringfence doctor`: what the host offers, what is missing, how to fix it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use ringfence_engine::io::probe::{self, Finding, Needs, Verdict};
 use serde_json::{Value, json};
 
 use super::output::{self, CliError, line};
+use crate::shell::layout;
+use crate::shell::sizing::{Machine, default_shards};
 
 /// Files and connections that a broker of ordinary size has open.
 const DESCRIPTORS: u64 = 65_536;
@@ -22,6 +24,9 @@ pub(super) struct Doctor {
     /// The data directory that a broker shall use; it must exist
     #[arg(long, value_name = "DIR", default_value = ".")]
     data_dir: PathBuf,
+    /// Also check a directory that the journal is to move to; it must exist
+    #[arg(long, value_name = "DIR")]
+    journal_dir: Option<PathBuf>,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -38,7 +43,10 @@ impl Doctor {
         let needs = Needs {
             descriptors: DESCRIPTORS,
         };
-        let findings = probe::examine(&self.data_dir, needs);
+        let machine = Machine::detect();
+        let mut findings = probe::examine_for_shards(&self.data_dir, needs, default_shards(machine));
+        findings.push(resources(machine));
+        findings.extend(self.examine_layout());
         if self.json {
             output::json(&findings.iter().map(object).collect::<Vec<_>>())?;
         } else {
@@ -51,6 +59,48 @@ impl Doctor {
             )),
         }
     }
+
+    /// The links and mounts in the data directory, and each further file system.
+    fn examine_layout(&self) -> Vec<Finding> {
+        let external = match layout::inspect(&self.data_dir) {
+            Ok(external) => external,
+            Err(error) => return vec![finding("layout", Verdict::Fail, error.to_string())],
+        };
+        let found = format!("{} linked or mounted directories", external.len());
+        let others = layout::other_file_systems(&self.data_dir, external);
+        let mut findings = vec![finding("layout", Verdict::Ok, found)];
+        findings.extend(free_space(&self.data_dir));
+        for dir in others.iter().chain(&self.journal_dir) {
+            findings.extend(layout::examine(dir));
+            findings.extend(free_space(dir));
+        }
+        findings
+    }
+}
+
+fn finding(name: &'static str, verdict: Verdict, found: String) -> Finding {
+    Finding {
+        name,
+        verdict,
+        found,
+        fix: String::new(),
+    }
+}
+
+fn resources(machine: Machine) -> Finding {
+    let found = format!(
+        "{} CPUs and {} MiB of memory are usable: {} shards by default",
+        machine.cpus,
+        machine.memory >> 20,
+        default_shards(machine)
+    );
+    finding("resources", Verdict::Ok, found)
+}
+
+fn free_space(dir: &Path) -> Option<Finding> {
+    let (total, free) = layout::space(dir)?;
+    let found = format!("{}: {} of {} MiB", dir.display(), free >> 20, total >> 20);
+    Some(finding("free space", Verdict::Ok, found))
 }
 
 fn word(verdict: Verdict) -> &'static str {

@@ -18,6 +18,9 @@ pub(super) struct Serve {
     /// Where the data live; made when missing
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
+    /// Directory of the journal, usually on a faster device; an existing journal is moved there [default: where it is]
+    #[arg(long, value_name = "DIR")]
+    journal_dir: Option<String>,
     /// Number of this node in its cluster
     #[arg(long, value_name = "N")]
     node_id: Option<String>,
@@ -45,10 +48,10 @@ pub(super) struct Serve {
     /// Address that brokers are told to dial for the controller
     #[arg(long, value_name = "HOST:PORT")]
     advertised_control: Option<String>,
-    /// Bytes of journal per shard [default: 1 GiB, or half of --memory-bytes if that is less]
+    /// Bytes of journal per shard [default: 1 GiB, or half of --memory-bytes if that is less; less on a small disk]
     #[arg(long, value_name = "BYTES")]
     journal_bytes: Option<String>,
-    /// Bytes of memory per shard for records not yet in segments and for recent ones [default: 1 GiB, a quarter more in bursts]
+    /// Bytes of memory per shard for records not yet in segments and for recent ones [default: 1 GiB, a quarter more in bursts; less on a small machine]
     #[arg(long, value_name = "BYTES")]
     memory_bytes: Option<String>,
     /// Where cluster metadata live: embedded, or for a node of a cluster etcd://HOST:PORT; more members after commas, a prefix after /
@@ -150,6 +153,7 @@ impl Serve {
         let advertised = joined([native, kafka, control]);
         let pairs = [
             ("log.dirs", self.data_dir),
+            ("log.journal.dir", self.journal_dir),
             ("node.id", self.node_id),
             ("shard.cores", self.cores),
             ("listeners", listeners),

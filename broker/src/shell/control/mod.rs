@@ -23,6 +23,7 @@ use std::time::{Duration, Instant};
 
 use ringfence_engine::io::mailbox::Endpoint;
 use ringfence_engine::io::uring::now;
+use ringfence_engine::names::{JOURNAL, LOGS};
 use ringfence_engine::types::{LeaderEpoch, ShardId};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -32,6 +33,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Notify, oneshot};
 
 use super::http::{self, Health};
+use super::layout;
 use super::runtime::{Outgoing, Post, ServeError};
 use crate::config::HostPort;
 use crate::controller;
@@ -140,12 +142,13 @@ enum Phase {
 /// Looks now and then how much space the data directory has.
 async fn watch_space(node: NodeInfo) {
     loop {
-        let path = node.data_dir.clone();
-        // On a network file system it may wait for long, and this thread must not.
-        let looked = tokio::task::spawn_blocking(move || rustix::fs::statvfs(&*path)).await;
-        if let Ok(Ok(stat)) = looked {
-            let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
-            node.space.set(bytes(stat.f_blocks), bytes(stat.f_bavail));
+        for (name, usage) in [(LOGS, &node.space.segments), (JOURNAL, &node.space.journal)] {
+            let data = node.data_dir.clone();
+            // On a network file system it may wait for long, and this thread must not.
+            let look = move || layout::space(&layout::home_of(data.as_ref(), name));
+            if let Ok(Some((total, free))) = tokio::task::spawn_blocking(look).await {
+                usage.set(total, free);
+            }
         }
         tokio::time::sleep(LOOK_AT_SPACE).await;
     }

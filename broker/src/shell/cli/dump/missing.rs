@@ -6,6 +6,7 @@ use std::io;
 use std::path::Path;
 
 use ringfence_engine::index::Seal;
+use ringfence_engine::names::is_partition_file;
 use ringfence_engine::removal::DELETE_SUFFIX;
 use ringfence_engine::snapshot::Entry;
 use ringfence_engine::types::Offset;
@@ -17,7 +18,10 @@ fn segments(dir: &Path) -> io::Result<BTreeSet<u64>> {
     let mut found = BTreeSet::new();
     for entry in fs::read_dir(dir)? {
         let name = entry?.file_name();
-        let base = name.to_str().and_then(|name| name.split_once(".log"));
+        let base = name
+            .to_str()
+            .filter(|name| is_partition_file(name))
+            .and_then(|name| name.split_once(".log"));
         found.extend(base.and_then(|(base, _)| base.parse::<u64>().ok()));
     }
     Ok(found)

@@ -11,6 +11,7 @@ mod segment;
 mod small;
 #[cfg(test)]
 mod tests;
+mod walk;
 
 use std::fs;
 use std::io::{BufWriter, Write};
@@ -25,6 +26,7 @@ use serde_json::{Map, Value, json};
 
 use super::output::CliError;
 use discarded::{Discarded, Ranges};
+use walk::collect;
 
 /// How often, and after what pause, a running broker's file is checked again when it looks damaged.
 const RECHECKS: usize = 5;
@@ -166,31 +168,6 @@ impl Dump {
             ))),
         }
     }
-}
-
-/// The files that a path stands for, sorted.
-fn collect(path: &Path) -> std::io::Result<Vec<(PathBuf, Kind)>> {
-    if !fs::metadata(path)?.is_dir() {
-        return Ok(Kind::of(path)
-            .map(|kind| (path.to_owned(), kind))
-            .into_iter()
-            .collect());
-    }
-    let mut found = Vec::new();
-    let mut pending = vec![path.to_owned()];
-    while let Some(dir) = pending.pop() {
-        for entry in fs::read_dir(dir)? {
-            let entry = entry?;
-            let path = entry.path();
-            if entry.file_type()?.is_dir() {
-                pending.push(path);
-            } else if let Some(kind) = Kind::of(&path) {
-                found.push((path, kind));
-            }
-        }
-    }
-    found.sort_by(|a, b| a.0.cmp(&b.0));
-    Ok(found)
 }
 
 /// The partition that a file belongs to: by its directory's name, or by `partition.meta` where that was renamed.

@@ -1,0 +1,134 @@
+//! Moves of the journal that a crash interrupts, and parts that do not belong to their data directory.
+
+use std::os::unix::fs::symlink;
+
+use ringfence_engine::meta::JournalSet;
+use ringfence_engine::types::Term;
+use tempfile::TempDir;
+
+use super::relocate::MOVING;
+use super::*;
+
+/// A data directory `data` with a journal of one file.
+struct Node(TempDir);
+
+impl Node {
+    fn new() -> Node {
+        let node = Node(TempDir::new().unwrap());
+        let set = JournalSet {
+            node_id: 1,
+            generation: 1,
+            shards: 1,
+            term: Term(1),
+        };
+        node.write("data/journal-set", &set.encode());
+        node.write("data/journal/1/0/000", b"frames");
+        node
+    }
+
+    fn path(&self, path: &str) -> PathBuf {
+        self.0.path().join(path)
+    }
+
+    fn write(&self, path: &str, bytes: &[u8]) {
+        let path = self.path(path);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, bytes).unwrap();
+    }
+
+    fn open(&self, journal_dir: Option<&str>) -> Result<Ownership, LayoutError> {
+        let data = DataDir::open(&self.path("data")).unwrap();
+        open(&data, journal_dir.map(|dir| self.path(dir)).as_deref())
+    }
+
+    #[track_caller]
+    fn assert_journal_in(&self, dir: &str) {
+        let journal = self.path("data/journal").canonicalize().unwrap();
+        assert_eq!(journal, self.path(dir).canonicalize().unwrap());
+        assert_eq!(fs::read(journal.join("1/0/000")).unwrap(), b"frames");
+        assert!(self.path("data").join(MOVING).symlink_metadata().is_err());
+    }
+}
+
+#[test]
+fn an_interrupted_copy_is_repeated_or_discarded() {
+    for (setting, place) in [(Some("fast"), "fast"), (None, "data/journal")] {
+        let node = Node::new();
+        node.write("fast/1/0/000", b"fra");
+        symlink(node.path("fast"), node.path("data").join(MOVING)).unwrap();
+        node.open(setting).unwrap();
+        node.assert_journal_in(place);
+        assert_eq!(node.path("fast/1").exists(), setting.is_some());
+    }
+}
+
+#[test]
+fn the_original_is_deleted_after_a_crash_but_not_other_files() {
+    let node = Node::new();
+    node.open(Some("fast")).unwrap();
+    node.write("data/journal.moving/1/0/000", b"old");
+    node.write("data/journal.moving/1/0/notes", b"mine");
+    node.open(Some("fast")).unwrap();
+    node.assert_journal_in("fast");
+    let kept = names_in(&node.path("data"), |name| name.starts_with("journal.kept")).unwrap();
+    let shard = node.path("data").join(&kept[0]).join("1/0");
+    assert_eq!(names_in(&shard, |_| true).unwrap(), ["notes"]);
+}
+
+#[test]
+fn a_journal_that_the_operator_moved_is_adopted() {
+    let node = Node::new();
+    for (from, to) in [("data/journal", "fast"), ("fast", "faster")] {
+        fs::rename(node.path(from), node.path(to)).unwrap();
+        node.open(Some(to)).unwrap();
+        node.assert_journal_in(to);
+    }
+}
+
+#[test]
+fn unusable_targets_are_refused() {
+    let node = Node::new();
+    node.write("taken/1/0/000", b"theirs");
+    for target in ["taken", "data", "data/journal/inside"] {
+        assert!(
+            matches!(node.open(Some(target)), Err(LayoutError::CannotMove { .. })),
+            "{target}"
+        );
+        node.assert_journal_in("data/journal");
+    }
+    assert_eq!(fs::read(node.path("taken/1/0/000")).unwrap(), b"theirs");
+}
+
+#[test]
+fn one_restored_half_is_refused_until_the_operator_consents() {
+    for half in ["data/layout.json", "fast/ringfence.owner"] {
+        let node = Node::new();
+        node.open(Some("fast")).unwrap();
+        let backup = fs::read(node.path(half)).unwrap();
+        node.open(None).unwrap();
+        node.write(half, &backup);
+        assert!(matches!(node.open(None), Err(LayoutError::OtherOwner { .. })));
+        node.write("fast/ringfence.owner", b"");
+        node.open(None).unwrap();
+    }
+}
+
+#[test]
+fn a_crash_while_markers_are_renewed_does_not_block_the_next_start() {
+    let node = Node::new();
+    fs::create_dir(node.path("large")).unwrap();
+    symlink(node.path("large"), node.path("data/logs")).unwrap();
+    node.open(Some("fast")).unwrap();
+    Ownership::read(&node.path("data"))
+        .unwrap()
+        .mark(&node.path("fast"))
+        .unwrap();
+    assert_eq!(node.open(None).unwrap().external().count(), 2);
+}
+
+#[test]
+fn a_linked_journal_is_locked() {
+    let node = Node::new();
+    let _running = node.open(Some("fast")).unwrap();
+    assert!(matches!(node.open(None), Err(LayoutError::InUse { .. })));
+}
