@@ -22,15 +22,15 @@ struct Cli {
 enum Command {
     /// Ceiling of the device: synced writes by size and depth, alone and paced; loopback round trips
     Disk(disk::DiskArgs),
-    /// The engine without network, beside the device
+    /// The engine without the network, compared with the device
     Log(log::LogArgs),
     /// CPU cost of validating batches, per codec
     Codecs(codecs::CodecsArgs),
-    /// Every figure, written to a Markdown and a JSON file
+    /// All benchmarks, written to a Markdown and a JSON file
     Report(report::ReportArgs),
-    /// A broker under load: open-loop rate or saturation, beside the device
+    /// A broker under load (open-loop rate or saturation), compared with the device
     Load(load::LoadArgs),
-    /// A load on a live broker that you break meanwhile; judges what was acknowledged and read
+    /// Load a live broker while you break it, then check what was acknowledged and read
     Torture(Box<torture::TortureArgs>),
 }
 

@@ -35,7 +35,7 @@ pub struct ReportArgs {
     /// Only the groups whose name contains this.
     #[arg(long)]
     pub only: Option<String>,
-    /// A tenth of the bytes: to see that everything runs, not for figures to quote.
+    /// Smoke test with a tenth of the bytes; do not quote its results.
     #[arg(long)]
     pub quick: bool,
     /// Print JSON.

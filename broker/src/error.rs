@@ -60,22 +60,22 @@ macro_rules! wire_errors {
 }
 
 wire_errors! {
-    UnknownServerError -1 UNKNOWN_SERVER_ERROR final "the broker failed in an unforeseen way; its log says how";
+    UnknownServerError -1 UNKNOWN_SERVER_ERROR final "unexpected broker error; see the broker's log";
     OffsetOutOfRange 1 OFFSET_OUT_OF_RANGE final "the offset is outside the log; ask for its earliest or latest offset";
-    CorruptMessage 2 CORRUPT_MESSAGE retry "the record batch failed its checks on the way in; send it again";
+    CorruptMessage 2 CORRUPT_MESSAGE retry "the record batch failed validation; send it again";
     UnknownTopicOrPartition 3 UNKNOWN_TOPIC_OR_PARTITION retry "no such topic or partition; see `ringfence topics list`";
     LeaderNotAvailable 5 LEADER_NOT_AVAILABLE retry "the partition has no leader at the moment; retry";
     NotLeaderOrFollower 6 NOT_LEADER_OR_FOLLOWER retry "this broker does not lead the partition; refresh the metadata";
     RequestTimedOut 7 REQUEST_TIMED_OUT retry "the acknowledgement did not arrive within the request's timeout; retry";
     MessageTooLarge 10 MESSAGE_TOO_LARGE final "the batch exceeds the topic's max.message.bytes; send smaller batches";
-    CoordinatorNotAvailable 15 COORDINATOR_NOT_AVAILABLE retry "there are no consumer groups yet; assign partitions by hand";
+    CoordinatorNotAvailable 15 COORDINATOR_NOT_AVAILABLE retry "consumer groups are not supported; assign partitions manually";
     InvalidTopic 17 INVALID_TOPIC final "a topic name has 1 to 249 of the characters a-z A-Z 0-9 . _ - and is not . or ..";
     NotEnoughReplicas 19 NOT_ENOUGH_REPLICAS retry "fewer replicas are in sync than min.insync.replicas; retry";
-    NotEnoughReplicasAfterAppend 20 NOT_ENOUGH_REPLICAS_AFTER_APPEND retry "replicas left the in-sync set after the append; retry";
+    NotEnoughReplicasAfterAppend 20 NOT_ENOUGH_REPLICAS_AFTER_APPEND retry "the ISR shrank below min.insync.replicas after the append; retry";
     InvalidRequiredAcks 21 INVALID_REQUIRED_ACKS final "acks must be all, 1 or 0";
     TopicAuthorizationFailed 29 TOPIC_AUTHORIZATION_FAILED final "the topic does not allow that";
-    InvalidTimestamp 32 INVALID_TIMESTAMP final "the records' times are further from the broker's clock than the topic allows (message.timestamp.before.max.ms, message.timestamp.after.max.ms)";
-    UnsupportedVersion 35 UNSUPPORTED_VERSION final "the broker does not speak this version of the request; Hello tells which";
+    InvalidTimestamp 32 INVALID_TIMESTAMP final "a record timestamp is further from the broker's clock than the topic allows (message.timestamp.before.max.ms, message.timestamp.after.max.ms)";
+    UnsupportedVersion 35 UNSUPPORTED_VERSION final "unsupported request version; the Hello response lists the supported ones";
     TopicAlreadyExists 36 TOPIC_ALREADY_EXISTS final "a topic of this name exists";
     InvalidPartitions 37 INVALID_PARTITIONS final "the number of partitions is out of range, or not above the present one";
     InvalidReplicationFactor 38 INVALID_REPLICATION_FACTOR final "the replication factor is out of range for this cluster";
@@ -83,34 +83,34 @@ wire_errors! {
     InvalidConfig 40 INVALID_CONFIG final "a setting is unknown or its value is out of range";
     NotController 41 NOT_CONTROLLER retry "this broker is not the controller; refresh the metadata";
     InvalidRequest 42 INVALID_REQUEST final "the request is malformed or not allowed on this connection";
-    UnsupportedForMessageFormat 43 UNSUPPORTED_FOR_MESSAGE_FORMAT final "only record batches of magic 2 are taken";
+    UnsupportedForMessageFormat 43 UNSUPPORTED_FOR_MESSAGE_FORMAT final "only record batches with magic 2 are supported";
     OutOfOrderSequenceNumber 45 OUT_OF_ORDER_SEQUENCE_NUMBER final "the producer's sequence has a gap; start a new producer";
-    InvalidProducerEpoch 47 INVALID_PRODUCER_EPOCH final "a newer instance of this producer is at work";
+    InvalidProducerEpoch 47 INVALID_PRODUCER_EPOCH final "fenced by a newer epoch of this producer";
     StorageError 56 KAFKA_STORAGE_ERROR retry "the disk of this replica failed or is fenced; see the broker's log";
     UnknownProducerId 59 UNKNOWN_PRODUCER_ID final "the producer id is not known; start a new producer";
-    StaleBrokerEpoch 77 STALE_BROKER_EPOCH final "a later process of this broker is in the cluster";
+    StaleBrokerEpoch 77 STALE_BROKER_EPOCH final "a newer incarnation of this broker has registered";
     DuplicateBrokerRegistration 101 DUPLICATE_BROKER_REGISTRATION final "another broker has this node.id; choose another one";
-    FetchSessionIdNotFound 70 FETCH_SESSION_ID_NOT_FOUND retry "there are no incremental fetches here: name all partitions";
+    FetchSessionIdNotFound 70 FETCH_SESSION_ID_NOT_FOUND retry "incremental fetch sessions are not supported; send full fetch requests";
     TopicDeletionDisabled 73 TOPIC_DELETION_DISABLED final "topics cannot be deleted here (delete.topic.enable=false)";
     FencedLeaderEpoch 74 FENCED_LEADER_EPOCH retry "the leader epoch is older than the partition's; refresh the metadata";
     UnknownLeaderEpoch 75 UNKNOWN_LEADER_EPOCH retry "the leader epoch is newer than this broker knows; retry";
     OffsetNotAvailable 78 OFFSET_NOT_AVAILABLE retry "the new leader does not know yet what is committed; retry";
-    PreferredLeaderNotAvailable 80 PREFERRED_LEADER_NOT_AVAILABLE retry "the first replica of the partition is not in sync";
-    EligibleLeadersNotAvailable 83 ELIGIBLE_LEADERS_NOT_AVAILABLE retry "no replica that could lead the partition is there";
-    ElectionNotNeeded 84 ELECTION_NOT_NEEDED final "the partition is led as asked for";
+    PreferredLeaderNotAvailable 80 PREFERRED_LEADER_NOT_AVAILABLE retry "the preferred replica is not in the ISR";
+    EligibleLeadersNotAvailable 83 ELIGIBLE_LEADERS_NOT_AVAILABLE retry "no eligible replica is available";
+    ElectionNotNeeded 84 ELECTION_NOT_NEEDED final "no election is needed";
     NoReassignmentInProgress 85 NO_REASSIGNMENT_IN_PROGRESS final "the partition is not being moved";
     InvalidRecord 87 INVALID_RECORD final "counts, offsets or lengths inside the record batch disagree";
-    UnsupportedCompressionType 76 UNSUPPORTED_COMPRESSION_TYPE final "zstd came after this version of the request; use a newer client, or another codec";
+    UnsupportedCompressionType 76 UNSUPPORTED_COMPRESSION_TYPE final "this request version does not support zstd; use a newer client, or another codec";
     UnknownTopicId 100 UNKNOWN_TOPIC_ID retry "no topic has this id (deleted, or not known yet); refresh the metadata";
     InconsistentClusterId 104 INCONSISTENT_CLUSTER_ID final "the broker belongs to another cluster; check --bootstrap";
     DiskFull 1000 DISK_FULL retry "the broker's disk is full; free space or lower retention, produce resumes by itself";
     Overloaded 1001 OVERLOADED retry "the shard is over its memory or journal budget; retry";
-    DamagedRange 1002 DAMAGED_RANGE final "these offsets are damaged on this replica and are not served; `ringfence cluster` shows them, `ringfence repair` leads readers past them";
+    DamagedRange 1002 DAMAGED_RANGE final "these offsets are damaged on this replica and are not served; `ringfence cluster` shows them, `ringfence repair` skips them";
     ShuttingDown 1003 SHUTTING_DOWN retry "the broker is stopping; reconnect";
     HelloRequired 1004 HELLO_REQUIRED final "the first request of a connection must be Hello";
     FaultInjectionOff 1005 FAULT_INJECTION_OFF final "fault injection is off; start the broker with `ringfence serve --enable-fault-injection`, on data that it may damage";
     NotDamaged 1006 NOT_DAMAGED final "only whole damaged ranges can be given up; `ringfence cluster` shows them";
-    DiskStalled 1007 DISK_STALLED retry "the broker's disk hangs; records are taken again when it answers, retry";
+    DiskStalled 1007 DISK_STALLED retry "the broker's disk is stalled; retry, produce resumes when it recovers";
 }
 
 impl WireError {

@@ -30,7 +30,7 @@ pub enum RuleError {
     Words(#[from] FaultError),
     #[error("the probability must be above 0 (at least 0.000001) and at most 1")]
     Probability,
-    #[error("times must be at least 1; leave it out for no bound")]
+    #[error("times must be at least 1; omit it for no limit")]
     Times,
     #[error("effect stall needs stall-ms, 1 to {MAX_STALL_MS}")]
     StallTime,
@@ -331,7 +331,7 @@ mod tests {
             ("effect = 'explode'", "torn-write short-write eio"),
             ("effect = 'eio'\nclass = 'tape'", "journal checkpoint segment"),
             ("effect = 'eio'\noperation = 'scrub'", "open close write read"),
-            ("effect = 'torn-write'\noperation = 'read'", "it can to: write"),
+            ("effect = 'torn-write'\noperation = 'read'", "only to: write"),
             ("effect = 'bit-flip'", "write (wrong on the disk) or read"),
             ("effect = 'stall'", "stall-ms, 1 to 600000"),
             ("effect = 'stall'\nstall-ms = 600001", "stall-ms, 1 to 600000"),

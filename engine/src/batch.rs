@@ -9,7 +9,7 @@
 //! - Compressed payloads are stored and served as they are; [`crate::validation`] checks their records.
 //!
 //! All integers of a batch are big-endian. The layout is Kafka's, published in its protocol guide; field positions
-//! are in [`field`], the table is in `engine/README.md`.
+//! are in [`field`], the table is in `docs/formats.md`.
 
 mod builder;
 mod compression;

@@ -434,7 +434,7 @@ impl Store {
             (Phase::Writing, Ok(_)) => self.write_snapshot(out),
             (Phase::Closing, Ok(_)) => self.checkpoint_completed(),
             // A failed sync may have lost anything written since the last one: the journal still has it all, so the
-            // shard stops here and the next start replays it (D1: never retried).
+            // shard stops here and the next start replays it (never retried).
             (_, Err(_)) => self.fence_shard(FenceReason::SyncFailed, out),
             (Phase::Idle | Phase::Capturing { .. } | Phase::Draining, Ok(_)) => {}
         }

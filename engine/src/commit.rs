@@ -547,7 +547,7 @@ impl Commit {
     }
 
     /// Takes in a completed journal write; hands out the effects that became true, in order.
-    /// A failed write is final: it and everything behind it never become true (D1).
+    /// A failed write is final: it and everything behind it never become true.
     pub fn completed(&mut self, now: Now, op: OpId, ok: bool, effects: &mut Vec<Effect>) {
         let Some(entry) = self.flight.iter_mut().find(|f| f.op == op) else {
             return;

@@ -24,7 +24,7 @@ pub enum Fatal {
 }
 
 /// Why a partition or shard takes no more writes. A fence is set in the step that saw the failure and never lifted
-/// by a retry (D1).
+/// by a retry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum FenceReason {
     /// A journal write or header failed: the whole shard is fenced.
@@ -91,10 +91,10 @@ pub enum AppendError {
     #[error("the shard is over its write budget; retry")]
     Busy,
     /// Retriable: the disk hangs, see [`crate::stall`].
-    #[error("the disk hangs; records are taken again when it answers, retry")]
+    #[error("the disk is stalled; retry, writes resume when it recovers")]
     Stalled,
     /// Placing the partition's files failed for another reason than space.
-    #[error("placing the segment failed: {0}")]
+    #[error("allocating the segment failed: {0}")]
     Place(crate::io::DiskError),
 }
 
@@ -157,25 +157,25 @@ pub enum CommandError {
     #[error("no space left; free space or add a volume, then retry")]
     NoSpace,
     /// The place of a cut could not be found, because the segment could not be read there; nothing was changed.
-    #[error("the place of the cut could not be read: {0}")]
+    #[error("the truncation point could not be read: {0}")]
     Unreadable(ReadError),
     /// Retriable: another cut or drop of the partition is under way.
-    #[error("the partition is busy with another cut; retry")]
+    #[error("another truncation of the partition is in progress; retry")]
     Busy,
     /// Offsets were to be given up that are not damaged, or only a part of a damaged range.
-    #[error("offsets {}..{} are not damaged ranges as a whole; damaged are: {}", asked.start, asked.end, listed(damaged))]
+    #[error("offsets {}..{} do not match whole damaged ranges; the damaged ranges are: {}", asked.start, asked.end, listed(damaged))]
     NotDamaged {
         asked: Range<u64>,
         damaged: Vec<Range<u64>>,
     },
     /// Bytes from another replica are not what stood in a damaged range.
-    #[error("the bytes fit no damaged range")]
+    #[error("the bytes match no damaged range")]
     NoCopy,
     /// Bytes from another replica could not be written.
     #[error("writing the segment failed: {0}")]
     Disk(crate::io::DiskError),
     /// A loss was to be accepted and recovery left none unnamed.
-    #[error("the partition is not fenced for a loss that recovery could not name")]
+    #[error("the partition is not fenced because of an unidentified loss")]
     NotFenced,
 }
 

@@ -275,7 +275,7 @@ impl Store {
             }
             // The directory was set aside meanwhile.
             (Ok(_) | Err(DiskError::NotFound), _) => {}
-            // What the kernel dropped is not known, and it will not tell the next checkpoint (D1).
+            // What the kernel dropped is not known, and it will not tell the next checkpoint.
             (Err(_), _) => self.fence_shard(FenceReason::SyncFailed, out),
         }
     }

@@ -90,7 +90,7 @@ impl Store {
             let left = finishing.open.len() + self.logs.len() - finishing.next;
             tracing::warn!(
                 left,
-                "the newest segments of so many partitions are not whole files yet; the journal has what they lack"
+                "some active segments are incomplete at shutdown; the journal holds the rest"
             );
             return true;
         }

@@ -300,7 +300,7 @@ impl Store {
         match stop {
             WalkStop::Fault(fault) => self.walk_failed(now, no, base, &fault.to_string(), &bytes, out),
             WalkStop::Incomplete { needed } if load.builder.end().plus(needed as u64) > end => {
-                self.walk_failed(now, no, base, "the last batch is cut short", &bytes, out);
+                self.walk_failed(now, no, base, "the last batch is truncated", &bytes, out);
             }
             WalkStop::Incomplete { needed } if moved || needed as u64 > load.needed => {
                 load.needed = needed as u64;
@@ -343,7 +343,7 @@ impl Store {
                 WalkStop::Incomplete { needed } if load.builder.end().plus(needed as u64) <= end => {
                     window.resize(window.len().max(needed), 0);
                 }
-                WalkStop::Incomplete { .. } => fault = Some("the last batch is cut short".to_owned()),
+                WalkStop::Incomplete { .. } => fault = Some("the last batch is truncated".to_owned()),
                 WalkStop::Fault(found) => fault = Some(found.to_string()),
             }
         }
@@ -399,7 +399,7 @@ impl Store {
             None => return,
         };
         let (at, to) = (damage.bytes.start, damage.bytes.end);
-        tracing::error!(segment = base.0, at, to, "walking a segment stopped: {why}");
+        tracing::error!(segment = base.0, at, to, "segment scan stopped: {why}");
         let segment = self.log(no).and_then(|log| log.segment(base));
         let goes_on = segment.is_some_and(|s| to < s.end().0);
         self.note_damage(now, no, damage);

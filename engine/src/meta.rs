@@ -36,7 +36,7 @@ pub enum MetaError {
     #[error("the file has {found} bytes instead of {META_BYTES}")]
     TooLong { found: usize },
     /// The file is of another kind, or not ours at all.
-    #[error("the file does not begin with the mark of {expected}")]
+    #[error("the file does not begin with the magic of {expected}")]
     WrongMagic { expected: &'static str },
     /// Written by another release.
     #[error("format version {found} is not {FORMAT_VERSION}")]

@@ -1,7 +1,7 @@
 //! Placing: a partition's directory, its segment files and their allocation, made before bytes are accepted for them.
 //!
 //! Level-triggered: `Store::advance_place` looks at what a segment has and issues the next missing step; every
-//! completion calls it again. So a full disk meets new produces, never acknowledged bytes (STORAGE.md section 3).
+//! completion calls it again. So a full disk meets new produces, never acknowledged bytes (`docs/storage.md`).
 
 use crate::damage::{Cause, Damage};
 use crate::error::{AppendError, FenceReason};
@@ -82,7 +82,7 @@ impl Store {
             {
                 Need::Listing
             }
-            // A file of the same name may be on its way out (F30).
+            // A file of the same name may be on its way out.
             (DirState::Made, FileState::Closed) if log.renaming > 0 => Need::Nothing,
             // A segment with bytes in its file must be there; one without may be new.
             (DirState::Made, FileState::Closed) => Need::File {
@@ -453,7 +453,7 @@ impl Store {
                 self.write_back.told_full = Some(now.mono);
             }
             (true, Some(_)) if due => {
-                tracing::info!("the disk has space again: new records are taken");
+                tracing::info!("the disk has space again: accepting new records");
                 self.write_back.told_full = None;
             }
             _ => {}

@@ -454,7 +454,7 @@ impl Store {
         }
         log.unreadable.retain(|damage| damage.segment != base);
         self.stats.restored_ranges += 1;
-        tracing::info!(%partition, from = base.0, to = next.0, bytes = end.0, "a segment file was written anew");
+        tracing::info!(%partition, from = base.0, to = next.0, bytes = end.0, "rebuilt a segment file");
         let replaced = replaced.and_then(|old| self.log_mut(no)?.segment_mut(old));
         match replaced.filter(|old| !old.is_loading()) {
             Some(old) => {

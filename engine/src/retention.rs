@@ -1,7 +1,7 @@
 //! Retention by bytes and time, the log start, and the end of a partition.
 //!
 //! Order of effects: the `LogStart`, `Truncate` or `Drop` record is durable before a file is set aside under a
-//! `-delete` name (see [`crate::removal`]). `log_start` never passes the high watermark (F43).
+//! `-delete` name (see [`crate::removal`]). `log_start` never passes the high watermark.
 
 use std::ops::Range;
 

@@ -475,7 +475,7 @@ impl Store {
             let healed = log.heal(base, from.0..end.0);
             if scan.doubt == Doubt::Once {
                 tracing::warn!(partition = %log.id, topic = %log.name, segment = base.0, at = from.0,
-                    "bytes that failed their checks are right when read again");
+                    "data that failed its checks was intact when read again");
             }
             self.stats.scrub_healed += healed;
             if healed > 0 {
@@ -530,7 +530,7 @@ impl Store {
             segment = base.0,
             at = from.0,
             end = to.0,
-            "a segment file holds other bytes than were written; they are written again from memory"
+            "a segment file is corrupt; rewriting the range from memory"
         );
         let bufs = segment.write_buffers(from, to);
         segment.readers += 1;
@@ -636,7 +636,7 @@ impl Store {
             return;
         }
         tracing::info!(partition = %log.id, topic = %log.name, from = damage.offsets.start, to = damage.offsets.end,
-            segment = base.0, at = damage.bytes.start, "the disk has the right bytes of damaged offsets again");
+            segment = base.0, at = damage.bytes.start, "previously damaged offsets are intact again");
         log.damage.retain(|known| *known != damage);
         self.stats.scrub_healed += 1;
         // So that the next start does not remember it.

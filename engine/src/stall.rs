@@ -32,10 +32,8 @@ pub enum StallCause {
 impl std::fmt::Display for StallCause {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            StallCause::Journal => "a journal write hangs",
-            StallCause::Room => {
-                "write-back to segments, or a checkpoint, hangs and leaves no room for records"
-            }
+            StallCause::Journal => "a journal write is stalled",
+            StallCause::Room => "write-back or a checkpoint is stalled, leaving no room for records",
         })
     }
 }

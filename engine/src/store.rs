@@ -714,7 +714,7 @@ impl Store {
                 bytes,
             } => {
                 if result.is_err() {
-                    // Not only these bytes may be lost, and the next checkpoint would not be told (D1).
+                    // Not only these bytes may be lost, and the next checkpoint would not be told.
                     self.fence_shard(FenceReason::SyncFailed, out);
                 }
                 self.write_back_done(now, log, base, end, bytes, result, out);

@@ -26,7 +26,7 @@ impl Store {
     }
 
     /// (Largest own epoch at or below `epoch`, its exclusive end), for a follower that asks where logs part
-    /// (REPLICATION.md section 1). `None` when the log never saw an epoch.
+    /// (`docs/replication.md`). `None` when the log never saw an epoch.
     ///
     /// # Errors
     /// [`Unread`]: to be asked again when [`Store::read_epochs`] is answered.

@@ -88,7 +88,7 @@ impl Connection {
         match tokio::time::timeout(config.connect_timeout, Self::establish(address, hello, config)).await {
             Ok(Err(ClientError::Disconnected { cause, .. })) => Err(failed(cause)),
             Ok(result) => result,
-            Err(_) => Err(failed(format!("no answer within {:?}", config.connect_timeout))),
+            Err(_) => Err(failed(format!("no response within {:?}", config.connect_timeout))),
         }
     }
 

@@ -373,7 +373,7 @@ impl Consumer {
             Ok(Response::Fetch(answer)) => answer,
             Ok(Response::Refused(refusal)) => return self.note_trouble(&partitions, &refusal.into()),
             Ok(_) => {
-                let cause = "the answer is of another kind than the request".to_owned();
+                let cause = "the response type does not match the request".to_owned();
                 let address = format!("broker {}", event.group.0);
                 return Err(ClientError::Protocol { address, cause });
             }
@@ -506,7 +506,7 @@ fn check(header: &BatchHeader, whole: &[u8], first: Option<Offset>, next: Offset
     }
     match batch::verify_crc(whole) {
         true => Ok(()),
-        false => Err("its CRC-32C does not fit".to_owned()),
+        false => Err("CRC-32C mismatch".to_owned()),
     }
 }
 

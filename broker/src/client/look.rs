@@ -150,7 +150,7 @@ async fn ask(
     answer.unwrap_or_else(|_| {
         Err(ClientError::Disconnected {
             address: address.clone(),
-            cause: format!("no answer within {patience:?}"),
+            cause: format!("no response within {patience:?}"),
         })
     })
 }

@@ -30,7 +30,7 @@ pub enum TopicNameError {
     Dots,
     #[error("a topic name holds only letters, digits, '.', '_' and '-'")]
     Character,
-    #[error("'{0}' is kept for what Kafka's consumer groups and transactions will need")]
+    #[error("'{0}' is reserved for Kafka's consumer groups and transactions")]
     Reserved(&'static str),
 }
 

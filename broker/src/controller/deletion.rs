@@ -57,7 +57,7 @@ impl Deletion {
         if present.may_become(stage) {
             *present = stage;
         } else {
-            tracing::error!(node, from = ?present, to = ?stage, "a deleted topic's replica may not change so");
+            tracing::error!(node, from = ?present, to = ?stage, "illegal state transition for a replica of a deleted topic");
             self.refused += 1;
         }
     }

@@ -82,7 +82,7 @@ impl Records {
                 tracing::error!(
                     epoch = answer.controller_epoch.0,
                     followed = self.epoch.0,
-                    "this controller is older than one that was followed already, and is not obeyed"
+                    "ignoring a controller with a stale controller epoch"
                 );
                 self.refused = answer.controller_epoch;
             }

@@ -59,7 +59,7 @@ impl Controller {
             known = self.epoch.0,
             followed = followed.0,
             floor,
-            "the brokers heard of more than etcd has had: it was restored from a backup. All replicas are asked how far they go"
+            "etcd was restored from a backup: brokers have seen newer metadata. Collecting the log ends of all replicas"
         );
         let epoch = followed.0.max(self.epoch.0);
         let mut transaction = Transaction::default();
@@ -90,7 +90,7 @@ impl Controller {
         transaction.put(RESTORED, encode(self.restored.clone()));
         self.writes.commit(transaction, Write::Sweep, out);
         tracing::info!(
-            "every partition has found its replica with most: the restored records are right again"
+            "recovery from the etcd backup is complete: every partition is led by its longest log"
         );
     }
 }

@@ -51,7 +51,7 @@ impl TopicState {
             .map(|setting| (&*setting.key, &*setting.value));
         // A controller of another version may know settings that are unknown here: the defaults stay.
         let config = TopicConfig::new(pairs).unwrap_or_else(|error| {
-            tracing::warn!(topic = %self.name, %error, "settings of the controller are not understood");
+            tracing::warn!(topic = %self.name, %error, "invalid topic settings from the controller");
             TopicConfig::default()
         });
         let mut partitions = known.map_or_else(Vec::new, |known| known.partitions.clone());

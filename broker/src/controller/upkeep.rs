@@ -26,17 +26,17 @@ impl Controller {
     /// What removes a broker from the records.
     pub(super) fn way_to_forget(&self, node: u32) -> Result<Transaction, Refusal> {
         let Some(broker) = self.brokers.get(node) else {
-            return refuse(format!("there is no broker {node} in the records"));
+            return refuse(format!("there is no broker {node} in the cluster metadata"));
         };
         if broker.standing != Standing::Gone {
             return refuse(format!(
-                "broker {node} lives; move its replicas away, stop it, and ask again"
+                "broker {node} is running; move its replicas away, stop it, and retry"
             ));
         }
         if let Some((held, first)) = self.places_of(node) {
             return refuse(format!(
-                "broker {node} still has a place in {held} partition(s), {first} the first: move them to other brokers \
-                 (`ringfence reassign`), or delete topics that have no other copy"
+                "broker {node} still has replicas of {held} partition(s), starting with {first}: move them \
+                 to other brokers (`ringfence reassign`), or delete topics that have no other replica"
             ));
         }
         let mut transaction = Transaction::default();
@@ -83,7 +83,7 @@ impl Controller {
 
     /// The store has it.
     pub(super) fn on_throttled(&mut self, bytes_per_second: u64) {
-        tracing::info!(bytes_per_second, "throttle of copies");
+        tracing::info!(bytes_per_second, "replication throttle changed");
         self.throttle = bytes_per_second;
         // It is told with them.
         self.changes.note(Item::Brokers);

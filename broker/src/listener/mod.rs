@@ -323,7 +323,7 @@ impl Listener {
                 self.crowded_until = now.after_ms(SILENCE_MS);
                 tracing::warn!(
                     %peer, most,
-                    "a connection is closed: max.connections is reached; others are only counted for a while"
+                    "connection refused: max.connections is reached (this message is rate-limited)"
                 );
             }
             conn.enter(Stage::Closing);
@@ -517,8 +517,8 @@ impl Listener {
             self.silent_until = now.after_ms(SILENCE_MS);
             tracing::warn!(
                 peer = %conn.peer, %error,
-                "a connection is closed: this is no request that is taken here (socket.request.max.bytes limits them); others like \
-                 it are only counted for a while"
+                "closing a connection: invalid request length, or above socket.request.max.bytes (this \
+                 message is rate-limited)"
             );
         }
         match self.conns.get_mut(&id).filter(|conn| conn.in_flight > 0) {

@@ -22,7 +22,7 @@ pub(crate) fn check_brokers(replicas: &[NodeId], homes: &[u32]) -> Result<(), To
         return refuse(format!("a broker is named twice in {}", named()));
     }
     match distinct.iter().find(|node| !homes.contains(node)) {
-        Some(node) => refuse(format!("broker {node} is not in the cluster, or not now")),
+        Some(node) => refuse(format!("broker {node} is not in the cluster, or is offline")),
         None => Ok(()),
     }
 }
@@ -32,7 +32,7 @@ fn check(assignment: &[Vec<NodeId>], factor: usize, homes: &[u32]) -> Result<(),
     if let Some(other) = assignment.iter().find(|replicas| replicas.len() != factor) {
         let count = other.len();
         return refuse(format!(
-            "a partition has {count} replicas, another {factor}: all partitions of a topic have as many"
+            "one partition has {count} replicas and another {factor}; all must have the same number"
         ));
     }
     assignment

@@ -141,7 +141,7 @@ impl Embedded {
         }
         self.database = rewrite(&self.path, &self.committed).and_then(|database| {
 self.keep_copy()?;
-tracing::info!(path = %self.path.display(), "the metadata file was rewritten and takes changes again");
+tracing::info!(path = %self.path.display(), "the metadata file was rewritten and is writable again");
 Ok(database)
 });
     }
@@ -247,7 +247,7 @@ fn revision(database: &Database) -> Result<u64, MetadataError> {
 
 /// Puts what `source` holds in the place of a file that is not usable.
 fn replace(path: &Path, source: &Memory, reason: &str) -> Result<Opened, MetadataError> {
-    tracing::error!(path = %path.display(), reason, "the metadata file is not usable; its copy takes its place");
+    tracing::error!(path = %path.display(), reason, "the metadata file is not usable; restoring it from its copy");
     let aside = path.with_extension("redb.damaged");
     match fs::rename(path, aside) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(named(path)(error.to_string())),
@@ -267,7 +267,7 @@ fn rewrite(path: &Path, contents: &Memory) -> Result<Database, MetadataError> {
     create(path).map_err(storage)
 }
 
-/// Makes a file with what `source` holds, whole before it has its name (D4): a power cut would otherwise leave a name
+/// Makes a file with what `source` holds, whole before it has its name: a power cut would otherwise leave a name
 /// without redb's header, which no later start takes.
 fn write_new(path: &Path, source: &Memory) -> Result<(), MetadataError> {
     let temporary = path.with_extension("redb.tmp");
@@ -330,7 +330,7 @@ impl MetadataStore for Embedded {
             Ok(Commit::Applied(_)) => self.committed.commit(transaction),
             Ok(conflict) => Ok(conflict),
             Err(error) => {
-                tracing::error!(%error, path = %self.path.display(), "the metadata file takes no changes until it can be rewritten");
+                tracing::error!(%error, path = %self.path.display(), "metadata changes are refused until the metadata file can be rewritten");
                 self.database = Err(error.clone());
                 Err(error)
             }

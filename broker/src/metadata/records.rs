@@ -10,7 +10,7 @@ use super::{MetadataError, MetadataStore, Version};
 use crate::canary::Mutant;
 use crate::config::TopicConfig;
 
-/// Partitions described by one record (REPLICATION.md section 5).
+/// Partitions described by one record.
 pub const CHUNK: u32 = 128;
 
 /// Key of [`ClusterRecord`].
@@ -348,7 +348,7 @@ pub fn decode<T: DeserializeOwned>(key: &str, bytes: &[u8]) -> Result<T, Metadat
     };
     // A list would pass for the fields in their order.
     if !bytes.trim_ascii_start().starts_with(b"{") {
-        return Err(damaged("it is no JSON object".to_owned()));
+        return Err(damaged("not a JSON object".to_owned()));
     }
     // In two passes: a flattened field would be kept as a tree first, which takes a new controller twice as long.
     let label: Label = serde_json::from_slice(bytes).map_err(|error| damaged(error.to_string()))?;

@@ -26,7 +26,7 @@ pub enum DecodeError {
     Utf8,
     #[error("{value} is not a valid {what}")]
     Value { what: &'static str, value: i64 },
-    #[error("{0} bytes too many at the end")]
+    #[error("{0} trailing bytes")]
     Trailing(usize),
     #[error("record lengths add up to {expected} bytes, {found} are there")]
     Records { expected: u64, found: usize },

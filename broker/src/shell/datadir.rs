@@ -119,10 +119,10 @@ impl DataDir {
         // Cut, not removed: XFS frees the blocks of a removed file some time later.
         match file.set_len(0).and_then(|()| file.sync_all()) {
             Ok(()) => {
-                tracing::warn!(free, "the disk is full; this start uses the space kept for it");
+                tracing::warn!(free, "the disk is full; using the reserved space to start");
             }
             Err(error) => {
-                tracing::warn!(%error, "the disk is full, and the space kept for this cannot be used");
+                tracing::warn!(%error, "the disk is full, and the reserved space cannot be used");
             }
         }
     }
@@ -152,8 +152,11 @@ impl DataDir {
         };
         match keep() {
             Ok(RESERVE_BYTES) => {}
-            Ok(bytes) => tracing::warn!(bytes, "little space is kept for a start on a full disk"),
-            Err(error) => tracing::warn!(%error, "no space is kept for a start on a full disk"),
+            Ok(bytes) => tracing::warn!(
+                bytes,
+                "only part of the space for a start on a full disk could be reserved"
+            ),
+            Err(error) => tracing::warn!(%error, "cannot reserve space for a start on a full disk"),
         }
     }
 
@@ -191,7 +194,7 @@ impl DataDir {
         }
         let path = self.path.join(NODE_META);
         if fs::read(&path).is_ok_and(|file| file != meta.encode()) {
-            tracing::warn!(path = %path.display(), "a copy of the node's identity is damaged; it is written again");
+            tracing::warn!(path = %path.display(), "a copy of the node's identity is damaged; rewriting it");
             self.set_identity(&meta)?;
         }
         Ok(Some(meta))
@@ -264,7 +267,7 @@ impl DataDir {
     }
 }
 
-/// Temp, fsync, rename, fsync of the directory (D4).
+/// Temp, fsync, rename, fsync of the directory.
 pub(super) fn replace(dir: &Path, name: &str, bytes: &[u8]) -> Result<(), DataDirError> {
     let path = dir.join(name);
     let temp = dir.join(format!("{name}.tmp"));
@@ -308,7 +311,7 @@ pub(super) fn make_dirs(path: &Path) -> Result<(), DataDirError> {
         _ => Path::new("."),
     };
     make_dirs(parent)?;
-    fs::create_dir(path).map_err(io_error("cannot make", path))?;
+    fs::create_dir(path).map_err(io_error("cannot create", path))?;
     File::open(parent)
         .and_then(|dir| dir.sync_all())
         .map_err(io_error("cannot sync", parent))

@@ -18,7 +18,7 @@ const RECORD_HEADER_MIN: usize = 2;
 /// What is wrong with one record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum RecordFault {
-    #[error("a varint is cut or too long")]
+    #[error("a varint is truncated or too long")]
     Varint,
     #[error("its length is negative or beyond the batch")]
     Length,

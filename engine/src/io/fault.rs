@@ -292,14 +292,14 @@ impl Effect {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum FaultError {
     /// A word that is in no table.
-    #[error("unknown {what} '{found}'; there are: {allowed}")]
+    #[error("unknown {what} '{found}'; expected one of: {allowed}")]
     Unknown {
         what: &'static str,
         found: String,
         allowed: String,
     },
     /// An effect that the operation cannot have.
-    #[error("effect {effect} cannot happen to operation {operation}; it can to: {allowed}")]
+    #[error("effect {effect} does not apply to operation {operation}, only to: {allowed}")]
     Impossible {
         effect: Effect,
         operation: OpKind,
@@ -550,12 +550,12 @@ mod tests {
             fault.check()
         };
         for (effect, kind, allowed) in [
-            (Effect::TornWrite, OpKind::Read, "it can to: write"),
-            (Effect::ShortWrite, OpKind::Sync, "it can to: write"),
-            (Effect::LostWrite, OpKind::Rename, "it can to: write"),
-            (Effect::BitFlip, OpKind::Sync, "it can to: write read"),
-            (Effect::Enospc, OpKind::Read, "it can to: open write sync"),
-            (Effect::Eio, OpKind::Close, "it can to: open write read"),
+            (Effect::TornWrite, OpKind::Read, "only to: write"),
+            (Effect::ShortWrite, OpKind::Sync, "only to: write"),
+            (Effect::LostWrite, OpKind::Rename, "only to: write"),
+            (Effect::BitFlip, OpKind::Sync, "only to: write read"),
+            (Effect::Enospc, OpKind::Read, "only to: open write sync"),
+            (Effect::Eio, OpKind::Close, "only to: open write read"),
         ] {
             let text = check(effect, Some(kind), None).unwrap_err().to_string();
             assert!(text.contains(allowed), "{effect} {kind}: {text}");

@@ -124,7 +124,7 @@ pub enum Done {
     Listed(Vec<DirEntry>),
 }
 
-/// Why a disk operation failed. A failed write or sync is final for what it covered: never retried (D1).
+/// Why a disk operation failed. A failed write or sync is final for what it covered: never retried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum DiskError {
     /// ENOSPC or EDQUOT.

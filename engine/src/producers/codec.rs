@@ -20,15 +20,15 @@ const PRODUCER_BYTES: usize = 20;
 /// Why a `.producers` file is not usable. It is then built again from the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum ProducersError {
-    #[error("the file is cut short")]
+    #[error("the file is truncated")]
     Truncated,
-    #[error("the file does not begin with the mark of .producers")]
+    #[error("the file does not begin with the magic of .producers")]
     WrongMagic,
     #[error("format version {0} is not {FORMAT_VERSION}")]
     UnsupportedVersion(u32),
     #[error("the checksum does not match: damaged, or of another partition")]
     BadChecksum,
-    #[error("the content is no producer table")]
+    #[error("the content is not a producer table")]
     BadContent,
 }
 

@@ -108,7 +108,7 @@ impl ExtentFiles {
         let found = self.read_written(files, (batch.partition, batch.segment), batch.pos, end)?;
         let found = found.filter(|bytes| batch.is(bytes));
         if found.is_some() {
-            tracing::warn!(partition = %batch.partition, offset = batch.base.0, "the journal lost a batch, which its segment has");
+            tracing::warn!(partition = %batch.partition, offset = batch.base.0, "recovered a batch from its segment after journal damage");
         }
         Ok(found)
     }
@@ -249,7 +249,7 @@ fn lost<T>(result: Result<T, RecoverError>) -> Result<Option<T>, RecoverError> {
     match result {
         Ok(found) => Ok(Some(found)),
         Err(RecoverError::Disk { path, error }) => {
-            tracing::warn!(%path, "bytes of a segment cannot be read at the start: {error}");
+            tracing::warn!(%path, "cannot read a segment during recovery: {error}");
             Ok(None)
         }
         Err(error) => Err(error),

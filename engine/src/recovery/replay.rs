@@ -202,8 +202,9 @@ fn begin(
     }
     if snapshots.lsn < promised {
         return Err(damaged(format!(
-            "the best snapshot begins at {}, but files were recycled on the word of one at {promised}. Put back the checkpoint files that were \
-             there; without them, `ringfence dump` still reads the segments below logs/",
+            "the newest valid snapshot begins at {}, but the journal was recycled up to a snapshot at \
+             {promised}. Put back the original checkpoint files; without them, `ringfence dump` still reads \
+             the segments below logs/",
             snapshots.lsn
         )));
     }
@@ -585,7 +586,7 @@ impl Replay<'_> {
         tracing::error!(
             lsn = at.0,
             promised = promised.0,
-            "a journal frame below the promised durable end is damaged"
+            "a journal frame below the recorded durable end is damaged"
         );
         let end = bad
             .as_ref()

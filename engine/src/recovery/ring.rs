@@ -101,7 +101,7 @@ pub(super) fn open(
         return Err(RecoverError::Damaged {
             shard: cfg.shard.0,
             what: format!(
-                "{dir}/{number:03} is missing, and later ones are there; put it back, or move away what is no journal file of this node"
+                "{dir}/{number:03} is missing, but later files exist; put it back, or remove files that do not belong to this journal"
             ),
         });
     }
@@ -111,7 +111,7 @@ pub(super) fn open(
         cfg.check(grain).map_err(|error| RecoverError::Damaged {
             shard: cfg.shard.0,
             what: format!(
-                "{} files of {} bytes in {dir} are no journal ({error}); put back what was moved, cut off or replaced there",
+                "{} files of {} bytes in {dir} are not a valid journal ({error}); put back what was moved, truncated or replaced there",
                 cfg.journal_files, cfg.journal_file_bytes
             ),
         })?;

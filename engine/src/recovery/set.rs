@@ -157,7 +157,7 @@ fn read_set(files: &mut Files<'_>) -> Result<Option<JournalSet>, RecoverError> {
         what: format!("{JOURNAL_SET}: {error}"),
     })?;
     if bytes != set.encode() {
-        tracing::warn!("a copy of {JOURNAL_SET} is damaged; it is written again");
+        tracing::warn!("a copy of {JOURNAL_SET} is damaged; rewriting it");
     }
     Ok(Some(set))
 }
@@ -419,6 +419,6 @@ fn check_snapshot(
 fn not_as_written(cfg: &StoreConfig, path: &str) -> RecoverError {
     RecoverError::Damaged {
         shard: cfg.shard.0,
-        what: format!("{path} does not read as it was written; the journals before it are kept"),
+        what: format!("{path} failed verification after writing; keeping the previous journals"),
     }
 }

@@ -1,4 +1,4 @@
-//! Simulates clusters, one seed after the other; see `tests/README.md`.
+//! Simulates clusters, one seed after the other; see `docs/testing.md`.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -151,7 +151,7 @@ fn a_foreign_file_that_would_be_overwritten_stops_a_first_start() {
     assert_refused(&setup, &["reserve", "empty"]);
 }
 
-/// Files that are not the broker's, and names that are nearly its own (F24).
+/// Files that are not the broker's, and names that are nearly its own.
 #[test]
 fn foreign_files_are_left_alone() {
     let mut stopped = Stopped::new();

@@ -99,7 +99,7 @@ fn a_flipped_bit_is_found_shown_given_up_and_passed() {
     run(&f.broker, &["consume", "orders"], 1);
     verify(&f.broker, 1);
     let told = String::from_utf8(repair(&range, &["--confirm"], 0).stdout).expect("text");
-    assert!(told.contains("given up for ever"), "{told}");
+    assert!(told.contains("given up permanently"), "{told}");
     let log = f.broker.output();
     assert!(log.contains("offsets given up by the operator"), "{log}");
 

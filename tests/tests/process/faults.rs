@@ -117,7 +117,7 @@ fn a_wrong_plan_is_refused_and_says_what_is_allowed() {
     let (status, output) = wrong.refused();
     assert_eq!(status.code(), Some(1), "{output}");
     assert!(
-        output.contains("fault 1") && output.contains("it can to: write"),
+        output.contains("fault 1") && output.contains("only to: write"),
         "{output}"
     );
 
@@ -132,9 +132,9 @@ fn a_wrong_plan_is_refused_and_says_what_is_allowed() {
             "leave the class out",
         ),
         (&["stall"], "stall-ms"),
-        (&["lost-write", "--operation", "sync"], "it can to: write"),
+        (&["lost-write", "--operation", "sync"], "only to: write"),
         (&["eio", "--topic", "nobody"], "nobody"),
-        (&["--plan", name], "it can to: write"),
+        (&["--plan", name], "only to: write"),
     ] {
         let output = f.broker.cli(&[&["fault", "add"], args].concat(), b"");
         assert_eq!(output.code, 1, "{args:?}: {output:?}");
@@ -475,7 +475,7 @@ fn a_journal_that_hangs_refuses_until_it_answers_and_clients_try_again() {
     assert!(values(&mut other, p) == written, "reads go on");
     let cluster = String::from_utf8(f.broker.cli(&["cluster"], b"").stdout).expect("text");
     assert!(
-        cluster.contains("takes no writes: a journal write hangs"),
+        cluster.contains("refuses writes: a journal write is stalled"),
         "{cluster}"
     );
     // It begins while the disk hangs and ends when it does not.

@@ -92,7 +92,7 @@ fn settings_are_checked_kept_and_altered() {
     }
 }
 
-/// Partitions for a topic that is being deleted, or gone (F46).
+/// Partitions for a topic that is being deleted, or gone.
 #[test]
 fn a_deleted_topic_gets_no_partitions() {
     let f = Fixture::new();
@@ -120,7 +120,7 @@ fn a_deleted_topic_gets_no_partitions() {
     assert_eq!(native.produce(partition(fresh, 0), &plain(&[b"new"])), Ok(0));
 }
 
-/// Sealed segments keep neither descriptors nor memory (F76).
+/// Sealed segments keep neither descriptors nor memory.
 #[test]
 fn hundreds_of_segments_cost_no_descriptors() {
     let f = Fixture::new();

@@ -35,7 +35,7 @@ fn a_broker_that_is_gone_for_good_is_forgotten_with_all_that_it_had_to_do() {
     rig.create("gone", 5, &[]);
     let stays = rig.create("t", 1, &[]);
     assert!(refusal(rig.answer(forget(9))).message.contains("no broker 9"));
-    assert!(refusal(rig.answer(forget(3))).message.contains("lives"));
+    assert!(refusal(rig.answer(forget(3))).message.contains("is running"));
     rig.kill(3);
     rig.run(1);
     rig.answer(delete("gone"));

@@ -27,7 +27,7 @@ pub(super) fn reserve(path: &Path, records: u64) -> io::Result<()> {
 /// Restores the reserve as far as there is space: growth uses it up, and a truncation by redb frees it.
 pub(super) fn renew(path: &Path) {
     if let Err(error) = reserve(path, 0) {
-        tracing::warn!(%error, path = %path.display(), "no space could be kept for the metadata file");
+        tracing::warn!(%error, path = %path.display(), "cannot reserve space for the metadata file");
     }
 }
 

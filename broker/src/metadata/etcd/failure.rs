@@ -53,7 +53,7 @@ impl Failure {
         Failure {
             kind: FailureKind::Unavailable,
             message: format!(
-                "etcd at {endpoint} did not answer within {} ms",
+                "etcd at {endpoint} did not respond within {} ms",
                 limit.as_millis()
             ),
         }

@@ -90,7 +90,7 @@ impl Etcd {
         if !matches!(outcome, Ok(Campaign::Won(_)))
             && let Err(error) = self.revoke(granted.id()).await
         {
-            tracing::debug!(%error, "the lease of a lost election ends by itself");
+            tracing::debug!(%error, "cannot revoke the lease of a lost controller election; it will expire");
         }
         outcome
     }
@@ -125,7 +125,7 @@ impl Etcd {
                 return Ok(Campaign::Lost(controller(other)));
             }
         }
-        let reason = format!("{ATTEMPTS} controllers came and went during an election");
+        let reason = format!("the controller changed {ATTEMPTS} times during a controller election");
         Err(MetadataError::Storage(reason))
     }
 

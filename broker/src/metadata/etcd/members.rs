@@ -51,7 +51,7 @@ impl Members {
     /// Reads the files of TLS; connects to nobody.
     pub(super) fn new(config: &EtcdConfig) -> Result<Members, MetadataError> {
         if config.endpoints.is_empty() {
-            return Err(MetadataError::Storage("no member of etcd is named".into()));
+            return Err(MetadataError::Storage("no etcd endpoint is configured".into()));
         }
         let member = |endpoint: &String| Member {
             endpoint: endpoint.clone(),

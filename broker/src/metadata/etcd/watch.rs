@@ -91,7 +91,7 @@ impl Watcher {
                     self.tell(controller).await;
                     return revision;
                 }
-                Err(error) => tracing::debug!(%error, "who is the controller cannot be read"),
+                Err(error) => tracing::debug!(%error, "cannot read the controller key"),
             }
             sleep(PAUSE).await;
         }
@@ -109,7 +109,7 @@ impl Watcher {
         let mut stream = match self.store.members.ask(call).await {
             Ok(stream) => stream,
             Err(error) => {
-                tracing::debug!(%error, "the controller cannot be watched");
+                tracing::debug!(%error, "cannot watch the controller key");
                 return;
             }
         };

@@ -37,8 +37,7 @@ const THROTTLES: [&str; 2] = [
     "follower.replication.throttled.rate",
 ];
 
-const READ_AT_START: &str =
-    "a broker reads its settings when it starts: change its configuration file or flags";
+const READ_AT_START: &str = "broker settings are read at startup: change the configuration file or flags";
 
 /// One change of settings, or why there cannot be one; `None` is one that changes nothing.
 type Change = Result<Option<Request<BufSlice>>, Refusal>;
@@ -94,7 +93,10 @@ impl Shard {
             // What holds for all brokers: nothing is set so.
             BROKER if wanted.name.is_empty() => Ok(Vec::new()),
             BROKER => {
-                let message = format!("this is broker {}; ask '{}' itself", self.node.node, wanted.name);
+                let message = format!(
+                    "this is broker {}; send the request to broker '{}'",
+                    self.node.node, wanted.name
+                );
                 Err(Refusal::because(WireError::InvalidRequest, message))
             }
             kind => Err(unsupported(kind)),
@@ -247,7 +249,7 @@ fn to_wire(setting: Described, resource: i8, request: &DescribeConfigsRequest) -
 fn unsupported(kind: i8) -> Refusal {
     let message = match kind {
         BROKER => READ_AT_START,
-        GROUP => "consumer groups are not served yet, so they have no settings",
+        GROUP => "consumer groups are not supported, so they have no settings",
         _ => "only topics and brokers have settings",
     };
     Refusal::because(WireError::InvalidRequest, message)
@@ -258,7 +260,7 @@ fn check_entries<'a>(entries: impl Iterator<Item = (&'a str, bool)>) -> Result<(
     let mut seen = BTreeSet::new();
     for (key, is_complete) in entries {
         let message = match (seen.insert(key), is_complete) {
-            (false, _) => format!("'{key}' is there twice"),
+            (false, _) => format!("'{key}' is given twice"),
             (_, false) => format!("'{key}' has no value"),
             _ => continue,
         };
@@ -287,7 +289,7 @@ fn some_changes(name: &str, topic: Option<&Topic>, changes: &[SettingChange]) ->
                 set.push(Setting { key, value });
             }
             _ => {
-                let message = format!("'{key}' is no list: it can be set, or go back to its default");
+                let message = format!("'{key}' is not a list: it can only be set or deleted");
                 return Err(Refusal::because(WireError::InvalidConfig, message));
             }
         }

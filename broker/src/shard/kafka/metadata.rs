@@ -40,7 +40,7 @@ const MISMATCHED_ENDPOINT_TYPE: i16 = 114;
 const UNSUPPORTED_ENDPOINT_TYPE: i16 = 115;
 /// The client's metadata are stale: another broker has this address now.
 const REBOOTSTRAP_REQUIRED: i16 = 129;
-const NO_TRANSACTIONS: &str = "transactions are not served yet";
+const NO_TRANSACTIONS: &str = "transactions are not supported";
 
 impl Shard {
     pub(super) fn kafka_versions(&self, addressee: Addressee) -> ApiVersionsResponse {
@@ -263,7 +263,7 @@ impl Shard {
                     CONTROLLERS => MISMATCHED_ENDPOINT_TYPE,
                     _ => UNSUPPORTED_ENDPOINT_TYPE,
                 },
-                message: Some("this is a broker: it knows no controllers' addresses".to_owned()),
+                message: Some("controller endpoints are not available from a broker".to_owned()),
                 endpoints: request.endpoints,
                 ..DescribeClusterResponse::default()
             };

@@ -200,11 +200,11 @@ impl Shard {
                     return invalid(format!("broker {node} is named twice"));
                 }
                 Some(node) => nodes.push(NodeId(node)),
-                None => return invalid(format!("there is no broker {node}, or not now")),
+                None => return invalid(format!("broker {node} is not in the cluster, or is offline")),
             }
         }
         if replicas.is_some_and(|replicas| replicas.is_empty()) {
-            return invalid("a partition has at least one replica".to_owned());
+            return invalid("a partition needs at least one replica".to_owned());
         }
         let present = record.replicas.len() - record.adding.len();
         if !other_factor && !nodes.is_empty() && nodes.len() != present {

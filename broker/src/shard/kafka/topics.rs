@@ -20,7 +20,7 @@ use crate::native::{AddPartitions, CreateTopic, DeleteTopic, NodeId, Refusal, Re
 
 const TWICE: &str = "the topic is named twice in this request";
 const NAME_AND_ID: &str = "a topic needs either its name or its id";
-const GAPS: &str = "replicas have to be named for each partition once, from 0 on";
+const GAPS: &str = "the assignment must list each partition once, starting at 0";
 
 /// A request that validates more topics gets none of their settings, which would be a hundred times its size.
 const MAX_PREVIEWED_TOPICS: usize = 10_000;
@@ -232,7 +232,7 @@ impl Shard {
         let present = present.ok_or_else(|| Refusal::of(WireError::UnknownTopicOrPartition))?;
         let total = u32::try_from(topic.total).unwrap_or(0);
         if total as usize <= present {
-            let message = format!("the topic has {present} partitions already; there can only be more");
+            let message = format!("the topic already has {present} partitions; the count can only increase");
             return Err(Refusal::because(WireError::InvalidPartitions, message));
         }
         if topic.assignments.as_ref().is_some_and(Vec::is_empty) {

@@ -69,7 +69,11 @@ fn a_shard_whose_journal_hangs_refuses_at_once_and_says_so_until_it_answers() {
     assert_eq!((read[0].0, read[0].2), (None, Some(1)));
     assert!(matches!(rig.ask(other, &metadata()), Response::Metadata(_)));
     let told = standing(&mut rig);
-    assert!(told.fenced.contains("a journal write hangs"), "{}", told.fenced);
+    assert!(
+        told.fenced.contains("a journal write is stalled"),
+        "{}",
+        told.fenced
+    );
 
     // What was on its way when it began is answered when its time is up, and nobody says that it is lost.
     rig.run(600 * MS);

@@ -21,7 +21,7 @@ const DESCRIPTORS: u64 = 65_536;
 
 Exit status 1 means that a broker cannot run like this; warnings leave it at 0.")]
 pub(super) struct Doctor {
-    /// The data directory that a broker shall use; it must exist
+    /// The data directory to check; it must exist
     #[arg(long, value_name = "DIR", default_value = ".")]
     data_dir: PathBuf,
     /// Also check a directory that the journal is to move to; it must exist
@@ -37,7 +37,7 @@ impl Doctor {
         let dir = self.data_dir.display();
         if !self.data_dir.is_dir() {
             return Err(CliError::failed(format!(
-                "{dir} is not a directory; make it, or name another with --data-dir"
+                "{dir} is not a directory; create it, or name another with --data-dir"
             )));
         }
         let needs = Needs {

@@ -164,14 +164,16 @@ impl Elect {
         line("The live replica with the longest log would lead; the others would truncate to match it.")?;
         if offline().any(|standing| is_whole(&standing)) {
             line(
-                "What replicas that had everything and are away hold beyond its end is lost for ever, acknowledged or not.\n\
-                 Bringing one of them back instead loses nothing: then it leads by itself.",
+                "Records beyond its end, which only offline replicas hold, are permanently lost, \
+                 acknowledged or not.\nRestarting a complete replica instead loses nothing: it becomes \
+                 leader automatically.",
             )?;
         }
         if !offline().all(|standing| is_whole(&standing)) {
             line(
-                "Where no replica is said to have had everything, those that had came back with another or an older disk: nobody leads\n\
-                 before this is done. If the right disk is there again, its replica has the longest log.",
+                "If no complete replica is listed, they all returned with a new or older disk, and only an \
+                 unclean election can\nchoose a leader. If the original disk is back, its replica has the \
+                 longest log.",
             )?;
         }
         line("Nothing was changed; --confirm does it.")
@@ -234,7 +236,7 @@ impl Outcome {
     fn words(self) -> String {
         match self {
             Outcome::Elected => "elected".to_owned(),
-            Outcome::NotNeeded => "not needed: it led already".to_owned(),
+            Outcome::NotNeeded => "not needed: already the leader".to_owned(),
             Outcome::Failed(error) => error.to_string(),
         }
     }

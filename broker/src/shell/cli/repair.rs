@@ -116,8 +116,8 @@ impl Repair {
             line("Consumers skip these offsets and see a gap.")?;
         }
         line(match answer.done {
-            true => "Done: this is given up for ever.",
-            false => "Nothing was changed; --confirm gives it up for ever.",
+            true => "Done: this is given up permanently.",
+            false => "Nothing was changed; --confirm gives it up permanently.",
         })
     }
 }

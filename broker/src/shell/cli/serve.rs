@@ -15,16 +15,16 @@ use crate::shell::runtime;
 #[derive(Debug, Args)]
 #[command(after_long_help = long_help())]
 pub(super) struct Serve {
-    /// Where the data live; made when missing
+    /// Data directory; created if missing
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
     /// Directory of the journal, usually on a faster device; an existing journal is moved there [default: where it is]
     #[arg(long, value_name = "DIR")]
     journal_dir: Option<String>,
-    /// Number of this node in its cluster
+    /// Id of this broker, unique in its cluster
     #[arg(long, value_name = "N")]
     node_id: Option<String>,
-    /// Cores that carry a shard each: how many, or which ones (0,2-5)
+    /// Cores that run a shard each: a count, or a list (0,2-5)
     #[arg(long, value_name = "LIST|N")]
     cores: Option<String>,
     /// Address of the native listener
@@ -36,16 +36,16 @@ pub(super) struct Serve {
     /// Address of admin HTTP: /metrics, /livez, /readyz
     #[arg(long, value_name = "ADDR:PORT")]
     admin: Option<String>,
-    /// Address at which brokers of a cluster reach the controller, when this node is it
+    /// Address of the controller listener, for other brokers
     #[arg(long, value_name = "ADDR:PORT")]
     control: Option<String>,
-    /// Address that clients are told to dial
+    /// Native address given to clients and followers
     #[arg(long, value_name = "HOST:PORT")]
     advertised_native: Option<String>,
-    /// Address that Kafka clients are told to dial
+    /// Address given to Kafka clients
     #[arg(long, value_name = "HOST:PORT")]
     advertised_kafka: Option<String>,
-    /// Address that brokers are told to dial for the controller
+    /// Controller address given to other brokers
     #[arg(long, value_name = "HOST:PORT")]
     advertised_control: Option<String>,
     /// Bytes of journal per shard [default: 1 GiB, or half of --memory-bytes if that is less; less on a small disk]
@@ -54,19 +54,19 @@ pub(super) struct Serve {
     /// Bytes of memory per shard for records not yet in segments and for recent ones [default: 1 GiB, a quarter more in bursts; less on a small machine]
     #[arg(long, value_name = "BYTES")]
     memory_bytes: Option<String>,
-    /// Where cluster metadata live: embedded, or for a node of a cluster etcd://HOST:PORT; more members after commas, a prefix after /
+    /// Metadata store: embedded, or etcd://HOST:PORT for a cluster; more endpoints after commas, a key prefix after /
     #[arg(long, value_name = "STORE")]
     metadata: Option<String>,
-    /// File with more settings (TOML, Kafka's key names)
+    /// Configuration file (TOML, Kafka's key names)
     #[arg(long, value_name = "FILE", env = "RINGFENCE_CONFIG")]
     config: Option<PathBuf>,
-    /// Take a fault plan, here or with `ringfence fault`, and damage the data as it says: for tests only
+    /// Accept fault plans, which can destroy data: for tests only
     #[arg(long)]
     enable_fault_injection: bool,
-    /// Fault plan (TOML) that holds from the start
+    /// Fault plan (TOML) to apply from startup
     #[arg(long, value_name = "FILE")]
     fault_plan: Option<PathBuf>,
-    /// One more setting
+    /// Override a setting; may be repeated
     #[arg(long = "set", value_name = "KEY=VALUE", value_parser = super::key_value)]
     settings: Vec<(String, String)>,
 }
@@ -118,8 +118,8 @@ impl Serve {
             (true, None) => Ok(Some(Plan::default())),
             (false, None) => Ok(None),
             (false, Some(_)) => Err(CliError::Usage(
-                "a fault plan is taken only with --enable-fault-injection; add that flag on a broker whose data may be \
-                 damaged, or leave --fault-plan out"
+                "a fault plan requires --enable-fault-injection; add that flag on a broker whose data may \
+                 be damaged, or omit --fault-plan"
                     .to_owned(),
             )),
         }

@@ -66,7 +66,7 @@ pub(in crate::shell) fn found_or_join(config: &EtcdConfig, now_ms: i64) -> Resul
             transaction.put(CLUSTER, encode(record));
             // Should another node be first, its cluster is the one.
             if let Commit::Applied(_) = store.commit(transaction, None).await? {
-                tracing::info!(cluster = %ClusterId(fresh), "a new cluster");
+                tracing::info!(cluster = %ClusterId(fresh), "created a new cluster");
             }
         }
     });

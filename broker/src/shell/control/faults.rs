@@ -240,7 +240,7 @@ impl Known {
 
     fn clear(&mut self, request: &FaultClear) -> Result<(Job, FaultOrder), Refusal> {
         if let Some(id) = request.ids.iter().find(|id| !self.rules.contains_key(id)) {
-            let message = format!("there is no rule {id}; `ringfence fault list` shows those that are");
+            let message = format!("there is no rule {id}; `ringfence fault list` shows the rules");
             return Err(Refusal::because(WireError::InvalidRequest, message));
         }
         let mut ids = match request.ids.is_empty() {

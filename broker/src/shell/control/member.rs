@@ -253,7 +253,7 @@ impl Member {
                     tokio::select! {
                         biased;
                         answer = ask_controller(&seat.holder.address, &request) => answer,
-                        _ = replaced => Err(not_now("the controller is another one now; retry")),
+                        _ = replaced => Err(not_now("the controller has changed; retry")),
                     }
                 }
                 (_, _) => Err(not_now("there is no controller at the moment; retry")),
@@ -334,7 +334,7 @@ fn of_topics(response: Response<Bytes>) -> Response<BufSlice> {
         Response::Throttle => Response::Throttle,
         Response::Refused(refusal) => Response::Refused(refusal),
         other => {
-            tracing::error!(?other, "the controller answers another question");
+            tracing::error!(?other, "unexpected response type from the controller");
             Response::Refused(Refusal::of(WireError::UnknownServerError))
         }
     }
@@ -345,7 +345,7 @@ fn refused(error: ClientError) -> Response<BufSlice> {
         ClientError::Refused { error, message } => Refusal::because(error, message),
         error => Refusal::because(
             WireError::NotController,
-            format!("no answer of the controller: {error}"),
+            format!("no response from the controller: {error}"),
         ),
     })
 }
@@ -395,7 +395,7 @@ impl Session {
                 return;
             }
             if told != error {
-                tracing::warn!(controller = %seat.holder.address, %error, "no session with the controller; it is tried again");
+                tracing::warn!(controller = %seat.holder.address, %error, "no session with the controller; retrying");
                 let _ = self.happenings.send(Happening::Waiting(error.clone()));
                 told = error;
             }
@@ -413,7 +413,7 @@ impl Session {
         let Seat { holder, .. } = seat;
         if !holder.is_within_reach() {
             let message = format!(
-                "node {}, the controller, says that it is at {}, where only its own host reaches it: start it with --control \
+                "the controller, node {}, advertises the loopback address {}: start it with --control \
                  ADDRESS:PORT",
                 holder.node, holder.address
             );
@@ -461,10 +461,12 @@ impl Session {
         match self.joining.store.depose(seat.since).await {
             Ok(true) => tracing::info!(
                 node = seat.holder.node,
-                "the controller is gone; its office is free"
+                "the controller is down; released its key for a controller election"
             ),
             Ok(false) => {}
-            Err(error) => tracing::warn!(%error, "the office of a controller that is gone is not free yet"),
+            Err(error) => {
+                tracing::warn!(%error, "the controller is down, but its key could not be released yet")
+            }
         }
     }
 
@@ -591,7 +593,11 @@ impl Session {
         }
         if answer.controller_epoch != self.epoch {
             let (epoch, address) = (answer.controller_epoch.0, connection.address());
-            tracing::info!(epoch, controller = address, "in session with the controller");
+            tracing::info!(
+                epoch,
+                controller = address,
+                "session with the controller established"
+            );
         }
         let news = answer.anew
             || answer.complete
@@ -618,12 +624,12 @@ async fn replaced(mut seats: Seats, seat: &Seat) {
 }
 
 fn replaced_error() -> ClientError {
-    not_now("the controller is another one now")
+    not_now("the controller has changed")
 }
 
 fn silent(address: &str, within: Duration) -> ClientError {
     ClientError::Disconnected {
         address: address.to_owned(),
-        cause: format!("no answer within {within:?}"),
+        cause: format!("no response within {within:?}"),
     }
 }

@@ -83,7 +83,7 @@ impl Monitor {
     /// Heartbeats, not the controller key: its holder may be unreachable, or fail to load the records again and again.
     fn check_controller(&self) -> Option<(Blocker, String)> {
         let silence = self.heard.get().elapsed();
-        let detail = || format!("no controller has answered for {} s", silence.as_secs());
+        let detail = || format!("no controller has responded for {} s", silence.as_secs());
         (silence > self.session).then(|| (Blocker::NoController, detail()))
     }
 
@@ -95,7 +95,7 @@ impl Monitor {
             Some(compactor) => match compactor.step(&self.store, revision, in_use).await {
                 Ok(true) => self.health.metadata.count_compaction(),
                 Ok(false) => {}
-                Err(error) => tracing::warn!(%error, "etcd could not be compacted; it is tried again"),
+                Err(error) => tracing::warn!(%error, "cannot compact etcd; will retry"),
             },
         }
     }

@@ -88,7 +88,7 @@ impl Port {
             return Ok(());
         };
         let Request::Hello(hello) = decode(&frame)? else {
-            return Err("the first request is no Hello".to_owned());
+            return Err("the first request is not Hello".to_owned());
         };
         let response = self.greet(&hello);
         let refused = matches!(response, Response::Refused(_));
@@ -138,7 +138,7 @@ impl Port {
             let (answer, receiver) = oneshot::channel();
             let request = Box::new(decode(&frame)?);
             if speaks_for_another(hello, &request) {
-                let why = "only a broker speaks for itself, on a connection that it greeted as one";
+                let why = "a heartbeat must come from the broker named in this connection's Hello";
                 let refusal = Refusal::because(WireError::InvalidRequest, why.to_owned());
                 // Its receiver is here.
                 let _ = answer.send(Response::Refused(refusal));
@@ -151,7 +151,7 @@ impl Port {
                 instead: self.not_controller(),
             };
             if answers.send(pending).await.is_err() {
-                return Err("answers cannot be written".to_owned());
+                return Err("cannot write responses".to_owned());
             }
         }
         Ok(())
@@ -174,7 +174,7 @@ impl Port {
     fn not_controller(&self) -> Refusal {
         let message = match &*self.seats.borrow() {
             Some(seat) if seat.holder.node == self.node.node.0 => format!(
-                "node {} has just taken the controller's office, or is leaving it, or has lost touch with etcd; retry",
+                "node {} is starting or resigning as controller, or cannot reach etcd; retry",
                 seat.holder.node
             ),
             Some(seat) => format!(
@@ -211,7 +211,7 @@ async fn answer_in_order(mut writer: OwnedWriteHalf, mut pending: mpsc::Receiver
         let response = next.receiver.await.unwrap_or(Response::Refused(next.instead));
         if let Err(error) = write(&mut writer, encode(response, &next.header)).await {
             // The reader learns it, too: of the socket, or with its next request.
-            tracing::debug!(error, "an answer of the control port was not taken");
+            tracing::debug!(error, "cannot send a response on the control port");
             return;
         }
     }
@@ -390,7 +390,7 @@ mod tests {
                     seat(3, "10.0.0.3:9193"),
                     "the controller is node 3 at 10.0.0.3:9193",
                 ),
-                (seat(1, &address), "has lost touch with etcd"),
+                (seat(1, &address), "cannot reach etcd"),
             ];
             for (seat, expected) in told {
                 office.send_replace(seat);

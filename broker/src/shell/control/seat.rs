@@ -80,7 +80,7 @@ fn seat(controller: Controller) -> Option<Seat> {
             since: controller.create_revision,
         }),
         Err(error) => {
-            tracing::error!(%error, "the controller's key does not say who it is");
+            tracing::error!(%error, "cannot parse the controller key");
             None
         }
     }

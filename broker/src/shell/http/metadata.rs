@@ -140,7 +140,7 @@ impl Collector for MetadataHealth {
         let gauges = [
             (
                 "metadata_store_failed",
-                "Whether this node's own metadata file takes no changes",
+                "1 while this broker's local metadata file cannot be written",
                 Some(u64::from(state.local_failure.is_some())),
             ),
             (

@@ -43,7 +43,7 @@ pub(in crate::shell) async fn serve(listener: TcpListener, health: Rc<Health>) {
             }
             Ok((stream, _)) => stream,
             Err(error) if kept.take().is_some() => {
-                tracing::warn!(%error, "admin listener: accept failed; the descriptor kept for that is used");
+                tracing::warn!(%error, "admin listener: accept failed; using the spare file descriptor");
                 continue;
             }
             Err(error) => {

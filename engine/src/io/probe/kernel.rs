@@ -148,7 +148,10 @@ fn ring(mut reactor: Reactor) -> Vec<Finding> {
         .map(|(_, what, since)| format!("{what} (Linux {since})"))
         .collect();
     let features = if missing.is_empty() {
-        Finding::ok("io_uring", "everything needed, everything optional".to_owned())
+        Finding::ok(
+            "io_uring",
+            "all required and optional features are available".to_owned(),
+        )
     } else {
         let found = format!("works, slower without {}", missing.join(", "));
         Finding::warn("io_uring", found, "use a newer kernel".to_owned())
@@ -194,7 +197,7 @@ fn loopback(reactor: &mut Reactor) -> Result<(), String> {
             .map_err(|error| error.to_string())?;
     }
     if got != HELLO {
-        return Err("other bytes arrive over loopback than were sent".to_owned());
+        return Err("bytes received over loopback differ from those sent".to_owned());
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariants: a flight owns its buffers, paths and descriptors until its final completion. A write continues after
 //! a short write with the rest of the same bytes at the same place; EINTR and EAGAIN are tried again a bounded number
-//! of times; every other error of a write and any error of a sync is final (D1). Only links lead out of the data directory.
+//! of times; every other error of a write and any error of a sync is final. Only links lead out of the data directory.
 //! With an [`Injector`] some operations are struck by faults as they enter (`inject`); without one nothing is asked.
 
 use std::borrow::Cow;

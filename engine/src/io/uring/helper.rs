@@ -120,7 +120,7 @@ fn start(shared: Arc<Shared>) -> Result<Worker, DiskError> {
                     .unwrap_or_else(PoisonError::into_inner)
                     .push((key, answer));
                 if let Err(error) = (&shared.bell).write_all(&1u64.to_ne_bytes()) {
-                    tracing::error!(%error, "the disk helper could not report an answer");
+                    tracing::error!(%error, "the disk helper could not report a result");
                 }
             }
         })

@@ -537,7 +537,7 @@ impl Drop for Reactor {
         if !self.ring.drain(std::mem::take(&mut self.cqes), DRAIN_ROUNDS) {
             tracing::error!(
                 in_flight = self.ring.in_flight(),
-                "the kernel did not finish all operations; their buffers are kept for ever"
+                "the kernel did not finish all operations; leaking their buffers"
             );
             self.disk.leak();
             self.net.leak();

@@ -498,7 +498,7 @@ impl NetDriver {
         if !listener.armed && listener.open {
             match -cqe.result {
                 errno @ (libc::EMFILE | libc::ENFILE | libc::ENOBUFS | libc::ENOMEM) => {
-                    tracing::warn!(errno, "no connection can be accepted for a moment");
+                    tracing::warn!(errno, "accept failed; pausing briefly");
                     listener.retry_at = Some(clock::now().mono.saturating_add(ACCEPT_PAUSE));
                 }
                 _ => self.arm_accept(ring, index as u16),

@@ -1,6 +1,6 @@
 //! The buffers that the kernel picks from when bytes arrive, and the ring through which it gets them.
 //!
-//! Only for sockets: the kernel had a race that gave one buffer to several file reads (F69). A buffer belongs to the
+//! Only for sockets: the kernel had a race that gave one buffer to several file reads. A buffer belongs to the
 //! kernel from [`RecvBuffers::give_back`] until the completion that names it, then to us.
 
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};

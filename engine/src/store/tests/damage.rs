@@ -1,4 +1,4 @@
-//! Damage in the journal and in snapshots: what is cut, what is fenced, what still counts (STORAGE.md sections 2, 4, 5).
+//! Damage in the journal and in snapshots: what is cut, what is fenced, what still counts (`docs/storage.md`).
 
 use super::lifecycle::zero;
 use super::scrub::flip;

@@ -140,7 +140,7 @@ fn times_in_the_future_keep_nothing_for_ever() {
     }
 }
 
-/// Bounds at their maximum are none (F78).
+/// Bounds at their maximum are none.
 #[test]
 fn the_largest_retention_keeps_everything() {
     let unbounded = LogSettings {

@@ -93,7 +93,7 @@ impl fmt::Display for State {
                 "offline, no replica is known to be complete: see `ringfence elect --type unclean`",
             ),
             State::Offline { wait_for } => write!(f, "offline, waits for {}", joined(wait_for)),
-            State::Silent(leader) => write!(f, "its leader, {leader}, does not answer"),
+            State::Silent(leader) => write!(f, "its leader, {leader}, does not respond"),
             State::Fenced(why) => f.write_str(why),
             State::Short { without } => write!(f, "without {}", joined(without)),
             State::Moving { to, from } => {
@@ -151,7 +151,7 @@ mod tests {
         let whole = standing(Some(1), &[1, 2], &[1, 2]);
         let told = |silent: &[u32]| seen(&whole, &nodes(silent).into_iter().collect()).to_string();
         assert_eq!(told(&[2]), "ok");
-        assert_eq!(told(&[1]), "its leader, 1, does not answer");
+        assert_eq!(told(&[1]), "its leader, 1, does not respond");
     }
 
     #[test]

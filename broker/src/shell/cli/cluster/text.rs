@@ -26,7 +26,7 @@ pub(super) fn cluster(look: &Look, figures: bool) -> String {
     text += &brokers(look);
     if info.throttle > 0 {
         text += &format!(
-            "each broker sends at most {} bytes per second to replicas that are not in sync; `ringfence reassign --verify` ends that\n",
+            "each broker sends at most {} bytes per second to replicas outside the ISR; `ringfence reassign --verify` removes the throttle\n",
             info.throttle
         );
     }
@@ -42,7 +42,7 @@ pub(super) fn cluster(look: &Look, figures: bool) -> String {
     }
     for shard in info.shards.iter().filter(|shard| !shard.fenced.is_empty()) {
         text += &format!(
-            "shard {}/{} takes no writes: {}\n",
+            "shard {}/{} refuses writes: {}\n",
             shard.node, shard.shard, shard.fenced
         );
     }
@@ -80,7 +80,7 @@ fn brokers(look: &Look) -> String {
     for broker in &info.brokers {
         away.remove(&broker.node);
         let state = match look.silent.contains(&broker.node) {
-            true => "does not answer",
+            true => "does not respond",
             false if info.controller == Some(broker.node) => "controller",
             false => "ok",
         };

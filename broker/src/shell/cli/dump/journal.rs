@@ -55,7 +55,10 @@ pub(super) fn dump(report: &mut Report, path: &Path) -> Result<(), Trouble> {
         ))?;
     }
     if header.grain < BLOCK as u32 || !header.grain.is_power_of_two() {
-        return Ok(report.problem(format!("grain {} is no power of two from {BLOCK}", header.grain))?);
+        return Ok(report.problem(format!(
+            "grain {} is not a power of two of at least {BLOCK}",
+            header.grain
+        ))?);
     }
     frames(
         report,
@@ -140,7 +143,7 @@ fn frames(report: &mut Report, frames: &Frames<'_>) -> Result<(), Trouble> {
         let found = frames.header_at(at, term)?;
         let checked = match found {
             Some(header) => frames.frame_at(at, header)?.map(|records| (header, records)),
-            None => Err("no frame of this life of the file".to_owned()),
+            None => Err("not a frame of this incarnation of the file".to_owned()),
         };
         match checked {
             Ok((header, records)) if header.frame_len > 0 => {
@@ -149,7 +152,7 @@ fn frames(report: &mut Report, frames: &Frames<'_>) -> Result<(), Trouble> {
                 term = header.term;
             }
             bad => {
-                let cause = bad.err().unwrap_or_else(|| "a frame of no length".to_owned());
+                let cause = bad.err().unwrap_or_else(|| "zero-length frame".to_owned());
                 match promised_later(frames, at, term)? {
                     Some((next, durable)) if durable > frames.lsn(at) => {
                         let lsn = frames.lsn(at);

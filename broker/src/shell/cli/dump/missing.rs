@@ -39,7 +39,7 @@ pub(super) fn behind_segment(
     match next {
         Some(next) if next > seal.next.0 && !report.discarded_here().covers(seal.next.0..next) => Ok(report
             .problem(format!(
-                "no segment beside it holds the offsets {}..{next}, which follow",
+                "no segment holds the following offsets {}..{next}",
                 seal.next
             ))?),
         _ => Ok(()),

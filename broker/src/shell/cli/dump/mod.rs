@@ -32,7 +32,7 @@ use walk::collect;
 const RECHECKS: usize = 5;
 const RECHECK_PAUSE: Duration = Duration::from_millis(300);
 
-/// Show what files of a data directory hold
+/// Decode and verify the files of a data directory
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ringfence dump data/logs/<topic id>-0/00000000000000000000.log
@@ -150,7 +150,7 @@ impl Dump {
                 .map_err(|error| CliError::failed(format!("cannot read {}: {error}", path.display())))?;
             if found.is_empty() {
                 return Err(CliError::failed(format!(
-                    "{} is none of the files that dump knows; `ringfence dump --help` lists them",
+                    "{} is not a file type that dump knows; `ringfence dump --help` lists them",
                     path.display()
                 )));
             }

@@ -220,7 +220,7 @@ fn judge(report: &mut Report, walk: &Walk<'_>, sealed: Option<Seal>, fault: &str
     if open {
         report.item("open end", vec![("from", json!(end.0))])?;
     } else {
-        report.problem(format!("at {end}, with more bytes behind: {fault}"))?;
+        report.problem(format!("at {end}, followed by more bytes: {fault}"))?;
     }
     Ok(())
 }

@@ -92,7 +92,7 @@ pub(super) fn epochs(report: &mut Report, path: &Path) -> Result<(), Trouble> {
     }
     if read.rewrite {
         report.problem(format!(
-            "nothing usable behind the first {} entries",
+            "nothing usable after the first {} entries",
             read.entries.len()
         ))?;
     }
@@ -168,7 +168,7 @@ pub(super) fn index(report: &mut Report, path: &Path, base: Offset) -> Result<()
     }
     if read.rewrite {
         report.problem(format!(
-            "nothing usable behind interval {}; the broker makes it again from the segment",
+            "nothing usable after interval {}; the broker rebuilds it from the segment",
             read.index.len()
         ))?;
     }

@@ -208,12 +208,10 @@ impl Reassign {
 
     fn tell_begun(&self, look: &Look, begun: usize, before: &Plan) -> Result<(), CliError> {
         if begun == 0 {
-            return line("Nothing to move: every partition of the plan is where it shall be.");
+            return line("Nothing to move: every partition already matches the plan.");
         }
         let way_back = serde_json::to_string(before).unwrap_or_default();
-        line(&format!(
-            "{begun} move(s) begun. The plan that leads back:\n{way_back}"
-        ))?;
+        line(&format!("{begun} move(s) started. Rollback plan:\n{way_back}"))?;
         match self.throttle.unwrap_or(look.info.throttle) {
             0 => Ok(()),
             throttle => line(&throttled(throttle)),
@@ -338,8 +336,8 @@ async fn settled(client: &Client, plan: &Plan) -> Result<Look, CliError> {
 /// What a throttle means.
 fn throttled(bytes_per_second: u64) -> String {
     format!(
-        "Each broker sends at most {bytes_per_second} bytes per second to replicas that are not in sync, until --verify finds nothing on \
-         its way any more."
+        "Each broker sends at most {bytes_per_second} bytes per second to replicas outside the ISR, until \
+         --verify finds no move in progress."
     )
 }
 
@@ -349,7 +347,7 @@ async fn end_throttle(client: &Client, look: &Look) -> Result<(), CliError> {
         return Ok(());
     }
     if look.info.partitions.iter().any(cluster::is_moving) {
-        eprintln!("The throttle stays: other partitions are still on their way.");
+        eprintln!("The throttle stays: other partitions are still moving.");
         return Ok(());
     }
     client.throttle(0).await?;

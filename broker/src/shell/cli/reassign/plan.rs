@@ -63,7 +63,7 @@ impl Plan {
         for place in &plan.partitions {
             let (topic, partition) = (&place.topic, place.partition);
             if !seen.insert((topic, partition)) {
-                return Err(format!("{topic} partition {partition} is there twice"));
+                return Err(format!("{topic} partition {partition} is listed twice"));
             }
             if place.replicas.is_empty() {
                 return Err(format!("{topic} partition {partition} has no replicas"));
