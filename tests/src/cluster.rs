@@ -10,6 +10,7 @@ mod control;
 mod faults;
 mod judge;
 mod network;
+mod operator;
 mod orders;
 mod process;
 mod recovered;
@@ -191,6 +192,11 @@ enum Post {
         transaction: Transaction,
     },
     Refused {
+        node: u32,
+        generation: u64,
+    },
+    /// The session connection of a process closed.
+    Hung {
         node: u32,
         generation: u64,
     },
@@ -433,8 +439,14 @@ impl Cluster {
                 host.past.machine += 1;
                 host.clock = -(self.now as i64);
             }
+            host.past.stopped_cleanly = life.is_stopped();
+            let (closes, generation) = (kind == Crash::Kill || life.is_stopped(), host.generation);
             host.disk = Some(life.disk.crash(kind, seed));
             self.network.host_died(self.now, node);
+            // Sometimes only the session timeout tells. Always so while a wiped node is in the ISR, which must not be left there alone.
+            if closes && self.bare.is_empty() && !seed.is_multiple_of(3) {
+                self.post(10 * MS, Post::Hung { node, generation });
+            }
         }
     }
 
@@ -568,6 +580,11 @@ impl Cluster {
         host.is_some_and(|host| host.generation == generation && host.life.is_some())
     }
 
+    fn tell_controller(&mut self, event: ControlEvent) {
+        self.control.step(self.now_at(0), event);
+        self.carry();
+    }
+
     fn on_post(&mut self, post: Post) {
         match post {
             Post::Up { node } => {
@@ -611,10 +628,9 @@ impl Cluster {
                 self.control.commit(now, epoch, write, transaction, shaky);
                 self.carry();
             }
+            Post::Hung { node, generation } => self.tell_controller(ControlEvent::Hung { node, generation }),
             Post::Refused { node, generation } => {
-                let now = self.now_at(0);
-                self.control.step(now, ControlEvent::Refused { node, generation });
-                self.carry();
+                self.tell_controller(ControlEvent::Refused { node, generation })
             }
             Post::Mail {
                 node,
@@ -904,6 +920,12 @@ impl Cluster {
                 Some(format!("partition {apart}: {:?}", topic.partitions[apart]))
             });
             let apart = apart.or_else(|| self.topics().is_empty().then(|| "there is no topic".to_owned()));
+            // The records look whole until the controller learns of a restart.
+            let absent = self
+                .hosts
+                .keys()
+                .find(|node| !self.control.is_live(&self.info(**node)));
+            let apart = apart.or_else(|| absent.map(|node| format!("node {node} is not in session")));
             let apart = apart.or_else(|| match self.control.deletions() {
                 0 => None,
                 count => Some(format!("{count} deletions are not over")),

@@ -70,11 +70,15 @@ pub(super) struct Past {
     pub(super) began: BootRecord,
     /// Runs of its machine.
     pub(super) machine: u64,
+    pub(super) stopped_cleanly: bool,
+    /// Blocks of producer ids that it has used.
+    pub(super) producer_blocks: i64,
 }
 
 impl Past {
     pub(super) fn begin(&mut self, life: u64) {
-        self.boot.begin(life, &self.machine.to_string());
+        let was_clean = std::mem::take(&mut self.stopped_cleanly);
+        self.boot.restart(life, &self.machine.to_string(), was_clean);
         self.began = self.boot.clone();
     }
 }
@@ -116,7 +120,7 @@ impl Member {
             leaving: self.leaves_at.is_some(),
             fenced: self.fenced.iter().copied().collect(),
             suspect: self.suspects.told(),
-            rebooted: past.began.rebooted,
+            rebooted: past.boot.rebooted,
             lives: past.began.lives.clone(),
             wanted: std::mem::take(&mut self.wanted),
             // Said in each question until one is answered.
@@ -247,6 +251,14 @@ impl Control {
     pub(super) fn live(&self) -> usize {
         let controller = self.controller.as_ref();
         controller.map_or(0, |controller| controller.live().count())
+    }
+
+    /// Whether this incarnation of a broker is in session.
+    pub(super) fn is_live(&self, broker: &BrokerInfo) -> bool {
+        self.controller
+            .iter()
+            .flat_map(Controller::live)
+            .any(|live| live == broker)
     }
 
     /// The controller's process dies.

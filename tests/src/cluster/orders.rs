@@ -3,8 +3,11 @@
 use std::sync::Arc;
 
 use ringfence_broker::event::{Event, Mail, Order, Peer};
+use ringfence_broker::metadata::catalog::PRODUCER_BLOCK;
 use ringfence_broker::metadata::catalog::Topic;
+use ringfence_broker::metadata::producer_ids::ProducerIds;
 use ringfence_broker::native::{NodeId, PartitionsDropped, SessionAnswer};
+use ringfence_engine::io::rng::Rng;
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::{LeaderEpoch, ShardId};
 
@@ -59,9 +62,14 @@ impl Cluster {
 
     /// A shard needs producer ids.
     pub(super) fn grant_producer_ids(&mut self, node: u32, shard: ShardId) {
-        self.tokens += 1;
-        let first = self.tokens as i64 * 1_000;
-        self.order_shard(10_000, node, shard, Order::ProducerIds(first..first + 1_000));
+        let host = self.hosts.get_mut(&node).expect("its shard asked");
+        // The host's generation is not restored with its directory.
+        let random = Rng::new(host.generation << 8 | u64::from(node)).bits();
+        // Disks count from different numbers, so that only a restore exposes the canary.
+        let block = i64::from(host.disk_id as u32) << 16 | host.past.producer_blocks;
+        host.past.producer_blocks += 1;
+        let ids = ProducerIds::new(random).block(block * PRODUCER_BLOCK);
+        self.order_shard(10_000, node, shard, Order::ProducerIds(ids));
     }
 
     /// A node hears of the controller's records, and its shards do.

@@ -13,6 +13,7 @@ use ringfence_engine::types::PartitionId;
 
 use super::clients::Clients;
 use super::judge::Judge;
+use super::operator::Operator;
 use super::recovered::Recovered;
 use super::{Cluster, MS, PATIENCE_NS, SECOND, SESSION_MS};
 use crate::sim::Violation;
@@ -479,7 +480,13 @@ impl Cluster {
 
     /// Random faults, one after the other.
     pub(super) fn break_often(&mut self, faults: u64) -> Result<(), Violation> {
+        // Rot and scenarios count on the other disks keeping their records.
+        let restores = self.plan.scenario.is_none() && !self.plan.rots && !self.plan.plain;
+        let mut operator = restores.then(|| Operator::new(self.plan.seed));
         for _ in 0..faults {
+            if let Some(operator) = &mut operator {
+                operator.act(self)?;
+            }
             self.break_something();
             if let Some(node) = self.rotting.filter(|_| self.rng.odds(1, 2)) {
                 self.rot(node);

@@ -1,0 +1,213 @@
+//! An operator who copies data directories, restores them, and starts clones of running brokers.
+//!
+//! A directory is restored only while another replica has every committed record, so the judge allows no loss.
+
+use std::collections::BTreeMap;
+
+use ringfence_broker::controller::Event as ControlEvent;
+use ringfence_broker::metadata::records::PartitionRecord;
+use ringfence_broker::native::{BrokerInfo, ElectRequest, ElectionKind, Request};
+use ringfence_engine::io::rng::Rng;
+use ringfence_engine::io::sim::{Crash, SimDisk};
+use ringfence_engine::types::{PartitionId, TopicId};
+
+use super::control::{Member, Past};
+use super::{Cluster, MS, PATIENCE_NS};
+use crate::sim::Violation;
+
+/// A copy of a data directory: a snapshot if its broker was running.
+#[derive(Clone)]
+struct Backup {
+    disk: SimDisk,
+    disk_id: u64,
+    past: Past,
+    /// The partitions that it may have files of.
+    partitions: Vec<PartitionId>,
+}
+
+/// See the module.
+pub(super) struct Operator {
+    rng: Rng,
+    backups: BTreeMap<u32, Backup>,
+}
+
+impl Operator {
+    pub(super) fn new(seed: u64) -> Operator {
+        Operator {
+            rng: Rng::new(seed.rotate_left(32)),
+            backups: BTreeMap::new(),
+        }
+    }
+
+    /// Takes a turn between two faults.
+    pub(super) fn act(&mut self, cluster: &mut Cluster) -> Result<(), Violation> {
+        let nodes: Vec<u32> = cluster.hosts.keys().copied().collect();
+        let node = *self.rng.pick(&nodes);
+        match self.rng.below(10) {
+            0..2 => nodes.iter().for_each(|node| self.back_up(cluster, *node)),
+            2..4 => self.back_up(cluster, node),
+            4..7 => self.restore(cluster, node)?,
+            7 => start_clone(cluster, node)?,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn back_up(&mut self, cluster: &mut Cluster, node: u32) {
+        // Files of a deleted topic would come back as strays, which the judge takes for an unfinished deletion.
+        if cluster.control.deletions() > 0 {
+            return;
+        }
+        let host = &cluster.hosts[&node];
+        let (disk, kind) = match (&host.life, &host.disk) {
+            (Some(process), _) => {
+                // A copy of the files has the page cache; a volume snapshot does not.
+                let crash = *self.rng.pick(&[Crash::Kill, Crash::Power]);
+                (process.disk.clone().crash(crash, self.rng.bits()), "hot snapshot")
+            }
+            (None, Some(disk)) => (disk.clone(), "cold backup"),
+            (None, None) => return,
+        };
+        let hosted = records(cluster)
+            .filter(|(_, record)| record.replicas.contains(&node) || record.dropping.contains(&node));
+        let backup = Backup {
+            disk,
+            disk_id: host.disk_id,
+            past: host.past.clone(),
+            partitions: hosted.map(|(at, _)| at).collect(),
+        };
+        self.backups.insert(node, backup);
+        cluster.count(kind);
+    }
+
+    fn restore(&mut self, cluster: &mut Cluster, node: u32) -> Result<(), Violation> {
+        let backup = self
+            .backups
+            .get(&node)
+            .filter(|backup| may_restore(cluster, node, backup));
+        let Some(backup) = backup.cloned() else {
+            return Ok(());
+        };
+        cluster.count("restored directory");
+        let mut nodes: Vec<u32> = cluster.hosts.keys().copied().collect();
+        cluster.crash(node, Crash::Kill);
+        if self.rng.odds(2, 3) {
+            nodes.iter().for_each(|node| cluster.crash(*node, Crash::Kill));
+        }
+        if self.rng.odds(1, 2) {
+            cluster.control.die();
+        }
+        let host = cluster.hosts.get_mut(&node).expect("it has a backup");
+        (host.disk, host.disk_id) = (Some(backup.disk), backup.disk_id);
+        host.past = Past {
+            machine: host.past.machine,
+            ..backup.past
+        };
+        cluster.bare.insert(node);
+        cluster.deaf.clear();
+        cluster.network.mend(cluster.now);
+        let running = cluster.hosts.values_mut().filter_map(|host| host.life.as_mut());
+        running.for_each(|process| process.disk.clear_faults());
+        while !nodes.is_empty() {
+            cluster.start(nodes.swap_remove(self.rng.index(nodes.len())));
+            cluster.run_for(self.rng.between(1, 300) * MS)?;
+        }
+        await_recovery(cluster, node)
+    }
+}
+
+fn records(cluster: &Cluster) -> impl Iterator<Item = (PartitionId, PartitionRecord)> {
+    let topic = cluster.topic;
+    let partitions = (0..cluster.wanted.partitions).map(move |index| PartitionId { topic, index });
+    partitions.filter_map(|at| Some((at, cluster.record(at)?)))
+}
+
+/// Whether the backup has no stray partitions, and every partition has a complete, healthy replica elsewhere.
+fn may_restore(cluster: &Cluster, node: u32, backup: &Backup) -> bool {
+    let is_hosted = |at: &PartitionId| {
+        cluster
+            .record(*at)
+            .is_some_and(|record| record.replicas.contains(&node))
+    };
+    let mut running = cluster.hosts.values().filter_map(|host| host.life.as_ref());
+    cluster.bare.is_empty()
+        && backup.partitions.iter().all(is_hosted)
+        && running.all(|process| {
+            process.suspects().is_empty() && process.total(|stats| stats.shard_fenced.get()) == 0
+        })
+        && records(cluster).all(|(_, record)| {
+            record
+                .isr
+                .iter()
+                .chain(&record.eligible)
+                .any(|other| *other != node)
+        })
+}
+
+/// Waits until every partition has a leader and none counts on what the restored node lacks.
+fn await_recovery(cluster: &mut Cluster, node: u32) -> Result<(), Violation> {
+    let nodes: Vec<u32> = cluster.hosts.keys().copied().collect();
+    let deadline = cluster.now + PATIENCE_NS;
+    while cluster.now < deadline {
+        // A controlled shutdown may have been under way.
+        nodes.iter().for_each(|node| cluster.start(*node));
+        cluster.run_for(100 * MS)?;
+        if !nodes
+            .iter()
+            .all(|node| cluster.control.is_live(&cluster.info(*node)))
+        {
+            continue;
+        }
+        if records(cluster).all(|(_, record)| record.leader.is_some() && !record.eligible.contains(&node)) {
+            cluster.bare.remove(&node);
+            return Ok(());
+        }
+        elect_abandoned(cluster);
+    }
+    let records: Vec<_> = records(cluster).collect();
+    Err(Violation(format!(
+        "no recovery after node {node} was restored: {records:?}"
+    )))
+}
+
+/// A backup from before the last start is known to be stale. If its broker was the last in the ISR, the election is the operator's.
+fn elect_abandoned(cluster: &mut Cluster) {
+    let abandoned = records(cluster).filter(|(_, record)| record.has_nobody());
+    let partitions: Vec<u32> = abandoned.map(|(at, _)| at.index).collect();
+    if !partitions.is_empty() {
+        let request = Request::Elect(ElectRequest {
+            kind: ElectionKind::Unclean,
+            topic: cluster.wanted.name.clone(),
+            partitions,
+        });
+        cluster
+            .control
+            .administer(cluster.now_at(0), request, TopicId::default());
+        cluster.carry();
+    }
+}
+
+/// A copy of a running broker tries to register from another host. It needs no shards, as it must get no further.
+fn start_clone(cluster: &mut Cluster, node: u32) -> Result<(), Violation> {
+    let (now, original) = (cluster.now_at(0), cluster.info(node));
+    cluster.control.step(now, ControlEvent::Tick);
+    if !cluster.is_up(node) || !cluster.control.is_live(&original) {
+        return Ok(());
+    }
+    cluster.count("clone started");
+    let host = &cluster.hosts[&node];
+    let mut past = host.past.clone();
+    past.begin(u64::MAX);
+    let clone = BrokerInfo {
+        generation: original.generation + 1,
+        host: format!("clone-{node}"),
+        ..original.clone()
+    };
+    let heartbeat = Member::default().ask(cluster.now, clone, host.disk_id, &mut past);
+    let (number, request) = heartbeat.expect("the first heartbeat is due at once");
+    cluster.control.hear(now, number, request);
+    match cluster.control.is_live(&original) {
+        true => Ok(()),
+        false => Err(Violation(format!("a clone displaced node {node}"))),
+    }
+}
