@@ -630,7 +630,7 @@ impl Cluster {
             }
             Post::Hung { node, generation } => self.tell_controller(ControlEvent::Hung { node, generation }),
             Post::Refused { node, generation } => {
-                self.tell_controller(ControlEvent::Refused { node, generation })
+                self.tell_controller(ControlEvent::Refused { node, generation });
             }
             Post::Mail {
                 node,

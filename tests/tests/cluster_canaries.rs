@@ -385,3 +385,18 @@ fn random_seeds_find_deleted_records_that_can_return() {
 fn random_seeds_find_a_replica_stuck_inside_a_batch() {
     assert_caught(Mutant::StartInsideBatchIgnored);
 }
+
+#[test]
+fn random_seeds_find_producer_ids_repeated_by_a_stale_copy() {
+    assert_caught(Mutant::ProducerIdsFromDisk);
+}
+
+#[test]
+fn random_seeds_find_a_stale_copy_that_leads() {
+    assert_caught(Mutant::SnapshotTrusted);
+}
+
+#[test]
+fn random_seeds_find_a_stale_copy_that_displaces_its_owner() {
+    assert_caught(Mutant::CloneDisplacesOwner);
+}

@@ -597,7 +597,7 @@ impl Controller {
 
     /// Marks a broker's replicas of these partitions as unverified, where there are others to verify them against.
     fn doubt_places(&mut self, node: u32, concerned: impl Fn(&PartitionRecord) -> bool) {
-        if !canary::has(Canary::CutReplicaLeads) {
+        if !canary::has(Canary::CutReplicaLeads) && !canary::has(Canary::LastBackLeads) {
             let partitions = self.partitions_where(|record| record.replicas.len() > 1 && concerned(record));
             self.brokers.doubt(node, partitions.into_iter());
         }

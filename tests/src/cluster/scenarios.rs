@@ -378,6 +378,12 @@ impl Cluster {
                 return Err(Violation(format!("there are never {} in sync", left + 1)));
             }
             self.crash(*node, Crash::Kill);
+            // A crashed replica would not be elected on its eligibility alone.
+            self.hosts
+                .get_mut(node)
+                .expect("it was listed")
+                .past
+                .stopped_cleanly = true;
         }
         if !self.wait(PATIENCE_NS, |cluster| cluster.has_in_sync(1))? {
             return Err(Violation(format!("node {last} does not lead alone")));
