@@ -93,6 +93,7 @@ impl Shard {
         out: &mut Outbox,
     ) {
         self.orders.open.insert(token, Progress::default());
+        let before = (self.stats.isr_shrinks.get(), self.stats.isr_expands.get());
         for topic in topics {
             let known = self.topics.by_id.get(&topic.id).cloned();
             let known =
@@ -107,6 +108,17 @@ impl Shard {
                     self.serve_partition(now, token, epoch, id, &topic, out);
                 }
             }
+        }
+        // One line per update: a lost broker changes thousands of partitions at once.
+        let shrunk = self.stats.isr_shrinks.get() - before.0;
+        let expanded = self.stats.isr_expands.get() - before.1;
+        if shrunk + expanded > 0 {
+            tracing::info!(
+                shard = self.id.0,
+                shrunk,
+                expanded,
+                "ISR changed on partitions led here"
+            );
         }
         self.close_order(token, out);
     }
