@@ -178,54 +178,54 @@ figures! {
     Gauge connections "Open connections.";
     Counter connections_accepted "Connections accepted or taken over.";
     Counter connections_refused "Connections closed at once because the limit was reached.";
-    Counter connections_expired "Connections closed by a deadline: no Hello, half a frame, idle.";
-    Counter isr_shrinks "In-sync sets that lost a member while their leader stayed.";
-    Counter isr_expands "In-sync sets that got a member.";
-    Gauge partitions_under_replicated "Partitions led here of which not all replicas are in sync.";
-    Gauge partitions_under_min_isr "Partitions led here with fewer replicas in sync than min.insync.replicas: acks=all is refused.";
-    Counter catch_up_bytes "Bytes of record batches read for replicas outside the in-sync set.";
-    Counter replicas_stopped "Replicas in sync that would have had to let go of committed records, and stopped.";
+    Counter connections_expired "Connections closed by a timeout: no Hello, incomplete frame, or idle.";
+    Counter isr_shrinks "ISR shrinks without a leader change.";
+    Counter isr_expands "ISR expansions.";
+    Gauge partitions_under_replicated "Partitions led here whose ISR lacks a replica.";
+    Gauge partitions_under_min_isr "Partitions led here whose ISR is below min.insync.replicas: acks=all is refused.";
+    Counter catch_up_bytes "Bytes of record batches read for replicas outside the ISR.";
+    Counter replicas_stopped "Replicas that stopped following instead of truncating committed records.";
     Counter handovers "Connections handed to the shard their Hello named.";
-    Counter kafka_requests "Requests of Kafka clients.";
-    Counter malformed "Connections closed because of bytes that are no frame.";
-    Counter ring_enters "System calls that gave requests to io_uring and waited for completions.";
-    Counter ring_requests "Requests given to io_uring.";
+    Counter kafka_requests "Kafka protocol requests.";
+    Counter malformed "Connections closed because of a malformed frame.";
+    Counter ring_enters "Calls of io_uring_enter.";
+    Counter ring_requests "Operations submitted to io_uring.";
     Counter ring_retries "Disk operations submitted again after a short transfer or an interruption.";
     Counter receive_buffers_missing "Receives that waited because no buffer was free.";
     Counter accept_errors "Connections that could not be accepted.";
     Counter received_bytes "Bytes received.";
     Counter sent_bytes "Bytes sent.";
-    Gauge paused_connections "Connections not read from because a limit is reached.";
-    Gauge held_bytes "Bytes of requests in work and of answers not sent yet.";
-    Gauge requests_in_flight "Requests in work.";
+    Gauge paused_connections "Connections on which reading is paused by a limit.";
+    Gauge held_bytes "Bytes of requests in flight and of unsent responses.";
+    Gauge requests_in_flight "Requests in flight.";
     Counter forwarded "Parts of requests forwarded to another shard.";
     Counter produced_batches "Record batches appended.";
     Counter produced_bytes "Bytes of record batches appended.";
     Counter produced_duplicates "Batches recognised as retries.";
-    Counter fetched_bytes "Bytes of record batches answered to fetches.";
+    Counter fetched_bytes "Bytes of record batches in fetch responses.";
     Gauge parked_produces "Batches waiting for their acknowledgement.";
     Gauge parked_fetches "Fetches waiting for data or their deadline.";
     Counter timed_out_produces "Batches not acknowledged within the request's timeout.";
-    Gauge partitions "Partitions of this shard.";
-    Gauge partitions_leading "Partitions that this shard leads.";
-    Gauge partitions_fenced "Partitions that take no writes because of a fault.";
+    Gauge partitions "Partition replicas hosted here.";
+    Gauge partitions_leading "Partitions led here.";
+    Gauge partitions_fenced "Partitions that refuse writes because of a fault.";
     Gauge partitions_memory "Partitions with durability=memory.";
-    Gauge partitions_stray "Partitions on disk that no metadata name; kept, not served.";
-    Gauge shard_fenced "1 when the whole shard takes no writes.";
+    Gauge partitions_stray "Partitions on disk but not in the metadata; kept, not served.";
+    Gauge shard_fenced "Shards that refuse all writes until a restart.";
     Counter refused_no_space "Batches refused because the disk is full.";
     Counter refused_busy "Batches refused because memory or journal was used up.";
     Counter journal_frames "Journal frames written.";
     Counter journal_bytes "Bytes of journal frames written.";
     Counter journal_marks "Empty journal frames that carried the durable end.";
-    Counter journal_stalls "Turns in which the journal had no free file.";
+    Counter journal_stalls "Event loop turns in which the journal had no free file.";
     Gauge journal_frames_in_flight "Journal writes in flight.";
-    Gauge journal_room_bytes "Bytes of batches that the journal can still take.";
+    Gauge journal_room_bytes "Free journal capacity for batches.";
     Gauge journal_oldest_write_ms by shard "Age of the oldest journal write in flight.";
     Gauge disk_full by shard "1 while the disk is full and new records are refused.";
-    Gauge disk_stalled by shard "1 while the disk hangs beyond log.stall.limit.ms and new records are refused.";
-    Counter disk_stalls by shard "Times that it did.";
-    Counter disk_stalled_ms by shard "Milliseconds that it hung then.";
-    Gauge appends_waiting "Appends waiting for a place in a segment or for room.";
+    Gauge disk_stalled by shard "1 while the disk is stalled beyond log.stall.limit.ms and new records are refused.";
+    Counter disk_stalls by shard "Disk stalls beyond log.stall.limit.ms.";
+    Counter disk_stalled_ms by shard "Total duration of disk stalls.";
+    Gauge appends_waiting "Appends waiting for segment allocation, memory or journal space.";
     Counter write_backs "Write-back operations completed.";
     Counter written_back_bytes "Bytes written back to segments.";
     Counter extents "Large batches that went straight to their segments.";
@@ -238,23 +238,23 @@ figures! {
     Gauge snapshot_bytes "Bytes of the last snapshot.";
     Counter segments_removed "Segment files removed.";
     Counter segment_read_bytes "Bytes read from segments.";
-    Counter memory_reads "Reads answered from memory.";
-    Counter disk_reads "Reads answered from disk.";
-    Counter damage_found "Reads that met bytes which failed their checks.";
+    Counter memory_reads "Reads served from memory.";
+    Counter disk_reads "Reads served from disk.";
+    Counter damage_found "Reads that found corrupt data.";
     Gauge damaged_ranges "Ranges of offsets that are damaged and refused; `ringfence cluster` shows them.";
     Gauge damaged_offsets "Offsets in damaged ranges.";
-    Gauge given_up_offsets "Offsets given up with `ringfence repair`: lost for ever; counted until retention deletes their place.";
-    Counter scrubbed_bytes "Bytes of segment files read again by the scrub.";
-    Counter scrub_rounds "Rounds of the scrub over all partitions that came to their end.";
-    Gauge scrub_last_round_seconds by shard "When the last complete round of the scrub ended, in seconds since 1970; 0 when none did since the start.";
+    Gauge given_up_offsets "Offsets given up with `ringfence repair`; counted until retention passes them.";
+    Counter scrubbed_bytes "Bytes of segment files verified by the scrub.";
+    Counter scrub_rounds "Completed scrub rounds.";
+    Gauge scrub_last_round_seconds by shard "Unix time at which the last scrub round completed; 0 if none has since startup.";
     Counter scrub_found "Damaged ranges that the scrub found.";
-    Counter scrub_healed "Damaged ranges that the scrub found right again.";
-    Counter scrub_mended "Runs of wrong bytes that the scrub wrote again from memory.";
-    Counter restored_ranges "Damaged ranges healed with the bytes of another replica.";
-    Counter restored_bytes "Bytes of damaged ranges that came from another replica.";
-    Gauge fault_injection "Shards that take a fault plan: the broker runs with --enable-fault-injection.";
-    Gauge fault_rules "Rules of the fault plan, summed over the shards that they hold on.";
-    Counter faults_fired "Disk operations struck by a fault of the plan.";
+    Counter scrub_healed "Damaged ranges that the scrub found intact again.";
+    Counter scrub_mended "Corrupt byte ranges that the scrub rewrote from memory.";
+    Counter restored_ranges "Damaged ranges repaired from another replica.";
+    Counter restored_bytes "Bytes repaired from another replica.";
+    Gauge fault_injection "Shards with fault injection enabled.";
+    Gauge fault_rules "Active fault rules, summed over the shards.";
+    Counter faults_fired "Disk operations hit by an injected fault.";
     // New metrics go below: another public field would break programs that construct `ShardStats`.
     @private
     Counter connections_drained "Connections whose peer closed them while requests were still to be processed.";
@@ -285,27 +285,27 @@ impl FollowerLag {
     pub const FIGURES: [(&str, &str, ReadLag); 5] = [
         (
             "follower_lagging_partitions",
-            "Partitions led here of which a node lacks records, or is not heard",
+            "Partitions led here on which the follower lags or is not fetching",
             |lag| lag.partitions,
         ),
         (
             "follower_max_lag_records",
-            "Records that a node lacks of one partition, at most",
+            "The follower's largest lag on one partition, in records",
             |lag| lag.max_records,
         ),
         (
             "follower_max_lag_bytes",
-            "Bytes that a node lacks of one partition, at most; about",
+            "The follower's largest lag on one partition, in bytes (estimated)",
             |lag| lag.max_bytes,
         ),
         (
             "follower_max_lag_ms",
-            "Milliseconds since a node had everything of a partition, at most",
+            "The longest time since the follower was caught up on a partition",
             |lag| lag.max_ms,
         ),
         (
             "follower_lag_bytes",
-            "Bytes that a node lacks of all partitions led here; about",
+            "The follower's total lag on partitions led here, in bytes (estimated)",
             |lag| lag.bytes,
         ),
     ];

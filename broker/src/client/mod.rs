@@ -1,4 +1,4 @@
-//! Client library for the native protocol, on a tokio-uring runtime.
+//! Client library for the native protocol, on a single-threaded tokio runtime.
 //!
 //! [`Client`] finds the brokers and keeps one connection per shard it talks to; [`Producer`] appends, [`Consumer`]
 //! reads, and the administration of topics is on the client itself. Everything is single-threaded (`Rc`): it runs

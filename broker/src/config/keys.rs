@@ -27,53 +27,53 @@ macro_rules! keys {
 }
 
 keys! {
-    "node.id", "Number of this node in its cluster.",
+    "node.id", "Id of this broker, unique in its cluster.",
         |d, v| put(&mut d.config.node_id, number(v, 0, i32::MAX as u64)? as u32);
-    "log.dirs", "The data directory.",
+    "log.dirs", "The data directory. Required.",
         |d, v| put(&mut d.data_dir, Some(directory(v)?));
-    "log.journal.dir", "Directory of the journal, usually on a faster device. A start moves the journal there and links to it. Default: where it is.",
+    "log.journal.dir", "Directory for the journal, usually on a faster device. An existing journal is moved there at startup. Default: its current location.",
         |_, v| directory(v).map(drop);
-    "shard.cores", "Cores that carry shards: a count (4) or a list (0,2-5 or 3-3). Default: as many as the CPU quota and the memory limit allow.",
+    "shard.cores", "Cores that run a shard each: a count (4) or a list (0,2-5 or 3-3). Default: as many as the CPU quota and the memory limit allow.",
         |d, v| put(&mut d.config.cores, cores(v)?);
-    "listeners", "Addresses to listen on: NATIVE://HOST:PORT,KAFKA://HOST:PORT,ADMIN://HOST:PORT,CONTROLLER://HOST:PORT. KAFKA://off serves no Kafka clients. The last is for brokers of the same cluster.",
+    "listeners", "Listen addresses, as comma-separated NAME://HOST:PORT with the names NATIVE, KAFKA, ADMIN and CONTROLLER. KAFKA://off disables the Kafka listener.",
         set_listeners;
-    "advertised.listeners", "Addresses others are told to dial: NATIVE://HOST:PORT,KAFKA://HOST:PORT,CONTROLLER://HOST:PORT.",
+    "advertised.listeners", "Addresses given to clients and other brokers, in the same form, for NATIVE, KAFKA and CONTROLLER. Default: the listen addresses.",
         set_advertised;
-    "metadata.store", "Where cluster metadata live: embedded, for a node that is its own, or etcd://HOST:PORT[,HOST:PORT][/PREFIX].",
+    "metadata.store", "Metadata store: embedded for a single node, or etcd://HOST:PORT[,HOST:PORT][/PREFIX] for a cluster.",
         |d, v| put(&mut d.config.metadata, metadata(v)?);
-    "etcd.username", "User of etcd.",
+    "etcd.username", "User name for etcd.",
         |d, v| put(&mut d.etcd_user.name, v.to_owned());
-    "etcd.password", "Password of this user; rather in the file or the environment than on the command line.",
+    "etcd.password", "Password for etcd. Set it in the file or the environment, not on the command line.",
         |d, v| put(&mut d.etcd_user.password, v.to_owned());
-    "etcd.ssl.ca", "PEM file with the certificates that vouch for etcd; with it the connection is encrypted.",
+    "etcd.ssl.ca", "PEM file with the CA certificates for etcd; enables TLS.",
         |d, v| put(&mut d.etcd_tls[0], Some(PathBuf::from(v)));
-    "etcd.ssl.certificate", "PEM file with our certificate, where etcd asks for one.",
+    "etcd.ssl.certificate", "PEM file with the client certificate for etcd.",
         |d, v| put(&mut d.etcd_tls[1], Some(PathBuf::from(v)));
-    "etcd.ssl.key", "PEM file with its key.",
+    "etcd.ssl.key", "PEM file with the key of the client certificate.",
         |d, v| put(&mut d.etcd_tls[2], Some(PathBuf::from(v)));
-    "etcd.compaction", "Whether the controller discards etcd's history, that of its other users too: auto (only if etcd holds no other keys), always, never.",
+    "etcd.compaction", "Whether the controller compacts etcd's history, which affects all its users: auto (only if etcd holds no other keys), always or never.",
         |_, v| v.parse::<CompactionMode>().map(drop);
-    "broker.session.timeout.ms", "A broker that the controller does not hear of for so long is gone. The same on all brokers.",
+    "broker.session.timeout.ms", "Time without a heartbeat after which the controller declares a broker dead. Use the same value on all brokers.",
         |d, v| put(&mut d.config.cluster.session_ms, number(v, 1_000, 60_000)?);
-    "unclean.recovery.wait.ms", "With durability=memory: when all who were in sync started anew, the replica with most leads, once all are back or after this time. Also caps the wait for missing replicas (three session timeouts) before the logs of crashed ones are compared.",
+    "unclean.recovery.wait.ms", "With durability=memory, after all ISR members restarted: how long to wait for all replicas before electing the longest log. Also caps the wait for missing replicas (three session timeouts) after a crash.",
         |d, v| put(&mut d.config.cluster.recovery_wait_ms, number(v, 0, 86_400_000)?);
-    "broker.rack", "Where this broker stands: replicas of a partition go to different racks.",
+    "broker.rack", "Rack of this broker. Replicas of a partition are spread over racks.",
         |d, v| put(&mut d.config.cluster.rack, v.to_owned());
-    "default.replication.factor", "Replicas of a topic created without a number; 0 is three, or as many as there are brokers.",
+    "default.replication.factor", "Default replication factor; 0 means three, or the number of brokers if that is lower.",
         |d, v| put(&mut d.config.cluster.replication_factor, number(v, 0, 100)? as u16);
     "delete.topic.enable", "Whether topics of a cluster can be deleted.",
         |d, v| put(&mut d.config.cluster.deletion, truth(v)?);
-    "auto.leader.rebalance.enable", "Whether preferred leaders get their partitions back by themselves.",
+    "auto.leader.rebalance.enable", "Whether leadership returns to preferred replicas automatically.",
         |d, v| put(&mut d.config.cluster.rebalance, truth(v)?);
-    "leader.imbalance.check.interval.seconds", "They have to be in sync for so long before.",
+    "leader.imbalance.check.interval.seconds", "How long a preferred replica must be in the ISR before leadership returns to it.",
         |d, v| put(&mut d.config.cluster.rebalance_s, number(v, 1, 1_000_000)?);
-    "controlled.shutdown.enable", "Whether other brokers take over before this one stops.",
+    "controlled.shutdown.enable", "Whether the broker hands over leadership before it stops.",
         |d, v| put(&mut d.config.cluster.polite, truth(v)?);
-    "auto.create.topics.enable", "Whether a topic that a Kafka client asks for is made when there is none.",
+    "auto.create.topics.enable", "Whether a missing topic is created when a Kafka client requests its metadata.",
         |d, v| put(&mut d.config.creates_topics, truth(v)?);
-    "num.partitions", "Partitions of a topic created without a count.",
+    "num.partitions", "Default number of partitions of a new topic.",
         |d, v| put(&mut d.config.num_partitions, number(v, 1, 1_000_000)? as u32);
-    "max.partitions.per.topic", "Most partitions one topic may have.",
+    "max.partitions.per.topic", "Maximum number of partitions of a topic.",
         |d, v| put(&mut d.config.max_partitions_per_topic, number(v, 1, 1_000_000)? as u32);
     "log.segment.bytes", "Default of segment.bytes.",
         |d, v| topic::set_default(&mut d.config.topic_defaults, "segment.bytes", v);
@@ -93,73 +93,73 @@ keys! {
         |d, v| topic::set_default(&mut d.config.topic_defaults, "max.message.bytes", v);
     "min.insync.replicas", "Default of the topic setting.",
         |d, v| topic::set_default(&mut d.config.topic_defaults, "min.insync.replicas", v);
-    "log.validate.compressed.batches", "Whether compressed batches are decompressed to check their records; false trusts their headers. Default: true.",
+    "log.validate.compressed.batches", "Whether compressed batches are decompressed to check their records; false trusts their headers.",
         |_, v| truth(v).map(drop);
-    "producer.id.expiration.ms", "A partition forgets an idempotent producer that has been silent for this long. Default: one day.",
+    "producer.id.expiration.ms", "Time without a write after which a partition forgets an idempotent producer.",
         |_, v| number(v, 1, i32::MAX as u64).map(drop);
-    "max.producers.per.partition", "A partition that knows this many idempotent producers refuses new ones. Default: 1000000.",
+    "max.producers.per.partition", "Maximum idempotent producers per partition; new ones are refused beyond it.",
         |_, v| number(v, 1, 10_000_000).map(drop);
     "log.message.timestamp.type", "Default of message.timestamp.type.",
         |d, v| topic::set_default(&mut d.config.topic_defaults, "message.timestamp.type", v);
-    "log.message.timestamp.before.max.ms", "Default of message.timestamp.before.max.ms: records that are older by more are refused.",
+    "log.message.timestamp.before.max.ms", "Default of message.timestamp.before.max.ms.",
         |d, v| topic::set_default(&mut d.config.topic_defaults, "message.timestamp.before.max.ms", v);
-    "log.message.timestamp.after.max.ms", "Default of message.timestamp.after.max.ms: records from further in the future are refused.",
+    "log.message.timestamp.after.max.ms", "Default of message.timestamp.after.max.ms.",
         |d, v| topic::set_default(&mut d.config.topic_defaults, "message.timestamp.after.max.ms", v);
-    "unclean.leader.election.enable", "Default of the topic setting: whether a replica that lacks records may lead when none that has them comes back.",
+    "unclean.leader.election.enable", "Default of the topic setting: whether a replica that lacks committed records may become leader.",
         |d, v| topic::set_default(&mut d.config.topic_defaults, "unclean.leader.election.enable", v);
     "log.durability", "Default of durability: sync, or memory (acknowledged before it is synced).",
         |d, v| topic::set_default(&mut d.config.topic_defaults, "durability", v);
-    "log.journal.bytes", "Journal of one shard, in bytes. Default: 1 GiB, or half of log.memory.bytes where that is less, less on a small disk, but at least 64 MiB.",
+    "log.journal.bytes", "Journal size per shard. Default: 1 GiB, or half of log.memory.bytes if that is less; less on a small disk, but at least 64 MiB.",
         |d, v| put(&mut d.config.journal_bytes, Some(number(v, 4 << 20, 1 << 40)?));
-    "log.memory.bytes", "Memory of one shard for records not yet in segments and for recent ones. Default: 1 GiB, and a quarter more in bursts; all shards take at most half of the memory limit.",
+    "log.memory.bytes", "Memory per shard for unwritten and recently written records. Default: 1 GiB, and a quarter more in bursts; in total at most half of the memory limit.",
         |d, v| put(&mut d.config.memory_bytes, Some(number(v, 1 << 20, 1 << 40)?));
-    "log.burst.bytes", "Bytes of large batches that take the journal before load counts as lasting. Default: chosen by the engine.",
+    "log.burst.bytes", "Bytes of large batches that go through the journal before load counts as sustained. Default: derived from journal and memory size.",
         |d, v| put(&mut d.config.burst_bytes, Some(number(v, 0, 1 << 40)?));
-    "log.extent.bytes", "While load lasts, batches of this size and more go straight to their segments.",
+    "log.extent.bytes", "Under sustained load, batches of at least this size are written directly to their segments.",
         |d, v| put(&mut d.config.extent_bytes, number(v, 0, 1 << 30)? as usize);
-    "log.linger.us", "How long a journal frame may wait for company, in microseconds.",
+    "log.linger.us", "How long a journal write may wait for more batches, in microseconds.",
         |d, v| put(&mut d.config.linger_us, number(v, 0, 1_000_000)?);
-    "log.stall.limit.ms", "A disk that hangs for longer makes its shard refuse new records, retriably, until it answers; 0 is never.",
+    "log.stall.limit.ms", "A shard whose disk stalls for longer refuses new records with a retriable error until it recovers; 0 disables this.",
         |d, v| put(&mut d.config.stall_limit_ms, number(v, 0, 86_400_000)?);
-    "log.scrub.bytes.per.second", "Bytes of segments that all shards together read again per second, to find rot; 0 is off.",
+    "log.scrub.bytes.per.second", "Read rate of the background scrub, over all shards; 0 disables it.",
         |d, v| put(&mut d.config.scrub_bytes_per_second, number(v, 0, 1 << 40)?);
-    "log.scrub.interval.ms", "A round of that over all partitions begins at most so often.",
+    "log.scrub.interval.ms", "Minimum time between the starts of two scrub rounds.",
         |d, v| put(&mut d.config.scrub_interval_ms, number(v, 1, i64::MAX as u64)?);
     "file.delete.delay.ms", "Time between a deletion and the removal of its files.",
         |d, v| put(&mut d.config.delete_delay_ms, number(v, 0, i64::MAX as u64)?);
     "leader.epoch.checkpoint.max.entries", "Leader epochs kept per partition in memory.",
         |d, v| put(&mut d.config.epoch_entries, number(v, 2, 10_000)? as usize);
-    "max.connections", "Connections of the process.",
+    "max.connections", "Maximum connections to this broker; Kafka clients may use 7/8 of them.",
         |d, v| put(&mut d.config.limits.max_connections, number(v, 1, 10_000_000)? as usize);
-    "socket.request.max.bytes", "Largest request frame.",
+    "socket.request.max.bytes", "Maximum size of a request.",
         |d, v| put(&mut d.config.limits.max_request_bytes, number(v, 4096, 1 << 30)? as usize);
-    "connections.max.idle.ms", "Idle connections are closed after this.",
+    "connections.max.idle.ms", "Time after which an idle connection is closed.",
         |d, v| put(&mut d.config.limits.idle_ms, number(v, 1, i64::MAX as u64)?);
-    "handshake.timeout.ms", "Time a new connection has for its Hello.",
+    "handshake.timeout.ms", "Time that a native connection has to send Hello.",
         |d, v| put(&mut d.config.limits.handshake_ms, number(v, 1, i64::MAX as u64)?);
-    "max.in.flight.requests.per.connection", "Requests of one connection worked on at once.",
+    "max.in.flight.requests.per.connection", "Maximum requests in flight per connection.",
         |d, v| put(&mut d.config.limits.max_in_flight, number(v, 1, 100_000)? as usize);
-    "max.in.flight.bytes.per.connection", "Bytes of requests and unsent answers of one connection.",
+    "max.in.flight.bytes.per.connection", "Maximum bytes of requests and unsent responses per connection.",
         |d, v| put(&mut d.config.limits.max_connection_bytes, number(v, 4096, 1 << 40)? as usize);
-    "queued.max.request.bytes", "Bytes of requests and unsent answers of one shard.",
+    "queued.max.request.bytes", "Maximum bytes of requests and unsent responses per shard.",
         |d, v| put(&mut d.config.limits.max_shard_bytes, number(v, 4096, 1 << 40)? as usize);
-    "queued.max.fetches", "Fetches that wait for records at one shard; beyond it the wait that ends next is cut short.",
+    "queued.max.fetches", "Maximum parked fetches per shard; beyond it, the next to expire completes early.",
         |d, v| put(&mut d.config.limits.max_fetches, number(v, 1, 100_000_000)? as usize);
-    "queued.max.requests", "Other requests in work at one shard; beyond it clients are not read from.",
+    "queued.max.requests", "Maximum other requests in flight per shard; beyond it, reading from clients pauses.",
         |d, v| put(&mut d.config.limits.max_requests, number(v, 100, 100_000_000)? as usize);
-    "forward.max.bytes", "Bytes of requests on their way from one shard to one other.",
+    "forward.max.bytes", "Maximum bytes of requests in flight from one shard to another.",
         |d, v| put(&mut d.config.limits.max_forward_bytes, number(v, 4096, 1 << 40)? as usize);
-    "fetch.max.wait.limit.ms", "Longest a fetch may be parked.",
+    "fetch.max.wait.limit.ms", "Upper limit on the wait time of a fetch.",
         |d, v| put(&mut d.config.limits.max_fetch_wait_ms, number(v, 1, 86_400_000)?);
-    "replica.lag.time.max.ms", "A follower that has lacked records for so long leaves the in-sync set.",
+    "replica.lag.time.max.ms", "A follower that lags for this long is removed from the ISR.",
         |d, v| put(&mut d.config.limits.replica_lag_ms, number(v, 100, 86_400_000)?);
-    "num.replica.fetchers", "Connections from each shard to each shard of another node that leads partitions of it.",
+    "num.replica.fetchers", "Connections from each follower shard to each leader shard.",
         |d, v| put(&mut d.config.limits.replica_fetchers, number(v, 1, 64)? as u16);
-    "leader.replication.throttled.rate", "Bytes per second that this node sends to replicas outside the in-sync sets, shared by the shards that have any; 0 is unlimited.",
+    "leader.replication.throttled.rate", "Bytes per second that this broker sends to replicas outside the ISR; 0 is unlimited.",
         |d, v| put(&mut d.config.limits.catch_up_rate, number(v, 0, 1 << 40)?);
-    "fetch.max.bytes", "Most bytes one fetch is answered with.",
+    "fetch.max.bytes", "Maximum bytes in a fetch response.",
         |d, v| put(&mut d.config.limits.max_fetch_bytes, number(v, 1024, 1 << 30)? as usize);
-    "request.timeout.limit.ms", "Longest a produce may wait for its acknowledgement, and a Kafka client for administration.",
+    "request.timeout.limit.ms", "Upper limit on the timeout of produce requests and Kafka admin requests.",
         |d, v| put(&mut d.config.limits.max_request_timeout_ms, number(v, 1, 86_400_000)?);
 }
 

@@ -494,9 +494,9 @@ fn check_addresses(config: &Config) -> Result<(), ConfigError> {
     let elsewhere = others.find(|address| !is_loopback(address));
     match (hidden, elsewhere) {
         (Some((name, address, _)), Some(elsewhere)) => Err(ConfigError::Contradiction(format!(
-            "with {elsewhere} the cluster may have other hosts, and their brokers would be told to dial {address}, which is \
-             themselves: name an address of this host with --{name}, for instance --{name} 10.0.0.12:{}; when all brokers are \
-             here, say --advertised-{name} {address}",
+            "with {elsewhere} the cluster may span hosts, but other hosts cannot reach the loopback address \
+             {address}: set an address of this host with --{name}, for instance --{name} 10.0.0.12:{}; if \
+             all brokers are on this host, pass --advertised-{name} {address}",
             address.rsplit(':').next().unwrap_or_default()
         ))),
         _ => Ok(()),
@@ -509,7 +509,7 @@ fn tls([ca, certificate, key]: [Option<PathBuf>; 3]) -> Result<Option<EtcdTls>, 
     let identity = match (certificate, key) {
         (Some(certificate), Some(key)) => Some((certificate, key)),
         (None, None) => None,
-        _ => return contradiction("etcd.ssl.certificate and etcd.ssl.key go together"),
+        _ => return contradiction("etcd.ssl.certificate and etcd.ssl.key must be set together"),
     };
     match ca {
         Some(ca) => Ok(Some(EtcdTls { ca, identity })),
@@ -593,7 +593,7 @@ mod tests {
             ("log.durability", "maybe", "sync"),
             ("metadata.store", "zookeeper://h:1", "embedded"),
             ("metadata.store", "etcd://h:x", "etcd"),
-            ("etcd.ssl.key", "k", "go together"),
+            ("etcd.ssl.key", "k", "must be set together"),
             ("log.dirs", "a,b", "one directory"),
         ] {
             let error = build(&[(key, value)]).unwrap_err();

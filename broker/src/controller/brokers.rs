@@ -186,7 +186,9 @@ impl Brokers {
         let node = request.broker.node.0;
         if let Some(known) = self.all.get_mut(&node) {
             if known.standing == Standing::Forgotten {
-                let message = format!("node {node} is just being forgotten; it is taken in as a new one");
+                let message = format!(
+                    "node {node} is being removed from the cluster; it will then register as a new broker"
+                );
                 return Heard::Refused(WireError::NotController, message);
             }
             let same_disk = known.is_on_disk_of(request);

@@ -136,7 +136,7 @@ impl Controller {
             Ok(Outcome::Answered(response)) => answer(call, response, out),
             Ok(Outcome::Busy) => self.delayed.push((call, request, fresh)),
             Err(refusal) => {
-                tracing::info!(error = %refusal.message, "administration refused");
+                tracing::info!(error = %refusal.message, "admin request refused");
                 answer(call, Response::Refused(refusal), out);
             }
         }

@@ -205,9 +205,9 @@ pub enum Opened {
 /// Why a frame is no request that is served; the connection is closed, as Kafka does.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {
-    #[error("no api has number {0}")]
+    #[error("unknown API key {0}")]
     Api(i16),
-    #[error("version {version} of {api:?} is not served")]
+    #[error("version {version} of {api:?} is not supported")]
     Version { api: Api, version: i16 },
     #[error(transparent)]
     Message(#[from] DecodeError),

@@ -17,13 +17,13 @@ pub const MOST_ITEMS: usize = 1 << 20;
 pub enum DecodeError {
     #[error("the message ends inside a value")]
     Short,
-    #[error("a length or count of {0} cannot be")]
+    #[error("invalid length or count {0}")]
     Length(i64),
     #[error("more than {MOST_ITEMS} items in one message")]
     TooMany,
     #[error("text that is not UTF-8")]
     Text,
-    #[error("null where a value belongs")]
+    #[error("null in a non-nullable field")]
     Null,
     #[error("a varint of more than 32 bits")]
     Varint,

@@ -141,7 +141,7 @@ pub enum TopicError {
     #[error("{asked} partitions are outside 1..={most}")]
     Partitions { asked: u32, most: u32 },
     #[error(
-        "max.message.bytes {asked} is more than the journal takes at once ({most}); start the broker with a larger --journal-bytes"
+        "max.message.bytes {asked} exceeds the journal's batch limit ({most}); start the broker with a larger --journal-bytes"
     )]
     MessageBytes { asked: usize, most: usize },
     #[error("the topic has {present} partitions; {asked} is not more")]
@@ -156,14 +156,14 @@ pub enum TopicError {
     MinInsync { min: u32, factor: u16 },
     #[error("{0}")]
     Assignment(String),
-    #[error("the chosen replicas say how many partitions and replicas there are; leave the numbers out")]
+    #[error("a replica assignment already determines partition count and replication factor; omit those")]
     Counted,
-    #[error("topics are not deleted here (delete.topic.enable=false)")]
+    #[error("topic deletion is disabled (delete.topic.enable=false)")]
     NoDeletion,
     #[error("topic '{0}' is protected: set its deletion.protection to false first")]
     Protected(String),
     /// Someone else changed the same records at the same time.
-    #[error("the topic was changed by someone else; retry")]
+    #[error("the topic was changed concurrently; retry")]
     Conflict,
     #[error(transparent)]
     Store(#[from] MetadataError),
@@ -622,7 +622,7 @@ impl<S: MetadataStore> Catalog<S> {
             return Err(MetadataError::Damaged {
                 key: topic_key(name),
                 reason: format!(
-                    "{} partitions promised, {} described",
+                    "{} partitions expected, {} found",
                     record.partitions,
                     states.len()
                 ),

@@ -368,7 +368,7 @@ impl Shard {
 
     fn give_up_too(&mut self, now: Now, id: PartitionId, offsets: Range<u64>, out: &mut Outbox) {
         let (first, next) = (offsets.start, offsets.end);
-        tracing::warn!(partition = %id, first, next, "damaged here, and given up by the leader: given up here, too");
+        tracing::warn!(partition = %id, first, next, "skipping damaged offsets that the leader has given up");
         if let Some(attempt) = self.healing.attempts.get_mut(&id) {
             attempt.stage = Stage::Writing;
         }
@@ -401,7 +401,7 @@ impl Shard {
                 }
             }
             Err(error) => {
-                tracing::warn!(partition = %id, %error, "a copy of damaged offsets was not taken");
+                tracing::warn!(partition = %id, %error, "cannot repair damaged offsets with another replica's copy");
                 self.not_healed(now, id);
             }
         }

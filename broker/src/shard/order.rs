@@ -295,7 +295,7 @@ impl Shard {
                 let bytes = self.store.bytes_between(id, view.log_start, view.log_end);
                 tracing::info!(
                     partition = %id, from = view.log_end.0, to = view.log_start.0, bytes, own_epoch = view.epoch.0, ?fenced,
-                    cause = CutCause::Suspect.name(), "a copy that takes no records goes"
+                    cause = CutCause::Suspect.name(), "deleting a failed replica for a full resync"
                 );
                 self.stats.cut(CutCause::Suspect, bytes);
             }
@@ -475,12 +475,12 @@ impl Shard {
             (None, Some(wait)) => {
                 let seconds = wait.lasted(now.mono) / 1_000_000_000;
                 format!(
-                    "{} for {seconds} s; records are taken again when it ends",
+                    "{} for {seconds} s; writes resume when the stall ends",
                     wait.cause
                 )
             }
             (None, None) if self.store.is_disk_full() => {
-                "its disk is full; records are taken again when there is space".to_owned()
+                "its disk is full; writes resume when there is space".to_owned()
             }
             (None, None) => String::new(),
         }

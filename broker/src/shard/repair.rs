@@ -132,7 +132,7 @@ impl Shard {
                 .leader()
                 .map_or("nobody".to_owned(), |node| format!("node {node}"));
             let message =
-                format!("{leader} leads this partition: what is given up there is given up here, too");
+                format!("{leader} leads this partition: run the repair there, and followers will apply it");
             return Repaired {
                 message,
                 ..Repaired::failed(partition, WireError::NotLeaderOrFollower)
@@ -340,12 +340,12 @@ impl Shard {
             let records = next.0 - first.0;
             let (before, behind) = (sentence(&report.before), sentence(&report.behind));
             tracing::warn!(topic, partition, %first, %next, records, bytes, cause, before, behind,
-                "offsets given up by the operator: lost for ever");
+                "offsets given up by the operator: permanently lost");
         }
         if answer.losses.is_empty() {
             let (log_end, bytes) = (answer.log_end, answer.unnamed_bytes);
             tracing::warn!(topic, partition, %log_end, bytes,
-                "loss behind the log's end accepted by the operator: the partition takes appends again");
+                "the operator accepted the loss after the log end: the partition is writable again");
         }
     }
 }

@@ -12,8 +12,7 @@ use crate::replica::leader::Leader;
 const TOUCH_NS: u64 = 1_000_000_000;
 
 /// Why a leader refuses what it could take.
-pub(super) const OUT_OF_TOUCH: &str =
-    "the controller has been silent for a session's time, so another broker may lead by now";
+pub(super) const OUT_OF_TOUCH: &str = "the controller session has expired, so another broker may lead by now";
 
 impl Shard {
     /// Whether the controller has not answered for a session's time: it may have others lead.

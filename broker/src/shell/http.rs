@@ -135,7 +135,7 @@ impl Health {
             let seconds = now.saturating_sub(since) as f64 / 1e9;
             let error = WireError::DiskStalled.name();
             Some(format!(
-                "shard {shard} refuses new records ({error}): its disk has been hanging for {seconds:.1} s\n"
+                "shard {shard} refuses new records ({error}): its disk has been stalled for {seconds:.1} s\n"
             ))
         };
         self.stats.iter().enumerate().filter_map(line).collect()
@@ -159,7 +159,7 @@ impl Health {
                 lines if lines.is_empty() => (200, format!("ok\n{}", self.full())),
                 lines => (503, lines),
             },
-            ("", Some(shard)) => (503, format!("shard {shard} does not turn\n")),
+            ("", Some(shard)) => (503, format!("shard {shard} is unresponsive\n")),
             (why, _) => (503, format!("{why}\n")),
         }
     }
@@ -168,7 +168,7 @@ impl Health {
         match path {
             "/livez" => match self.stuck() {
                 None => (200, TEXT, "ok\n".to_owned()),
-                Some(shard) => (503, TEXT, format!("shard {shard} does not turn\n")),
+                Some(shard) => (503, TEXT, format!("shard {shard} is unresponsive\n")),
             },
             "/readyz" => {
                 let (status, text) = self.readiness();
@@ -217,8 +217,7 @@ impl Figures {
     }
 
     fn faults(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let help =
-            "Faults of the plan that fired, by class of file (none: directories, all of the disk) and effect";
+        let help = "Injected faults, by file class (none: directories and whole file systems) and effect";
         let mut family = encoder.encode_descriptor("fault_hits", help, None, MetricType::Counter)?;
         let classes = FileClass::ALL.iter().map(|class| class.name()).chain(["none"]);
         let pairs = classes.flat_map(|class| Effect::ALL.iter().map(move |effect| (class, effect.name())));
@@ -294,7 +293,7 @@ impl Collector for Figures {
         self.by_label(
             &mut encoder,
             "requests",
-            "Requests by api",
+            "Requests, by native API",
             ("api", apis),
             |stats| &stats.requests[..],
         )?;
@@ -302,21 +301,21 @@ impl Collector for Figures {
         self.by_label(
             &mut encoder,
             "errors",
-            "Errors sent",
+            "Errors sent, by code",
             ("error", errors),
             |stats| &stats.errors[..],
         )?;
         let causes = || ("cause", CutCause::ALL.iter().map(|cause| cause.name()));
-        let help = "Logs that let go of records, by cause";
+        let help = "Log truncations, by cause";
         self.by_label(&mut encoder, "log_cuts", help, causes(), |stats| &stats.cuts[..])?;
-        let help = "Bytes of records that logs let go of, by cause";
+        let help = "Bytes removed by log truncations, by cause";
         self.by_label(&mut encoder, "log_cut_bytes", help, causes(), |stats| {
             &stats.cut_bytes[..]
         })?;
         if self.total(|stats| stats.fault_injection.get()) > 0 {
             self.faults(&mut encoder)?;
         }
-        let help = "From submission to completion of journal writes";
+        let help = "Time from submission to completion of a journal write";
         let mut family =
             encoder.encode_descriptor("journal_write_seconds", help, None, MetricType::Histogram)?;
         for (shard, stats) in self.0.iter().enumerate() {
@@ -324,7 +323,7 @@ impl Collector for Figures {
             let out = family.encode_family(&labels)?;
             encode_histogram(std::iter::once(&stats.journal_write_latency), out)?;
         }
-        let help = "From a whole produce request to its answer";
+        let help = "Time from a complete produce request to its response";
         let out = encoder.encode_descriptor("produce_seconds", help, None, MetricType::Histogram)?;
         encode_histogram(self.0.iter().map(|stats| &stats.produce_latency), out)
     }
@@ -348,37 +347,37 @@ impl ControllerFigures {
             ),
             (
                 "controller_queue_length",
-                "Events that wait for the controller",
+                "Events in the controller's queue",
                 Kind::Gauge,
                 self.0.queue.get(),
             ),
             (
                 "controller_take_over_ms",
-                "Milliseconds from office to the first decision",
+                "Time from the controller election to the first decision",
                 Kind::Gauge,
                 self.0.take_over_ms.get(),
             ),
             (
                 "controller_illegal_transitions",
-                "Changes of state that were refused; a fault of the controller",
+                "Illegal state transitions that were refused; indicates a controller bug",
                 Kind::Counter,
                 counts.illegal_transitions,
             ),
             (
                 "controller_lost_brokers",
-                "Brokers taken for gone by this controller",
+                "Brokers that this controller declared dead",
                 Kind::Counter,
                 counts.lost_brokers,
             ),
             (
                 "controller_returned_brokers",
-                "Brokers taken for gone by this controller that lived",
+                "Brokers that this controller declared dead but that were still running",
                 Kind::Counter,
                 counts.returned_brokers,
             ),
             (
                 "offline_partitions",
-                "Partitions without a leader, as the controller knows",
+                "Partitions without a leader, reported by the controller",
                 Kind::Gauge,
                 counts.offline_partitions,
             ),
@@ -390,7 +389,7 @@ impl ControllerFigures {
             ),
             (
                 "controller_commits_in_flight",
-                "Transactions on their way to the metadata store",
+                "Metadata transactions in flight",
                 Kind::Gauge,
                 counts.commits_in_flight,
             ),
@@ -436,14 +435,15 @@ impl Collector for ControllerFigures {
             };
             encode_value(kind, value, encoder.encode_descriptor(name, help, None, metric)?)?;
         }
-        let help = "Leaders elected by this controller, by why; unclean ones may have lost records";
+        let help =
+            "Partition leader elections by this controller, by kind; unclean ones may have lost records";
         let mut family =
             encoder.encode_descriptor("controller_elections", help, None, MetricType::Counter)?;
         for occasion in Occasion::ALL {
             let count = ConstCounter::new(counts.elections_for(occasion));
             count.encode(family.encode_family(&[("kind", occasion.name())])?)?;
         }
-        let help = "What the controller took for an event";
+        let help = "Time that the controller takes to process an event";
         let out = encoder.encode_descriptor("controller_event_seconds", help, None, MetricType::Histogram)?;
         encode_histogram(std::iter::once(&self.0.event_time), out)
     }

@@ -94,15 +94,15 @@ pub enum ServeError {
     Ring { shard: ShardId, source: RingError },
     #[error("shard {shard} cannot recover: {source}")]
     Recover { shard: ShardId, source: RecoverError },
-    #[error("etcd does not say which cluster this node joins: {0}; start it, or check --metadata")]
+    #[error("cannot read the cluster id from etcd: {0}; start it, or check --metadata")]
     NoCluster(MetadataError),
     #[error("{0}")]
     Cluster(String),
-    #[error("the cluster has no place for this process: {0}")]
+    #[error("the cluster rejected this broker: {0}")]
     Expelled(String),
     #[error(
-        "{path} holds topics of a node that was its own; they cannot join a cluster: name another --data-dir, or leave \
-         --metadata out"
+        "{path} holds topics of a single node, which cannot join a cluster: name another --data-dir, or \
+         omit --metadata"
     )]
     OwnTopics { path: PathBuf },
     #[error("{what}: {source}")]
@@ -227,7 +227,7 @@ pub fn serve(config: &Config, faults: Option<Plan>) -> Result<(), ServeError> {
     let set = open_journals(&data, config, shards, &journals, sizes)?;
     let node = node_info(config, native, kafka, shards, &boot);
     let mut endpoints = mesh(usize::from(shards) + 1, MAILBOX).map_err(|source| ServeError::Io {
-        what: "making the mailboxes",
+        what: "creating the mailboxes",
         source,
     })?;
     let stats: Vec<Arc<ShardStats>> = cores.iter().map(|_| Arc::default()).collect();
@@ -392,7 +392,7 @@ fn warn_of_small_journals(config: &Config) {
         tracing::warn!(
             most,
             usual,
-            "a journal of this size takes no batch as large as max.message.bytes: larger ones are refused; give more --journal-bytes"
+            "the journal is too small for batches of max.message.bytes, so larger ones are refused; raise --journal-bytes"
         );
     }
 }
@@ -494,9 +494,9 @@ fn open_metadata(data: &DataDir, config: &Config) -> Result<(Catalog<Embedded>, 
                 .map_err(ServeError::NoCluster)?
                 .0
         }
-        _ => random("making a cluster id")?,
+        _ => random("generating a cluster id")?,
     };
-    let [a, b, c, d, e, f, ..]: [u8; 16] = random("numbering this life")?;
+    let [a, b, c, d, e, f, ..]: [u8; 16] = random("generating an incarnation id")?;
     let machine = std::fs::read_to_string(MACHINE).unwrap_or_default();
     let start = Start {
         fresh_id,
@@ -512,7 +512,7 @@ fn open_metadata(data: &DataDir, config: &Config) -> Result<(Catalog<Embedded>, 
             let fresh = NodeMeta {
                 cluster_id: boot.cluster_id,
                 node_id: config.node_id,
-                disk_id: random("making a disk id")?,
+                disk_id: random("generating a disk id")?,
             };
             data.set_identity(&fresh)?;
             fresh
@@ -617,7 +617,7 @@ fn node_info(
     if let Some(kafka) = kafka.as_ref().filter(|kafka| is_loopback(&kafka.to_string()))
         && !is_loopback(&advertised.to_string())
     {
-        tracing::warn!(%kafka, "Kafka clients on other hosts are told to dial themselves; --kafka or --advertised-kafka names another address");
+        tracing::warn!(%kafka, "the advertised Kafka address is loopback, which other hosts cannot reach; set --kafka or --advertised-kafka");
     }
     NodeInfo {
         cluster: ClusterId(boot.cluster_id),
@@ -694,7 +694,7 @@ fn store_config(config: &Config, shard: ShardId) -> StoreConfig {
 fn prefer_this_thread() {
     // On Linux "this process" is the calling thread (setpriority(2), differences to POSIX).
     if let Err(error) = rustix::process::setpriority_process(None, CONTROL_NICE) {
-        tracing::info!(%error, "the control thread has to share the cores with busy shards: raising its priority is not allowed");
+        tracing::info!(%error, "cannot raise the control thread's priority, so busy shards may delay heartbeats; grant CAP_SYS_NICE or LimitNICE=-10");
     }
 }
 
@@ -750,7 +750,7 @@ fn announce_faults(plan: &Plan) {
         "fault injection is on: this broker damages its own data as its fault plan says"
     );
     for (number, planned) in numbered(&plan.faults).iter() {
-        tracing::warn!(rule = number, fault = %fault::sentence(&planned.rule), "fault rule of the start");
+        tracing::warn!(rule = number, fault = %fault::sentence(&planned.rule), "fault rule loaded at startup");
     }
 }
 

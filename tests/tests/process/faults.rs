@@ -193,7 +193,7 @@ fn a_plan_is_seen_in_list_metrics_cluster_and_log() {
     let log = f.broker.output();
     for words in [
         "fault injection is on",
-        "fault rule of the start",
+        "fault rule loaded at startup",
         "fault rule added",
         "injected fault",
         "fault rules cleared",

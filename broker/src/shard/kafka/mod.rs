@@ -87,7 +87,7 @@ impl Asked {
     }
 }
 
-const TOO_LATE: &str = "it was not done in the time that the client gave; it may still be";
+const TOO_LATE: &str = "the request timed out; it may still take effect";
 
 impl Shard {
     /// Takes a whole frame of a Kafka client.
@@ -103,7 +103,7 @@ impl Shard {
                 return;
             }
             Err(error) => {
-                tracing::debug!(%conn, %error, "closing a Kafka connection: its request is not served");
+                tracing::debug!(%conn, %error, "closing a Kafka connection: unsupported or malformed request");
                 self.stats.malformed.add(1);
                 self.listener.close(conn, false, &mut out.net);
                 return;

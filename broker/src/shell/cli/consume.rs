@@ -21,7 +21,7 @@ use reader::Reader;
   ringfence consume events --partition 3 --from 1000 --max 10 --json
   ringfence consume events --from end --follow
 
-Ends at the last record there was when it began, unless --follow is given. Records of one partition come in order.
+Stops at the end offsets that it found at startup, unless --follow is given. Records of one partition come in order.
 Partitions without a leader do not hold up the others; the command fails if one has none for 30 s.")]
 pub(super) struct Consume {
     /// The topic

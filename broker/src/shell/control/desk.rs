@@ -262,7 +262,11 @@ impl<S: MetadataStore> Desk<S> {
         }
         let brokers = records.brokers().to_vec();
         let topics = update.topics.len();
-        tracing::debug!(topics, gone = update.gone.len(), "records of the controller");
+        tracing::debug!(
+            topics,
+            gone = update.gone.len(),
+            "metadata update from the controller"
+        );
         orders.extend(self.shards().map(|shard| {
             (
                 shard,
@@ -279,7 +283,7 @@ impl<S: MetadataStore> Desk<S> {
         let me = self.node.node.0;
         let renewed = self.suspects.begin_anew(me, &update.topics);
         for PartitionsDropped { topic, partitions } in &renewed {
-            tracing::warn!(%topic, ?partitions, "copies that take no records begin anew from their leaders");
+            tracing::warn!(%topic, ?partitions, "resyncing failed replicas from their leaders");
         }
         let moved = update.moved_away(me).into_iter().chain(renewed);
         // First: what goes must not speak in the new epoch.
@@ -289,7 +293,7 @@ impl<S: MetadataStore> Desk<S> {
         }
         self.order_records(update.topics, orders);
         for topic in update.forgotten {
-            tracing::warn!(%topic, "the controller knows this topic no more; its files stay");
+            tracing::warn!(%topic, "topic is no longer in the cluster metadata; keeping its files");
             let partitions = Vec::new();
             self.order_drop(
                 Job::Clear(PartitionsDropped { topic, partitions }),
@@ -430,7 +434,7 @@ impl<S: MetadataStore> Desk<S> {
     pub(super) fn unhealthy(&self) -> Option<String> {
         let first = self.fenced.first()?;
         Some(format!(
-            "shard {first} is fenced: it takes no writes until the process restarts"
+            "shard {first} is fenced: it refuses writes until the process restarts"
         ))
     }
 
@@ -451,7 +455,7 @@ impl<S: MetadataStore> Desk<S> {
             News::ProducerIdsWanted => orders.push((shard, self.producer_block(fresh_id))),
             // A node that is its own has nobody to follow, and nobody who could come or go.
             News::Dial { .. } | News::AlterIsr { .. } | News::Ends(_) => {
-                tracing::error!(?news, "a shard of a single node speaks of others");
+                tracing::error!(?news, "unexpected cluster event on a single node");
             }
             News::Report {
                 token,
@@ -479,7 +483,7 @@ impl<S: MetadataStore> Desk<S> {
         match self.catalog.producer_block() {
             Ok(counter) => Order::ProducerIds(ids.block(counter.start)),
             Err(error) => {
-                tracing::error!(%error, "no producer ids can be given out");
+                tracing::error!(%error, "cannot allocate producer ids");
                 Order::NoProducerIds
             }
         }
@@ -524,7 +528,7 @@ impl<S: MetadataStore> Desk<S> {
             }
         };
         if let Err(error) = result {
-            tracing::info!(%error, "administration refused");
+            tracing::info!(%error, "admin request refused");
             answer(asker, refused(&error), orders);
         }
     }
@@ -702,7 +706,7 @@ impl<S: MetadataStore> Desk<S> {
             return;
         };
         for (partition, error) in &open.failed {
-            tracing::error!(%partition, %error, "a partition does not follow its order");
+            tracing::error!(%partition, %error, "a control command failed for a partition");
         }
         self.close(open, orders);
     }
@@ -722,7 +726,7 @@ impl<S: MetadataStore> Desk<S> {
                 if open.failed.is_empty() {
                     // Should this fail, the next start drops what is gone already and tries again.
                     if let Err(error) = self.catalog.deletion_finished(topic) {
-                        tracing::error!(%topic, %error, "a finished deletion stays in the metadata");
+                        tracing::error!(%topic, %error, "cannot remove the tombstone of a completed deletion");
                     }
                 }
                 let response = match open.failed.is_empty() {

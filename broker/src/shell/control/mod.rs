@@ -1,4 +1,4 @@
-//! The control thread: one tokio-uring runtime for metadata, topic administration, admin HTTP and signals.
+//! The control thread: one tokio runtime for metadata, topic administration, admin HTTP and signals.
 //!
 //! It drives the [`desk`]: mail of shards in, orders out. Metadata commits block it for the milliseconds of a synced
 //! write; nothing on the data path waits for it but administration.
@@ -283,7 +283,9 @@ impl Control {
                 }
                 Post::Listening { address, result } => self.on_listening(address, result)?,
                 Post::Ended => self.alive -= 1,
-                Post::Mail(mail) => tracing::error!(?mail, "mail for shards sent to control"),
+                Post::Mail(mail) => {
+                    tracing::error!(?mail, "the control thread received a message meant for a shard")
+                }
                 Post::Listen(_) | Post::StopListening | Post::Fault { .. } => {}
             }
         }
@@ -453,7 +455,7 @@ impl Control {
     fn on_members_news(&mut self, from: ShardId, news: News) {
         let Some(member) = &self.member else {
             if let News::Admin { call, .. } = news {
-                let refusal = Refusal::because(WireError::NotController, "etcd does not answer yet; retry");
+                let refusal = Refusal::because(WireError::NotController, "etcd does not respond yet; retry");
                 let response = Box::new(Response::Refused(refusal));
                 self.send(vec![(from, Order::Answer { call, response })]);
             }
@@ -501,7 +503,7 @@ impl Control {
             // Who serves already goes on.
             Happening::Waiting(_) => {}
             Happening::Expelled(why) => {
-                tracing::error!(why, "the cluster has no place for this process, which ends");
+                tracing::error!(why, "the cluster rejected this broker; exiting");
                 if self.phase != Phase::Stopping {
                     self.stop_shards();
                 }
@@ -546,7 +548,7 @@ impl Control {
         match (self.phase, &self.member) {
             (Phase::Stopping, _) => {}
             (Phase::Ready, Some(member)) if self.polite && !self.may_go() => {
-                tracing::info!(why, "stopping when others have taken over");
+                tracing::info!(why, "controlled shutdown: handing over leadership");
                 self.health.not_ready("stopping");
                 member.leave();
                 let word = |shard| (ShardId(shard), Order::Leave);
@@ -598,7 +600,7 @@ fn watch_bell(endpoint: &Endpoint<Post>) -> std::io::Result<Rc<Notify>> {
         loop {
             let read = bell.async_io(Interest::READABLE, |mut bell| bell.read(&mut [0; 8]));
             if let Err(error) = read.await {
-                tracing::error!(%error, "the control thread's bell cannot be read");
+                tracing::error!(%error, "cannot read the control thread's wakeup descriptor");
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
             notify.notify_one();

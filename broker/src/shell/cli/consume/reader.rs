@@ -105,7 +105,7 @@ impl Reader {
                 end: Some(end),
             }) if begin > end => {
                 return Err(CliError::failed(format!(
-                    "offset {begin} lies behind the end {end} of partition {}; choose one up to it",
+                    "offset {begin} is beyond the end {end} of partition {}; choose a lower one",
                     partition.index
                 )));
             }
@@ -132,7 +132,7 @@ impl Reader {
         let pending = indexes(self.lookups.pending());
         if !pending.is_empty() {
             eprintln!(
-                "trying again: no leader answers for partition(s) {pending}; `ringfence cluster` shows why"
+                "trying again: no leader responds for partition(s) {pending}; `ringfence cluster` shows why"
             );
         }
     }
