@@ -61,6 +61,8 @@ impl Shard {
         let kind = match request.kind {
             UNCLEAN => ElectionKind::Unclean,
             PREFERRED => ElectionKind::Preferred,
+            // Kafka checks the type only if there is something to elect.
+            _ if request.topics.as_ref().is_some_and(Vec::is_empty) => ElectionKind::Preferred,
             _ => {
                 let response = ElectLeadersResponse {
                     error: WireError::InvalidRequest.code(),
