@@ -166,7 +166,13 @@ impl Log {
     pub(crate) fn damage_starts_at(&mut self, start: Offset) {
         let left = |offsets: &Range<u64>| offsets.end > start.0;
         self.damage.retain(|damage| left(&damage.offsets));
-        self.unreadable.retain(|damage| left(&damage.offsets));
+        // Rebuilding an index reads its whole segment, so a bad sector below the start still endangers the records behind it.
+        let first = self.segment_at(start).map(|at| &self.segments[at]);
+        let first = first
+            .filter(|segment| segment.next > start)
+            .map(|segment| segment.base);
+        self.unreadable
+            .retain(|damage| left(&damage.offsets) || Some(damage.segment) == first);
         self.given_up.retain(|range| left(&range.offsets));
         self.giving_up.retain(|(_, range)| left(&range.offsets));
     }

@@ -266,3 +266,21 @@ fn damage_around_the_log_start_is_repaired() {
         assert_eq!(batch::batches(&nodes.compare()).count(), 45);
     }
 }
+
+#[test]
+fn a_bad_sector_is_replaced_though_its_records_are_deleted_first() {
+    let mut nodes = Nodes::with_records();
+    nodes.restart(2, |disk| spoil(disk, 12));
+    let since = nodes.now().wall_ms;
+    nodes.store(2).scrub(partition(), since);
+    nodes.run_until("the scrub finds it", |n| !n.damaged(2).is_empty());
+    let cut = RecordsCut {
+        partition: partition(),
+        before: Some(Offset(21)),
+    };
+    nodes.work(1, WorkKind::DeleteRecords(vec![(0, cut)]));
+    assert_eq!((nodes.restored(2), nodes.damaged(2)), (0, Vec::new()));
+    nodes.run_until("the segment is replaced", |n| n.restored(2) > 0);
+    nodes.run(1_000 * MS);
+    assert_eq!(batch::batches(&nodes.compare()).count(), 39);
+}
