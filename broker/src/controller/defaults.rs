@@ -189,14 +189,21 @@ impl ClusterDefaults {
             if let Some(most) = most.filter(|most| *most > (rule.get)(&agreed)) {
                 (rule.set)(&mut agreed, most);
             }
+        }
+        agreed
+    }
+
+    /// Names the brokers whose defaults are not used.
+    pub(super) fn warn_of_differences(&self) {
+        for rule in RULES {
             let overruled: Vec<_> = self
                 .profiles
                 .iter()
-                .filter(|(_, own)| rule.overrules(own, &agreed))
+                .filter(|(_, own)| rule.overrules(own, &self.agreed))
                 .map(|(node, _)| node)
                 .collect();
             if !overruled.is_empty() {
-                let (setting, value) = (rule.key, &agreed.describe()[rule.key]);
+                let (setting, value) = (rule.key, &self.agreed.describe()[rule.key]);
                 tracing::warn!(
                     setting,
                     value,
@@ -205,7 +212,6 @@ impl ClusterDefaults {
                 );
             }
         }
-        agreed
     }
 
     /// A broker's record as it is stored.

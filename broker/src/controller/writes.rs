@@ -532,6 +532,7 @@ impl Controller {
                 .is_some_and(|broker| broker.info.generation == generation)
         {
             self.brokers.admit(node, version);
+            self.defaults.warn_of_differences();
             self.came_back(node);
         } else {
             // Another life came meanwhile; it has its own record to write, over this one.
