@@ -14,6 +14,7 @@ mod apply;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use ringfence_engine::epochs::EpochOf;
+use ringfence_engine::error::FenceReason;
 use ringfence_engine::io::buf::{AppendBuf, BufSlice};
 use ringfence_engine::io::{ConnId, NetOp, Socket};
 use ringfence_engine::types::{Now, Offset, PartitionId, ShardId};
@@ -429,6 +430,15 @@ impl Shard {
         let max_bytes = (FETCH_BYTES / ids.len().max(1) as u32).clamp(LEAST_PART, MOST_PART);
         for id in ids {
             let Some(view) = self.store.view(id) else { continue };
+            // No restart brings these records back.
+            if matches!(
+                view.fenced,
+                Some(FenceReason::FilesMissing | FenceReason::Damaged)
+            ) {
+                let follower = self.partitions.get(&id).and_then(Partition::follower);
+                out.mail
+                    .extend(follower.and_then(|follower| apply::withdrawal(id, follower)));
+            }
             if view.fenced.is_some() {
                 // It can take nothing, so it must not look as if it kept up: *its leader would ask for it, be refused, and ask again*.
                 self.ask_later(now, id);

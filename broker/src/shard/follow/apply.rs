@@ -19,8 +19,8 @@ use crate::stats::CutCause;
 /// What stays wrong is told again after so long.
 const TELL_AGAIN_MS: u64 = 60_000;
 
-/// The request with which an eligible replica gives up its eligibility, so that it may truncate below damage: an empty ISR.
-fn withdrawal(partition: PartitionId, follower: &Follower) -> Option<(Peer, Mail)> {
+/// The request with which an eligible replica gives up its eligibility, so that it may truncate below damage or be refilled: an empty ISR.
+pub(super) fn withdrawal(partition: PartitionId, follower: &Follower) -> Option<(Peer, Mail)> {
     let request = News::AlterIsr {
         partition,
         leader_epoch: follower.epoch(),
