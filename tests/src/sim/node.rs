@@ -152,7 +152,7 @@ impl Node {
             deadline = self.disk.now() + 2_000;
             let (shard, done) = shared_disk::route(done);
             self.with(usize::from(shard.0), |store, now, out| {
-                store.handle(now, done, out)
+                store.handle(now, done, out);
             });
         }
         let now = self.disk.now();

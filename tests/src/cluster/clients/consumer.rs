@@ -114,7 +114,7 @@ impl Role for Consumer {
                         Ok(fetched) => self.consume(cx, at, &fetched)?,
                         // Deleted records, or a deposed leader that lacks the newest.
                         Err(WireError::OffsetOutOfRange) => {
-                            (self.resetting, next) = (Some(at), Next::Reconnect)
+                            (self.resetting, next) = (Some(at), Next::Reconnect);
                         }
                         Err(error) => next = retry(cx, "a consumer", at, &Reply::Failed(error))?,
                     }
