@@ -8,6 +8,7 @@ use super::{BatchError, BatchHeader, HEADER_BYTES, LENGTH_OVERHEAD, attribute, b
 
 /// Output per call of the decoder.
 const STEP: usize = 32 << 10;
+const ZSTD_LEVEL: i32 = 3;
 
 /// The batch as it was before its producer compressed it, but for its checksum, which stays that of the compressed one. One that is not
 /// compressed comes back as it is.
@@ -100,10 +101,9 @@ fn lz4(records: &[u8]) -> io::Result<Vec<u8>> {
 }
 
 fn zstd(records: &[u8]) -> io::Result<Vec<u8>> {
-    Ok(ruzstd::encoding::compress_to_vec(
-        records,
-        ruzstd::encoding::CompressionLevel::Fastest,
-    ))
+    let mut out = Vec::with_capacity(zstd_safe::compress_bound(records.len()));
+    zstd_safe::compress(&mut out, records, ZSTD_LEVEL).map_err(|_| io::ErrorKind::Other)?;
+    Ok(out)
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use std::ops::Deref;
 
 use flate2::{Decompress, FlushDecompress, Status};
 use lz4_flex::frame::FrameDecoder;
-use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder as ZstdFrame};
+use zstd_safe::{DCtx, InBuffer, OutBuffer};
 
 use super::{BatchError, HEADER_BYTES};
 
@@ -40,7 +40,7 @@ pub(super) enum Decoder<B: Deref<Target = [u8]>> {
     Gzip(Input<B>, Decompress),
     Snappy(Input<B>, Snappy),
     Lz4(Box<FrameDecoder<Input<B>>>),
-    Zstd(Input<B>, Option<Box<ZstdFrame>>),
+    Zstd(Input<B>, DCtx<'static>),
 }
 
 impl<B: Deref<Target = [u8]>> Decoder<B> {
@@ -54,7 +54,7 @@ impl<B: Deref<Target = [u8]>> Decoder<B> {
             GZIP => Decoder::Gzip(input, Decompress::new_gzip(GZIP_WINDOW_BITS)),
             SNAPPY => Decoder::Snappy(input, Snappy::default()),
             LZ4 => Decoder::Lz4(Box::new(FrameDecoder::new(input))),
-            ZSTD => Decoder::Zstd(input, None),
+            ZSTD => Decoder::Zstd(input, DCtx::create()),
             other => return Err(BatchError::Codec(other)),
         })
     }
@@ -142,24 +142,15 @@ fn gzip(
 /// Returns the bytes written and whether a zstd frame ended.
 fn zstd(
     input: &mut Input<impl Deref<Target = [u8]>>,
-    state: &mut Option<Box<ZstdFrame>>,
+    state: &mut DCtx<'_>,
     out: &mut [u8],
 ) -> io::Result<(usize, bool)> {
-    let Some(frame) = state else {
-        state
-            .insert(Box::default())
-            .reset(input)
-            .map_err(io::Error::other)?;
-        return Ok((0, false));
-    };
-    if frame.can_collect() == 0 && !frame.is_finished() {
-        frame
-            .decode_blocks(input, BlockDecodingStrategy::UptoBlocks(1))
-            .map_err(io::Error::other)?;
-    }
-    let written = frame.read(out)?;
-    let ended = state.take_if(|frame| frame.is_finished() && frame.can_collect() == 0);
-    Ok((written, ended.is_some()))
+    let (mut from, mut to) = (InBuffer::around(input.step()), OutBuffer::around(out));
+    let wanted = state
+        .decompress_stream(&mut to, &mut from)
+        .map_err(|_| ErrorKind::InvalidData)?;
+    input.pos += from.pos();
+    Ok((to.pos(), wanted == 0))
 }
 
 /// The current snappy block.
