@@ -465,7 +465,7 @@ impl Session {
             ),
             Ok(false) => {}
             Err(error) => {
-                tracing::warn!(%error, "the controller is down, but its key could not be released yet")
+                tracing::warn!(%error, "the controller is down, but its key could not be released yet");
             }
         }
     }
