@@ -294,7 +294,7 @@ impl Store {
             Ordering::Equal => tracing::error!(
                 partition = %log.id,
                 topic = %log.name,
-                "{TOLD_ONE_BY_ONE} damaged ranges; further ones are not told here but where the cluster is described"
+                "{TOLD_ONE_BY_ONE} damaged ranges; further ones are not logged, see `ringfence cluster`"
             ),
             Ordering::Greater => {}
         }

@@ -356,7 +356,7 @@ impl Shard {
             LinkState::Greeting(conn) | LinkState::Open(conn)
                 if link.asked.front().is_some_and(|asked| asked.deadline <= now.mono) =>
             {
-                tracing::warn!(node = peering.node, shard = %peering.shard, "a leader does not answer");
+                tracing::warn!(node = peering.node, shard = %peering.shard, "the leader does not respond");
                 out.net.push(NetOp::Close { conn, abort: true });
             }
             LinkState::Open(conn) => {
@@ -695,7 +695,7 @@ impl Shard {
                 true
             }
             other => {
-                tracing::warn!(node = peering.node, answer = ?other, "a leader refuses");
+                tracing::warn!(node = peering.node, answer = ?other, "the leader refused a fetch");
                 false
             }
         }

@@ -118,12 +118,12 @@ impl Shard {
                 };
                 tracing::info!(
                     partition = %id, from = view.log_end.0, to = offset.0, bytes, own_epoch = view.epoch.0, common_epoch = common,
-                    epoch, leader = from, cause = cause.name(), "the log parts from its leader's and is cut"
+                    epoch, leader = from, cause = cause.name(), "log diverges from the leader; truncating"
                 );
                 self.stats.cut(cause, bytes);
                 let token = self.begin_cut(id);
                 if goes_deeper {
-                    tracing::warn!(partition = %id, to = offset.0, "where the cut belongs nothing can be read: it goes deeper");
+                    tracing::warn!(partition = %id, to = offset.0, "truncation point is unreadable; truncating to an earlier offset");
                     self.store
                         .truncate_to_readable(now, token, id, offset, &mut out.disk);
                 } else {
@@ -138,7 +138,7 @@ impl Shard {
                 tracing::info!(
                     partition = %id, from = view.log_end.0, to = offset.0, bytes, own_epoch = view.epoch.0, epoch, leader = from,
                     cause = CutCause::BegunAnew.name(),
-                    "nothing of the log is the leader's, or it has deleted what follows: the log begins anew"
+                    "no overlap with the leader's log; truncating fully and resyncing"
                 );
                 follower.cut(offset);
                 self.stats.cut(CutCause::BegunAnew, bytes);
@@ -154,7 +154,7 @@ impl Shard {
                 self.rest(now, id, pause);
             }
             Step::Stop => {
-                tracing::error!(partition = %id, leader = from, "the leader lacks committed records that are here: it is not followed");
+                tracing::error!(partition = %id, leader = from, "the leader lacks committed records; refusing to truncate, replication stopped");
                 self.stats.replicas_stopped.add(1);
                 follower.enter(Stage::Stopped);
             }
@@ -257,13 +257,13 @@ impl Shard {
                     self.large_told_until = now.after_ms(TELL_AGAIN_MS);
                     tracing::error!(
                         partition = %id, %error,
-                        "a leader's batch is larger than the journal here takes, so this replica stays behind: start this broker with \
-                         --journal-bytes as large as the leader's"
+                        "a batch from the leader exceeds this journal's batch limit, so this replica cannot \
+                         catch up: restart with --journal-bytes as large as the leader's"
                     );
                 }
                 // Behind one that was refused the others do not continue the log.
                 if !state.failed {
-                    tracing::debug!(partition = %id, %error, "a leader's batch was not taken");
+                    tracing::debug!(partition = %id, %error, "cannot append a batch from the leader");
                 }
                 state.failed = true;
             }
