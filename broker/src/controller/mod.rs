@@ -383,6 +383,11 @@ impl Controller {
         self.topics.insert(id, held);
     }
 
+    /// Brokers can reach it from now on: loading the records does not count against their time to be heard.
+    pub(crate) fn listens_from(&mut self, now: Now) {
+        (self.began_at, self.stepped_at) = (now.mono, now.mono);
+    }
+
     /// The last controller ran on this broker, and is gone or silent: it has less time to speak than the others.
     pub fn doubt(&mut self, node: u32) {
         self.doubted = Some(node);

@@ -26,6 +26,8 @@ const MOST_OPS: usize = 100;
 /// Bytes of one transaction; etcd takes 1.5 MiB.
 const MOST_BYTES: usize = 900 << 10;
 
+/// Most chunks decided in one step; heartbeats and the lease wait meanwhile.
+pub(super) const CHUNKS_PER_STEP: usize = 50 * MOST_OPS;
 /// More chunks in flight than this are a burst.
 const BURST_CHUNKS: usize = 10 * MOST_OPS;
 
@@ -281,7 +283,7 @@ impl Controller {
             .filter(|chunk| !self.writes.has(*chunk));
         let mut parcel = Parcel::default();
         let mut parts: Vec<Vec<Change>> = Vec::new();
-        for chunk in ready.collect::<Vec<_>>() {
+        for chunk in ready.take(CHUNKS_PER_STEP).collect::<Vec<_>>() {
             self.dirty.remove(&chunk);
             let Some(change) = self.settle_chunk(chunk) else {
                 continue;

@@ -562,7 +562,9 @@ impl Shard {
             self.listener.close_all(true, &mut out.net);
         }
         if !self.brokers.is_empty() && self.review_at <= now.mono {
-            self.review_at = now.mono.saturating_add(REVIEW_EVERY);
+            // After a failover every partition is restless; at a fixed rate their reviews would crowd out all other work.
+            let many = 1 + self.restless.len() as u64 / COUNTED_AT_ONCE;
+            self.review_at = now.mono.saturating_add(many * REVIEW_EVERY);
             self.review_replicas(now, out);
         }
         if self.publish_at <= now.mono {

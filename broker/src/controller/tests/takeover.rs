@@ -357,3 +357,32 @@ fn a_new_controller_waits_for_all_who_lost_their_power() {
     rig.run(10);
     assert!(rig.record(id, 0).leader.is_some_and(|node| node != 3));
 }
+
+#[test]
+fn slow_loading_does_not_use_up_the_brokers_time() {
+    let mut rig = Rig::new(3);
+    let id = rig.create("t", 3, &[]);
+    let before = rig.record(id, 0);
+    rig.take_over();
+    rig.now.mono += 2 * rig.settings.session_ms * MS;
+    rig.controller.listens_from(rig.now);
+    rig.run(3);
+    assert!(rig.controller.is_settled());
+    assert_eq!(rig.controller.figures().lost_brokers, 0);
+    assert_eq!(rig.record(id, 0), before);
+}
+
+#[test]
+fn a_failover_of_many_topics_is_decided_over_several_steps() {
+    let mut rig = Rig::new(3);
+    for number in 0..crate::controller::writes::CHUNKS_PER_STEP + 50 {
+        rig.ask(create(&format!("t{number}"), 1, &[]));
+    }
+    rig.run(3);
+    rig.kill(1);
+    assert_eq!(rig.controller.dirty.len(), 50);
+    assert!(rig.controller.writes.is_burst());
+    rig.run(3);
+    assert!(leads_nothing(&rig, 1));
+    rig.check_all_told();
+}

@@ -23,7 +23,7 @@ use super::seat::{Holder, Seats, has_ended};
 use crate::controller::{Controller, Effect, Event, Outbox, Settings};
 use crate::metadata::etcd::{Campaign, Etcd, Leadership, Renewal};
 use crate::metadata::records::CLUSTER;
-use crate::metadata::{Commit, MetadataError, Transaction, Version};
+use crate::metadata::{Commit, ControllerEpoch, MetadataError, Transaction, Version};
 use crate::native::{ClusterId, Response};
 use crate::shell::http::Seated;
 
@@ -190,19 +190,25 @@ impl Office {
         why
     }
 
+    /// Reads the records. Another thread decodes them, which may take longer than the lease that this one renews.
+    async fn load(&self, epoch: ControllerEpoch) -> Result<(Controller, Outbox), MetadataError> {
+        let (settings, records) = (self.settings.clone(), self.store.snapshot().await?.records);
+        let loading = tokio::task::spawn_blocking(move || {
+            let mut out = Outbox::new();
+            Ok((Controller::new(settings, epoch, records, now(), &mut out)?, out))
+        });
+        loading
+            .await
+            .map_err(|error| MetadataError::Storage(error.to_string()))?
+    }
+
     async fn govern(&self, leadership: &Leadership, lease: &Lease, former: Option<u32>) -> String {
         let began = now().mono;
-        let snapshot = match self.store.snapshot().await {
-            Ok(snapshot) => snapshot,
+        let (mut controller, mut out) = match self.load(leadership.epoch).await {
+            Ok(loaded) => loaded,
             Err(error) => return error.to_string(),
         };
-        let mut out = Outbox::new();
-        let settings = self.settings.clone();
-        let controller = Controller::new(settings, leadership.epoch, snapshot.records, now(), &mut out);
-        let mut controller = match controller {
-            Ok(controller) => controller,
-            Err(error) => return error.to_string(),
-        };
+        controller.listens_from(now());
         controller.begins_at(leadership.create_revision);
         if self.horizon.saw(self.horizon.next(), leadership.create_revision) {
             controller.step(now(), Event::Restored, &mut out);
@@ -252,6 +258,15 @@ struct Lease(Rc<Cell<u64>>);
 impl Lease {
     fn left(&self) -> Duration {
         Duration::from_nanos(self.0.get().saturating_sub(now().mono))
+    }
+
+    /// Waits for a renewal that is due, or for the end of the lease. A renewal takes several turns of the runtime, which
+    /// long steps in a row would spread over more than the lease.
+    async fn await_due_renewal(&self, ttl: Duration) {
+        let end = self.0.get();
+        while self.0.get() == end && !self.left().is_zero() && self.left() < ttl * 3 / 4 {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
     }
 
     /// Renews it; why it cannot be trusted any more, if so.
@@ -359,11 +374,15 @@ impl Term {
         let mut clock = tokio::time::interval(TICK);
         clock.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut told = None;
+        let mut last_step = 0;
         loop {
             for effect in std::mem::take(&mut out) {
                 if let Some(why) = self.execute(effect) {
                     return why;
                 }
+            }
+            if Duration::from_nanos(last_step) > TICK {
+                self.lease.await_due_renewal(self.leadership.ttl).await;
             }
             let event = tokio::select! {
                 Some(event) = happened.recv() => event,
@@ -388,9 +407,8 @@ impl Term {
             }
             self.controller.step(began, event, &mut out);
             self.untold.set(!self.controller.has_told_all(self.me));
-            self.seated
-                .event_time
-                .record(now().mono.saturating_sub(began.mono));
+            last_step = now().mono.saturating_sub(began.mono);
+            self.seated.event_time.record(last_step);
             if self.controller.is_settled()
                 && let Some(since) = self.unsettled_since.take()
             {
