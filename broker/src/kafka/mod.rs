@@ -1,11 +1,12 @@
 //! Kafka's protocol: the messages, in exactly the versions that are served.
 //!
 //! Pure codec, like [`crate::native`]: [`open`] makes a typed request of a frame, [`answer`] makes a frame of an answer. What the
-//! requests mean is in [`crate::shard`], where they become the same internal requests as native ones.
+//! requests mean is in [`crate::frontend`], where they become the same internal requests as native ones.
 //!
 //! The messages are written down here rather than taken from a library: the one there is reserves whatever a count on the wire says,
 //! which ends the process on four bytes, and copies records into every answer. It is the yardstick of the tests.
 
+mod header;
 pub mod metadata;
 pub mod offsets;
 pub mod records;
@@ -18,6 +19,7 @@ pub mod wire;
 use ringfence_engine::io::buf::BufSlice;
 
 use crate::native::FrameError;
+pub(crate) use header::RequestHeader;
 use metadata::{
     ApiSpoken, ApiVersionsRequest, ApiVersionsResponse, DescribeClusterRequest, FindCoordinatorRequest,
     MetadataRequest,
@@ -35,7 +37,7 @@ use topics::{
     AlterConfigsRequest, CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest,
     DescribeConfigsRequest, IncrementalAlterConfigsRequest,
 };
-use wire::{DecodeError, Field, Reader, Shape, Writer};
+use wire::{DecodeError, Field, Reader, Shape};
 
 /// Bytes of the length in front of a frame.
 pub const LENGTH: usize = 4;
@@ -93,6 +95,16 @@ macro_rules! apis {
             pub fn versions(self) -> (i16, i16) {
                 match self {
                     $(Api::$name => ($first, $last),)*
+                }
+            }
+
+            /// The header of a request in a version, without correlation and client id.
+            pub(crate) fn header(self, version: i16) -> RequestHeader {
+                RequestHeader {
+                    key: self as i16,
+                    shape: self.shape(version),
+                    correlation: 0,
+                    client: None,
                 }
             }
 
@@ -282,19 +294,7 @@ impl Addressee {
 /// The frame of a request, in pieces, as a client sends it.
 #[must_use]
 pub fn request(header: &Header, body: &dyn Field) -> Vec<BufSlice> {
-    let mut out = Writer::new(header.api.shape(header.version));
-    (header.api as i16).put(&mut out);
-    header.version.put(&mut out);
-    header.correlation.put(&mut out);
-    // The client's name stays in the old shape.
-    let name = header.client.as_deref().unwrap_or_default();
-    (name.len() as i16).put(&mut out);
-    out.put(name.as_bytes());
-    if out.shape.flexible {
-        out.varint(0);
-    }
-    body.put(&mut out);
-    out.finish()
+    RequestHeader::from(header.clone()).request(body)
 }
 
 /// Reads the answer to a request, from its length on: its correlation, and what it says.
@@ -302,25 +302,13 @@ pub fn request(header: &Header, body: &dyn Field) -> Vec<BufSlice> {
 /// # Errors
 /// When it is no such answer.
 pub fn read_answer<T: Field>(header: &Header, frame: &BufSlice) -> Result<(i32, T), DecodeError> {
-    let mut input = Reader::new(frame, LENGTH, header.api.shape(header.version));
-    let correlation = i32::take(&mut input)?;
-    if input.shape.flexible && header.api != Api::ApiVersions {
-        input.skip_tagged()?;
-    }
-    Ok((correlation, T::take(&mut input)?))
+    RequestHeader::from(header.clone()).read_response(frame)
 }
 
 /// The frame of an answer, in pieces: records are not copied.
 #[must_use]
 pub fn answer(header: &Header, body: &dyn Field) -> Vec<BufSlice> {
-    let mut out = Writer::new(header.api.shape(header.version));
-    header.correlation.put(&mut out);
-    // A client has to be able to read this one before it knows what is spoken.
-    if out.shape.flexible && header.api != Api::ApiVersions {
-        out.varint(0);
-    }
-    body.put(&mut out);
-    out.finish()
+    RequestHeader::from(header.clone()).response(body)
 }
 
 /// What is served.

@@ -21,7 +21,7 @@ use super::topics::{
     AlterConfigsResponse, CreatePartitionsResponse, CreateTopicsResponse, DeleteTopicsResponse,
     DescribeConfigsResponse,
 };
-use super::wire::{MOST_ITEMS, Records};
+use super::wire::{MOST_ITEMS, Records, Writer};
 use super::*;
 
 /// Reads bytes of a stranger, who must not get much more memory for them: an item of a list has a byte on the wire and a struct here.

@@ -6,6 +6,7 @@
 //! on topics: [`catalog`]. A single node keeps them in a file ([`embedded`]), a cluster in etcd ([`etcd`]).
 
 pub(crate) mod assignment;
+pub(crate) mod cache;
 pub mod catalog;
 pub mod embedded;
 pub mod etcd;

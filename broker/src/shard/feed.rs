@@ -217,8 +217,6 @@ pub(super) fn share_of(rate: u64, shards: u16) -> u64 {
 pub(super) struct Feeds {
     by_session: BTreeMap<u64, Feed>,
     throttle: Throttle,
-    /// What the cluster grants the whole node, in bytes per second; 0 when it says nothing.
-    pub(super) granted: u64,
     /// (session, slot) that the throttle holds back, in turn.
     held: VecDeque<(u64, u32)>,
     /// (partition, trim task, part) of deletions that wait for the followers' log starts.
@@ -231,7 +229,6 @@ impl Feeds {
         Feeds {
             by_session: BTreeMap::new(),
             throttle: Throttle::new(rate),
-            granted: 0,
             held: VecDeque::new(),
             parked_trims: BTreeSet::new(),
         }
@@ -444,7 +441,7 @@ impl Shard {
 
     /// The cluster grants the node another pace for replicas outside the in-sync sets, or none of its own (0).
     pub(super) fn throttle(&mut self, granted: u64) {
-        self.feeds.granted = granted;
+        self.metadata.set_throttle(granted);
         let rate = if granted > 0 {
             granted
         } else {
@@ -456,22 +453,25 @@ impl Shard {
 
     /// Divides the node's rate again: other shards may have begun or finished copying.
     pub(super) fn review_throttle(&mut self) {
-        self.throttle(self.feeds.granted);
+        self.throttle(self.metadata.throttle());
     }
 
     /// This shard, and the others that lead a partition with a live replica outside the ISR. All shards have the same records, so they agree.
     fn throttled_shards(&self) -> u16 {
         let mut shards = BTreeSet::from([self.id]);
-        for topic in self.topics.by_id.values() {
+        for topic in self.metadata.topics() {
             for (index, record) in (0..).zip(&topic.partitions) {
-                let catches_up = |node| !record.isr.contains(node) && self.brokers.contains_key(node);
-                if record.leader == Some(self.node.node.0) && record.replicas.iter().any(catches_up) {
+                let catches_up =
+                    |node| !record.isr.contains(node) && self.metadata.brokers().contains_key(node);
+                if record.leader == Some(self.metadata.node().node.0)
+                    && record.replicas.iter().any(catches_up)
+                {
                     shards.insert(
                         PartitionId {
                             topic: topic.id,
                             index,
                         }
-                        .shard(self.node.shards),
+                        .shard(self.metadata.node().shards),
                     );
                 }
             }
@@ -621,7 +621,9 @@ impl Shard {
             .into_iter()
             .map(|part| self.feed_part(asker, part))
             .collect();
-        self.answer_follower(now, place.call, answers, out);
+        self.with_frontend(now, out, |frontend, cx| {
+            frontend.respond_to_follower(cx, place.call, answers);
+        });
         true
     }
 

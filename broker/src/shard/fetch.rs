@@ -3,7 +3,7 @@
 //!
 //! Bytes read stay with the task while it waits for more, so a long `min_bytes` wait never reads a range twice.
 //! `max_bytes` is spent in the order of the ranges; the first one with records gets a whole batch, however large.
-//! A fetch that a limit cuts short does not wait. [`super::fetch_plan`] applies the limits across shards.
+//! A fetch that a limit cuts short does not wait. [`crate::frontend::fetch_plan`] applies the limits across shards.
 
 use ringfence_engine::epochs::EpochOf;
 use ringfence_engine::error::ReadError;

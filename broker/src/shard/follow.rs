@@ -21,12 +21,12 @@ use ringfence_engine::types::{Now, Offset, PartitionId, ShardId};
 
 use super::epochs::Curious;
 use super::heal::Piece;
-use super::home::SOFTWARE;
 use super::partition::{Partition, Role};
 use super::{Shard, StoreCall};
 use crate::canary::{self, Canary};
 use crate::error::WireError;
 use crate::event::{Mail, News, Outbox, Peer};
+use crate::frontend::SOFTWARE;
 use crate::listener::Protocol;
 use crate::listener::assembler::{self, Assembler};
 use crate::metadata::records::PartitionRecord;
@@ -211,7 +211,7 @@ impl Shard {
         let (stored, start) = self.store.view(id).map_or((Offset(0), Offset(0)), |view| {
             (view.high_watermark, view.log_start)
         });
-        let me = self.node.node.0;
+        let me = self.metadata.node().node.0;
         let Some(state) = self.partitions.get_mut(&id) else {
             return;
         };
@@ -238,7 +238,7 @@ impl Shard {
     /// The shard that leads a partition which this one follows.
     fn peering(&self, id: PartitionId) -> Option<Peering> {
         let node = self.partitions.get(&id)?.follower()?.leader()?;
-        let broker = self.brokers.get(&node)?;
+        let broker = self.metadata.brokers().get(&node)?;
         let shards = broker.shards.max(1);
         Some(Peering::of(id, node, shards, self.limits.replica_fetchers))
     }
@@ -272,16 +272,16 @@ impl Shard {
             .into_iter()
             .map(|broker| (broker.node.0, broker))
             .collect();
-        if brokers == self.brokers {
+        if brokers == *self.metadata.brokers() {
             return;
         }
-        self.brokers = brokers;
+        self.metadata.set_brokers(brokers);
         for state in self.partitions.values_mut() {
             let slot = state.slot();
             let Some(leader) = state.leader_mut() else {
                 continue;
             };
-            for (node, broker) in &self.brokers {
+            for (node, broker) in self.metadata.brokers() {
                 if leader.replaced(*node, broker.generation) {
                     // It has to say again how far it goes.
                     self.feeds.moved(slot);
@@ -400,8 +400,8 @@ impl Shard {
 
     fn fetch_ack(&self, partitions: Vec<Ack>) -> Request<BufSlice> {
         Request::FetchAck(FetchAck {
-            replica: self.node.node,
-            generation: self.node.generation,
+            replica: self.metadata.node().node,
+            generation: self.metadata.node().generation,
             partitions,
         })
     }
@@ -475,8 +475,8 @@ impl Shard {
             min_bytes: 1,
             max_bytes: FETCH_BYTES,
             isolation: Isolation::Uncommitted,
-            replica: Some(self.node.node),
-            generation: self.node.generation,
+            replica: Some(self.metadata.node().node),
+            generation: self.metadata.node().generation,
             partitions,
         });
         let correlation = self.send(peering, conn, std::iter::once(request).chain(report), out);
@@ -494,7 +494,7 @@ impl Shard {
             && link.asked.len() < MOST_ASKED
             && let Some((id, piece)) = link.copies.pop_first()
         {
-            let request = piece.request(id, &self.node);
+            let request = piece.request(id, self.metadata.node());
             let correlation = self.send(peering, conn, [request], out);
             if let Some(link) = self.links.by_peer.get_mut(&peering) {
                 link.asked.push_back(Asked {
@@ -573,9 +573,9 @@ impl Shard {
         self.links.conns.insert(conn, peering);
         let hello = Request::Hello(HelloRequest {
             role: native::Role::Broker,
-            cluster: self.node.cluster,
-            node: Some(self.node.node),
-            generation: self.node.generation,
+            cluster: self.metadata.node().cluster,
+            node: Some(self.metadata.node().node),
+            generation: self.metadata.node().generation,
             shard: Some(peering.shard),
             software: SOFTWARE.to_owned(),
         });

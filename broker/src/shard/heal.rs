@@ -180,14 +180,14 @@ impl Shard {
 
     /// The other replicas in the order in which they are asked.
     fn lenders(&self, id: PartitionId) -> Vec<u32> {
-        let topic = self.topics.by_id.get(&id.topic);
+        let topic = self.metadata.topic(id.topic);
         let Some(record) = topic.and_then(|topic| topic.partitions.get(id.index as usize)) else {
             return Vec::new();
         };
-        let me = self.node.node.0;
+        let me = self.metadata.node().node.0;
         let others = record.replicas.iter().copied();
         let mut others: Vec<u32> = others
-            .filter(|node| *node != me && self.brokers.contains_key(node))
+            .filter(|node| *node != me && self.metadata.brokers().contains_key(node))
             .collect();
         others.sort_by_key(|node| (record.leader != Some(*node), !record.isr.contains(node)));
         others
@@ -232,7 +232,7 @@ impl Shard {
         let node = lenders[attempt.failed % lenders.len()];
         let until = now.after_ms(PATIENCE_MS);
         attempt.stage = Stage::Asking { node, until };
-        if let Some(broker) = self.brokers.get(&node) {
+        if let Some(broker) = self.metadata.brokers().get(&node) {
             let peering = Peering::for_copies(id, node, broker.shards.max(1));
             self.links.ask_for_copy(peering, id, piece);
         }

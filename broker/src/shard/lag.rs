@@ -46,7 +46,12 @@ impl Shard {
         self.stats.partitions_under_replicated.set(under_replicated);
         self.stats.partitions_under_min_isr.set(under_min);
         // Who lacks nothing is told, too.
-        for node in self.brokers.keys().filter(|node| **node != self.node.node.0) {
+        for node in self
+            .metadata
+            .brokers()
+            .keys()
+            .filter(|node| **node != self.metadata.node().node.0)
+        {
             nodes.entry(*node).or_default();
         }
         let told = nodes.into_iter().map(|(node, lag)| FollowerLag { node, ..lag });

@@ -8,16 +8,11 @@
 //! Invariants: an acknowledgement is given only by [`Partition::acknowledge`], from what the leader counts; every
 //! task ends in exactly one `WorkDone`; every call in exactly one answer (or none, for acks=0).
 
-mod call;
 mod epochs;
 mod feed;
 mod fetch;
-mod fetch_plan;
 mod follow;
-mod handover;
 mod heal;
-mod home;
-mod kafka;
 mod lag;
 mod offsets;
 mod order;
@@ -25,48 +20,41 @@ mod partition;
 mod produce;
 mod repair;
 mod session;
-mod table;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod trim;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
-use std::hash::{BuildHasherDefault, DefaultHasher};
-use std::ops::Range;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use ringfence_engine::error::FenceReason;
-use ringfence_engine::io::{ConnId, NetEvent};
+use ringfence_engine::io::{NetEvent, NetOp};
 use ringfence_engine::stall::Wait;
 use ringfence_engine::store::{Store, StoreEvent};
-use ringfence_engine::types::{LeaderEpoch, Now, PartitionId, ShardId, TopicId};
+use ringfence_engine::types::{LeaderEpoch, Now, PartitionId, ShardId};
 use ringfence_engine::validation::Validator;
 
+use crate::config::Limits;
 use crate::config::produce::validates_compressed;
-use crate::config::{HostPort, Limits};
 use crate::error::WireError;
 use crate::event::{CallRef, Event, Mail, News, Outbox, Peer, Work, WorkDone, WorkKind, WorkResult};
-use crate::listener::{ConnectionQuota, Listener, Protocol};
-use crate::metadata::catalog::Topic;
-use crate::metadata::records::PartitionRecord;
-use crate::native::{BrokerInfo, ClusterId, NodeId};
-use crate::replica::leader::Asker;
+pub use crate::frontend::KAFKA_LISTENER;
+use crate::frontend::{Action, Context, Frontend};
+use crate::listener::ConnectionQuota;
+use crate::metadata::cache::MetadataCache;
+pub use crate::metadata::cache::NodeInfo;
 use crate::replica::strangers::Strangers;
-use crate::space::DiskSpace;
 use crate::stats::ShardStats;
-use feed::{FeedRead, Feeds};
+use crate::table::{Map, Table};
+use feed::{FeedRead, Feeds, Place};
 use fetch::FetchTask;
-use follow::Links;
-use handover::Handovers;
+use follow::{Links, Peering};
 use heal::Healing;
-use home::Home;
-pub(crate) use home::{broker_info, partition_infos};
 use offsets::LookupTask;
 use order::Orders;
 use partition::{Partition, Role};
 use produce::ProduceTask;
 use repair::RepairTask;
-use table::Table;
 use trim::TrimTask;
 
 /// Milliseconds that connections get to take their last answers during a stop.
@@ -80,41 +68,6 @@ const PUBLISH_EVERY: u64 = 500_000_000;
 
 /// With so many partitions more, the figures come half a second later: all are counted for them.
 const COUNTED_AT_ONCE: u64 = 3_000;
-
-/// Number of the Kafka listener at a shard's reactor: the native one is there before it.
-pub const KAFKA_LISTENER: u16 = 1;
-
-/// A map whose order depends on nothing but what was put in, so that the same events lead to the same steps.
-pub(super) type Map<K, V> = HashMap<K, V, BuildHasherDefault<DefaultHasher>>;
-
-/// What a shard knows about its node.
-#[derive(Debug, Clone, Default)]
-pub struct NodeInfo {
-    /// The cluster.
-    pub cluster: ClusterId,
-    /// The node.
-    pub node: NodeId,
-    /// Its boot generation.
-    pub generation: u64,
-    /// Host that clients dial.
-    pub host: String,
-    /// Native port that clients dial.
-    pub port: u16,
-    /// Shards of the node.
-    pub shards: u16,
-    /// Where Kafka clients dial, when the node serves them.
-    pub kafka: Option<HostPort>,
-    /// Where the node stands; may be empty.
-    pub rack: String,
-    /// Whether a topic that a Kafka client asks for is made when it is missing.
-    pub creates_topics: bool,
-    /// The data directory, as people know it.
-    pub data_dir: String,
-    /// How much space it has.
-    pub space: Arc<DiskSpace>,
-    /// What was set for the node.
-    pub settings: Arc<BTreeMap<String, String>>,
-}
 
 /// What the store was asked for, by token.
 #[derive(Debug)]
@@ -165,52 +118,6 @@ enum Task {
     Trim(TrimTask),
 }
 
-/// Topics by id and name.
-#[derive(Debug, Default)]
-struct Catalogue {
-    by_id: Map<TopicId, Arc<Topic>>,
-    by_name: Map<String, TopicId>,
-    /// Bytes of names that were looked up: what a request may not multiply.
-    #[cfg(test)]
-    looked_up: std::cell::Cell<usize>,
-}
-
-impl Catalogue {
-    /// Takes a topic over; of its partitions the newest records stay, whatever came late.
-    fn put(&mut self, mut topic: Arc<Topic>) {
-        let version = |record: &PartitionRecord| (record.leader_epoch, record.partition_epoch);
-        if let Some(known) = self.by_id.get(&topic.id) {
-            let pairs = known.partitions.iter().zip(&topic.partitions);
-            if pairs.clone().any(|(old, new)| version(old) > version(new)) {
-                let newest =
-                    |(old, new): (&PartitionRecord, &PartitionRecord)| match version(old) > version(new) {
-                        true => old.clone(),
-                        false => new.clone(),
-                    };
-                let rest = topic.partitions.iter().skip(known.partitions.len()).cloned();
-                let partitions = pairs.map(newest).chain(rest).collect();
-                Arc::make_mut(&mut topic).partitions = partitions;
-            }
-        }
-        self.by_name.insert(topic.name.clone(), topic.id);
-        self.by_id.insert(topic.id, topic);
-    }
-
-    fn remove(&mut self, id: TopicId) {
-        if let Some(topic) = self.by_id.remove(&id)
-            && self.by_name.get(&topic.name) == Some(&id)
-        {
-            self.by_name.remove(&topic.name);
-        }
-    }
-
-    fn named(&self, name: &str) -> Option<&Arc<Topic>> {
-        #[cfg(test)]
-        self.looked_up.set(self.looked_up.get() + name.len());
-        self.by_id.get(self.by_name.get(name)?)
-    }
-}
-
 /// How far the shard is on its way to a stop. Running, then Draining, then Stopping.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Life {
@@ -226,11 +133,9 @@ enum Life {
 #[derive(Debug)]
 pub struct Shard {
     id: ShardId,
-    node: NodeInfo,
+    metadata: MetadataCache,
     limits: Limits,
     store: Store,
-    listener: Listener,
-    topics: Catalogue,
     partitions: Map<PartitionId, Partition>,
     /// By the number that waiters use; `None` once dropped.
     next_slot: u32,
@@ -247,19 +152,11 @@ pub struct Shard {
     waiters: BTreeSet<(u32, u64)>,
     /// (fetch task, partition slot) to be looked at again in this step.
     woken: VecDeque<(u64, u32)>,
-    home: Home,
-    handovers: Handovers,
-    /// Brokers of the cluster by node; none on a single node.
-    brokers: BTreeMap<u32, BrokerInfo>,
-    /// Which of them is the controller.
-    controller: NodeId,
+    frontend: Frontend,
     /// Until when (mono) the controller waits for this node; `None` when it is its own.
     session: Option<u64>,
     /// See [`crate::event::Order::Leave`].
     is_leaving: bool,
-    /// Connections of other brokers, as sessions of their replicas; and how many there were.
-    peers: HashMap<ConnId, Asker>,
-    sessions: u64,
     feeds: Feeds,
     links: Links,
     healing: Healing,
@@ -273,7 +170,6 @@ pub struct Shard {
     /// Bytes that fetches hold here, or may when their reads come back.
     fetch_bytes: usize,
     orders: Orders,
-    producer_ids: Range<i64>,
     life: Life,
     /// When connections that do not close by themselves are aborted during a stop.
     abort_at: u64,
@@ -302,8 +198,7 @@ impl Shard {
         let feeds = Feeds::new(feed::share_of(limits.catch_up_rate, node.shards));
         Shard {
             id,
-            listener: Listener::new(limits.clone(), node.shards, Arc::clone(&stats)),
-            home: Home::new(node.shards),
+            frontend: Frontend::new(id, &node, &limits, &stats),
             // Back-pressure keeps requests below this; only batches that outlive their request can reach it.
             validator: Validator::new(
                 limits
@@ -311,13 +206,11 @@ impl Shard {
                     .saturating_add(limits.max_forward_bytes.saturating_mul(node.shards.into())),
             ),
             validates_compressed: validates_compressed(&node.settings),
-            controller: node.node,
             session: None,
             is_leaving: false,
-            node,
+            metadata: MetadataCache::new(node),
             limits,
             store,
-            topics: Catalogue::default(),
             partitions: Map::default(),
             next_slot: 0,
             tasks: Table::default(),
@@ -327,10 +220,6 @@ impl Shard {
             strangers: Strangers::default(),
             waiters: BTreeSet::new(),
             woken: VecDeque::new(),
-            handovers: Handovers::default(),
-            brokers: BTreeMap::new(),
-            peers: HashMap::new(),
-            sessions: 0,
             feeds,
             links: Links::default(),
             healing: Healing::default(),
@@ -340,7 +229,6 @@ impl Shard {
             restless: BTreeSet::new(),
             fetch_bytes: 0,
             orders: Orders::default(),
-            producer_ids: 0..0,
             life: Life::Running,
             abort_at: u64::MAX,
             publish_at: 0,
@@ -352,7 +240,7 @@ impl Shard {
 
     /// Counts connections together with the other shards.
     pub(crate) fn share_connection_quota(&mut self, quota: ConnectionQuota) {
-        self.listener.share_quota(quota);
+        self.frontend.share_connection_quota(quota);
     }
 
     /// When [`Event::Tick`] is due although nothing happened, in monotonic nanoseconds.
@@ -361,14 +249,13 @@ impl Shard {
         let deadline = self.deadlines.first().map(|(deadline, _)| *deadline);
         [
             deadline,
-            self.listener.next_deadline(),
+            self.frontend.next_wake(),
             self.store.next_wake(),
             (!self.validator.is_idle()).then_some(0),
             Some(self.publish_at),
             self.feeds.next_wake(),
             self.links.next_wake(),
-            self.home.overdue.first().map(|(deadline, _)| *deadline),
-            (!self.brokers.is_empty()).then_some(self.review_at),
+            (!self.metadata.brokers().is_empty()).then_some(self.review_at),
         ]
         .into_iter()
         .flatten()
@@ -378,7 +265,7 @@ impl Shard {
     /// Whether everything accepted is durable, every answer sent, and nothing more will be done.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
-        self.life == Life::Stopping && self.store.is_stopped() && self.listener.is_empty()
+        self.life == Life::Stopping && self.store.is_stopped() && !self.frontend.has_connections()
     }
 
     /// Takes one event.
@@ -399,7 +286,8 @@ impl Shard {
         self.pump(now, out);
         self.pump_feeds(now, out);
         self.pump_links(now, out);
-        self.listener.lend_buffers(&mut out.net);
+        self.pump(now, out);
+        self.frontend.turn_end(out);
         self.proceed_to_stop(now, out);
         self.stats.turned_at.set(now.mono);
         for nanos in self.store.take_journal_latencies() {
@@ -419,48 +307,73 @@ impl Shard {
                 self.events = events;
             } else if let Some((task, slot)) = self.woken.pop_front() {
                 self.pump_fetch(now, task, Some(slot), out);
-            } else if let Some(incoming) = self.listener.next_frame() {
-                self.on_frame(now, incoming, out);
+            } else if let Some(action) = self.with_frontend(now, out, Frontend::next_action) {
+                self.on_action(now, action, out);
             } else {
                 return;
             }
         }
     }
 
-    fn on_net(&mut self, now: Now, event: NetEvent<'_>, out: &mut Outbox) {
-        self.listener.note_fetches(self.home.fetches());
-        match event {
-            NetEvent::Accepted { conn, listener, peer } => {
-                let protocol = match listener {
-                    KAFKA_LISTENER => Protocol::Kafka,
-                    _ => Protocol::Native,
+    fn with_frontend<T>(
+        &mut self,
+        now: Now,
+        out: &mut Outbox,
+        call: impl FnOnce(&mut Frontend, &mut Context<'_>) -> T,
+    ) -> T {
+        let metadata = &self.metadata;
+        call(&mut self.frontend, &mut Context { now, metadata, out })
+    }
+
+    fn on_action(&mut self, now: Now, action: Action, out: &mut Outbox) {
+        match action {
+            Action::Work(work) => self.begin(now, work, out),
+            Action::Hurry(call) => self.on_hurry(now, call, out),
+            Action::FollowerFetch { peer, call, request } => {
+                let place = Place {
+                    call,
+                    deadline: now.after_ms(request.max_wait_ms.into()),
+                    max_bytes: request.max_bytes as usize,
                 };
-                self.listener.accepted(now, conn, peer, protocol, &mut out.net);
+                self.begin_feed(now, peer, place, &request.partitions, out);
             }
-            NetEvent::Received { conn, data: [] } => self.on_eof(conn, out),
+            Action::FollowerAck(peer, acks) => {
+                self.feeds.heard(now, peer);
+                self.on_acks(now, peer, acks, out);
+            }
+            Action::FollowerGone(peer) => self.feeds.close(peer.session),
+        }
+    }
+
+    /// Connections to leaders belong to replication, all others to the frontend.
+    fn on_net(&mut self, now: Now, event: NetEvent<'_>, out: &mut Outbox) {
+        if let NetEvent::Adopted { conn, tag } = event
+            && let Some(peering) = Peering::of_tag(tag)
+        {
+            return self.on_link(now, conn, peering, out);
+        }
+        match event {
+            NetEvent::Received { conn, data: [] } if self.links.has(conn) => {
+                out.net.push(NetOp::Close { conn, abort: true });
+            }
             NetEvent::Received { conn, data } if self.links.has(conn) => {
                 self.on_link_bytes(now, conn, data, out);
             }
-            NetEvent::Received { conn, data } => self.listener.received(now, conn, data, &mut out.net),
             NetEvent::Filled { conn, buf } if self.links.has(conn) => {
                 self.on_link_filled(now, conn, buf, out);
             }
-            NetEvent::Filled { conn, buf } => self.listener.filled(now, conn, buf, &mut out.net),
             NetEvent::Sent { conn, .. } if self.links.has(conn) => {}
-            NetEvent::Sent { conn, bytes } => self.listener.sent(now, conn, bytes, &mut out.net),
             NetEvent::Closed { conn } if self.links.has(conn) => self.on_link_closed(now, conn),
-            NetEvent::Closed { conn } => self.on_closed(now, conn, out),
-            NetEvent::Released { conn, socket } => self.on_released(now, conn, socket, out),
-            NetEvent::Adopted { conn, tag } => self.on_adopted(now, conn, tag, out),
+            event => self.with_frontend(now, out, |frontend, cx| frontend.on_net(cx, event)),
         }
     }
 
     fn on_mail(&mut self, now: Now, from: Peer, mail: Mail, out: &mut Outbox) {
         match mail {
-            Mail::Connection(handover) => self.on_handover(*handover, out),
+            Mail::Connection(handover) => self.frontend.adopt(*handover, out),
             Mail::Work(work) => self.begin(now, *work, out),
             Mail::Hurry(call) => self.on_hurry(now, call, out),
-            Mail::Done(done) => self.deliver(now, *done, out),
+            Mail::Done(done) => self.with_frontend(now, out, |frontend, cx| frontend.work_done(cx, *done)),
             Mail::Order(order) => self.on_order(now, order, out),
             // Only control gets news; a shard that does has been wired wrongly.
             Mail::News(news) => tracing::error!(?from, ?news, "news sent to a shard"),
@@ -543,7 +456,7 @@ impl Shard {
     }
 
     fn on_tick(&mut self, now: Now, out: &mut Outbox) {
-        self.listener.tick(now, &mut out.net);
+        self.with_frontend(now, out, Frontend::tick);
         if self.store.next_wake().is_some_and(|due| due <= now.mono) {
             self.store.tick(now, &mut out.disk);
         }
@@ -556,12 +469,11 @@ impl Shard {
             self.deadlines.remove(&(due, task));
             self.on_deadline(now, task, out);
         }
-        self.hurry_kafka(now, out);
         if self.abort_at <= now.mono {
             self.abort_at = u64::MAX;
-            self.listener.close_all(true, &mut out.net);
+            self.frontend.close_all(true, out);
         }
-        if !self.brokers.is_empty() && self.review_at <= now.mono {
+        if !self.metadata.brokers().is_empty() && self.review_at <= now.mono {
             // After a failover every partition is restless; at a fixed rate their reviews would crowd out all other work.
             let many = 1 + self.restless.len() as u64 / COUNTED_AT_ONCE;
             self.review_at = now.mono.saturating_add(many * REVIEW_EVERY);
@@ -627,7 +539,7 @@ impl Shard {
     fn finish(&mut self, now: Now, call: CallRef, result: WorkResult, out: &mut Outbox) {
         let done = WorkDone { call, result };
         if call.home == self.id {
-            self.deliver(now, done, out);
+            self.with_frontend(now, out, |frontend, cx| frontend.work_done(cx, done));
         } else {
             out.mail
                 .push((Peer::Shard(call.home), Mail::Done(Box::new(done))));
@@ -637,7 +549,7 @@ impl Shard {
     /// The partition, when this shard leads it and the requester's epoch is the leader's.
     fn leading(&self, id: PartitionId, epoch: Option<LeaderEpoch>) -> Result<&Partition, WireError> {
         let Some(partition) = self.partitions.get(&id) else {
-            return Err(match self.topics.by_id.contains_key(&id.topic) {
+            return Err(match self.metadata.topic(id.topic).is_some() {
                 true => WireError::UnknownTopicOrPartition,
                 false => WireError::UnknownTopicId,
             });
@@ -652,12 +564,6 @@ impl Shard {
         let leader = partition.leader().ok_or(WireError::LeaderNotAvailable)?;
         leader.check_epoch(epoch)?;
         Ok(partition)
-    }
-
-    /// Shards of the node that leads a partition; of this one when it is not known.
-    fn shards_of(&self, leader: Option<u32>) -> u16 {
-        let broker = leader.and_then(|leader| self.brokers.get(&leader));
-        broker.map_or(self.node.shards, |broker| broker.shards)
     }
 
     /// What moved with a partition's watermarks: acknowledgements, parked fetches.

@@ -51,22 +51,25 @@ impl Shard {
                 forget,
             } => {
                 match forget {
-                    true => self.topics.remove(topic),
+                    true => self.metadata.remove_topic(topic),
                     false => self.count_suspects(topic, &partitions),
                 };
                 self.drop_partitions(now, token, topic, &partitions, out);
             }
             Order::Ends(partitions) => self.tell_ends(now, &partitions, out),
             Order::Brokers { brokers, controller } => {
-                self.controller = controller;
+                self.metadata.set_controller(controller);
                 self.on_brokers(brokers);
             }
             Order::Throttle(granted) => self.throttle(granted),
-            Order::InSession { until } => self.session = Some(until),
+            Order::InSession { until } => {
+                self.session = Some(until);
+                self.metadata.set_clustered();
+            }
             Order::Dialed { node, shard, socket } => self.on_dialed(now, node, shard, socket, out),
-            Order::ProducerIds(ids) => self.on_producer_ids(now, ids, out),
-            Order::NoProducerIds => self.refuse_producers(now, out),
-            Order::Answer { call, response } => self.on_admin_answer(now, call, *response, out),
+            Order::ProducerIds(ids) => self.frontend.grant_producer_ids(Some(ids), out),
+            Order::NoProducerIds => self.frontend.grant_producer_ids(None, out),
+            Order::Answer { call, response } => self.frontend.admin_done(call, *response),
             Order::Report { token } => self.report(now, token, out),
             Order::Leave => self.is_leaving = true,
             Order::Stop => self.begin_stop(now, out),
@@ -78,7 +81,7 @@ impl Shard {
         topic: TopicId,
         partitions: impl Iterator<Item = u32>,
     ) -> impl Iterator<Item = PartitionId> {
-        let (me, shards) = (self.id, self.node.shards);
+        let (me, shards) = (self.id, self.metadata.node().shards);
         partitions
             .map(move |index| PartitionId { topic, index })
             .filter(move |id| id.shard(shards) == me)
@@ -95,11 +98,11 @@ impl Shard {
         self.orders.open.insert(token, Progress::default());
         let before = (self.stats.isr_shrinks.get(), self.stats.isr_expands.get());
         for topic in topics {
-            let known = self.topics.by_id.get(&topic.id).cloned();
+            let known = self.metadata.topic(topic.id).cloned();
             let known =
                 known.filter(|known| (&known.name, &known.settings) == (&topic.name, &topic.settings));
             // First, so that whoever is refused for it hears who leads now.
-            self.topics.put(Arc::clone(&topic));
+            self.metadata.put_topic(Arc::clone(&topic));
             let owned: Vec<PartitionId> = self.owned(topic.id, 0..topic.partitions.len() as u32).collect();
             for id in owned {
                 let at = id.index as usize;
@@ -126,7 +129,7 @@ impl Shard {
     /// Whether a partition does what its record says, and need not hear it again. One partition of a topic changes at a time, mostly: with
     /// 10,000 of them a broker that came back, and was taken into one in-sync set after the other, kept all shards busy for seconds.
     fn goes_on(&self, id: PartitionId, epoch: LeaderEpoch, record: &PartitionRecord) -> bool {
-        let leads = record.leader == Some(self.node.node.0);
+        let leads = record.leader == Some(self.metadata.node().node.0);
         let role = if leads { Role::Leading } else { Role::Following };
         let epoch = epoch.max(LeaderEpoch(record.leader_epoch));
         let state = self.partitions.get(&id);
@@ -142,7 +145,7 @@ impl Shard {
         topic: &Topic,
         out: &mut Outbox,
     ) {
-        let me = self.node.node.0;
+        let me = self.metadata.node().node.0;
         let record = topic.partitions.get(id.index as usize);
         let Some(record) = record.filter(|record| record.replicas.contains(&me)) else {
             return;
@@ -242,11 +245,6 @@ impl Shard {
         }
     }
 
-    /// Whether the node belongs to a cluster and has not heard of its topics: it must not say that there are none.
-    pub(super) fn is_joining(&self) -> bool {
-        self.session.is_some() && self.brokers.is_empty()
-    }
-
     /// Where the copy of a partition stands, for who watches from outside.
     #[must_use]
     pub fn view(&self, at: PartitionId) -> Option<PartitionView> {
@@ -263,7 +261,7 @@ impl Shard {
     fn tell_ends(&mut self, now: Now, partitions: &[PartitionId], out: &mut Outbox) {
         let mut ends = Vec::new();
         let depth = history::MAX_EPOCH_ENDS / partitions.len().max(1);
-        let (me, shards) = (self.id, self.node.shards);
+        let (me, shards) = (self.id, self.metadata.node().shards);
         for id in partitions.iter().filter(|id| id.shard(shards) == me) {
             match self.store.last_record_epoch(*id) {
                 Ok(epoch) => ends.extend(history::report(&self.store, *id, epoch, depth)),
@@ -393,9 +391,9 @@ impl Shard {
             self.orders.epochs_again.push((order, epoch, id));
             return;
         }
-        let me = self.node.node.0;
+        let me = self.metadata.node().node.0;
         let view = self.store.view(id);
-        let topic = self.topics.by_id.get(&id.topic);
+        let topic = self.metadata.topic(id.topic);
         let record = topic.and_then(|topic| topic.partitions.get(id.index as usize));
         if let Some(state) = self
             .partitions
@@ -494,7 +492,7 @@ impl Shard {
         });
         let figures = figures.chain(self.follower_figures()).collect();
         let shard = ShardStanding {
-            node: self.node.node,
+            node: self.metadata.node().node,
             shard: self.id,
             fenced: self.refuses_writes(now),
             figures,
@@ -516,7 +514,7 @@ impl Shard {
         let view = self.store.view(id);
         let leader = state.leader();
         let silent = leader.is_some_and(|leader| self.may_be_deposed(now, id, leader));
-        let topic = self.topics.by_id.get(&id.topic);
+        let topic = self.metadata.topic(id.topic);
         let record = topic.and_then(|topic| topic.partitions.get(id.index as usize));
         let nodes = |ids: &[u32]| ids.iter().map(|id| NodeId(*id)).collect();
         let of_record =
@@ -524,7 +522,7 @@ impl Shard {
         PartitionStanding {
             partition: id,
             leader: match (state.role(), state.follower()) {
-                (Role::Leading, _) => Some(self.node.node),
+                (Role::Leading, _) => Some(self.metadata.node().node),
                 (Role::Following, Some(follower)) => follower.leader().map(NodeId),
                 _ => None,
             },
@@ -534,7 +532,10 @@ impl Shard {
                 (None, follower) => follower.map_or(0, |follower| follower.partition_epoch()),
             },
             shard: self.id,
-            replicas: record.map_or_else(|| vec![self.node.node], |record| nodes(&record.replicas)),
+            replicas: record.map_or_else(
+                || vec![self.metadata.node().node],
+                |record| nodes(&record.replicas),
+            ),
             isr: match leader {
                 Some(leader) => nodes(leader.isr()),
                 None => of_record(|record| &record.isr),
@@ -563,21 +564,20 @@ impl Shard {
             return;
         }
         self.life = Life::Draining;
-        self.listener.stop_accepting();
+        self.frontend.begin_stop(out);
         let fetches: Vec<_> = self.fetches.keys().copied().collect();
         for call in fetches {
             self.on_hurry(now, call, out);
         }
-        self.home.hurry_all(self.id, out);
     }
 
     /// Draining ends when no request is in work here; then the store stops and connections close.
     pub(super) fn proceed_to_stop(&mut self, now: Now, out: &mut Outbox) {
-        if self.life == Life::Draining && self.tasks.len() == 0 && self.home.is_idle() {
+        if self.life == Life::Draining && self.tasks.len() == 0 && self.frontend.is_idle() {
             self.life = Life::Stopping;
             self.store.begin_stop();
             self.abort_at = now.after_ms(STOP_PATIENCE_MS);
-            self.listener.close_all(false, &mut out.net);
+            self.frontend.close_all(false, out);
         }
     }
 

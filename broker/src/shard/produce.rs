@@ -166,7 +166,7 @@ impl Shard {
     fn validation_rules(&self, now: Now, partition: PartitionId) -> Rules {
         let mut rules = Rules::default();
         rules.decompress = self.validates_compressed;
-        if let Some(topic) = self.topics.by_id.get(&partition.topic) {
+        if let Some(topic) = self.metadata.topic(partition.topic) {
             let (before, after) = topic.settings.timestamp_bounds;
             rules.timestamp_type = topic.settings.timestamp_type;
             rules.timestamps = now.wall_ms.saturating_sub(before)..=now.wall_ms.saturating_add(after);

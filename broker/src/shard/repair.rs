@@ -326,7 +326,7 @@ impl Shard {
 
     /// The report of what was given up stays in the broker's log.
     fn log_repair(&self, answer: &Repaired) {
-        let topic = self.topics.by_id.get(&answer.partition.topic);
+        let topic = self.metadata.topic(answer.partition.topic);
         let topic = topic.map_or("", |topic| topic.name.as_str());
         let partition = answer.partition.index;
         for report in &answer.losses {
@@ -406,7 +406,7 @@ fn sentence(side: &[Neighbour]) -> String {
 }
 
 impl Inspected {
-    pub(super) fn failed(partition: PartitionId, error: WireError) -> Inspected {
+    pub(crate) fn failed(partition: PartitionId, error: WireError) -> Inspected {
         Inspected {
             partition,
             error: Some(error),
@@ -422,7 +422,7 @@ impl Inspected {
 }
 
 impl Repaired {
-    pub(super) fn failed(partition: PartitionId, error: WireError) -> Repaired {
+    pub(crate) fn failed(partition: PartitionId, error: WireError) -> Repaired {
         Repaired {
             partition,
             error: Some(error),

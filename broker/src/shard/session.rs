@@ -32,7 +32,7 @@ impl Shard {
     /// Whether even one who was not in sync may lead by now, as the topic would have it: then those who are prove nothing, and what is
     /// committed here need not be there.
     pub(super) fn may_be_overruled(&self, now: Now, at: PartitionId, leader: &Leader) -> bool {
-        let topic = self.topics.by_id.get(&at.topic);
+        let topic = self.metadata.topic(at.topic);
         self.is_past_session(now)
             && leader.has_followers()
             && topic.is_some_and(|topic| topic.settings.unclean)

@@ -6,15 +6,11 @@
 use ringfence_engine::error::CommandError;
 use ringfence_engine::types::{Now, Offset, PartitionId};
 
-use super::call::Form;
 use super::{Shard, StoreCall, Task};
 use crate::canary::Mutant;
 use crate::error::WireError;
 use crate::event::{CallRef, Outbox, WorkResult};
 use crate::native::{PartitionProducers, ProducerStanding, RecordsCut, RecordsDeleted};
-
-/// The timeout of a request that names none.
-const DEFAULT_TIMEOUT_MS: u64 = 30_000;
 
 /// The deletions of one request.
 #[derive(Debug)]
@@ -36,16 +32,6 @@ struct TrimPart {
 }
 
 impl Shard {
-    /// When a DeleteRecords request times out.
-    pub(super) fn trim_deadline(&mut self, now: Now, form: Form) -> u64 {
-        let named = match form {
-            Form::Kafka { question, .. } => self.take_kafka_deadline(question),
-            Form::Native { .. } => None,
-        };
-        let latest = now.after_ms(self.limits.max_request_timeout_ms);
-        named.unwrap_or(now.after_ms(DEFAULT_TIMEOUT_MS)).min(latest)
-    }
-
     pub(super) fn begin_trim(
         &mut self,
         now: Now,
@@ -144,7 +130,7 @@ impl Shard {
 
     fn low_watermark(&self, id: PartitionId) -> Result<Offset, WireError> {
         let leader = self.leading(id, None)?.leader();
-        let topic = self.topics.by_id.get(&id.topic);
+        let topic = self.metadata.topic(id.topic);
         let record = topic.and_then(|topic| topic.partitions.get(id.index as usize));
         let (Some(leader), Some(record), Some(own)) = (leader, record, self.store.durable_log_start(id))
         else {
@@ -154,9 +140,14 @@ impl Shard {
             return Ok(own);
         }
         let counts = |node: &&u32| {
-            self.brokers.contains_key(node) || leader.waits_for(**node) || record.eligible.contains(node)
+            self.metadata.brokers().contains_key(node)
+                || leader.waits_for(**node)
+                || record.eligible.contains(node)
         };
-        let followers = record.replicas.iter().filter(|node| **node != self.node.node.0);
+        let followers = record
+            .replicas
+            .iter()
+            .filter(|node| **node != self.metadata.node().node.0);
         let starts = followers.filter(counts).map(|node| leader.log_starts.of(*node));
         Ok(starts.fold(own, Offset::min))
     }

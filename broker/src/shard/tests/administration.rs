@@ -214,7 +214,7 @@ fn settings_that_are_not_given_go_back() {
 fn replicas_stay_in_the_only_directory() {
     let mut rig = Rig::new(1);
     rig.topic(1, 1, &[]);
-    let own = rig.shard(0).node.data_dir.clone();
+    let own = rig.shard(0).metadata.node().data_dir.clone();
     for (path, error) in [(own, 0), ("/elsewhere".to_owned(), 57)] {
         let request = AlterLogDirsRequest {
             dirs: vec![LogDirChosen {

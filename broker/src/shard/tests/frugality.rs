@@ -22,7 +22,7 @@ const LIST: &str = "leader.replication.throttled.replicas";
 fn check(rig: &mut Rig, api: Api, version: i16, seed: u64) {
     let frame = asked(api, version, &mut Source::large(seed, BYTES, WORDS));
     let what = format!("{api:?} {version}, seed {seed}, {} bytes", frame.len());
-    let before = rig.shard(0).topics.looked_up.get();
+    let before = rig.shard(0).metadata.looked_up.get();
     let is_answered = seed.is_multiple_of(2);
     let memory = allocation_counter::measure(|| {
         let client = rig.dial_kafka();
@@ -43,7 +43,7 @@ fn check(rig: &mut Rig, api: Api, version: i16, seed: u64) {
         "{what}: {memory:?}"
     );
     assert!(memory.bytes_current <= FIXED as i64, "{what}: {memory:?}");
-    let looked_up = rig.shard(0).topics.looked_up.get() - before;
+    let looked_up = rig.shard(0).metadata.looked_up.get() - before;
     assert!(looked_up <= 4 * frame.len(), "{what}: {looked_up} bytes of names");
 }
 

@@ -68,12 +68,12 @@ fn a_client_hears_in_its_own_time_that_nothing_was_heard() {
         WireError::InvalidRequest.code(),
     );
     assert_eq!(errors, [late, wrong], "what is named twice is answered once");
-    assert!(rig.shard(0).home.overdue.is_empty());
+    assert!(!rig.shard(0).frontend.has_kafka_deadlines());
 }
 
 /// What becomes of a batch in one version of Produce.
 fn produced(rig: &mut Rig, version: i16, topic: TopicId, records: BufSlice) -> PartitionAppended {
-    let name = rig.shard(0).topics.by_id[&topic].name.clone();
+    let name = rig.shard(0).metadata.topic(topic).unwrap().name.clone();
     let request = ProduceRequest {
         acks: -1,
         timeout_ms: 1_000,
@@ -331,7 +331,7 @@ fn epochs_that_a_consumer_names_are_compared() {
 fn who_read_an_earlier_topic_of_the_name_begins_anew() {
     let mut rig = Rig::new(1);
     let id = rig.topic(1, 1, &[]);
-    let name = rig.shard(0).topics.by_id[&id].name.clone();
+    let name = rig.shard(0).metadata.topic(id).unwrap().name.clone();
     let client = rig.connect(0);
     for _ in 0..3 {
         rig.ask(client, &produce(Acks::Leader, vec![(at(id, 0), batch(10))]));
@@ -384,7 +384,7 @@ fn who_looks_for_a_coordinator_is_slowed_down() {
         answer.coordinators[0].error,
         WireError::CoordinatorNotAvailable.code()
     );
-    assert!(rig.now().mono - before >= 20 * MS && rig.shard(0).home.overdue.is_empty());
+    assert!(rig.now().mono - before >= 20 * MS && !rig.shard(0).frontend.has_kafka_deadlines());
 }
 
 /// A leader that died leads until the next is elected; kafka-python asks no more when it hears of a leader without an address.

@@ -8,7 +8,7 @@ mod kafka;
 mod leaders;
 mod replicas;
 mod request_limits;
-mod rig;
+pub(crate) mod rig;
 mod stalls;
 mod validation;
 
@@ -428,7 +428,7 @@ fn parked_fetches_cost_no_work_and_leave_nothing_behind() {
     let shard = rig.shard(0);
     assert!(shard.waiters.is_empty() && shard.deadlines.is_empty() && shard.fetches.is_empty());
     assert_eq!((shard.tasks.len(), shard.store_calls.len()), (0, 0));
-    assert!(shard.home.is_idle() && shard.fetch_bytes == 0);
+    assert!(shard.frontend.is_idle() && shard.fetch_bytes == 0);
 }
 
 /// They wait at the shard that has the partition, which bounds them: whoever writes there is not kept out.

@@ -700,7 +700,7 @@ fn a_log_that_begins_behind_where_it_parts_begins_anew() {
         nodes.lead(1, 2, &[1], &[1]);
         nodes.write(1, 7, 100);
         // Node 2 is away: a deletion waits for live replicas.
-        let (brokers, controller) = (vec![nodes.at(1).shard.brokers[&1].clone()], NodeId(1));
+        let (brokers, controller) = (vec![nodes.at(1).shard.metadata.brokers()[&1].clone()], NodeId(1));
         nodes.order(1, Order::Brokers { brokers, controller });
         let cut = RecordsCut {
             partition: partition(),

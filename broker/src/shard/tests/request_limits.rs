@@ -4,6 +4,7 @@ use ringfence_engine::types::TopicId;
 
 use super::rig::{Asked, MS, Rig, at, batch, produce, produced};
 use super::stall_journal;
+use crate::frontend::fetch_plan::length;
 use crate::kafka::Api;
 use crate::kafka::records::{
     FetchRequest, FetchResponse, PartitionProduced, PartitionWanted, ProduceRequest, ProduceResponse,
@@ -11,7 +12,6 @@ use crate::kafka::records::{
 };
 use crate::kafka::wire::Records;
 use crate::native::Acks;
-use crate::shard::fetch_plan::length;
 
 const VALUE: usize = 10_000;
 

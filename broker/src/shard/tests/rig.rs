@@ -29,7 +29,7 @@ const STEP: u64 = 50_000;
 /// When a disk that hangs is a stall; short, because simulated time passes in small steps.
 pub(super) const STALL_LIMIT: u64 = 500 * MS;
 
-pub(super) fn limits() -> Limits {
+pub(crate) fn limits() -> Limits {
     let flags = Layer::flags(vec![("log.dirs".into(), "unused".into())]);
     Config::from_layers(&[flags]).unwrap().limits
 }
@@ -522,7 +522,7 @@ fn seat(id: ShardId, shards: u16, limits: &Limits) -> Seat {
     }
 }
 
-pub(super) fn topic(id: u8, partitions: u32, settings: &[(&str, &str)]) -> Arc<Topic> {
+pub(crate) fn topic(id: u8, partitions: u32, settings: &[(&str, &str)]) -> Arc<Topic> {
     let config = TopicConfig::new(settings.iter().copied()).unwrap();
     let defaults = crate::config::TopicSettings::default();
     Arc::new(Topic {

@@ -16,6 +16,7 @@ use crate::controller::records::Records;
 use crate::controller::suspects::Suspects;
 use crate::error::WireError;
 use crate::event::{News, Order};
+use crate::frontend::native::{broker_info, partition_infos};
 use crate::metadata::assignment::of_new;
 use crate::metadata::catalog::{Catalog, NewTopic, Topic, TopicError};
 use crate::metadata::producer_ids::ProducerIds;
@@ -26,7 +27,7 @@ use crate::native::{
     PartitionsDropped, Refusal, Request, Response, SessionAnswer, ShardStanding, SuspectCopy, TopicCreated,
     TopicDeletion, TopicDescription, TopicListed, TopicName, TopicSetting,
 };
-use crate::shard::{NodeInfo, broker_info, partition_infos};
+use crate::shard::NodeInfo;
 
 /// What is done when every shard has answered an order.
 #[derive(Debug)]

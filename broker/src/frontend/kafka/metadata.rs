@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use ringfence_engine::types::{Now, PartitionId, TopicId};
+use ringfence_engine::types::{PartitionId, TopicId};
 
+use super::handler::{Handler, code, or_minus_1, outcome};
+use super::plan::{Plan, finish};
 use super::topics::check_name;
-use super::{Asked, Shard, code, or_minus_1, outcome};
 use crate::config::check_topic_name;
 use crate::error::WireError;
-use crate::event::Outbox;
+use crate::frontend::native::broker_info;
 use crate::kafka::metadata::{
     ApiVersionsResponse, BrokerDescribed, BrokerKnown, Coordinator, DescribeClusterRequest,
     DescribeClusterResponse, FindCoordinatorRequest, FindCoordinatorResponse, MetadataRequest,
@@ -18,7 +19,6 @@ use crate::kafka::{self, Addressee};
 use crate::metadata::catalog::Topic;
 use crate::metadata::records::PartitionRecord;
 use crate::native::{BrokerInfo, CreateTopic, Request};
-use crate::shard::broker_info;
 
 /// Without access control everybody may do everything: these bits stand for it, of a topic and of the cluster.
 const TOPIC_OPERATIONS: i32 = 0b1101_1111_1000;
@@ -32,7 +32,7 @@ const GROUP: i8 = 0;
 const TRANSACTIONS: i8 = 1;
 const SHARE: i8 = 2;
 /// Before somebody hears that there is no coordinator.
-const COORDINATOR_PAUSE_MS: i32 = 20;
+const COORDINATOR_PAUSE_MS: u64 = 20;
 /// Whoever asks a broker for controllers is at the wrong one (KIP-919).
 const BROKERS: i8 = 1;
 const CONTROLLERS: i8 = 2;
@@ -42,10 +42,11 @@ const UNSUPPORTED_ENDPOINT_TYPE: i16 = 115;
 const REBOOTSTRAP_REQUIRED: i16 = 129;
 const NO_TRANSACTIONS: &str = "transactions are not supported";
 
-impl Shard {
-    pub(super) fn kafka_versions(&self, addressee: Addressee) -> ApiVersionsResponse {
+impl Handler<'_> {
+    pub(super) fn versions(&self, addressee: Addressee) -> ApiVersionsResponse {
         let is_this = |cluster: &str, node: i32| {
-            cluster == self.node.cluster.to_string() && node.cast_unsigned() == self.node.node.0
+            cluster == self.metadata.node().cluster.to_string()
+                && node.cast_unsigned() == self.metadata.node().node.0
         };
         let error = match (addressee.cluster, addressee.node) {
             (None, None) => return kafka::versions(),
@@ -60,11 +61,11 @@ impl Shard {
     }
 
     /// The brokers that Kafka clients can dial.
-    pub(super) fn kafka_brokers(&self) -> Vec<BrokerKnown> {
-        let own = [broker_info(&self.node)];
-        let brokers: Vec<&BrokerInfo> = match self.brokers.is_empty() {
+    pub(super) fn brokers(&self) -> Vec<BrokerKnown> {
+        let own = [broker_info(self.metadata.node())];
+        let brokers: Vec<&BrokerInfo> = match self.metadata.brokers().is_empty() {
             true => own.iter().collect(),
-            false => self.brokers.values().collect(),
+            false => self.metadata.brokers().values().collect(),
         };
         let known = |broker: &BrokerInfo| BrokerKnown {
             node: or_minus_1(Some(broker.node.0)),
@@ -77,24 +78,19 @@ impl Shard {
     }
 
     /// A node, if clients can dial it. No answer names another as leader or controller: some clients then try in vain for ever.
-    pub(super) fn kafka_node(&self, node: u32) -> Option<u32> {
-        let serves = match self.brokers.is_empty() {
-            true => node == self.node.node.0 && self.node.kafka.is_some(),
+    pub(super) fn reachable(&self, node: u32) -> Option<u32> {
+        let serves = match self.metadata.brokers().is_empty() {
+            true => node == self.metadata.node().node.0 && self.metadata.node().kafka.is_some(),
             false => self
-                .brokers
+                .metadata
+                .brokers()
                 .get(&node)
                 .is_some_and(|broker| broker.kafka_port != 0),
         };
         serves.then_some(node)
     }
 
-    pub(super) fn kafka_metadata(
-        &mut self,
-        now: Now,
-        asked: Asked,
-        mut request: MetadataRequest,
-        out: &mut Outbox,
-    ) {
+    pub(super) fn metadata(&self, mut request: MetadataRequest) -> Plan {
         // Each is told once: a small request must not have a huge answer.
         let mut seen = BTreeSet::new();
         if let Some(topics) = &mut request.topics {
@@ -102,9 +98,9 @@ impl Shard {
         }
         let all = match &request.topics {
             None => true,
-            Some(topics) => topics.is_empty() && asked.header.version == 0,
+            Some(topics) => topics.is_empty() && self.version == 0,
         };
-        let missing = match request.create_missing && self.node.creates_topics {
+        let missing = match request.create_missing && self.metadata.node().creates_topics {
             true => self.missing(request.topics.as_deref().unwrap_or_default()),
             false => Vec::new(),
         };
@@ -119,7 +115,7 @@ impl Shard {
             })
         };
         let requests = missing.iter().map(create).collect();
-        let tell = Box::new(move |shard: &Shard, answers: Vec<_>| {
+        let respond = finish(move |handler: &Handler<'_>, answers: Vec<_>| {
             let refused = missing
                 .into_iter()
                 .zip(answers.iter().map(|answer| outcome(Some(answer)).error));
@@ -137,9 +133,9 @@ impl Shard {
                 )
             });
             let refused: Vec<(String, i16)> = refused.collect();
-            Box::new(shard.kafka_answer(&request, all, &refused)) as _
+            Box::new(handler.metadata_response(&request, all, &refused)) as _
         });
-        self.ask_kafka_control(now, asked, requests, tell, out);
+        Plan::admin(requests, respond)
     }
 
     /// Names that no topic has and one could have.
@@ -147,7 +143,7 @@ impl Shard {
         let names = topics.iter().filter(|topic| topic.id == TopicId::default());
         let names = names.filter_map(|topic| topic.name.clone());
         let mut missing: Vec<String> = names
-            .filter(|name| self.topics.named(name).is_none() && check_topic_name(name).is_ok())
+            .filter(|name| self.metadata.named(name).is_none() && check_topic_name(name).is_ok())
             .collect();
         missing.sort_unstable();
         missing.dedup();
@@ -156,7 +152,7 @@ impl Shard {
     }
 
     /// `refused` are topics that could not be made, by name, and why.
-    fn kafka_answer(
+    fn metadata_response(
         &self,
         request: &MetadataRequest,
         all: bool,
@@ -166,14 +162,17 @@ impl Shard {
         let topic_operations = operations(request.topic_operations, TOPIC_OPERATIONS);
         let mut topics = match all {
             true => {
-                let mut topics: Vec<&Topic> = self.topics.by_id.values().map(|topic| &**topic).collect();
+                let mut topics: Vec<&Topic> = self.metadata.topics().map(|topic| &**topic).collect();
                 topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-                topics.into_iter().map(|topic| self.kafka_topic(topic)).collect()
+                topics
+                    .into_iter()
+                    .map(|topic| self.describe_topic(topic))
+                    .collect()
             }
             false => {
                 let named = request.topics.iter().flatten();
                 named
-                    .map(|named| self.kafka_topic_named(named, refused))
+                    .map(|named| self.describe_named_topic(named, refused))
                     .collect::<Vec<_>>()
             }
         };
@@ -182,24 +181,24 @@ impl Shard {
             .for_each(|topic| topic.operations = topic_operations);
         MetadataResponse {
             throttle_ms: 0,
-            brokers: self.kafka_brokers(),
-            cluster: Some(self.node.cluster.to_string()),
-            controller: or_minus_1(self.kafka_node(self.controller.0)),
+            brokers: self.brokers(),
+            cluster: Some(self.metadata.node().cluster.to_string()),
+            controller: or_minus_1(self.reachable(self.metadata.controller().0)),
             topics,
             cluster_operations: operations(request.cluster_operations, CLUSTER_OPERATIONS),
             error: 0,
         }
     }
 
-    fn kafka_topic_named(&self, named: &TopicNamed, refused: &[(String, i16)]) -> TopicKnown {
+    fn describe_named_topic(&self, named: &TopicNamed, refused: &[(String, i16)]) -> TopicKnown {
         let by_name = named.id == TopicId::default();
         let name = named.name.clone().filter(|_| by_name);
         let found = match &name {
-            Some(name) => self.topics.named(name),
-            None => self.topics.by_id.get(&named.id),
+            Some(name) => self.metadata.named(name),
+            None => self.metadata.topic(named.id),
         };
         if let Some(topic) = found {
-            return self.kafka_topic(topic);
+            return self.describe_topic(topic);
         }
         let place = |name: &String| refused.binary_search_by(|(other, _)| other.cmp(name)).ok();
         let why = name.as_ref().and_then(place).map(|place| &refused[place]);
@@ -216,13 +215,13 @@ impl Shard {
         }
     }
 
-    fn kafka_topic(&self, topic: &Topic) -> TopicKnown {
+    fn describe_topic(&self, topic: &Topic) -> TopicKnown {
         let partitions = (0u32..).zip(&topic.partitions).map(|(index, record)| {
             let at = PartitionId {
                 topic: topic.id,
                 index,
             };
-            self.kafka_known(at, record)
+            self.describe_partition(at, record)
         });
         TopicKnown {
             error: 0,
@@ -234,11 +233,12 @@ impl Shard {
         }
     }
 
-    fn kafka_known(&self, at: PartitionId, record: &PartitionRecord) -> PartitionKnown {
+    fn describe_partition(&self, at: PartitionId, record: &PartitionRecord) -> PartitionKnown {
         let nodes = |ids: &[u32]| ids.iter().map(|id| or_minus_1(Some(*id))).collect();
-        let is_gone = |node: &&u32| !self.brokers.is_empty() && !self.brokers.contains_key(node);
+        let is_gone =
+            |node: &&u32| !self.metadata.brokers().is_empty() && !self.metadata.brokers().contains_key(node);
         let offline: Vec<u32> = record.replicas.iter().filter(is_gone).copied().collect();
-        let leader = record.leader.and_then(|leader| self.kafka_node(leader));
+        let leader = record.leader.and_then(|leader| self.reachable(leader));
         PartitionKnown {
             error: code(leader.is_none().then_some(WireError::LeaderNotAvailable)),
             index: or_minus_1(Some(at.index)),
@@ -250,13 +250,7 @@ impl Shard {
         }
     }
 
-    pub(super) fn kafka_describe_cluster(
-        &mut self,
-        now: Now,
-        asked: &Asked,
-        request: &DescribeClusterRequest,
-        out: &mut Outbox,
-    ) {
+    pub(super) fn describe_cluster(&self, request: &DescribeClusterRequest) -> Plan {
         if request.endpoints != BROKERS {
             let answer = DescribeClusterResponse {
                 error: match request.endpoints {
@@ -267,9 +261,9 @@ impl Shard {
                 endpoints: request.endpoints,
                 ..DescribeClusterResponse::default()
             };
-            return self.tell_kafka(now, asked, &answer, out);
+            return Plan::respond(answer);
         }
-        let brokers = self.kafka_brokers().into_iter().map(|broker| BrokerDescribed {
+        let brokers = self.brokers().into_iter().map(|broker| BrokerDescribed {
             node: broker.node,
             host: broker.host,
             port: broker.port,
@@ -278,8 +272,8 @@ impl Shard {
         });
         let answer = DescribeClusterResponse {
             endpoints: request.endpoints,
-            cluster: self.node.cluster.to_string(),
-            controller: or_minus_1(self.kafka_node(self.controller.0)),
+            cluster: self.metadata.node().cluster.to_string(),
+            controller: or_minus_1(self.reachable(self.metadata.controller().0)),
             brokers: brokers.collect(),
             operations: match request.operations {
                 true => CLUSTER_OPERATIONS,
@@ -287,10 +281,10 @@ impl Shard {
             },
             ..DescribeClusterResponse::default()
         };
-        self.tell_kafka(now, asked, &answer, out);
+        Plan::respond(answer)
     }
 
-    pub(super) fn kafka_find_coordinator(&mut self, now: Now, asked: Asked, request: FindCoordinatorRequest) {
+    pub(super) fn find_coordinator(&self, request: FindCoordinatorRequest) -> Plan {
         // Who asks for groups tries again, as there may be some one day; a transaction has to fail at once.
         let (error, message) = match request.kind {
             TRANSACTIONS => (WireError::InvalidRequest, NO_TRANSACTIONS),
@@ -314,6 +308,6 @@ impl Shard {
             ..FindCoordinatorResponse::default()
         };
         // Java's tools ask again without a pause: thousands of times in a second.
-        self.tell_kafka_later(now, asked, Box::new(answer), COORDINATOR_PAUSE_MS);
+        Plan::Delay(COORDINATOR_PAUSE_MS, finish(|_, _| Box::new(answer)))
     }
 }

@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_engine::types::{Now, TopicId};
+use ringfence_engine::types::TopicId;
 
 use super::configs::parse_settings;
-use super::{Asked, Outcome, Shard, Wish, refused};
+use super::handler::{Handler, Outcome, Wish, refused};
+use super::plan::Plan;
 use crate::config::describe::{Described, Describer};
 use crate::config::{TopicNameError, check_topic_name};
 use crate::error::WireError;
-use crate::event::Outbox;
 use crate::kafka::topics::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreateTopicsRequest, CreateTopicsResponse,
     DeleteTopicsRequest, DeleteTopicsResponse, SettingMade, TopicDeleted, TopicGrown, TopicMade, TopicToGrow,
@@ -51,15 +51,9 @@ pub(super) fn check_name(name: &str) -> Result<(), Refusal> {
     }
 }
 
-impl Shard {
-    pub(super) fn kafka_create_topics(
-        &mut self,
-        now: Now,
-        asked: Asked,
-        mut request: CreateTopicsRequest,
-        out: &mut Outbox,
-    ) {
-        let asked = asked.within(now, request.timeout_ms);
+impl Handler<'_> {
+    pub(super) fn create_topics(&self, mut request: CreateTopicsRequest) -> Plan {
+        let timeout_ms = request.timeout_ms;
         let twice = once(&mut request.topics, |topic| topic.name.clone());
         let validate_only = request.validate_only;
         let wishes = request
@@ -71,46 +65,44 @@ impl Shard {
             });
         let wishes = wishes.collect();
         let omits_settings = validate_only && request.topics.len() > MAX_PREVIEWED_TOPICS;
-        let tell = move |shard: &Shard, outcomes: Vec<_>| {
+        let respond = move |handler: &Handler<'_>, outcomes: Vec<_>| {
             let topics = request.topics.into_iter().zip(outcomes);
             let topics = topics.map(|(topic, mut outcome)| {
                 // Programs that create a topic unless it exists rely on this error taking precedence.
                 if is_invalid(&outcome)
                     && !twice.contains(&topic.name)
-                    && shard.topics.named(&topic.name).is_some()
+                    && handler.metadata.named(&topic.name).is_some()
                 {
                     outcome = refused(&TopicError::Exists(topic.name.clone()).refusal());
                 }
-                shard.kafka_made(topic, outcome, omits_settings)
+                handler.created(topic, outcome, omits_settings)
             });
             Box::new(CreateTopicsResponse {
                 throttle_ms: 0,
                 topics: topics.collect(),
             }) as _
         };
-        self.ask_kafka_each(now, asked, wishes, tell, out);
+        Plan::admin_each(wishes, respond).within(timeout_ms)
     }
 
     /// The result for one topic, with the settings that it has or would have.
-    fn kafka_made(&self, asked: TopicToMake, outcome: Outcome, omits_settings: bool) -> TopicMade {
+    fn created(&self, asked: TopicToMake, outcome: Outcome, omits_settings: bool) -> TopicMade {
         let Outcome {
             error,
             message,
             made: shape,
         } = outcome;
-        let describer = Describer::new(&self.node.settings);
-        let settings = shape
-            .as_ref()
-            .map(|shape| match self.topics.by_id.get(&shape.id) {
-                Some(topic) => describer.topic(&topic.config, &topic.settings),
-                None if omits_settings => Vec::new(),
-                None => {
-                    let config = settings(&asked)
-                        .and_then(|given| parse_settings(&given))
-                        .unwrap_or_default();
-                    describer.topic(&config, &config.over(&describer.topic_defaults()))
-                }
-            });
+        let describer = Describer::new(&self.metadata.node().settings);
+        let settings = shape.as_ref().map(|shape| match self.metadata.topic(shape.id) {
+            Some(topic) => describer.topic(&topic.config, &topic.settings),
+            None if omits_settings => Vec::new(),
+            None => {
+                let config = settings(&asked)
+                    .and_then(|given| parse_settings(&given))
+                    .unwrap_or_default();
+                describer.topic(&config, &config.over(&describer.topic_defaults()))
+            }
+        });
         TopicMade {
             id: shape.as_ref().map_or(TopicId::default(), |shape| shape.id),
             error,
@@ -124,15 +116,9 @@ impl Shard {
         }
     }
 
-    pub(super) fn kafka_delete_topics(
-        &mut self,
-        now: Now,
-        asked: Asked,
-        request: DeleteTopicsRequest,
-        out: &mut Outbox,
-    ) {
-        let asked = asked.within(now, request.timeout_ms);
-        let version = asked.header.version;
+    pub(super) fn delete_topics(&self, request: DeleteTopicsRequest) -> Plan {
+        let timeout_ms = request.timeout_ms;
+        let version = self.version;
         let by_name = request
             .names
             .into_iter()
@@ -151,8 +137,8 @@ impl Shard {
         // The answer names both, but they are gone by then.
         let known = wanted.into_iter().map(|(name, id)| {
             let topic = match &name {
-                Some(name) => self.topics.named(name),
-                None => self.topics.by_id.get(&id),
+                Some(name) => self.metadata.named(name),
+                None => self.metadata.topic(id),
             };
             match topic.filter(|_| !twice.contains(&(name.clone(), id))) {
                 Some(topic) => (Some(topic.name.clone()), topic.id),
@@ -160,7 +146,7 @@ impl Shard {
             }
         });
         let known: Vec<_> = known.collect();
-        let tell = move |_: &Shard, outcomes: Vec<_>| {
+        let respond = move |_: &Handler<'_>, outcomes: Vec<_>| {
             let topics = known.into_iter().zip(outcomes);
             let topics = topics.map(|((name, id), Outcome { error, message, .. })| TopicDeleted {
                 name,
@@ -176,7 +162,7 @@ impl Shard {
                 topics: topics.collect(),
             }) as _
         };
-        self.ask_kafka_each(now, asked, wishes, tell, out);
+        Plan::admin_each(wishes, respond).within(timeout_ms)
     }
 
     fn to_delete(&self, name: Option<&str>, id: TopicId) -> Wish {
@@ -186,7 +172,7 @@ impl Shard {
             }
             Some(name) => name.to_owned(),
             None => {
-                let topic = self.topics.by_id.get(&id);
+                let topic = self.metadata.topic(id);
                 topic
                     .ok_or_else(|| Refusal::of(WireError::UnknownTopicId))?
                     .name
@@ -196,14 +182,8 @@ impl Shard {
         Ok(Some(Request::DeleteTopic(DeleteTopic { name, id })))
     }
 
-    pub(super) fn kafka_create_partitions(
-        &mut self,
-        now: Now,
-        asked: Asked,
-        mut request: CreatePartitionsRequest,
-        out: &mut Outbox,
-    ) {
-        let asked = asked.within(now, request.timeout_ms);
+    pub(super) fn create_partitions(&self, mut request: CreatePartitionsRequest) -> Plan {
+        let timeout_ms = request.timeout_ms;
         let twice = once(&mut request.topics, |topic| topic.name.clone());
         let validate_only = request.validate_only;
         let wishes = request
@@ -215,7 +195,7 @@ impl Shard {
             });
         let wishes = wishes.collect();
         let names: Vec<String> = request.topics.into_iter().map(|topic| topic.name).collect();
-        let tell = move |_: &Shard, outcomes: Vec<_>| {
+        let respond = move |_: &Handler<'_>, outcomes: Vec<_>| {
             let topics = names.into_iter().zip(outcomes);
             let topics =
                 topics.map(|(name, Outcome { error, message, .. })| TopicGrown { name, error, message });
@@ -224,11 +204,14 @@ impl Shard {
                 topics: topics.collect(),
             }) as _
         };
-        self.ask_kafka_each(now, asked, wishes, tell, out);
+        Plan::admin_each(wishes, respond).within(timeout_ms)
     }
 
     fn to_grow(&self, topic: &TopicToGrow, validate_only: bool) -> Wish {
-        let present = self.topics.named(&topic.name).map(|known| known.partitions.len());
+        let present = self
+            .metadata
+            .named(&topic.name)
+            .map(|known| known.partitions.len());
         let present = present.ok_or_else(|| Refusal::of(WireError::UnknownTopicOrPartition))?;
         let total = u32::try_from(topic.total).unwrap_or(0);
         if total as usize <= present {

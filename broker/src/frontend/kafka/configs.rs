@@ -3,14 +3,13 @@
 use std::collections::BTreeSet;
 
 use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::Now;
 
+use super::handler::{Handler, Outcome, told};
+use super::plan::Plan;
 use super::topics::{check_name, once};
-use super::{Asked, Outcome, Shard, told};
 use crate::config::describe::{Described, Describer, ValueType, topic_value_type};
 use crate::config::{TopicConfig, TopicSettings};
 use crate::error::WireError;
-use crate::event::Outbox;
 use crate::kafka::topics::{
     AlterConfigsRequest, AlterConfigsResponse, DescribeConfigsRequest, DescribeConfigsResponse,
     IncrementalAlterConfigsRequest, ResourceAltered, ResourceDescribed, ResourceWanted, SettingChange,
@@ -42,21 +41,15 @@ const READ_AT_START: &str = "broker settings are read at startup: change the con
 /// One change of settings, or why there cannot be one; `None` is one that changes nothing.
 type Change = Result<Option<Request<BufSlice>>, Refusal>;
 
-impl Shard {
-    pub(super) fn kafka_describe_configs(
-        &mut self,
-        now: Now,
-        asked: &Asked,
-        mut request: DescribeConfigsRequest,
-        out: &mut Outbox,
-    ) {
+impl Handler<'_> {
+    pub(super) fn describe_configs(&self, mut request: DescribeConfigsRequest) -> Plan {
         // Each is told once: a small request must not have a huge answer.
         let mut seen = BTreeSet::new();
         request
             .resources
             .retain(|wanted| seen.insert((wanted.kind, wanted.name.clone())));
         let resources = request.resources.iter().map(|wanted| {
-            let described = self.kafka_settings(wanted);
+            let described = self.settings(wanted);
             let (error, message) = described.as_ref().err().map_or((0, None), told);
             let keys = wanted.keys.as_deref().unwrap_or_default();
             let settings = described
@@ -77,25 +70,26 @@ impl Shard {
             throttle_ms: 0,
             resources: resources.collect(),
         };
-        self.tell_kafka(now, asked, &answer, out);
+        Plan::respond(answer)
     }
 
-    fn kafka_settings(&self, wanted: &ResourceWanted) -> Result<Vec<Described>, Refusal> {
-        let describer = Describer::new(&self.node.settings);
+    fn settings(&self, wanted: &ResourceWanted) -> Result<Vec<Described>, Refusal> {
+        let describer = Describer::new(&self.metadata.node().settings);
         match wanted.kind {
             TOPIC => {
                 check_name(&wanted.name)?;
-                let topic = self.topics.named(&wanted.name);
+                let topic = self.metadata.named(&wanted.name);
                 let topic = topic.ok_or_else(|| Refusal::of(WireError::UnknownTopicOrPartition))?;
                 Ok(describer.topic(&topic.config, &topic.settings))
             }
-            BROKER if wanted.name == self.node.node.0.to_string() => Ok(describer.broker()),
+            BROKER if wanted.name == self.metadata.node().node.0.to_string() => Ok(describer.broker()),
             // What holds for all brokers: nothing is set so.
             BROKER if wanted.name.is_empty() => Ok(Vec::new()),
             BROKER => {
                 let message = format!(
                     "this is broker {}; send the request to broker '{}'",
-                    self.node.node, wanted.name
+                    self.metadata.node().node,
+                    wanted.name
                 );
                 Err(Refusal::because(WireError::InvalidRequest, message))
             }
@@ -103,13 +97,7 @@ impl Shard {
         }
     }
 
-    pub(super) fn kafka_alter_some(
-        &mut self,
-        now: Now,
-        asked: Asked,
-        request: IncrementalAlterConfigsRequest,
-        out: &mut Outbox,
-    ) {
+    pub(super) fn alter_some(&self, request: IncrementalAlterConfigsRequest) -> Plan {
         let changes = request.resources.into_iter().map(|resource| {
             let change = match resource.kind {
                 BROKER => self.throttle_by(&resource.changes),
@@ -121,7 +109,7 @@ impl Shard {
             (resource.kind, resource.name, change)
         });
         let changes = changes.collect();
-        self.kafka_alter(now, asked, changes, request.validate_only, out);
+        self.alter(changes, request.validate_only)
     }
 
     /// What Kafka's reassignment tool changes in brokers. It tells each of them, and all tell the cluster the same.
@@ -133,21 +121,15 @@ impl Shard {
                 (true, SET, Ok(rate)) if rate > 0 => wanted = Some(rate),
                 (true, DELETE, _) => wanted = Some(0),
                 // What was never set can be taken away, which the tool does.
-                (false, DELETE, _) if !self.node.settings.contains_key(&change.name) => {}
+                (false, DELETE, _) if !self.metadata.node().settings.contains_key(&change.name) => {}
                 _ => return Err(Refusal::because(WireError::InvalidRequest, READ_AT_START)),
             }
         }
-        let wanted = wanted.filter(|rate| *rate != self.feeds.granted);
+        let wanted = wanted.filter(|rate| *rate != self.metadata.throttle());
         Ok(wanted.map(|bytes_per_second| Request::Throttle(ThrottleRequest { bytes_per_second })))
     }
 
-    pub(super) fn kafka_alter_all(
-        &mut self,
-        now: Now,
-        asked: Asked,
-        request: AlterConfigsRequest,
-        out: &mut Outbox,
-    ) {
+    pub(super) fn alter_all(&self, request: AlterConfigsRequest) -> Plan {
         let changes = request.resources.into_iter().map(|resource| {
             let change = match resource.kind {
                 TOPIC => self.alter_topic(&resource.name, |topic| {
@@ -158,7 +140,7 @@ impl Shard {
             (resource.kind, resource.name, change)
         });
         let changes = changes.collect();
-        self.kafka_alter(now, asked, changes, request.validate_only, out);
+        self.alter(changes, request.validate_only)
     }
 
     /// Validates a change in Kafka's order: its form, the topic's name, the values, the topic's existence.
@@ -167,7 +149,7 @@ impl Shard {
         name: &str,
         change: impl FnOnce(Option<&Topic>) -> Result<AlterTopic, Refusal>,
     ) -> Change {
-        let topic = self.topics.named(name).map(|topic| &**topic);
+        let topic = self.metadata.named(name).map(|topic| &**topic);
         let change = change(topic)?;
         check_name(name)?;
         parse_settings(&change.set)?;
@@ -179,20 +161,13 @@ impl Shard {
     fn check_min_insync(&self, change: &AlterTopic) -> Result<(), Refusal> {
         let settings = parse_settings(&change.set)?.over(&TopicSettings::default());
         let factor = self
-            .topics
+            .metadata
             .named(&change.name)
             .map_or(0, |topic| topic.replication_factor());
         check_replicas(&settings, factor, factor).map_err(|error| error.refusal())
     }
 
-    fn kafka_alter(
-        &mut self,
-        now: Now,
-        asked: Asked,
-        mut changes: Vec<(i8, String, Change)>,
-        validate_only: bool,
-        out: &mut Outbox,
-    ) {
+    fn alter(&self, mut changes: Vec<(i8, String, Change)>, validate_only: bool) -> Plan {
         let twice = once(&mut changes, |(kind, name, _)| (*kind, name.clone()));
         let (mut wishes, mut resources) = (Vec::new(), Vec::new());
         for (kind, name, change) in changes {
@@ -209,7 +184,7 @@ impl Shard {
             }));
             resources.push(resource);
         }
-        let tell = move |_: &Shard, outcomes: Vec<_>| {
+        let respond = move |_: &Handler<'_>, outcomes: Vec<_>| {
             let resources = resources.into_iter().zip(outcomes);
             let resources = resources.map(|((kind, name), Outcome { error, message, .. })| ResourceAltered {
                 error,
@@ -222,7 +197,7 @@ impl Shard {
                 resources: resources.collect(),
             }) as _
         };
-        self.ask_kafka_each(now, asked, wishes, tell, out);
+        Plan::admin_each(wishes, respond)
     }
 }
 

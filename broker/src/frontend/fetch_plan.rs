@@ -246,7 +246,7 @@ fn is_readable(result: &FetchedPartition<BufSlice>) -> bool {
     result.error.is_none() && result.diverging_epoch.is_none()
 }
 
-pub(super) fn length(pieces: &[BufSlice]) -> usize {
+pub(crate) fn length(pieces: &[BufSlice]) -> usize {
     pieces.iter().map(|piece| piece.len()).sum()
 }
 

@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_engine::types::{LeaderEpoch, Now, Offset, TopicId};
+use ringfence_engine::types::{LeaderEpoch, Offset, TopicId};
 
+use super::handler::{Found, Handler, at_least_0, code, epoch_or_minus_1, known, offset_or_minus_1, only};
+use super::plan::{Plan, finish};
 use super::topics::check_name;
-use super::{Asked, Found, Shard, code, epoch_or_minus_1, known, offset_or_minus_1, only};
 use crate::error::WireError;
-use crate::event::Outbox;
+use crate::frontend::operation::Operation;
 use crate::kafka::offsets::{
     DeleteRecordsRequest, DeleteRecordsResponse, DescribeProducersRequest, DescribeProducersResponse,
     EpochEndsRequest, EpochEndsResponse, InitProducerIdRequest, InitProducerIdResponse, ListOffsetsRequest,
@@ -16,7 +17,7 @@ use crate::kafka::offsets::{
 };
 use crate::native::{
     EpochEnd, EpochQuestion, OffsetFound, OffsetQuestion, PartitionProducers as Known, RecordsCut,
-    RecordsDeleted, Request, Response, TIMESTAMP_EARLIEST, TIMESTAMP_LATEST, TIMESTAMP_NEWEST,
+    RecordsDeleted, Response, TIMESTAMP_EARLIEST, TIMESTAMP_LATEST, TIMESTAMP_NEWEST,
 };
 
 /// Earliest and latest offset of what is not in tiered storage: there is none, so the first is the earliest and the second none.
@@ -69,15 +70,9 @@ fn refused_lookups(
     topics
 }
 
-impl Shard {
-    pub(super) fn kafka_list_offsets(
-        &mut self,
-        now: Now,
-        asked: Asked,
-        mut request: ListOffsetsRequest,
-        out: &mut Outbox,
-    ) {
-        let version = asked.header.version;
+impl Handler<'_> {
+    pub(super) fn list_offsets(&self, mut request: ListOffsetsRequest) -> Plan {
+        let version = self.version;
         let refused = refused_lookups(&request, version);
         let named = request.topics.iter_mut();
         let named = named.map(|topic| ((&*topic.name, TopicId::default()), &mut topic.partitions));
@@ -85,7 +80,7 @@ impl Shard {
         let topics = request.topics.into_iter();
         let topics = topics.map(|topic| (topic.name, TopicId::default(), topic.partitions));
         // Some clients leave the replica id at 0 or -2. All get a consumer's view.
-        let (places, questions) = self.kafka_places(
+        let (places, questions) = self.places(
             None,
             topics,
             |part| part.index,
@@ -98,7 +93,7 @@ impl Shard {
                 })
             },
         );
-        let tell = Box::new(move |shard: &Shard, answers| {
+        let respond = finish(move |handler: &Handler<'_>, answers| {
             let answers = only(answers, |answer| match answer {
                 Response::ListOffsets(found) => Some(found),
                 _ => None,
@@ -131,27 +126,21 @@ impl Shard {
                 TopicOffsets { name, partitions }
             };
             Box::new(ListOffsetsResponse {
-                topics: shard.kafka_fill(places, answers, |answer| answer.error, part, topic),
+                topics: handler.fill(places, answers, |answer| answer.error, part, topic),
                 throttle_ms: 0,
             }) as _
         });
-        self.ask_kafka(now, asked, vec![Request::ListOffsets(questions)], tell, out);
+        Plan::submit(Operation::ListOffsets(questions), respond)
     }
 
-    pub(super) fn kafka_epoch_ends(
-        &mut self,
-        now: Now,
-        asked: Asked,
-        mut request: EpochEndsRequest,
-        out: &mut Outbox,
-    ) {
+    pub(super) fn epoch_ends(&self, mut request: EpochEndsRequest) -> Plan {
         let named = request.topics.iter_mut();
         let named = named.map(|topic| ((&*topic.name, TopicId::default()), &mut topic.partitions));
         name_once(named, |part| part.index);
         let topics = request.topics.into_iter();
         let topics = topics.map(|topic| (topic.name, TopicId::default(), topic.partitions));
         let mut unheard_of = BTreeSet::new();
-        let (places, questions) = self.kafka_places(
+        let (places, questions) = self.places(
             None,
             topics,
             |part| part.index,
@@ -168,7 +157,7 @@ impl Shard {
                 })
             },
         );
-        let tell = Box::new(move |shard: &Shard, answers| {
+        let respond = finish(move |handler: &Handler<'_>, answers| {
             let answers = only(answers, |answer| match answer {
                 Response::EpochEnd(found) => Some(found),
                 _ => None,
@@ -186,27 +175,21 @@ impl Shard {
             };
             let topic = |name, _, partitions| TopicEpochEnds { name, partitions };
             Box::new(EpochEndsResponse {
-                topics: shard.kafka_fill(places, answers, |answer| answer.error, part, topic),
+                topics: handler.fill(places, answers, |answer| answer.error, part, topic),
                 throttle_ms: 0,
             }) as _
         });
-        self.ask_kafka(now, asked, vec![Request::EpochEnd(questions)], tell, out);
+        Plan::submit(Operation::EpochEnd(questions), respond)
     }
 
-    pub(super) fn kafka_delete_records(
-        &mut self,
-        now: Now,
-        asked: Asked,
-        mut request: DeleteRecordsRequest,
-        out: &mut Outbox,
-    ) {
+    pub(super) fn delete_records(&self, mut request: DeleteRecordsRequest) -> Plan {
         let named = request.topics.iter_mut();
         let named = named.map(|topic| ((&*topic.name, TopicId::default()), &mut topic.partitions));
         name_once(named, |part| part.index);
-        let asked = asked.within(now, request.timeout_ms);
+        let timeout_ms = request.timeout_ms;
         let topics = request.topics.into_iter();
         let topics = topics.map(|topic| (topic.name, TopicId::default(), topic.partitions));
-        let (places, cuts) = self.kafka_places(
+        let (places, cuts) = self.places(
             None,
             topics,
             |part| part.index,
@@ -220,7 +203,7 @@ impl Shard {
                 Ok(RecordsCut { partition, before })
             },
         );
-        let tell = Box::new(move |shard: &Shard, answers| {
+        let respond = finish(move |handler: &Handler<'_>, answers| {
             let answers = only(answers, |answer| match answer {
                 Response::DeleteRecords(done) => Some(done),
                 _ => None,
@@ -235,34 +218,28 @@ impl Shard {
             };
             let topic = |name, _, partitions| TopicStarts { name, partitions };
             Box::new(DeleteRecordsResponse {
-                topics: shard.kafka_fill(places, answers, |answer| answer.error, part, topic),
+                topics: handler.fill(places, answers, |answer| answer.error, part, topic),
                 throttle_ms: 0,
             }) as _
         });
-        self.ask_kafka(now, asked, vec![Request::DeleteRecords(cuts)], tell, out);
+        Plan::submit(Operation::DeleteRecords(cuts, at_least_0(timeout_ms)), respond)
     }
 
-    pub(super) fn kafka_producers(
-        &mut self,
-        now: Now,
-        asked: Asked,
-        mut request: DescribeProducersRequest,
-        out: &mut Outbox,
-    ) {
+    pub(super) fn producers(&self, mut request: DescribeProducersRequest) -> Plan {
         let named = request.topics.iter_mut();
         let named = named.map(|topic| ((&*topic.name, TopicId::default()), &mut topic.partitions));
         name_once(named, |index| *index);
         let topics = request.topics.into_iter();
         let topics = topics.map(|topic| (topic.name, TopicId::default(), topic.partitions));
         let (mut places, partitions) =
-            self.kafka_places(None, topics, |index| *index, |partition, _| Ok(partition));
+            self.places(None, topics, |index| *index, |partition, _| Ok(partition));
         for topic in places.iter_mut().filter(|topic| check_name(&topic.name).is_err()) {
             topic
                 .partitions
                 .iter_mut()
                 .for_each(|(_, at)| *at = Err(WireError::InvalidTopic));
         }
-        let tell = Box::new(move |shard: &Shard, answers| {
+        let respond = finish(move |handler: &Handler<'_>, answers| {
             let answers = only(answers, |answer| match answer {
                 Response::DescribeProducers(known) => Some(known),
                 _ => None,
@@ -285,26 +262,14 @@ impl Shard {
             };
             let topic = |name, _, partitions| TopicProducers { name, partitions };
             Box::new(DescribeProducersResponse {
-                topics: shard.kafka_fill(places, answers, |answer| answer.error, part, topic),
+                topics: handler.fill(places, answers, |answer| answer.error, part, topic),
                 throttle_ms: 0,
             }) as _
         });
-        self.ask_kafka(
-            now,
-            asked,
-            vec![Request::DescribeProducers(partitions)],
-            tell,
-            out,
-        );
+        Plan::submit(Operation::DescribeProducers(partitions), respond)
     }
 
-    pub(super) fn kafka_init_producer(
-        &mut self,
-        now: Now,
-        asked: Asked,
-        request: &InitProducerIdRequest,
-        out: &mut Outbox,
-    ) {
+    pub(super) fn init_producer(&self, request: &InitProducerIdRequest) -> Plan {
         let is_incomplete = (request.producer_id == -1) != (request.producer_epoch == -1);
         // There are no transactions yet, so that error is final too.
         if is_incomplete || request.transactional_id.is_some() {
@@ -312,9 +277,9 @@ impl Shard {
                 error: WireError::InvalidRequest.code(),
                 ..InitProducerIdResponse::default()
             };
-            return self.tell_kafka(now, &asked, &answer, out);
+            return Plan::respond(answer);
         }
-        let tell = Box::new(|_: &Shard, answers| {
+        let respond = finish(|_: &Handler<'_>, answers| {
             let assigned = only(answers, |answer| match answer {
                 Response::InitProducer(assigned) => Some(assigned),
                 _ => None,
@@ -334,6 +299,6 @@ impl Shard {
                 },
             }) as _
         });
-        self.ask_kafka(now, asked, vec![Request::InitProducer], tell, out);
+        Plan::submit(Operation::InitProducer, respond)
     }
 }

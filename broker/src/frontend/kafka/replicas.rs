@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{Now, TopicId};
+use ringfence_engine::types::TopicId;
 
-use super::{Asked, Shard, code, only, or_minus_1, told};
+use super::handler::{Handler, code, only, or_minus_1, told};
+use super::plan::{Plan, finish};
 use crate::error::WireError;
-use crate::event::Outbox;
 use crate::kafka::offsets::TopicIndexes;
 use crate::kafka::replicas::{
     AlterLogDirsRequest, AlterLogDirsResponse, AlterReassignmentsRequest, AlterReassignmentsResponse,
@@ -49,15 +49,9 @@ fn record(topic: Option<&Topic>, index: i32) -> Result<&PartitionRecord, Refusal
     record.ok_or_else(|| Refusal::of(WireError::UnknownTopicOrPartition))
 }
 
-impl Shard {
-    pub(super) fn kafka_elect(
-        &mut self,
-        now: Now,
-        asked: Asked,
-        request: ElectLeadersRequest,
-        out: &mut Outbox,
-    ) {
-        let asked = asked.within(now, request.timeout_ms);
+impl Handler<'_> {
+    pub(super) fn elect(&self, request: ElectLeadersRequest) -> Plan {
+        let timeout_ms = request.timeout_ms;
         let kind = match request.kind {
             UNCLEAN => ElectionKind::Unclean,
             PREFERRED => ElectionKind::Preferred,
@@ -68,7 +62,7 @@ impl Shard {
                     error: WireError::InvalidRequest.code(),
                     ..ElectLeadersResponse::default()
                 };
-                return self.tell_kafka(now, &asked, &response, out);
+                return Plan::respond(response);
             }
         };
         let all = request.topics.is_none();
@@ -78,10 +72,10 @@ impl Shard {
         };
         let wanted = request
             .topics
-            .unwrap_or_else(|| self.topics.by_id.values().map(every).collect());
+            .unwrap_or_else(|| self.metadata.topics().map(every).collect());
         let (mut requests, mut pending): (Vec<Request<BufSlice>>, Vec<Pending>) = (Vec::new(), Vec::new());
         for TopicIndexes { name, partitions } in wanted {
-            let topic = self.topics.named(&name).map(|topic| &**topic);
+            let topic = self.metadata.named(&name).map(|topic| &**topic);
             let partitions: BTreeSet<i32> = partitions.into_iter().collect();
             let checked = partitions.into_iter().map(|index| {
                 let refusal = record(topic, index).and_then(|record| needs_election(record, kind));
@@ -105,7 +99,7 @@ impl Shard {
                 pending.push((name, checked));
             }
         }
-        let tell = Box::new(move |_: &Shard, answers: Vec<_>| {
+        let respond = finish(move |_: &Handler<'_>, answers: Vec<_>| {
             let mut answers = answers.into_iter();
             let topics = pending.into_iter().map(|(name, partitions)| {
                 let asked_for = partitions.iter().any(|(_, refusal)| refusal.is_none());
@@ -126,21 +120,15 @@ impl Shard {
                 ..ElectLeadersResponse::default()
             }) as _
         });
-        self.ask_kafka_control(now, asked, requests, tell, out);
+        Plan::admin(requests, respond).within(timeout_ms)
     }
 
-    pub(super) fn kafka_reassign(
-        &mut self,
-        now: Now,
-        asked: Asked,
-        request: AlterReassignmentsRequest,
-        out: &mut Outbox,
-    ) {
-        let asked = asked.within(now, request.timeout_ms);
+    pub(super) fn reassign(&self, request: AlterReassignmentsRequest) -> Plan {
+        let timeout_ms = request.timeout_ms;
         let other_factor = request.other_factor;
         let (mut requests, mut pending): (Vec<Request<BufSlice>>, Vec<_>) = (Vec::new(), Vec::new());
         for topic in request.topics {
-            let known = self.topics.named(&topic.name).map(|topic| &**topic);
+            let known = self.metadata.named(&topic.name).map(|topic| &**topic);
             let mut moves = Vec::new();
             let checked = topic.partitions.iter().map(|part| {
                 let wish =
@@ -158,7 +146,7 @@ impl Shard {
             }
             pending.push((topic.name, checked, asked_for));
         }
-        let tell = Box::new(move |_: &Shard, answers: Vec<_>| {
+        let respond = finish(move |_: &Handler<'_>, answers: Vec<_>| {
             let mut answers = answers.into_iter();
             let topics = pending.into_iter().map(|(name, partitions, asked_for)| {
                 let answer = asked_for.then(|| answers.next()).flatten();
@@ -180,7 +168,7 @@ impl Shard {
                 ..AlterReassignmentsResponse::default()
             }) as _
         });
-        self.ask_kafka_control(now, asked, requests, tell, out);
+        Plan::admin(requests, respond).within(timeout_ms)
     }
 
     /// The move that is asked for; none when the partition is there already.
@@ -230,23 +218,17 @@ impl Shard {
     }
 
     fn is_broker(&self, node: u32) -> bool {
-        self.brokers.contains_key(&node) || node == self.node.node.0
+        self.metadata.brokers().contains_key(&node) || node == self.metadata.node().node.0
     }
 
-    pub(super) fn kafka_reassignments(
-        &mut self,
-        now: Now,
-        asked: &Asked,
-        request: &ListReassignmentsRequest,
-        out: &mut Outbox,
-    ) {
+    pub(super) fn reassignments(&self, request: &ListReassignmentsRequest) -> Plan {
         let wanted = request.topics.as_deref().map(pairs);
         let is_wanted = |topic: &Topic, index: i32| {
             let wanted = wanted.as_ref();
             wanted.is_none_or(|wanted| wanted.contains(&(&*topic.name, index)))
         };
         let nodes = |ids: &[u32]| ids.iter().map(|id| or_minus_1(Some(*id))).collect();
-        let topics = self.topics.by_id.values().map(|topic| {
+        let topics = self.metadata.topics().map(|topic| {
             let partitions = (0i32..).zip(&topic.partitions);
             let moving = partitions.filter(|(index, record)| {
                 let moves = !record.adding.is_empty() || !record.removing.is_empty();
@@ -269,26 +251,20 @@ impl Shard {
             topics,
             ..ListReassignmentsResponse::default()
         };
-        self.tell_kafka(now, asked, &answer, out);
+        Plan::respond(answer)
     }
 
     /// Kafka's reassignment tool names the directories that it was told, to have things as they were.
-    pub(super) fn kafka_alter_log_dirs(
-        &mut self,
-        now: Now,
-        asked: &Asked,
-        request: AlterLogDirsRequest,
-        out: &mut Outbox,
-    ) {
+    pub(super) fn alter_log_dirs(&self, request: AlterLogDirsRequest) -> Plan {
         let error = |path: &str, topic: Option<&Topic>, index: i32| match record(topic, index) {
-            _ if path != self.node.data_dir => LOG_DIR_NOT_FOUND,
-            Ok(record) if record.replicas.contains(&self.node.node.0) => 0,
+            _ if path != self.metadata.node().data_dir => LOG_DIR_NOT_FOUND,
+            Ok(record) if record.replicas.contains(&self.metadata.node().node.0) => 0,
             Ok(_) => REPLICA_NOT_AVAILABLE,
             Err(refusal) => code(refusal.error),
         };
         let topics = request.dirs.iter().flat_map(|dir| {
             dir.topics.iter().map(|topic| {
-                let known = self.topics.named(&topic.name).map(|topic| &**topic);
+                let known = self.metadata.named(&topic.name).map(|topic| &**topic);
                 let placed = |&index: &i32| PartitionPlaced {
                     index,
                     error: error(&dir.path, known, index),
@@ -303,25 +279,20 @@ impl Shard {
             throttle_ms: 0,
             topics: topics.collect(),
         };
-        self.tell_kafka(now, asked, &answer, out);
+        Plan::respond(answer)
     }
 
-    pub(super) fn kafka_log_dirs(
-        &mut self,
-        now: Now,
-        asked: Asked,
-        request: LogDirsRequest,
-        out: &mut Outbox,
-    ) {
-        let tell = Box::new(move |shard: &Shard, answers| {
+    pub(super) fn log_dirs(&self, request: LogDirsRequest) -> Plan {
+        let respond = finish(move |handler: &Handler<'_>, answers| {
             let info = only(answers, |answer| match answer {
                 Response::ClusterInfo(info) => Some(info),
                 _ => None,
             });
             let error = code(info.as_ref().err().copied());
             let topics = info.map(|info| sizes(&info, request.topics.as_deref()));
-            let space = shard
-                .node
+            let space = handler
+                .metadata
+                .node()
                 .space
                 .get()
                 .map(|(total, free)| (known(total), known(free)));
@@ -331,14 +302,14 @@ impl Shard {
                 error: 0,
                 dirs: vec![LogDir {
                     error,
-                    path: shard.node.data_dir.clone(),
+                    path: handler.metadata.node().data_dir.clone(),
                     topics: topics.unwrap_or_default(),
                     total_bytes,
                     usable_bytes,
                 }],
             }) as _
         });
-        self.ask_kafka_control(now, asked, vec![Request::ClusterInfo], tell, out);
+        Plan::admin(vec![Request::ClusterInfo], respond)
     }
 }
 

@@ -1,8 +1,14 @@
 //! Numbered items whose numbers are never used twice: slot in the low half, generation in the high half.
 
+use std::collections::HashMap;
+use std::hash::{BuildHasherDefault, DefaultHasher};
+
+/// A map whose order depends on nothing but what was put in, so that the same events lead to the same steps.
+pub(crate) type Map<K, V> = HashMap<K, V, BuildHasherDefault<DefaultHasher>>;
+
 /// Items by number.
 #[derive(Debug)]
-pub(super) struct Table<T> {
+pub(crate) struct Table<T> {
     slots: Vec<(u32, Option<T>)>,
     free: Vec<u32>,
 }
@@ -18,7 +24,7 @@ impl<T> Default for Table<T> {
 
 impl<T> Table<T> {
     /// Stores an item and numbers it.
-    pub(super) fn insert(&mut self, item: T) -> u64 {
+    pub(crate) fn insert(&mut self, item: T) -> u64 {
         if let Some(slot) = self.free.pop() {
             let (generation, place) = &mut self.slots[slot as usize];
             *place = Some(item);
@@ -36,18 +42,18 @@ impl<T> Table<T> {
     }
 
     /// The item with this number.
-    pub(super) fn get_mut(&mut self, key: u64) -> Option<&mut T> {
+    pub(crate) fn get_mut(&mut self, key: u64) -> Option<&mut T> {
         let slot = self.place(key)?;
         self.slots[slot].1.as_mut()
     }
 
     /// The same, to look at.
-    pub(super) fn get(&self, key: u64) -> Option<&T> {
+    pub(crate) fn get(&self, key: u64) -> Option<&T> {
         self.slots[self.place(key)?].1.as_ref()
     }
 
     /// Takes the item with this number out; the number is dead.
-    pub(super) fn remove(&mut self, key: u64) -> Option<T> {
+    pub(crate) fn remove(&mut self, key: u64) -> Option<T> {
         let slot = self.place(key)?;
         let (generation, place) = &mut self.slots[slot];
         let item = place.take()?;
@@ -57,7 +63,7 @@ impl<T> Table<T> {
     }
 
     /// Number of items.
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.slots.len() - self.free.len()
     }
 }

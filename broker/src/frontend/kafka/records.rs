@@ -4,15 +4,16 @@ use std::collections::BTreeSet;
 
 use ringfence_engine::batch::{BatchError, BatchHeader};
 use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
+use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
 
-use super::offsets::name_once;
-use super::{
-    Asked, Found, Places, Shard, Silence, at_least_0, code, epoch_or_minus_1, known, offset_or_minus_1, only,
-    or_minus_1, refuse_replica,
+use super::handler::{
+    Found, Handler, Places, at_least_0, code, epoch_or_minus_1, known, offset_or_minus_1, only, or_minus_1,
+    refuse_replica,
 };
+use super::offsets::name_once;
+use super::plan::{Plan, finish};
 use crate::error::WireError;
-use crate::event::Outbox;
+use crate::frontend::operation::Operation;
 use crate::kafka::records::{
     DivergingEpoch, Endpoint, FetchRequest, FetchResponse, LeaderNow, PartitionAppended, PartitionFetched,
     ProduceRequest, ProduceResponse, TopicAppended, TopicFetched,
@@ -20,7 +21,7 @@ use crate::kafka::records::{
 use crate::kafka::wire::Records;
 use crate::native::{
     Acks, FetchPartition, FetchRequest as Fetch, FetchedPartition, Isolation, ProduceBatch,
-    ProduceRequest as Produce, ProducedPartition, Request, Response,
+    ProduceRequest as Produce, ProducedPartition, Response,
 };
 
 /// The first version whose records are batches of magic 2.
@@ -60,7 +61,7 @@ impl Leaders {
     /// Who leads, where an error says that it is another than the client thinks.
     fn note(
         &mut self,
-        shard: &Shard,
+        handler: &Handler<'_>,
         at: Option<PartitionId>,
         error: Option<WireError>,
     ) -> Option<LeaderNow> {
@@ -71,12 +72,11 @@ impl Leaders {
             Some(WireError::NotLeaderOrFollower) => false,
             _ => return None,
         };
-        let topic = shard.topics.by_id.get(&at.topic)?;
-        let record = topic.partitions.get(at.index as usize)?;
+        let record = handler.metadata.partition(at)?;
         let leader = record
             .leader
-            .filter(|leader| may_be_own || *leader != shard.node.node.0);
-        let leader = leader.and_then(|leader| shard.kafka_node(leader))?;
+            .filter(|leader| may_be_own || *leader != handler.metadata.node().node.0);
+        let leader = leader.and_then(|leader| handler.reachable(leader))?;
         self.0.insert(leader);
         Some(LeaderNow {
             node: or_minus_1(Some(leader)),
@@ -84,8 +84,8 @@ impl Leaders {
         })
     }
 
-    fn endpoints(&self, shard: &Shard) -> Option<Vec<Endpoint>> {
-        let brokers = shard.kafka_brokers().into_iter();
+    fn endpoints(&self, handler: &Handler<'_>) -> Option<Vec<Endpoint>> {
+        let brokers = handler.brokers().into_iter();
         let named = brokers.filter(|broker| known(broker.node, |node| self.0.contains(&node)) == Some(true));
         let endpoints: Vec<Endpoint> = named
             .map(|broker| Endpoint {
@@ -99,14 +99,8 @@ impl Leaders {
     }
 }
 
-impl Shard {
-    pub(super) fn kafka_produce(
-        &mut self,
-        now: Now,
-        asked: Asked,
-        request: ProduceRequest,
-        out: &mut Outbox,
-    ) {
+impl Handler<'_> {
+    pub(super) fn produce(&self, request: ProduceRequest) -> Plan {
         let acks = match request.acks {
             -1 => Some(Acks::All),
             0 => Some(Acks::None),
@@ -114,14 +108,14 @@ impl Shard {
             _ => None,
         };
         let refused = match acks {
-            _ if asked.header.version < FIRST_WITH_BATCHES => Some(WireError::UnsupportedForMessageFormat),
+            _ if self.version < FIRST_WITH_BATCHES => Some(WireError::UnsupportedForMessageFormat),
             _ if request.transactional_id.is_some() => Some(WireError::InvalidRequest),
             None => Some(WireError::InvalidRequiredAcks),
             Some(_) => None,
         };
-        let knows_zstd = asked.header.version >= FIRST_WITH_ZSTD;
+        let knows_zstd = self.version >= FIRST_WITH_ZSTD;
         let topics = request.topics.into_iter();
-        let (places, batches) = self.kafka_places(
+        let (places, batches) = self.places(
             refused,
             topics.map(|topic| (topic.name, topic.id, topic.partitions)),
             |part| part.index,
@@ -138,7 +132,6 @@ impl Shard {
         );
         let errors = places.iter().flat_map(|topic| &topic.partitions);
         let refused = errors.filter_map(|(_, at)| at.err()).next();
-        let silence = (acks == Some(Acks::None)).then_some(Silence { refused });
         // As in Kafka, the timeout bounds the wait for other replicas, not the local write.
         let is_timed =
             acks == Some(Acks::All) && batches.iter().any(|batch| self.has_followers(batch.partition));
@@ -151,44 +144,40 @@ impl Shard {
             },
             batches,
         };
-        let knows = asked.header.version >= PRODUCE_KNOWS_STORAGE_ERROR;
-        let tell = Box::new(move |shard: &Shard, answers| {
+        let knows = self.version >= PRODUCE_KNOWS_STORAGE_ERROR;
+        let respond = finish(move |handler: &Handler<'_>, answers| {
             let answers = only(answers, |answer| match answer {
                 Response::Produce(answer) => Some(answer.partitions),
                 _ => None,
             });
-            Box::new(produced(shard, places, answers, knows)) as _
+            Box::new(produced(handler, places, answers, knows)) as _
         });
-        self.ask_kafka_silently(now, asked, vec![Request::Produce(produce)], tell, silence, out);
+        match acks {
+            Some(Acks::None) => Plan::Unacknowledged(Operation::Produce(produce), refused),
+            _ => Plan::submit(Operation::Produce(produce), respond),
+        }
     }
 
     fn has_followers(&self, at: PartitionId) -> bool {
-        let topic = self.topics.by_id.get(&at.topic);
-        let record = topic.and_then(|topic| topic.partitions.get(at.index as usize));
+        let record = self.metadata.partition(at);
         record.is_some_and(|record| record.isr.len() > 1)
     }
 
-    pub(super) fn kafka_fetch(
-        &mut self,
-        now: Now,
-        asked: Asked,
-        mut request: FetchRequest,
-        out: &mut Outbox,
-    ) {
+    pub(super) fn fetch(&self, mut request: FetchRequest) -> Plan {
         // Epochs -1 and 0 are full fetches, whatever the session id.
         if !matches!(request.session_epoch, -1 | 0) {
             let answer = FetchResponse {
                 error: WireError::FetchSessionIdNotFound.code(),
                 ..FetchResponse::default()
             };
-            return self.tell_kafka(now, &asked, &answer, out);
+            return Plan::respond(answer);
         }
         let named = request.topics.iter_mut();
         let named = named.map(|topic| ((&*topic.name, topic.id), &mut topic.partitions));
         name_once(named, |part| part.index);
         let replica = request.replica_state.map_or(request.replica, |state| state.node);
         let topics = request.topics.into_iter();
-        let (places, wanted) = self.kafka_places(
+        let (places, wanted) = self.places(
             refuse_replica(replica),
             topics.map(|topic| (topic.name, topic.id, topic.partitions)),
             |part| part.index,
@@ -225,27 +214,27 @@ impl Shard {
             partitions: wanted,
         };
         let committed_only = request.isolation != 0;
-        let knows = asked.header.version >= FETCH_KNOWS_STORAGE_ERROR;
-        let tell = Box::new(move |shard: &Shard, answers| {
+        let knows = self.version >= FETCH_KNOWS_STORAGE_ERROR;
+        let respond = finish(move |handler: &Handler<'_>, answers| {
             let answers = only(answers, |answer| match answer {
                 Response::Fetch(answer) => Some(answer.partitions),
                 _ => None,
             });
-            Box::new(fetched(shard, places, answers, (committed_only, knows))) as _
+            Box::new(fetched(handler, places, answers, (committed_only, knows))) as _
         });
-        self.ask_kafka(now, asked, vec![Request::Fetch(fetch)], tell, out);
+        Plan::submit(Operation::Fetch(fetch), respond)
     }
 }
 
 fn produced(
-    shard: &Shard,
+    handler: &Handler<'_>,
     places: Vec<Places>,
     answers: Result<Vec<ProducedPartition>, WireError>,
     knows_storage_error: bool,
 ) -> ProduceResponse {
     let mut leaders = Leaders::default();
     let part = |found: Found<ProducedPartition>| {
-        let leader = leaders.note(shard, found.at, found.error);
+        let leader = leaders.note(handler, found.at, found.error);
         let error = code(in_words_of(knows_storage_error, found.error));
         let Some(answer) = found.answer else {
             return PartitionAppended {
@@ -271,21 +260,21 @@ fn produced(
     };
     let topic = |name, id, partitions| TopicAppended { name, id, partitions };
     ProduceResponse {
-        topics: shard.kafka_fill(places, answers, |answer| answer.error, part, topic),
+        topics: handler.fill(places, answers, |answer| answer.error, part, topic),
         throttle_ms: 0,
-        endpoints: leaders.endpoints(shard),
+        endpoints: leaders.endpoints(handler),
     }
 }
 
 fn fetched(
-    shard: &Shard,
+    handler: &Handler<'_>,
     places: Vec<Places>,
     answers: Result<Vec<FetchedPartition<BufSlice>>, WireError>,
     (committed_only, knows_storage_error): (bool, bool),
 ) -> FetchResponse {
     let mut leaders = Leaders::default();
     let part = |found: Found<FetchedPartition<BufSlice>>| {
-        let leader = leaders.note(shard, found.at, found.error);
+        let leader = leaders.note(handler, found.at, found.error);
         let error = code(in_words_of(knows_storage_error, found.error));
         let Some(answer) = found.answer else {
             return PartitionFetched {
@@ -313,8 +302,8 @@ fn fetched(
     };
     let topic = |name, id, partitions| TopicFetched { name, id, partitions };
     FetchResponse {
-        topics: shard.kafka_fill(places, answers, |answer| answer.error, part, topic),
-        endpoints: leaders.endpoints(shard),
+        topics: handler.fill(places, answers, |answer| answer.error, part, topic),
+        endpoints: leaders.endpoints(handler),
         ..FetchResponse::default()
     }
 }

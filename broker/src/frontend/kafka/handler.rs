@@ -1,0 +1,283 @@
+//! Turns a Kafka request into a [`Plan`], with nothing but metadata. Errors that are known at once keep their place
+//! among the results of the other partitions.
+
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, TopicId};
+
+use super::plan::Plan;
+use crate::error::WireError;
+use crate::kafka::{Addressee, Request as Kafka};
+use crate::metadata::cache::MetadataCache;
+use crate::metadata::catalog::Topic;
+use crate::native::{Refusal, Request, Response, TopicCreated};
+
+pub(super) struct Handler<'a> {
+    pub(super) metadata: &'a MetadataCache,
+    /// The API version of the request.
+    pub(super) version: i16,
+}
+
+impl Handler<'_> {
+    pub(super) fn plan(&self, frame: &BufSlice, request: Kafka) -> Plan {
+        let is_known = matches!(
+            request,
+            Kafka::ApiVersions(_)
+                | Kafka::Produce(_)
+                | Kafka::Fetch(_)
+                | Kafka::ListOffsets(_)
+                | Kafka::OffsetForLeaderEpoch(_)
+                | Kafka::InitProducerId(_)
+        );
+        match request {
+            // It would say that there are no topics and no other brokers. The client asks another one.
+            _ if self.metadata.is_joining() && !is_known => Plan::Close,
+            Kafka::ApiVersions(_) => {
+                Plan::respond(self.versions(Addressee::read(frame, self.version).unwrap_or_default()))
+            }
+            Kafka::Produce(request) => self.produce(request),
+            Kafka::Fetch(request) => self.fetch(request),
+            Kafka::ListOffsets(request) => self.list_offsets(request),
+            Kafka::OffsetForLeaderEpoch(request) => self.epoch_ends(request),
+            Kafka::DeleteRecords(request) => self.delete_records(request),
+            Kafka::DescribeProducers(request) => self.producers(request),
+            Kafka::InitProducerId(request) => self.init_producer(&request),
+            Kafka::Metadata(request) => self.metadata(request),
+            Kafka::DescribeCluster(request) => self.describe_cluster(&request),
+            Kafka::FindCoordinator(request) => self.find_coordinator(request),
+            Kafka::CreateTopics(request) => self.create_topics(request),
+            Kafka::DeleteTopics(request) => self.delete_topics(request),
+            Kafka::CreatePartitions(request) => self.create_partitions(request),
+            Kafka::DescribeConfigs(request) => self.describe_configs(request),
+            Kafka::IncrementalAlterConfigs(request) => self.alter_some(request),
+            Kafka::AlterConfigs(request) => self.alter_all(request),
+            Kafka::ElectLeaders(request) => self.elect(request),
+            Kafka::AlterPartitionReassignments(request) => self.reassign(request),
+            Kafka::ListPartitionReassignments(request) => self.reassignments(&request),
+            Kafka::AlterReplicaLogDirs(request) => self.alter_log_dirs(request),
+            Kafka::DescribeLogDirs(request) => self.log_dirs(request),
+        }
+    }
+
+    /// The topic that a client means, by its id where there is one.
+    pub(super) fn resolve_topic(&self, name: &str, id: TopicId) -> Result<&Topic, WireError> {
+        let (topic, unknown) = match id == TopicId::default() {
+            true => (self.metadata.named(name), WireError::UnknownTopicOrPartition),
+            false => (self.metadata.topic(id), WireError::UnknownTopicId),
+        };
+        // It may know nothing yet: then others know.
+        let unknown = match self.metadata.is_joining() {
+            true => WireError::NotLeaderOrFollower,
+            false => unknown,
+        };
+        topic.map(|topic| &**topic).ok_or(unknown)
+    }
+
+    /// Whether a client speaks of an epoch that a partition led here never had: it read another one of the same name, which is gone.
+    pub(super) fn is_unheard_of(
+        &self,
+        at: PartitionId,
+        current: Option<LeaderEpoch>,
+        epoch: Option<LeaderEpoch>,
+    ) -> bool {
+        let record = self.metadata.partition(at);
+        let latest = record.filter(|record| record.leader == Some(self.metadata.node().node.0));
+        latest.is_some_and(|record| {
+            let is_later = |epoch: LeaderEpoch| epoch.0 > record.leader_epoch;
+            // Who knows of a later leader is told that this one does not.
+            epoch.is_some_and(is_later) && !current.is_some_and(is_later)
+        })
+    }
+
+    /// Sorts the partitions of a request out: `wish` makes the internal question of those that are known here, unless all are `refused`.
+    pub(super) fn places<T, Q>(
+        &self,
+        refused: Option<WireError>,
+        topics: impl Iterator<Item = (String, TopicId, Vec<T>)>,
+        index: impl Fn(&T) -> i32,
+        mut wish: impl FnMut(PartitionId, T) -> Result<Q, WireError>,
+    ) -> (Vec<Places>, Vec<Q>) {
+        let mut questions = Vec::new();
+        let places = topics.map(|(name, id, partitions)| {
+            let topic = refused.map_or_else(|| self.resolve_topic(&name, id), Err);
+            let partitions = partitions.into_iter().map(|part| {
+                let index = index(&part);
+                let asked = topic.and_then(|topic| partition(topic, index)).and_then(|at| {
+                    questions.push(wish(at, part)?);
+                    Ok(at)
+                });
+                (index, asked)
+            });
+            let partitions = partitions.collect();
+            Places { name, id, partitions }
+        });
+        (places.collect(), questions)
+    }
+
+    /// Gives each place its answer: `answers` has one for each that was asked about, in order, or none at all when the request was
+    /// refused. `error` finds the error in one, `part` and `topic` make the message.
+    pub(super) fn fill<A, P, T>(
+        &self,
+        places: Vec<Places>,
+        answers: Result<Vec<A>, WireError>,
+        error: impl Fn(&A) -> Option<WireError>,
+        mut part: impl FnMut(Found<A>) -> P,
+        topic: impl Fn(String, TopicId, Vec<P>) -> T,
+    ) -> Vec<T> {
+        let (mut answers, refused) = match answers {
+            Ok(answers) => (answers.into_iter(), WireError::UnknownServerError),
+            Err(error) => (Vec::new().into_iter(), error.in_kafka()),
+        };
+        let mut fill = |(index, at): (i32, Result<PartitionId, WireError>)| {
+            let answer = at.and_then(|at| Ok((at, answers.next().ok_or(refused)?)));
+            part(match answer {
+                Ok((at, answer)) => Found {
+                    index,
+                    at: Some(at),
+                    error: error(&answer).map(|error| self.client_error(at, error)),
+                    answer: Some(answer),
+                },
+                Err(error) => Found {
+                    index,
+                    at: None,
+                    error: Some(error),
+                    answer: None,
+                },
+            })
+        };
+        let topics = places.into_iter();
+        topics
+            .map(|place| {
+                let partitions = place.partitions.into_iter().map(&mut fill).collect();
+                topic(place.name, place.id, partitions)
+            })
+            .collect()
+    }
+
+    /// What a client hears of an error with a partition that is there: without a replica of it this node is just the wrong one to ask.
+    pub(super) fn client_error(&self, at: PartitionId, error: WireError) -> WireError {
+        let topic = self.metadata.topic(at.topic);
+        let exists = topic.is_some_and(|topic| (at.index as usize) < topic.partitions.len());
+        match error {
+            WireError::UnknownTopicOrPartition | WireError::UnknownTopicId if exists => {
+                WireError::NotLeaderOrFollower
+            }
+            // It was asked for by a name that was known.
+            WireError::UnknownTopicId => WireError::UnknownTopicOrPartition,
+            // Java's consumer knows that word in metadata only.
+            WireError::LeaderNotAvailable => WireError::NotLeaderOrFollower,
+            error => error.in_kafka(),
+        }
+    }
+}
+
+/// The partition of a number from the wire.
+pub(super) fn partition(topic: &Topic, index: i32) -> Result<PartitionId, WireError> {
+    match u32::try_from(index) {
+        Ok(index) if (index as usize) < topic.partitions.len() => Ok(PartitionId {
+            topic: topic.id,
+            index,
+        }),
+        _ => Err(WireError::UnknownTopicOrPartition),
+    }
+}
+
+/// The partitions of one topic in a request, each as it is known here, or why it is not.
+pub(super) struct Places {
+    pub(super) name: String,
+    pub(super) id: TopicId,
+    pub(super) partitions: Vec<(i32, Result<PartitionId, WireError>)>,
+}
+
+/// What one partition of a request is answered.
+pub(super) struct Found<A> {
+    pub(super) index: i32,
+    /// `None` when it is not known here, or the whole request was refused.
+    pub(super) at: Option<PartitionId>,
+    /// As a Kafka client hears it.
+    pub(super) error: Option<WireError>,
+    /// The internal answer, if it was asked about.
+    pub(super) answer: Option<A>,
+}
+
+/// What is asked for one item of a request, or why it is refused at once. `None`: it was only to be checked, and is fine.
+pub(super) type Wish = Result<Option<Request<BufSlice>>, Refusal>;
+
+/// The only answer, or why the request was refused; `take` takes out what it should be.
+pub(super) fn only<T>(
+    answers: Vec<Response<BufSlice>>,
+    take: impl FnOnce(Response<BufSlice>) -> Option<T>,
+) -> Result<T, WireError> {
+    match answers.into_iter().next() {
+        Some(Response::Refused(refusal)) => Err(refusal.error.unwrap_or(WireError::UnknownServerError)),
+        Some(answer) => take(answer).ok_or(WireError::UnknownServerError),
+        None => Err(WireError::UnknownServerError),
+    }
+}
+
+/// What came of one item of a request.
+#[derive(Default)]
+pub(super) struct Outcome {
+    pub(super) error: i16,
+    pub(super) message: Option<String>,
+    /// The topic that was made, or could be.
+    pub(super) made: Option<TopicCreated>,
+}
+
+pub(super) fn outcome(answer: Option<&Response<BufSlice>>) -> Outcome {
+    match answer {
+        Some(Response::Refused(refusal)) => refused(refusal),
+        Some(Response::CreateTopic(made)) => Outcome {
+            made: Some(made.clone()),
+            ..Outcome::default()
+        },
+        Some(_) => Outcome::default(),
+        None => refused(&Refusal::of(WireError::UnknownServerError)),
+    }
+}
+
+pub(super) fn refused(refusal: &Refusal) -> Outcome {
+    let (error, message) = told(refusal);
+    Outcome {
+        error,
+        message,
+        made: None,
+    }
+}
+
+/// Error and message of a refusal.
+pub(super) fn told(refusal: &Refusal) -> (i16, Option<String>) {
+    let error = refusal.error.unwrap_or(WireError::UnknownServerError);
+    (error.in_kafka().code(), Some(refusal.message.clone()))
+}
+
+pub(super) fn code(error: Option<WireError>) -> i16 {
+    error.map_or(0, |error| error.in_kafka().code())
+}
+
+/// Followers speak the native protocol: only consumers are served, which say -1.
+pub(super) fn refuse_replica(replica: i32) -> Option<WireError> {
+    (replica != -1).then_some(WireError::InvalidRequest)
+}
+
+/// A number from the wire where less than nothing means nothing.
+pub(super) fn at_least_0(value: i32) -> u32 {
+    u32::try_from(value).unwrap_or(0)
+}
+
+/// Epochs and the like: -1 is none.
+pub(super) fn known<T>(value: i32, make: impl FnOnce(u32) -> T) -> Option<T> {
+    u32::try_from(value).ok().map(make)
+}
+
+/// The same the other way; what does not fit is none.
+pub(super) fn or_minus_1(value: Option<u32>) -> i32 {
+    value.and_then(|value| i32::try_from(value).ok()).unwrap_or(-1)
+}
+
+pub(super) fn epoch_or_minus_1(value: Option<LeaderEpoch>) -> i32 {
+    or_minus_1(value.map(|epoch| epoch.0))
+}
+
+pub(super) fn offset_or_minus_1(value: Option<Offset>) -> i64 {
+    value.and_then(|value| i64::try_from(value.0).ok()).unwrap_or(-1)
+}

@@ -1,0 +1,271 @@
+//! Kafka requests in progress. A [`Handler`] turns each into a [`Plan`]; this runs the plans.
+
+mod configs;
+mod handler;
+mod metadata;
+mod offsets;
+mod plan;
+mod records;
+mod replicas;
+mod topics;
+
+use std::collections::{BTreeSet, VecDeque};
+use std::fmt;
+
+use ringfence_engine::io::ConnId;
+use ringfence_engine::io::buf::BufSlice;
+
+use super::Context;
+use super::operation::{Operation, OperationResult, ReplyTo};
+use crate::config::Limits;
+use crate::error::WireError;
+use crate::kafka::{self, OpenError, Opened, RequestHeader};
+use crate::listener::{Incoming, Seq};
+use crate::native::{Refusal, Response};
+use crate::table::Table;
+use handler::Handler;
+use plan::{Finish, Plan};
+
+/// About what an item of a request takes in memory. On the wire it may be a few bytes.
+const ITEM_BYTES: usize = 96;
+/// Parts of one request that the control thread has at a time.
+const MAX_ADMIN_PARTS: usize = 64;
+const TIMED_OUT: &str = "the request timed out; it may still take effect";
+
+#[derive(Debug)]
+pub(super) enum Output {
+    Submit(Operation, ReplyTo),
+    Respond(ConnId, Seq, Vec<BufSlice>),
+    Close(ConnId),
+}
+
+/// Where a request came from.
+#[derive(Debug)]
+struct Origin {
+    conn: ConnId,
+    seq: Seq,
+    header: RequestHeader,
+}
+
+impl Origin {
+    fn handler<'a>(&self, cx: &Context<'a>) -> Handler<'a> {
+        Handler {
+            metadata: cx.metadata,
+            version: self.header.shape.version,
+        }
+    }
+
+    fn respond(&self, body: &dyn kafka::wire::Field) -> Output {
+        Output::Respond(self.conn, self.seq, self.header.response(body))
+    }
+}
+
+/// A request that waits for the results of its operations, or for its deadline.
+struct Pending {
+    origin: Origin,
+    deadline: Option<u64>,
+    results: Vec<Option<OperationResult>>,
+    missing: usize,
+    /// The last of its operations, which wait for room at the control thread.
+    queued: VecDeque<Operation>,
+    /// It is in [`KafkaApis::turns`].
+    has_turn: bool,
+    finish: Finish,
+}
+
+impl fmt::Debug for Pending {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Pending")
+            .field("origin", &self.origin)
+            .finish_non_exhaustive()
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct KafkaApis {
+    max_timeout_ms: u64,
+    pending: Table<Pending>,
+    deadlines: BTreeSet<(u64, u64)>,
+    /// Requests with queued operations take turns, so that none waits for all of another's.
+    turns: VecDeque<u64>,
+    outputs: VecDeque<Output>,
+}
+
+impl KafkaApis {
+    pub(super) fn new(limits: &Limits) -> KafkaApis {
+        KafkaApis {
+            max_timeout_ms: limits.max_request_timeout_ms,
+            pending: Table::default(),
+            deadlines: BTreeSet::new(),
+            turns: VecDeque::new(),
+            outputs: VecDeque::new(),
+        }
+    }
+
+    /// Takes a request, and returns the memory that it holds besides its frame.
+    pub(super) fn on_frame(&mut self, cx: &Context<'_>, incoming: &Incoming) -> Result<usize, OpenError> {
+        let Incoming {
+            conn, seq, ref frame, ..
+        } = *incoming;
+        let (origin, plan, items) = match kafka::open(frame) {
+            Ok(Opened::Request(header, request, items)) => {
+                let origin = Origin {
+                    conn,
+                    seq,
+                    header: header.into(),
+                };
+                let plan = origin.handler(cx).plan(frame, request);
+                (origin, plan, items)
+            }
+            Ok(Opened::Newer(response)) => {
+                self.outputs.push_back(Output::Respond(conn, seq, response));
+                return Ok(0);
+            }
+            Err(error) => return Err(error),
+        };
+        self.run(cx, origin, plan);
+        Ok(items * ITEM_BYTES)
+    }
+
+    fn run(&mut self, cx: &Context<'_>, origin: Origin, plan: Plan) {
+        let Origin { conn, seq, .. } = origin;
+        match plan {
+            Plan::Close => self.outputs.push_back(Output::Close(conn)),
+            Plan::Unacknowledged(operation, refused) => {
+                self.outputs.push_back(Output::Submit(
+                    operation,
+                    ReplyTo::Unacknowledged { conn, seq, refused },
+                ));
+            }
+            Plan::Delay(ms, finish) => _ = self.wait(origin, 0, Some(cx.now.after_ms(ms)), finish),
+            Plan::Submit(operations, finish) | Plan::Admin(operations, _, finish)
+                if operations.is_empty() =>
+            {
+                self.outputs
+                    .push_back(origin.respond(&*finish(&origin.handler(cx), Vec::new())));
+            }
+            Plan::Submit(operations, finish) => {
+                let request = self.wait(origin, operations.len(), None, finish);
+                let submit =
+                    |(part, operation)| Output::Submit(operation, ReplyTo::Kafka { conn, request, part });
+                self.outputs.extend((0..).zip(operations).map(submit));
+            }
+            Plan::Admin(operations, timeout_ms, finish) => {
+                let deadline = cx.now.after_ms(timeout_ms.min(self.max_timeout_ms));
+                let key = self.wait(origin, operations.len(), Some(deadline), finish);
+                if let Some(pending) = self.pending.get_mut(key) {
+                    pending.queued = operations.into();
+                }
+                self.give_turn(key);
+            }
+        }
+    }
+
+    fn wait(&mut self, origin: Origin, missing: usize, deadline: Option<u64>, finish: Finish) -> u64 {
+        let results = (0..missing).map(|_| None).collect();
+        let key = self.pending.insert(Pending {
+            origin,
+            deadline,
+            results,
+            missing,
+            queued: VecDeque::new(),
+            has_turn: false,
+            finish,
+        });
+        self.deadlines.extend(deadline.map(|deadline| (deadline, key)));
+        key
+    }
+
+    fn give_turn(&mut self, key: u64) {
+        if let Some(pending) = self.pending.get_mut(key)
+            && !pending.has_turn
+            && !pending.queued.is_empty()
+            && pending.missing - pending.queued.len() < MAX_ADMIN_PARTS
+        {
+            pending.has_turn = true;
+            self.turns.push_back(key);
+        }
+    }
+
+    pub(super) fn next_output(
+        &mut self,
+        has_admin_room: bool,
+        is_open: impl Fn(ConnId) -> bool,
+    ) -> Option<Output> {
+        let output = self.outputs.pop_front();
+        if output.is_some() || !has_admin_room {
+            return output;
+        }
+        loop {
+            let request = self.turns.pop_front()?;
+            let Some(pending) = self.pending.get_mut(request) else {
+                continue;
+            };
+            pending.has_turn = false;
+            let (conn, part) = (
+                pending.origin.conn,
+                (pending.results.len() - pending.queued.len()) as u32,
+            );
+            if let Some(operation) = pending.queued.pop_front().filter(|_| is_open(conn)) {
+                self.give_turn(request);
+                return Some(Output::Submit(operation, ReplyTo::Kafka { conn, request, part }));
+            }
+            self.remove(request);
+        }
+    }
+
+    pub(super) fn complete(&mut self, cx: &Context<'_>, key: u64, part: u32, result: OperationResult) {
+        let Some(pending) = self.pending.get_mut(key) else {
+            return;
+        };
+        pending.results[part as usize] = Some(result);
+        pending.missing -= 1;
+        match pending.missing {
+            0 => self.finish(cx, key),
+            _ => self.give_turn(key),
+        }
+    }
+
+    fn remove(&mut self, key: u64) -> Option<Pending> {
+        let pending = self.pending.remove(key)?;
+        if let Some(deadline) = pending.deadline {
+            self.deadlines.remove(&(deadline, key));
+        }
+        Some(pending)
+    }
+
+    /// Responds; operations without a result have timed out.
+    fn finish(&mut self, cx: &Context<'_>, key: u64) {
+        let Some(Pending {
+            origin,
+            results,
+            finish,
+            ..
+        }) = self.remove(key)
+        else {
+            return;
+        };
+        let late = || {
+            OperationResult::Common(Response::Refused(Refusal::because(
+                WireError::RequestTimedOut,
+                TIMED_OUT,
+            )))
+        };
+        let results = results
+            .into_iter()
+            .map(|result| result.unwrap_or_else(late))
+            .collect();
+        self.outputs
+            .push_back(origin.respond(&*finish(&origin.handler(cx), results)));
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<u64> {
+        self.deadlines.first().map(|(deadline, _)| *deadline)
+    }
+
+    pub(super) fn tick(&mut self, cx: &Context<'_>) {
+        while let Some(&(_, key)) = self.deadlines.first().filter(|(due, _)| *due <= cx.now.mono) {
+            self.finish(cx, key);
+        }
+    }
+}

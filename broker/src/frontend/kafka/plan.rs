@@ -1,0 +1,84 @@
+//! What has to happen for a Kafka request, and how the results become its response.
+
+use ringfence_engine::io::buf::BufSlice;
+
+use super::handler::{Handler, Outcome, Wish, outcome, refused};
+use crate::error::WireError;
+use crate::frontend::operation::{Operation, OperationResult};
+use crate::kafka::wire::Field;
+use crate::native::{Request, Response};
+
+/// Makes the response of the results, one per operation, in order.
+pub(super) type Finish = Box<dyn FnOnce(&Handler<'_>, Vec<OperationResult>) -> Box<dyn Field>>;
+
+pub(super) enum Plan {
+    Submit(Vec<Operation>, Finish),
+    /// Operations for the control thread, submitted as it has room. It may never respond, hence a timeout in milliseconds.
+    Admin(Vec<Operation>, u64, Finish),
+    /// A produce without a response, and an error that is known already.
+    Unacknowledged(Operation, Option<WireError>),
+    /// Responds after so many milliseconds.
+    Delay(u64, Finish),
+    Close,
+}
+
+pub(super) fn finish(
+    build: impl FnOnce(&Handler<'_>, Vec<Response<BufSlice>>) -> Box<dyn Field> + 'static,
+) -> Finish {
+    Box::new(|handler, results| {
+        build(
+            handler,
+            results.into_iter().map(OperationResult::into_common).collect(),
+        )
+    })
+}
+
+impl Plan {
+    pub(super) fn respond(body: impl Field + 'static) -> Plan {
+        Plan::Submit(Vec::new(), Box::new(|_, _| Box::new(body)))
+    }
+
+    pub(super) fn submit(operation: Operation, finish: Finish) -> Plan {
+        Plan::Submit(vec![operation], finish)
+    }
+
+    pub(super) fn admin(requests: Vec<Request<BufSlice>>, finish: Finish) -> Plan {
+        Plan::Admin(
+            requests.into_iter().map(Box::new).map(Operation::Admin).collect(),
+            u64::MAX,
+            finish,
+        )
+    }
+
+    /// One admin request for each item that needs one; `build` gets the outcome of every item, in order.
+    pub(super) fn admin_each(
+        items: Vec<Wish>,
+        build: impl FnOnce(&Handler<'_>, Vec<Outcome>) -> Box<dyn Field> + 'static,
+    ) -> Plan {
+        let mut requests = Vec::new();
+        let items: Vec<_> = items
+            .into_iter()
+            .map(|item| item.map(|request| request.map(|request| requests.push(request))))
+            .collect();
+        let respond = finish(move |handler, responses| {
+            let mut responses = responses.iter();
+            let outcomes = items.iter().map(|item| match item {
+                Ok(Some(())) => outcome(responses.next()),
+                Ok(None) => Outcome::default(),
+                Err(refusal) => refused(refusal),
+            });
+            build(handler, outcomes.collect())
+        });
+        Plan::admin(requests, respond)
+    }
+
+    /// With the client's timeout. Some clients send 0 to say that they did not choose one.
+    pub(super) fn within(self, timeout_ms: i32) -> Plan {
+        match (self, u64::try_from(timeout_ms)) {
+            (Plan::Admin(operations, _, finish), Ok(timeout_ms @ 1..)) => {
+                Plan::Admin(operations, timeout_ms, finish)
+            }
+            (plan, _) => plan,
+        }
+    }
+}

@@ -1,0 +1,406 @@
+//! Request handling at the shard that has the connection: both protocols, up to the work for a partition's owner.
+//!
+//! The frontend knows no partition state and no store. What it needs of them it queues as [`Action`]s, which the shard
+//! drains in order and before the next frame, so that the order of a connection's produce requests holds.
+
+mod connections;
+pub(crate) mod fetch_plan;
+mod gather;
+mod kafka;
+pub(crate) mod native;
+mod operation;
+mod router;
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::io::{ConnId, NetEvent};
+use ringfence_engine::types::{Now, ShardId};
+
+use crate::config::Limits;
+use crate::error::WireError;
+use crate::event::{CallRef, Handover, Outbox, Work, WorkDone};
+use crate::listener::{ConnectionQuota, Incoming, Listener, Protocol};
+use crate::metadata::cache::{MetadataCache, NodeInfo};
+use crate::native::{Ack, Acks, Api, FetchRequest, FetchedPartition, Frame, Refusal, Request, Response};
+use crate::replica::leader::Asker as Replica;
+use crate::stats::ShardStats;
+use crate::table::Table;
+use connections::Connections;
+pub(crate) use connections::SOFTWARE;
+use kafka::KafkaApis;
+use native::Dispatch;
+use operation::{NativeCall, Operation, OperationResult, ReplyTo};
+use router::Router;
+
+/// Number of the Kafka listener at a shard's reactor: the native one is there before it.
+pub const KAFKA_LISTENER: u16 = 1;
+
+pub(crate) struct Context<'a> {
+    pub(crate) now: Now,
+    pub(crate) metadata: &'a MetadataCache,
+    pub(crate) out: &'a mut Outbox,
+}
+
+/// What the shard has to do for its frontend.
+#[derive(Debug)]
+pub(crate) enum Action {
+    /// Work on its own partitions; the result goes to [`Frontend::work_done`].
+    Work(Work),
+    /// That work shall stop waiting.
+    Hurry(CallRef),
+    /// The result goes to [`Frontend::respond_to_follower`].
+    FollowerFetch {
+        peer: Replica,
+        call: u64,
+        request: FetchRequest,
+    },
+    FollowerAck(Replica, Vec<Ack>),
+    FollowerGone(Replica),
+}
+
+#[derive(Debug)]
+pub(crate) struct Frontend {
+    limits: Limits,
+    listener: Listener,
+    connections: Connections,
+    router: Router,
+    kafka: KafkaApis,
+    follower_fetches: Table<NativeCall>,
+    actions: VecDeque<Action>,
+    is_stopping: bool,
+    stats: Arc<ShardStats>,
+}
+
+impl Frontend {
+    pub(crate) fn new(id: ShardId, node: &NodeInfo, limits: &Limits, stats: &Arc<ShardStats>) -> Frontend {
+        Frontend {
+            limits: limits.clone(),
+            listener: Listener::new(limits.clone(), node.shards, Arc::clone(stats)),
+            connections: Connections::new(id, limits, Arc::clone(stats)),
+            router: Router::new(id, node.shards, limits.clone(), Arc::clone(stats)),
+            kafka: KafkaApis::new(limits),
+            follower_fetches: Table::default(),
+            actions: VecDeque::new(),
+            is_stopping: false,
+            stats: Arc::clone(stats),
+        }
+    }
+
+    pub(crate) fn share_connection_quota(&mut self, quota: ConnectionQuota) {
+        self.listener.share_quota(quota);
+    }
+
+    /// Whether no request is in progress.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.router.is_idle() && self.follower_fetches.len() == 0
+    }
+
+    pub(crate) fn has_connections(&self) -> bool {
+        !self.listener.is_empty()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn has_kafka_deadlines(&self) -> bool {
+        self.kafka.next_deadline().is_some()
+    }
+
+    pub(crate) fn next_wake(&self) -> Option<u64> {
+        self.listener
+            .next_deadline()
+            .into_iter()
+            .chain(self.kafka.next_deadline())
+            .min()
+    }
+
+    pub(crate) fn tick(&mut self, cx: &mut Context<'_>) {
+        self.listener.tick(cx.now, &mut cx.out.net);
+        self.kafka.tick(cx);
+    }
+
+    pub(crate) fn turn_end(&mut self, out: &mut Outbox) {
+        self.listener.lend_buffers(&mut out.net);
+    }
+
+    /// Refuses new connections and requests, and ends all waits.
+    pub(crate) fn begin_stop(&mut self, out: &mut Outbox) {
+        self.is_stopping = true;
+        self.listener.stop_accepting();
+        self.end_waits(None, out);
+    }
+
+    pub(crate) fn close_all(&mut self, abort: bool, out: &mut Outbox) {
+        self.listener.close_all(abort, &mut out.net);
+    }
+
+    fn end_waits(&mut self, conn: Option<ConnId>, out: &mut Outbox) {
+        self.router.hurry_fetches(conn, out);
+    }
+
+    pub(crate) fn on_net(&mut self, cx: &mut Context<'_>, event: NetEvent<'_>) {
+        self.listener.note_fetches(self.router.parked());
+        let (now, net) = (cx.now, &mut cx.out.net);
+        match event {
+            NetEvent::Accepted { conn, listener, peer } => {
+                let protocol = if listener == KAFKA_LISTENER {
+                    Protocol::Kafka
+                } else {
+                    Protocol::Native
+                };
+                self.listener.accepted(now, conn, peer, protocol, net);
+            }
+            // The end of input. Brokers repeat their requests on a new connection; a client's are finished.
+            NetEvent::Received { conn, data: [] } if self.connections.broker(conn).is_some() => {
+                self.listener.close(conn, false, net);
+            }
+            NetEvent::Received { conn, data: [] } => {
+                self.listener.end_of_input(conn, net);
+                self.end_waits(Some(conn), cx.out);
+            }
+            NetEvent::Received { conn, data } => self.listener.received(now, conn, data, net),
+            NetEvent::Filled { conn, buf } => self.listener.filled(now, conn, buf, net),
+            NetEvent::Sent { conn, bytes } => self.listener.sent(now, conn, bytes, net),
+            NetEvent::Closed { conn } => {
+                self.actions
+                    .extend(self.connections.closed(conn).map(Action::FollowerGone));
+                if self.listener.closed(now, conn, net) {
+                    self.end_waits(Some(conn), cx.out);
+                }
+            }
+            NetEvent::Released { conn, socket } => {
+                self.connections.released(cx, &mut self.listener, conn, socket);
+            }
+            NetEvent::Adopted { conn, tag } => self.connections.adopted(cx, &mut self.listener, conn, tag),
+        }
+    }
+
+    pub(crate) fn adopt(&mut self, handover: Handover, out: &mut Outbox) {
+        out.net.push(self.connections.adopt(handover));
+    }
+
+    pub(crate) fn work_done(&mut self, cx: &mut Context<'_>, done: WorkDone) {
+        self.router.work_done(cx, done);
+    }
+
+    pub(crate) fn admin_done(&mut self, call: u64, response: Response<BufSlice>) {
+        self.router.admin_done(call, response);
+    }
+
+    pub(crate) fn grant_producer_ids(&mut self, ids: Option<Range<i64>>, out: &mut Outbox) {
+        self.router.grant_producer_ids(ids, out);
+    }
+
+    pub(crate) fn respond_to_follower(
+        &mut self,
+        cx: &mut Context<'_>,
+        call: u64,
+        partitions: Vec<FetchedPartition<BufSlice>>,
+    ) {
+        if let Some(call) = self.follower_fetches.remove(call) {
+            self.respond(cx, call, gather::fetch_response(partitions));
+        }
+    }
+
+    /// Works until the shard is needed; `None` when nothing is left to do.
+    pub(crate) fn next_action(&mut self, cx: &mut Context<'_>) -> Option<Action> {
+        loop {
+            if let Some(action) = self.actions.pop_front() {
+                return Some(action);
+            }
+            match self.router.next_output() {
+                Some(router::Output::Action(action)) => return Some(action),
+                Some(router::Output::Completed(reply_to, result)) => self.complete(cx, reply_to, result),
+                None => {
+                    let has_admin_room = self.is_stopping || self.router.has_admin_room();
+                    match self
+                        .kafka
+                        .next_output(has_admin_room, |conn| self.listener.peer(conn).is_some())
+                    {
+                        Some(output) => self.on_kafka_output(cx, output),
+                        None => {
+                            let incoming = self.listener.next_frame()?;
+                            self.on_frame(cx, incoming);
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    fn on_kafka_output(&mut self, cx: &mut Context<'_>, output: kafka::Output) {
+        match output {
+            kafka::Output::Submit(operation, reply_to) => self.submit(cx, operation, reply_to),
+            kafka::Output::Respond(conn, seq, frame) => {
+                self.listener.answer(cx.now, conn, seq, frame, &mut cx.out.net);
+            }
+            kafka::Output::Close(conn) => self.listener.close(conn, false, &mut cx.out.net),
+        }
+    }
+
+    fn on_frame(&mut self, cx: &mut Context<'_>, incoming: Incoming) {
+        let Incoming {
+            conn, seq, protocol, ..
+        } = incoming;
+        let error = match protocol {
+            Protocol::Kafka => match self.kafka.on_frame(cx, &incoming) {
+                Ok(memory) => {
+                    self.stats.kafka_requests.add(1);
+                    return self.listener.charge(conn, seq, memory);
+                }
+                Err(error) => error.to_string(),
+            },
+            Protocol::Native => match Frame::open(incoming.frame, self.limits.max_request_bytes) {
+                Ok(frame) => {
+                    // An unknown API is refused as a Hello; the client finds it by its correlation.
+                    let api = Api::from_number(frame.header.api).unwrap_or(Api::Hello);
+                    let call = NativeCall {
+                        conn,
+                        seq,
+                        api,
+                        correlation: frame.header.correlation,
+                    };
+                    return self.on_native_frame(cx, call, &frame, incoming.greeted);
+                }
+                Err(error) => error.to_string(),
+            },
+        };
+        tracing::debug!(%conn, error, "closing a connection: malformed or unsupported request");
+        self.stats.malformed.add(1);
+        self.listener
+            .close(conn, protocol == Protocol::Native, &mut cx.out.net);
+    }
+
+    fn on_native_frame(
+        &mut self,
+        cx: &mut Context<'_>,
+        call: NativeCall,
+        frame: &Frame<BufSlice>,
+        greeted: bool,
+    ) {
+        let request = native::open_request(frame).inspect(|request| self.stats.request(request.api()));
+        let taken = request.and_then(|request| match (request, greeted) {
+            (Request::Hello(hello), false) => self.connections.hello(cx, &mut self.listener, call, hello),
+            (_, false) => Err(Refusal::of(WireError::HelloRequired)),
+            (_, true) if self.is_stopping => Err(Refusal::of(WireError::ShuttingDown)),
+            (request, true) => self.on_native_request(cx, call, request),
+        });
+        if let Err(refusal) = taken {
+            self.respond(cx, call, Response::Refused(refusal));
+            if !greeted {
+                self.listener.close(call.conn, false, &mut cx.out.net);
+            }
+        }
+    }
+
+    fn on_native_request(
+        &mut self,
+        cx: &mut Context<'_>,
+        call: NativeCall,
+        request: Request<BufSlice>,
+    ) -> Result<(), Refusal> {
+        let NativeCall { conn, seq, .. } = call;
+        match native::dispatch(cx.metadata, self.connections.broker(conn), request)? {
+            Dispatch::Respond(response) => self.respond(cx, call, response),
+            Dispatch::Submit(Operation::Produce(request)) if request.acks == Acks::None => {
+                self.submit(
+                    cx,
+                    Operation::Produce(request),
+                    ReplyTo::Unacknowledged {
+                        conn,
+                        seq,
+                        refused: None,
+                    },
+                );
+            }
+            Dispatch::Submit(operation) => self.submit(cx, operation, ReplyTo::Native(call)),
+            Dispatch::FollowerFetch(peer, mut request) => {
+                self.limit_fetch(Some(conn), &mut request);
+                let call = self.follower_fetches.insert(call);
+                self.actions
+                    .push_back(Action::FollowerFetch { peer, call, request });
+            }
+            Dispatch::FollowerAck(peer, acks) => {
+                self.listener.skip(cx.now, conn, seq, &mut cx.out.net);
+                self.actions.push_back(Action::FollowerAck(peer, acks));
+            }
+        }
+        Ok(())
+    }
+
+    /// Free memory is shared with others: one fetch takes a quarter at most.
+    fn limit_bytes(&self, wanted: u32) -> u32 {
+        let room = (self.listener.free_bytes() / 4).max(1);
+        (wanted as usize).min(self.limits.max_fetch_bytes).min(room) as u32
+    }
+
+    fn limit_fetch(&self, conn: Option<ConnId>, request: &mut FetchRequest) {
+        let is_draining = conn.is_some_and(|conn| self.listener.is_draining(conn));
+        let max_wait_ms = if is_draining {
+            0
+        } else {
+            self.limits.max_fetch_wait_ms
+        };
+        request.max_wait_ms = u64::from(request.max_wait_ms).min(max_wait_ms) as u32;
+        request.max_bytes = self.limit_bytes(request.max_bytes);
+    }
+
+    /// Every operation of a client passes here.
+    fn submit(&mut self, cx: &mut Context<'_>, mut operation: Operation, reply_to: ReplyTo) {
+        match self.admit(&mut operation, reply_to) {
+            Ok(()) => self.router.submit(cx, operation, reply_to),
+            Err(refusal) => self.complete(cx, reply_to, OperationResult::Common(Response::Refused(refusal))),
+        }
+    }
+
+    fn admit(&self, operation: &mut Operation, reply_to: ReplyTo) -> Result<(), Refusal> {
+        match operation {
+            // On these errors clients look for another broker.
+            Operation::Admin(_) if self.is_stopping => return Err(Refusal::of(WireError::NotController)),
+            _ if self.is_stopping => return Err(Refusal::of(WireError::ShuttingDown)),
+            Operation::Fetch(request) => self.limit_fetch(reply_to.conn(), request),
+            Operation::Lend(part) => part.max_bytes = self.limit_bytes(part.max_bytes),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn complete(&mut self, cx: &mut Context<'_>, reply_to: ReplyTo, result: OperationResult) {
+        match reply_to {
+            ReplyTo::Native(call) => {
+                let mut response = result.into_common();
+                native::name_leaders(cx.metadata, &mut response);
+                self.respond(cx, call, response);
+            }
+            ReplyTo::Kafka { request, part, .. } => {
+                match &result {
+                    OperationResult::Common(response) => self.count_errors(response),
+                }
+                self.kafka.complete(cx, request, part, result);
+            }
+            ReplyTo::Unacknowledged { conn, seq, refused } => {
+                self.listener.skip(cx.now, conn, seq, &mut cx.out.net);
+                if let Some(error) = gather::errors(&result.into_common()).first().copied().or(refused) {
+                    self.stats.error(error);
+                    self.listener.close(conn, false, &mut cx.out.net);
+                }
+            }
+        }
+    }
+
+    fn respond(&mut self, cx: &mut Context<'_>, call: NativeCall, response: Response<BufSlice>) {
+        self.count_errors(&response);
+        let frame = response.encode(call.api, call.correlation).into_pieces();
+        self.listener
+            .answer(cx.now, call.conn, call.seq, frame, &mut cx.out.net);
+    }
+
+    fn count_errors(&self, response: &Response<BufSlice>) {
+        gather::errors(response)
+            .into_iter()
+            .for_each(|error| self.stats.error(error));
+    }
+}

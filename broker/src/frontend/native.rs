@@ -1,0 +1,238 @@
+//! What a native request asks for, and the responses that need only metadata.
+
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::types::{LeaderEpoch, PartitionId};
+
+use super::operation::Operation;
+use crate::error::WireError;
+use crate::metadata::cache::{MetadataCache, NodeInfo};
+use crate::metadata::catalog::Topic;
+use crate::native::{
+    Ack, BrokerInfo, FLAG_ANSWER, FetchPartition, FetchRequest, Frame, FrameError, Isolation, LeaderNow,
+    MetadataAnswer, MetadataRequest, NodeId, PartitionInfo, Refusal, Request, Response, Scope, Setting,
+    TopicInfo,
+};
+use crate::replica::leader::Asker as Replica;
+
+const NOT_A_BROKER: &str = "only the node that said Hello on this connection fetches as a replica";
+const JOINING: &str = "this broker has only just started and joins its cluster; retry, or ask another one";
+const NOT_FOR_REPAIR: &str = "a fetch for repair is a broker's, and names one partition";
+
+pub(super) enum Dispatch {
+    Respond(Response<BufSlice>),
+    Submit(Operation),
+    FollowerFetch(Replica, FetchRequest),
+    FollowerAck(Replica, Vec<Ack>),
+}
+
+/// A request after Hello; `peer` is the broker that sent it, if one did.
+pub(super) fn dispatch(
+    cache: &MetadataCache,
+    peer: Option<Replica>,
+    request: Request<BufSlice>,
+) -> Result<Dispatch, Refusal> {
+    Ok(Dispatch::Submit(match request {
+        Request::Hello(_) => return Err(invalid("this connection has already sent Hello")),
+        Request::Metadata(_) | Request::ListTopics | Request::DescribeTopic(_) if cache.is_joining() => {
+            return Err(Refusal::because(WireError::LeaderNotAvailable, JOINING));
+        }
+        Request::Metadata(request) => {
+            return Ok(Dispatch::Respond(Response::Metadata(metadata(cache, &request))));
+        }
+        Request::Fetch(request) => return fetch(peer, request),
+        Request::FetchAck(acks) => {
+            let peer = peer.filter(|peer| peer.node == acks.replica.0 && peer.generation == acks.generation);
+            return Ok(Dispatch::FollowerAck(
+                peer.ok_or_else(|| invalid(NOT_A_BROKER))?,
+                acks.partitions,
+            ));
+        }
+        Request::Session(_) => return Err(Refusal::of(WireError::NotController)),
+        Request::Produce(request) => Operation::Produce(request),
+        Request::EpochEnd(items) => Operation::EpochEnd(items),
+        Request::ListOffsets(items) => Operation::ListOffsets(items),
+        Request::Inspect(request) => Operation::Inspect(request),
+        Request::Repair(items) => Operation::Repair(items),
+        Request::DeleteRecords(items) => Operation::DeleteRecords(items, 0),
+        Request::DescribeProducers(items) => Operation::DescribeProducers(items),
+        Request::InitProducer => Operation::InitProducer,
+        admin => Operation::Admin(Box::new(admin)),
+    }))
+}
+
+fn fetch(peer: Option<Replica>, mut request: FetchRequest) -> Result<Dispatch, Refusal> {
+    if request.replica.map(|node| node.0) != peer.map(|peer| peer.node) {
+        return Err(invalid(NOT_A_BROKER));
+    }
+    match (request.isolation, peer) {
+        (Isolation::Repair, Some(_)) if request.partitions.len() == 1 => {
+            let part = request.partitions.remove(0);
+            let max_bytes = part.max_bytes.min(request.max_bytes);
+            Ok(Dispatch::Submit(Operation::Lend(FetchPartition {
+                max_bytes,
+                ..part
+            })))
+        }
+        (Isolation::Repair, _) => Err(invalid(NOT_FOR_REPAIR)),
+        (_, Some(peer)) => Ok(Dispatch::FollowerFetch(peer, request)),
+        (_, None) => Ok(Dispatch::Submit(Operation::Fetch(request))),
+    }
+}
+
+fn invalid(message: &str) -> Refusal {
+    Refusal::because(WireError::InvalidRequest, message)
+}
+
+fn metadata(cache: &MetadataCache, request: &MetadataRequest) -> MetadataAnswer {
+    let topics = match request.scope {
+        Scope::All => {
+            let mut topics: Vec<&Topic> = cache.topics().map(|topic| &**topic).collect();
+            topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+            topics.into_iter().map(|topic| topic_info(topic, cache)).collect()
+        }
+        Scope::Listed => {
+            let named = request.names.iter().map(|name| match cache.named(name) {
+                Some(topic) => topic_info(topic, cache),
+                None => TopicInfo {
+                    name: name.clone(),
+                    ..unknown(WireError::UnknownTopicOrPartition)
+                },
+            });
+            let identified = request.ids.iter().map(|id| match cache.topic(*id) {
+                Some(topic) => topic_info(topic, cache),
+                None => TopicInfo {
+                    id: *id,
+                    ..unknown(WireError::UnknownTopicId)
+                },
+            });
+            named.chain(identified).collect()
+        }
+    };
+    MetadataAnswer {
+        cluster: cache.node().cluster,
+        controller: Some(cache.controller()),
+        brokers: match cache.brokers().is_empty() {
+            true => vec![broker_info(cache.node())],
+            false => cache.brokers().values().cloned().collect(),
+        },
+        topics,
+    }
+}
+
+/// Tells a client who leads what this node does not: it need not ask, and the next request is on its way at once.
+pub(super) fn name_leaders(cache: &MetadataCache, response: &mut Response<BufSlice>) {
+    let leader = |(at, error): (PartitionId, Option<WireError>)| leader_now(cache, at, error?);
+    match response {
+        Response::Produce(answer) => {
+            let parts = answer.partitions.iter().map(|part| (part.partition, part.error));
+            answer.leaders = parts.filter_map(leader).collect();
+        }
+        Response::Fetch(answer) => {
+            let parts = answer.partitions.iter().map(|part| (part.partition, part.error));
+            answer.leaders = parts.filter_map(leader).collect();
+        }
+        _ => {}
+    }
+}
+
+/// Who leads a partition of which a client was refused with `error`, as far as this node knows that it is not as the client thinks.
+fn leader_now(cache: &MetadataCache, at: PartitionId, error: WireError) -> Option<LeaderNow> {
+    let may_be_own = match error {
+        WireError::FencedLeaderEpoch => true,
+        // A leader that may be deposed takes itself for one still.
+        WireError::NotLeaderOrFollower | WireError::UnknownTopicOrPartition => false,
+        _ => return None,
+    };
+    let record = cache.partition(at)?;
+    let broker = cache.brokers().get(&record.leader?)?;
+    (may_be_own || broker.node != cache.node().node).then(|| LeaderNow {
+        partition: at,
+        epoch: LeaderEpoch(record.leader_epoch),
+        partition_epoch: record.partition_epoch,
+        shard: at.shard(broker.shards.max(1)),
+        broker: broker.clone(),
+    })
+}
+
+pub(super) fn open_request(frame: &Frame<BufSlice>) -> Result<Request<BufSlice>, Refusal> {
+    if frame.header.flags & FLAG_ANSWER != 0 {
+        return Err(Refusal::because(
+            WireError::InvalidRequest,
+            "an answer where a request belongs",
+        ));
+    }
+    let api = frame
+        .header
+        .api()
+        .map_err(|error: FrameError| Refusal::because(WireError::UnsupportedVersion, error.to_string()))?;
+    Request::decode(api, frame)
+        .map_err(|error| Refusal::because(WireError::InvalidRequest, error.to_string()))
+}
+
+/// This node, as clients see it.
+pub(crate) fn broker_info(node: &NodeInfo) -> BrokerInfo {
+    BrokerInfo {
+        node: node.node,
+        generation: node.generation,
+        host: node.host.clone(),
+        port: node.port,
+        shards: node.shards,
+        kafka_host: node
+            .kafka
+            .as_ref()
+            .map_or_else(String::new, |kafka| kafka.host.clone()),
+        kafka_port: node.kafka.as_ref().map_or(0, |kafka| kafka.port),
+        rack: node.rack.clone(),
+    }
+}
+
+/// A topic's settings of its own, as the wire has them.
+fn own_settings(topic: &Topic) -> Vec<Setting> {
+    let setting = |(key, value): (&str, &str)| Setting {
+        key: key.to_owned(),
+        value: value.to_owned(),
+    };
+    topic.config.overrides().map(setting).collect()
+}
+
+/// A topic's partitions, as the wire has them.
+pub(crate) fn partition_infos(topic: &Topic, shards_of: impl Fn(Option<u32>) -> u16) -> Vec<PartitionInfo> {
+    let nodes = |ids: &[u32]| ids.iter().map(|id| NodeId(*id)).collect();
+    (0u32..)
+        .zip(&topic.partitions)
+        .map(|(index, state)| PartitionInfo {
+            error: state.leader.is_none().then_some(WireError::LeaderNotAvailable),
+            index,
+            leader: state.leader.map(NodeId),
+            leader_epoch: LeaderEpoch(state.leader_epoch),
+            partition_epoch: state.partition_epoch,
+            shard: PartitionId {
+                topic: topic.id,
+                index,
+            }
+            .shard(shards_of(state.leader)),
+            replicas: nodes(&state.replicas),
+            isr: nodes(&state.isr),
+        })
+        .collect()
+}
+
+fn topic_info(topic: &Topic, cache: &MetadataCache) -> TopicInfo {
+    TopicInfo {
+        error: None,
+        name: topic.name.clone(),
+        id: topic.id,
+        settings: own_settings(topic),
+        partitions: partition_infos(topic, |leader| cache.shards_of(leader)),
+    }
+}
+
+fn unknown(error: WireError) -> TopicInfo {
+    TopicInfo {
+        error: Some(error),
+        name: String::new(),
+        id: ringfence_engine::types::TopicId::default(),
+        settings: Vec::new(),
+        partitions: Vec::new(),
+    }
+}

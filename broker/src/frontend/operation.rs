@@ -1,0 +1,85 @@
+//! What both protocols ask of the broker, without an API number or an encoding.
+
+use ringfence_engine::io::ConnId;
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::types::PartitionId;
+
+use crate::error::WireError;
+use crate::listener::Seq;
+use crate::native::{
+    Api, EpochQuestion, FetchPartition, FetchRequest, InspectRequest, OffsetQuestion, ProduceRequest,
+    RecordsCut, Refusal, RepairOrder, Request, Response,
+};
+
+#[derive(Debug)]
+pub(crate) enum Operation {
+    Produce(ProduceRequest<BufSlice>),
+    /// A consumer's.
+    Fetch(FetchRequest),
+    /// A replica's fetch of records that it has damaged.
+    Lend(FetchPartition),
+    EpochEnd(Vec<EpochQuestion>),
+    ListOffsets(Vec<OffsetQuestion>),
+    Inspect(InspectRequest),
+    Repair(Vec<RepairOrder>),
+    /// With a timeout in milliseconds; 0 is the default.
+    DeleteRecords(Vec<RecordsCut>, u32),
+    DescribeProducers(Vec<PartitionId>),
+    InitProducer,
+    /// Served by the control thread.
+    Admin(Box<Request<BufSlice>>),
+}
+
+#[derive(Debug)]
+pub(crate) enum OperationResult {
+    /// Of the operations that both protocols have.
+    Common(Response<BufSlice>),
+}
+
+impl OperationResult {
+    pub(super) fn refused(error: WireError) -> OperationResult {
+        OperationResult::Common(Response::Refused(Refusal::of(error)))
+    }
+
+    pub(super) fn into_common(self) -> Response<BufSlice> {
+        match self {
+            OperationResult::Common(response) => response,
+        }
+    }
+}
+
+/// A native request that awaits its response.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct NativeCall {
+    pub(super) conn: ConnId,
+    pub(super) seq: Seq,
+    pub(super) api: Api,
+    pub(super) correlation: u64,
+}
+
+/// Who gets the result of an operation.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum ReplyTo {
+    Native(NativeCall),
+    /// A part of a Kafka request.
+    Kafka {
+        conn: ConnId,
+        request: u64,
+        part: u32,
+    },
+    /// `acks=0`: there is no response. An error closes the connection, which is all that its producer can notice.
+    Unacknowledged {
+        conn: ConnId,
+        seq: Seq,
+        refused: Option<WireError>,
+    },
+}
+
+impl ReplyTo {
+    pub(super) fn conn(&self) -> Option<ConnId> {
+        match *self {
+            ReplyTo::Native(call) => Some(call.conn),
+            ReplyTo::Kafka { conn, .. } | ReplyTo::Unacknowledged { conn, .. } => Some(conn),
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! What a shard knows about its node, the cluster's brokers and its topics.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use ringfence_engine::types::{PartitionId, TopicId};
+
+use super::catalog::Topic;
+use super::records::PartitionRecord;
+use crate::config::HostPort;
+use crate::native::{BrokerInfo, ClusterId, NodeId};
+use crate::space::DiskSpace;
+use crate::table::Map;
+
+/// What a shard knows about its node.
+#[derive(Debug, Clone, Default)]
+pub struct NodeInfo {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// The node.
+    pub node: NodeId,
+    /// Its boot generation.
+    pub generation: u64,
+    /// Host that clients dial.
+    pub host: String,
+    /// Native port that clients dial.
+    pub port: u16,
+    /// Shards of the node.
+    pub shards: u16,
+    /// Where Kafka clients dial, when the node serves them.
+    pub kafka: Option<HostPort>,
+    /// Where the node stands; may be empty.
+    pub rack: String,
+    /// Whether a topic that a Kafka client asks for is made when it is missing.
+    pub creates_topics: bool,
+    /// The data directory, as people know it.
+    pub data_dir: String,
+    /// How much space it has.
+    pub space: Arc<DiskSpace>,
+    /// What was set for the node.
+    pub settings: Arc<BTreeMap<String, String>>,
+}
+
+#[derive(Debug)]
+pub(crate) struct MetadataCache {
+    node: NodeInfo,
+    by_id: Map<TopicId, Arc<Topic>>,
+    by_name: Map<String, TopicId>,
+    brokers: BTreeMap<u32, BrokerInfo>,
+    controller: NodeId,
+    is_clustered: bool,
+    /// Bytes of names that were looked up: what a request may not multiply.
+    #[cfg(test)]
+    pub(crate) looked_up: std::cell::Cell<usize>,
+    throttle: u64,
+}
+
+impl MetadataCache {
+    pub(crate) fn new(node: NodeInfo) -> MetadataCache {
+        MetadataCache {
+            controller: node.node,
+            node,
+            by_id: Map::default(),
+            by_name: Map::default(),
+            brokers: BTreeMap::new(),
+            is_clustered: false,
+            #[cfg(test)]
+            looked_up: std::cell::Cell::default(),
+            throttle: 0,
+        }
+    }
+
+    pub(crate) fn node(&self) -> &NodeInfo {
+        &self.node
+    }
+
+    pub(crate) fn topic(&self, id: TopicId) -> Option<&Arc<Topic>> {
+        self.by_id.get(&id)
+    }
+
+    pub(crate) fn named(&self, name: &str) -> Option<&Arc<Topic>> {
+        #[cfg(test)]
+        self.looked_up.set(self.looked_up.get() + name.len());
+        self.by_id.get(self.by_name.get(name)?)
+    }
+
+    pub(crate) fn topics(&self) -> impl Iterator<Item = &Arc<Topic>> {
+        self.by_id.values()
+    }
+
+    pub(crate) fn partition(&self, at: PartitionId) -> Option<&PartitionRecord> {
+        self.topic(at.topic)?.partitions.get(at.index as usize)
+    }
+
+    /// Of each partition the newest record stays, whatever came late.
+    pub(crate) fn put_topic(&mut self, mut topic: Arc<Topic>) {
+        let version = |record: &PartitionRecord| (record.leader_epoch, record.partition_epoch);
+        let known = self
+            .by_id
+            .get(&topic.id)
+            .map_or(&[][..], |known| &known.partitions);
+        for (index, old) in known.iter().enumerate().take(topic.partitions.len()) {
+            if version(old) > version(&topic.partitions[index]) {
+                Arc::make_mut(&mut topic).partitions[index] = old.clone();
+            }
+        }
+        self.by_name.insert(topic.name.clone(), topic.id);
+        self.by_id.insert(topic.id, topic);
+    }
+
+    pub(crate) fn remove_topic(&mut self, id: TopicId) {
+        if let Some(topic) = self.by_id.remove(&id)
+            && self.by_name.get(&topic.name) == Some(&id)
+        {
+            self.by_name.remove(&topic.name);
+        }
+    }
+
+    /// The live brokers by node; none on a single node.
+    pub(crate) fn brokers(&self) -> &BTreeMap<u32, BrokerInfo> {
+        &self.brokers
+    }
+
+    pub(crate) fn set_brokers(&mut self, brokers: BTreeMap<u32, BrokerInfo>) {
+        self.brokers = brokers;
+    }
+
+    /// The number of shards of a partition's leader; this node's when that is unknown.
+    pub(crate) fn shards_of(&self, leader: Option<u32>) -> u16 {
+        let broker = leader.and_then(|leader| self.brokers.get(&leader));
+        broker.map_or(self.node.shards, |broker| broker.shards)
+    }
+
+    pub(crate) fn controller(&self) -> NodeId {
+        self.controller
+    }
+
+    pub(crate) fn set_controller(&mut self, controller: NodeId) {
+        self.controller = controller;
+    }
+
+    /// The cluster-wide replication throttle in bytes per second; 0 leaves it to each broker.
+    pub(crate) fn throttle(&self) -> u64 {
+        self.throttle
+    }
+
+    pub(crate) fn set_throttle(&mut self, rate: u64) {
+        self.throttle = rate;
+    }
+
+    pub(crate) fn set_clustered(&mut self) {
+        self.is_clustered = true;
+    }
+
+    /// Whether the node belongs to a cluster and has not heard of its topics: it must not say that there are none.
+    pub(crate) fn is_joining(&self) -> bool {
+        self.is_clustered && self.brokers.is_empty()
+    }
+}
