@@ -121,6 +121,16 @@ pub enum Mutant {
     DamagedStaysEligible,
     /// Each broker applies its own topic defaults.
     BrokersKeepOwnDefaults,
+    /// The group coordinator responds before its records are committed.
+    GroupRespondsBeforeCommit,
+    /// A new group coordinator loads only up to the high watermark that it knows.
+    GroupLoadStopsAtWatermark,
+    /// The offsets log is trimmed to the end of its snapshot, not its start.
+    GroupTrimsSnapshot,
+    /// A classic group's generations are not stored.
+    GroupForgetsGeneration,
+    /// A KIP-848 member gets a partition that another one has not released.
+    GroupAssignsUnreleased,
 }
 
 #[cfg(feature = "canary")]

@@ -257,6 +257,8 @@ figures! {
     Counter faults_fired "Disk operations hit by an injected fault.";
     // New metrics go below: another public field would break programs that construct `ShardStats`.
     @private
+    Gauge groups "Consumer groups that this broker coordinates.";
+    Counter group_errors "Group requests that the coordinator refused, rebalances in progress included.";
     Counter connections_drained "Connections whose peer closed them while requests were still to be processed.";
 }
 

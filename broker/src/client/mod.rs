@@ -15,6 +15,7 @@ mod bytes;
 mod connection;
 mod consumer;
 mod error;
+pub(crate) mod groups;
 mod look;
 mod lookups;
 mod partitioner;

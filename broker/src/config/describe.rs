@@ -103,6 +103,21 @@ const BROKER_KEYS: &[(&str, ValueType, Option<&str>)] = &[
     ("log.scrub.interval.ms", Long, Some("86400000")),
     ("file.delete.delay.ms", Long, Some("60000")),
     ("leader.epoch.checkpoint.max.entries", Int, Some("100")),
+    ("group.min.session.timeout.ms", Int, Some("6000")),
+    ("group.max.session.timeout.ms", Int, Some("1800000")),
+    ("group.initial.rebalance.delay.ms", Int, Some("3000")),
+    ("group.consumer.session.timeout.ms", Int, Some("45000")),
+    ("group.consumer.heartbeat.interval.ms", Int, Some("5000")),
+    ("group.lag.interval.ms", Int, Some("10000")),
+    ("group.max.size", Int, Some("10000")),
+    ("offset.metadata.max.bytes", Int, Some("4096")),
+    ("offsets.partition.max.groups", Int, Some("10000")),
+    ("offsets.retention.minutes", Int, Some("10080")),
+    ("offsets.retention.check.interval.ms", Long, Some("600000")),
+    ("offsets.commit.timeout.ms", Int, Some("5000")),
+    ("offsets.snapshot.min.bytes", Int, Some("1048576")),
+    ("offsets.topic.replication.factor", Int, Some("0")),
+    ("max.incremental.fetch.session.partitions", Int, Some("500000")),
     ("max.connections", Int, Some("10000")),
     ("socket.request.max.bytes", Int, Some("104857600")),
     ("connections.max.idle.ms", Long, Some("600000")),
@@ -145,6 +160,15 @@ const INHERITED: &[(&str, &[&str])] = &[
 fn broker_key(name: &str) -> (ValueType, Option<&'static str>) {
     let row = BROKER_KEYS.iter().find(|row| row.0 == name);
     row.map_or((Text, None), |row| (row.1, row.2))
+}
+
+/// The value of a numeric broker setting that has a constant default.
+pub(crate) fn number_or_default(given: &BTreeMap<String, String>, key: &str) -> u64 {
+    let values = [given.get(key).map(String::as_str), broker_key(key).1];
+    let number = values
+        .into_iter()
+        .find_map(|value| super::keys::number(value?, 0, u64::MAX).ok());
+    number.expect("the table has a default for the key")
 }
 
 impl Key {

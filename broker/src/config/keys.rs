@@ -129,6 +129,36 @@ keys! {
         |d, v| put(&mut d.config.delete_delay_ms, number(v, 0, i64::MAX as u64)?);
     "leader.epoch.checkpoint.max.entries", "Leader epochs kept per partition in memory.",
         |d, v| put(&mut d.config.epoch_entries, number(v, 2, 10_000)? as usize);
+    "group.min.session.timeout.ms", "Shortest session timeout that a member of a classic group may choose.",
+        |_, v| number(v, 1, i32::MAX as u64).map(drop);
+    "group.max.session.timeout.ms", "Longest session timeout that a member of a classic group may choose.",
+        |_, v| number(v, 1, i32::MAX as u64).map(drop);
+    "group.initial.rebalance.delay.ms", "How long an empty classic group waits for more members before its first rebalance.",
+        |_, v| number(v, 0, i32::MAX as u64).map(drop);
+    "group.consumer.session.timeout.ms", "Session timeout of members with group.protocol=consumer.",
+        |_, v| number(v, 1, i32::MAX as u64).map(drop);
+    "group.consumer.heartbeat.interval.ms", "Heartbeat interval of members with group.protocol=consumer.",
+        |_, v| number(v, 1, i32::MAX as u64).map(drop);
+    "group.lag.interval.ms", "How often the lag of groups is measured for /metrics; 0 turns it off.",
+        |_, v| number(v, 0, i32::MAX as u64).map(drop);
+    "group.max.size", "Most members of one group; more are refused.",
+        |_, v| number(v, 1, i32::MAX as u64).map(drop);
+    "offset.metadata.max.bytes", "Largest metadata of a committed offset.",
+        |_, v| number(v, 0, i32::MAX as u64).map(drop);
+    "offsets.partition.max.groups", "Most groups in each of the 50 partitions of __consumer_offsets; new groups beyond it are refused.",
+        |_, v| number(v, 1, i32::MAX as u64).map(drop);
+    "offsets.retention.minutes", "How long offsets are kept once no member of their group subscribes to their topic.",
+        |_, v| number(v, 1, i32::MAX as u64).map(drop);
+    "offsets.retention.check.interval.ms", "How often expired offsets and empty groups are removed.",
+        |_, v| number(v, 1, i32::MAX as u64).map(drop);
+    "offsets.commit.timeout.ms", "How long a commit may wait for replication before it fails with a retriable error.",
+        |_, v| number(v, 1, i32::MAX as u64).map(drop);
+    "offsets.snapshot.min.bytes", "A partition of __consumer_offsets is rewritten when it exceeds this and four times its live records.",
+        |_, v| number(v, 1, i32::MAX as u64).map(drop);
+    "offsets.topic.replication.factor", "Replicas of __consumer_offsets when it is created; 0 is three, or as many as there are brokers.",
+        |_, v| number(v, 0, 100).map(drop);
+    "max.incremental.fetch.session.partitions", "Most partitions in the fetch sessions of one shard; beyond it consumers get full fetches.",
+        |_, v| number(v, 0, i32::MAX as u64).map(drop);
     "max.connections", "Maximum connections to this broker; Kafka clients may use 7/8 of them.",
         |d, v| put(&mut d.config.limits.max_connections, number(v, 1, 10_000_000)? as usize);
     "socket.request.max.bytes", "Maximum size of a request.",

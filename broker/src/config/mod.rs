@@ -19,6 +19,7 @@ use thiserror::Error;
 
 use crate::metadata::etcd::{EtcdConfig, EtcdTls, EtcdUser};
 
+pub(crate) use describe::number_or_default;
 pub use keys::{KEYS, Key};
 pub use topic::{Durability, TopicConfig, TopicConfigError, TopicNameError, TopicSettings, check_topic_name};
 

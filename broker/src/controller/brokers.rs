@@ -9,6 +9,7 @@ use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId};
 
 use crate::canary::Mutant;
 use crate::error::WireError;
+use crate::features::FeatureLevel;
 use crate::metadata::Version;
 use crate::metadata::records::BrokerRecord;
 use crate::native::{BrokerInfo, DiskId, NodeId, SessionRequest};
@@ -151,6 +152,13 @@ pub(super) struct Brokers {
 }
 
 impl Brokers {
+    /// A registered broker, live or not, that lacks a feature level.
+    pub(super) fn first_below(&self, level: FeatureLevel) -> Option<u32> {
+        let mut all = self.all.iter();
+        all.find(|(_, broker)| FeatureLevel::of(broker.life) < level)
+            .map(|(node, _)| *node)
+    }
+
     /// Takes a broker from its record.
     pub(super) fn know(&mut self, node: u32, record: BrokerRecord, version: Version) {
         let disk = u128::from_str_radix(&record.disk, 16).unwrap_or_default();

@@ -40,6 +40,7 @@ use ringfence_engine::types::{Now, PartitionId, TopicId};
 
 use crate::canary::{self, Canary};
 use crate::config::TopicSettings;
+use crate::features::FeatureLevel;
 use crate::metadata::catalog::{Topic, TopicLimits};
 use crate::metadata::records::{
     BROKERS, BrokerRecord, CHUNK, PARTITIONS, PartitionChunk, PartitionRecord, RESTORED, RestoredRecord,
@@ -518,6 +519,14 @@ impl Controller {
             let refusal = Refusal::of(crate::error::WireError::NotController);
             answer(call, Response::Refused(refusal), out);
             return;
+        }
+        let level = FeatureLevel::of(request.lives.last().copied().unwrap_or(0));
+        if level < FeatureLevel::GROUPS && self.names.contains_key(crate::group::topic::NAME) {
+            let message = format!(
+                "the cluster uses consumer groups, which the release on node {node} lacks; upgrade it"
+            );
+            let refusal = Refusal::because(crate::error::WireError::UnsupportedVersion, message);
+            return answer(call, Response::Refused(refusal), out);
         }
         self.figures.returned_brokers += u64::from(self.brokers.is_gone(&request));
         match self.brokers.hear(now, self.session_ns(), &request) {

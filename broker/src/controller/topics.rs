@@ -16,8 +16,10 @@ use super::placement::place;
 use super::unclean::Among;
 use super::writes::{Parcel, Waiter, Write, chunk_bytes};
 use super::{ChunkId, Controller, Held, Outbox, answer, chunk_of};
-use crate::config::{TopicConfig, check_topic_name};
+use crate::config::TopicConfig;
 use crate::error::WireError;
+use crate::features::FeatureLevel;
+use crate::group::topic::{NAME as OFFSETS_TOPIC, check_stored_name};
 use crate::metadata::assignment::{check_added, check_brokers, of_new};
 use crate::metadata::catalog::{Topic, TopicError, authorize_deletion, check_replicas};
 use crate::metadata::records::{
@@ -203,9 +205,17 @@ impl Controller {
         out: &mut Outbox,
     ) -> Result<Outcome> {
         let refused = |error: TopicError| refuse(&error);
-        check_topic_name(&request.name).map_err(|error| refused(error.into()))?;
+        check_stored_name(&request.name).map_err(|error| refused(error.into()))?;
         if self.names.contains_key(&request.name) {
             return Err(refused(TopicError::Exists(request.name.clone())));
+        }
+        if request.name == OFFSETS_TOPIC
+            && let Some(node) = self.brokers.first_below(FeatureLevel::GROUPS)
+        {
+            let message = format!(
+                "broker {node} runs a release without consumer groups; upgrade it, or remove it with `ringfence cluster forget`"
+            );
+            return Err(Refusal::because(WireError::InvalidTopic, message));
         }
         let homes = self.homes();
         let chosen = of_new(request, &nodes(&homes)).map_err(refused)?;
@@ -256,7 +266,7 @@ impl Controller {
             count => count,
         };
         let factor = match (request.replication_factor, self.settings.replication_factor) {
-            (0, 0) => self.size().clamp(1, USUAL_REPLICAS),
+            (0, usual) if usual == 0 || request.name == OFFSETS_TOPIC => self.size().clamp(1, USUAL_REPLICAS),
             (0, usual) => usual,
             (asked, _) => asked,
         };

@@ -8,6 +8,7 @@ pub(crate) mod fetch_plan;
 mod gather;
 mod kafka;
 pub(crate) mod native;
+mod offsets_topic;
 mod operation;
 mod router;
 #[cfg(test)]
@@ -19,12 +20,15 @@ use std::sync::Arc;
 
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::{ConnId, NetEvent};
+use ringfence_engine::types::PartitionId;
 use ringfence_engine::types::{Now, ShardId};
 
 use crate::config::Limits;
 use crate::error::WireError;
 use crate::event::{CallRef, Handover, Outbox, Work, WorkDone};
+use crate::group::{GroupResult, LogOperation, LogResult, Term};
 use crate::listener::{ConnectionQuota, Incoming, Listener, Protocol};
+use crate::message::Message;
 use crate::metadata::cache::{MetadataCache, NodeInfo};
 use crate::native::{Ack, Acks, Api, FetchRequest, FetchedPartition, Frame, Refusal, Request, Response};
 use crate::replica::leader::Asker as Replica;
@@ -61,6 +65,10 @@ pub(crate) enum Action {
     },
     FollowerAck(Replica, Vec<Ack>),
     FollowerGone(Replica),
+    /// To any shard, this one too.
+    Send(ShardId, Message),
+    /// The result of [`Frontend::submit_log`].
+    LogDone(Term, LogResult),
 }
 
 #[derive(Debug)]
@@ -83,7 +91,7 @@ impl Frontend {
             listener: Listener::new(limits.clone(), node.shards, Arc::clone(stats)),
             connections: Connections::new(id, limits, Arc::clone(stats)),
             router: Router::new(id, node.shards, limits.clone(), Arc::clone(stats)),
-            kafka: KafkaApis::new(limits),
+            kafka: KafkaApis::new(id, node, limits),
             follower_fetches: Table::default(),
             actions: VecDeque::new(),
             is_stopping: false,
@@ -139,10 +147,13 @@ impl Frontend {
 
     fn end_waits(&mut self, conn: Option<ConnId>, out: &mut Outbox) {
         self.router.hurry_fetches(conn, out);
+        self.router.abandon_rebalances(conn);
+        self.kafka.sessions().hurry(conn);
     }
 
     pub(crate) fn on_net(&mut self, cx: &mut Context<'_>, event: NetEvent<'_>) {
-        self.listener.note_fetches(self.router.parked());
+        self.listener
+            .note_fetches(self.router.parked() + self.kafka.sessions().parked());
         let (now, net) = (cx.now, &mut cx.out.net);
         match event {
             NetEvent::Accepted { conn, listener, peer } => {
@@ -167,6 +178,7 @@ impl Frontend {
             NetEvent::Closed { conn } => {
                 self.actions
                     .extend(self.connections.closed(conn).map(Action::FollowerGone));
+                self.kafka.sessions().close(conn);
                 if self.listener.closed(now, conn, net) {
                     self.end_waits(Some(conn), cx.out);
                 }
@@ -205,6 +217,24 @@ impl Frontend {
         }
     }
 
+    pub(crate) fn group_done(&mut self, call: u64, result: Box<GroupResult>) {
+        self.router.group_done(call, result);
+    }
+
+    /// Partitions that the fetch session of a connection watches have changed.
+    pub(crate) fn partitions_changed(&mut self, cx: &Context<'_>, conn: ConnId, partitions: &[PartitionId]) {
+        self.kafka.sessions().changed(cx, conn, partitions);
+    }
+
+    /// The coordinator's log takes the same path as a client's records.
+    pub(crate) fn submit_log(&mut self, cx: &mut Context<'_>, term: Term, operation: LogOperation) {
+        self.router.submit(
+            cx,
+            offsets_topic::operation(term, operation),
+            ReplyTo::Coordinator(term),
+        );
+    }
+
     /// Works until the shard is needed; `None` when nothing is left to do.
     pub(crate) fn next_action(&mut self, cx: &mut Context<'_>) -> Option<Action> {
         loop {
@@ -238,6 +268,8 @@ impl Frontend {
                 self.listener.answer(cx.now, conn, seq, frame, &mut cx.out.net);
             }
             kafka::Output::Close(conn) => self.listener.close(conn, false, &mut cx.out.net),
+            kafka::Output::Hurry(conn) => self.router.hurry_fetches(Some(conn), cx.out),
+            kafka::Output::Send(shard, message) => self.actions.push_back(Action::Send(shard, message)),
         }
     }
 
@@ -246,7 +278,7 @@ impl Frontend {
             conn, seq, protocol, ..
         } = incoming;
         let error = match protocol {
-            Protocol::Kafka => match self.kafka.on_frame(cx, &incoming) {
+            Protocol::Kafka => match self.kafka.on_frame(cx, &incoming, self.listener.peer(conn)) {
                 Ok(memory) => {
                     self.stats.kafka_requests.add(1);
                     return self.listener.charge(conn, seq, memory);
@@ -361,6 +393,7 @@ impl Frontend {
             // On these errors clients look for another broker.
             Operation::Admin(_) if self.is_stopping => return Err(Refusal::of(WireError::NotController)),
             _ if self.is_stopping => return Err(Refusal::of(WireError::ShuttingDown)),
+            Operation::Admin(request) => offsets_topic::admit(request)?,
             Operation::Fetch(request) => self.limit_fetch(reply_to.conn(), request),
             Operation::Lend(part) => part.max_bytes = self.limit_bytes(part.max_bytes),
             _ => {}
@@ -378,6 +411,9 @@ impl Frontend {
             ReplyTo::Kafka { request, part, .. } => {
                 match &result {
                     OperationResult::Common(response) => self.count_errors(response),
+                    OperationResult::Group(result) => {
+                        self.stats.private().group_errors.add(result.is_err().into());
+                    }
                 }
                 self.kafka.complete(cx, request, part, result);
             }
@@ -387,6 +423,16 @@ impl Frontend {
                     self.stats.error(error);
                     self.listener.close(conn, false, &mut cx.out.net);
                 }
+            }
+            ReplyTo::FetchSession(conn) => {
+                let response = result.into_common();
+                self.count_errors(&response);
+                self.kafka.sessions().fetched(cx, conn, response);
+            }
+            ReplyTo::Coordinator(term) => {
+                self.actions.extend(
+                    offsets_topic::result(result.into_common()).map(|result| Action::LogDone(term, result)),
+                );
             }
         }
     }

@@ -5,6 +5,7 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::PartitionId;
 
 use crate::error::WireError;
+use crate::group::{GroupCall, GroupError, GroupResult, Term};
 use crate::listener::Seq;
 use crate::native::{
     Api, EpochQuestion, FetchPartition, FetchRequest, InspectRequest, OffsetQuestion, ProduceRequest,
@@ -28,12 +29,16 @@ pub(crate) enum Operation {
     InitProducer,
     /// Served by the control thread.
     Admin(Box<Request<BufSlice>>),
+    /// With its replication factor.
+    CreateOffsetsTopic(u16),
+    Group(Box<GroupCall>),
 }
 
 #[derive(Debug)]
 pub(crate) enum OperationResult {
     /// Of the operations that both protocols have.
     Common(Response<BufSlice>),
+    Group(Box<GroupResult>),
 }
 
 impl OperationResult {
@@ -44,6 +49,15 @@ impl OperationResult {
     pub(super) fn into_common(self) -> Response<BufSlice> {
         match self {
             OperationResult::Common(response) => response,
+            OperationResult::Group(_) => Response::Refused(Refusal::of(WireError::UnknownServerError)),
+        }
+    }
+
+    pub(super) fn into_group(self) -> GroupResult {
+        match self {
+            OperationResult::Group(result) => *result,
+            // The shard is stopping.
+            OperationResult::Common(_) => Err(GroupError::NOT_COORDINATOR),
         }
     }
 }
@@ -73,6 +87,8 @@ pub(super) enum ReplyTo {
         seq: Seq,
         refused: Option<WireError>,
     },
+    FetchSession(ConnId),
+    Coordinator(Term),
 }
 
 impl ReplyTo {
@@ -80,6 +96,8 @@ impl ReplyTo {
         match *self {
             ReplyTo::Native(call) => Some(call.conn),
             ReplyTo::Kafka { conn, .. } | ReplyTo::Unacknowledged { conn, .. } => Some(conn),
+            ReplyTo::FetchSession(conn) => Some(conn),
+            ReplyTo::Coordinator(_) => None,
         }
     }
 }

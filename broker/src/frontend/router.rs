@@ -10,11 +10,14 @@ use ringfence_engine::types::{PartitionId, ShardId};
 
 use super::fetch_plan::{FetchLimits, FetchPlan, length};
 use super::gather::fetch_response;
+use super::offsets_topic;
 use super::operation::{Operation, OperationResult, ReplyTo};
 use super::{Action, Context};
 use crate::config::Limits;
 use crate::error::WireError;
 use crate::event::{CallRef, Mail, News, Outbox, Peer, Work, WorkDone, WorkKind, WorkResult};
+use crate::group::{self, GroupCall, GroupError, GroupRequest, GroupResult};
+use crate::message::Message;
 use crate::native::{
     Acks, FetchPartition, FetchRequest, InspectRequest, ProduceBatch, ProduceRequest, ProducerAssigned,
     RecordsCut, Request, Response,
@@ -200,6 +203,12 @@ impl Router {
             ),
             Operation::InitProducer => self.init_producer(key, cx.out),
             Operation::Admin(request) => self.call_control(key, request, cx.out),
+            Operation::CreateOffsetsTopic(factor) => self.call_control(
+                key,
+                Box::new(Request::CreateTopic(group::topic::creation(factor))),
+                cx.out,
+            ),
+            Operation::Group(call) => self.call_coordinator(key, reply_to, call),
         }
     }
 
@@ -297,9 +306,14 @@ impl Router {
         let Some(reply_to) = self.calls.get(key).map(|call| call.reply_to) else {
             return;
         };
+        let protected = offsets_topic::protected_from(cx.metadata, reply_to, &results);
         let mut shares: BTreeMap<ShardId, Vec<(u32, T)>> = BTreeMap::new();
         for (index, item) in (0u32..).zip(items) {
             let (partition, _) = weigh(&item);
+            if protected == Some(partition.topic) {
+                results.fail(index, partition, WireError::InvalidTopic);
+                continue;
+            }
             shares
                 .entry(partition.shard(self.shards))
                 .or_default()
@@ -463,6 +477,41 @@ impl Router {
             match *owner == self.id {
                 true => self.outputs.push_back(Output::Action(Action::Hurry(call))),
                 false => out.mail.push((Peer::Shard(*owner), Mail::Hurry(call))),
+            }
+        }
+    }
+
+    fn call_coordinator(&mut self, key: u64, reply_to: ReplyTo, call: Box<GroupCall>) {
+        if matches!(call.request, GroupRequest::Join(_) | GroupRequest::Sync(_)) {
+            self.parked.extend(reply_to.conn().map(|conn| (conn, key)));
+        }
+        let owner = call.partition.shard(self.shards);
+        let message = Message::Group(
+            CallRef {
+                home: self.id,
+                call: key,
+            },
+            call,
+        );
+        self.outputs
+            .push_back(Output::Action(Action::Send(owner, message)));
+    }
+
+    pub(super) fn group_done(&mut self, key: u64, result: Box<GroupResult>) {
+        self.complete(key, OperationResult::Group(result));
+    }
+
+    /// Stops waiting for the joins and syncs of a connection, or of all. Their members stay until their sessions expire.
+    pub(super) fn abandon_rebalances(&mut self, conn: Option<ConnId>) {
+        for key in self.parked_of(conn) {
+            if matches!(
+                self.calls.get(key),
+                Some(Call {
+                    state: CallState::Single,
+                    ..
+                })
+            ) {
+                self.group_done(key, Box::new(Err(GroupError::NOT_COORDINATOR)));
             }
         }
     }

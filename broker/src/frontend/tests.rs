@@ -76,4 +76,5 @@ fn assert_independent(path: &Path) {
 fn neither_shard_nor_store_is_imported() {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     assert_independent(&source.join("frontend"));
+    assert_independent(&source.join("group"));
 }

@@ -125,7 +125,7 @@ messages! {
         keys: Vec<String> [4..],
     }
 
-    /// Nobody, so far.
+    /// The coordinator of each key.
     struct FindCoordinatorResponse {
         throttle_ms: i32 [1..],
         error: i16 [..=3],

@@ -6,6 +6,8 @@
 //! The messages are written down here rather than taken from a library: the one there is reserves whatever a count on the wire says,
 //! which ends the process on four bytes, and copies records into every answer. It is the yardstick of the tests.
 
+pub(crate) mod extended;
+pub(crate) mod groups;
 mod header;
 pub mod metadata;
 pub mod offsets;
@@ -13,6 +15,7 @@ pub mod records;
 pub mod replicas;
 #[cfg(test)]
 pub(crate) mod tests;
+pub(crate) mod topic_partitions;
 pub mod topics;
 pub mod wire;
 
@@ -136,7 +139,7 @@ macro_rules! apis {
 
             /// What a client would ask.
             #[cfg(test)]
-            fn sample(api: Api, from: &mut tests::Source) -> Box<dyn Field> {
+            pub(crate) fn sample(api: Api, from: &mut tests::Source) -> Box<dyn Field> {
                 match api {
                     $(Api::$name => Box::new(<$request as tests::Sample>::sample(from)),)*
                 }
@@ -144,6 +147,7 @@ macro_rules! apis {
         }
     };
 }
+use apis;
 
 apis! {
     /// Appends record batches. Versions below 3 carry older formats of records, and are refused; without them old clients would not compress.
@@ -154,7 +158,7 @@ apis! {
     ListOffsets(ListOffsetsRequest) = 2, 1..=11, flexible 6;
     /// Brokers, topics, leaders.
     Metadata(MetadataRequest) = 3, 0..=13, flexible 9;
-    /// Nobody, until there are groups; without it old clients would not use LZ4.
+    /// The broker that coordinates a group.
     FindCoordinator(FindCoordinatorRequest) = 10, 0..=6, flexible 3;
     /// What is served.
     ApiVersions(ApiVersionsRequest) = 18, 0..=5, flexible 3;
@@ -230,11 +234,7 @@ pub enum OpenError {
 /// # Errors
 /// See [`OpenError`].
 pub fn open(frame: &BufSlice) -> Result<Opened, OpenError> {
-    let plain = Shape {
-        version: 0,
-        flexible: false,
-    };
-    let mut input = Reader::new(frame, LENGTH, plain);
+    let mut input = Reader::new(frame, LENGTH, Shape::PLAIN);
     let (key, version, correlation) = (
         i16::take(&mut input)?,
         i16::take(&mut input)?,
@@ -314,16 +314,15 @@ pub fn answer(header: &Header, body: &dyn Field) -> Vec<BufSlice> {
 /// What is served.
 #[must_use]
 pub fn versions() -> ApiVersionsResponse {
-    let spoken = |api: &Api| {
-        let (first, last) = api.versions();
-        ApiSpoken {
-            api: *api as i16,
-            first,
-            last,
-        }
-    };
+    let public = Api::ALL.iter().map(|api| (*api as i16, api.versions()));
+    let extended = extended::Api::ALL.iter().map(|api| (*api as i16, api.versions()));
+    let mut apis: Vec<_> = public
+        .chain(extended)
+        .map(|(api, (first, last))| ApiSpoken { api, first, last })
+        .collect();
+    apis.sort_unstable_by_key(|served| served.api);
     ApiVersionsResponse {
-        apis: Api::ALL.iter().map(spoken).collect(),
+        apis,
         ..ApiVersionsResponse::default()
     }
 }

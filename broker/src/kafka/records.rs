@@ -123,7 +123,7 @@ messages! {
         max_bytes: i32 [0..],
     }
 
-    /// What an incremental session does not want any more; there are no such sessions here.
+    /// What an incremental session does not want any more.
     struct TopicForgotten {
         name: String [..=12],
         id: TopicId [13..],

@@ -21,7 +21,7 @@ use super::topics::{
     AlterConfigsResponse, CreatePartitionsResponse, CreateTopicsResponse, DeleteTopicsResponse,
     DescribeConfigsResponse,
 };
-use super::wire::{MOST_ITEMS, Records, Writer};
+use super::wire::{Blob, MOST_ITEMS, Nullable, Records, Writer};
 use super::*;
 
 /// Reads bytes of a stranger, who must not get much more memory for them: an item of a list has a byte on the wire and a struct here.
@@ -178,6 +178,13 @@ samples! {
     TopicId: from => from.topic();
     String: from => from.text();
     Records: from => from.records();
+    Blob: from => Blob(from.text().into_bytes());
+}
+
+impl<T: Sample> Sample for Nullable<T> {
+    fn sample(from: &mut Source) -> Self {
+        Nullable(bool::sample(from).then(|| T::sample(from)))
+    }
 }
 
 impl<T: Sample> Sample for Vec<T> {
@@ -206,13 +213,17 @@ fn written(message: &dyn Field, shape: Shape) -> Vec<u8> {
 
 /// Ours is read by theirs, which writes the same bytes again; and we read them ourselves.
 fn compare<Ours: Field + Sample, Theirs: Encodable + Decodable + Message>(api: Api) {
-    let (first, last) = api.versions();
+    compare_versions::<Ours, Theirs>(api.versions(), |version| api.shape(version));
+}
+
+fn compare_versions<Ours: Field + Sample, Theirs: Encodable + Decodable + Message>(
+    (first, last): (i16, i16),
+    shape: impl Fn(i16) -> Shape,
+) {
+    let api = std::any::type_name::<Ours>();
     // The differential test checks the versions that are newer than the library.
-    for version in first..=last.min(Theirs::VERSIONS.max) {
-        if api == Api::Produce && version < 3 {
-            continue; // They know no older ones.
-        }
-        let shape = api.shape(version);
+    for version in first.max(Theirs::VERSIONS.min)..=last.min(Theirs::VERSIONS.max) {
+        let shape = shape(version);
         for seed in 0..20 {
             let bytes = written(&Ours::sample(&mut Source::new(seed)), shape);
             let mut read = Bytes::from(bytes.clone());
@@ -295,6 +306,52 @@ fn every_answer_has_kafkas_layout() {
     compare::<DescribeProducersResponse, theirs::DescribeProducersResponse>(Api::DescribeProducers);
 }
 
+#[test]
+fn group_messages_have_kafkas_layout() {
+    use extended::Api::*;
+    use groups::*;
+    use topic_partitions::*;
+    fn compare<Ours: Field + Sample, Theirs: Encodable + Decodable + Message>(api: extended::Api) {
+        compare_versions::<Ours, Theirs>(api.versions(), |version| api.shape(version));
+    }
+    compare::<OffsetCommitRequest, theirs::OffsetCommitRequest>(OffsetCommit);
+    compare::<OffsetCommitResponse, theirs::OffsetCommitResponse>(OffsetCommit);
+    compare::<OffsetFetchRequest, theirs::OffsetFetchRequest>(OffsetFetch);
+    compare::<OffsetFetchResponse, theirs::OffsetFetchResponse>(OffsetFetch);
+    compare::<JoinGroupRequest, theirs::JoinGroupRequest>(JoinGroup);
+    compare::<JoinGroupResponse, theirs::JoinGroupResponse>(JoinGroup);
+    compare::<HeartbeatRequest, theirs::HeartbeatRequest>(Heartbeat);
+    compare::<HeartbeatResponse, theirs::HeartbeatResponse>(Heartbeat);
+    compare::<LeaveGroupRequest, theirs::LeaveGroupRequest>(LeaveGroup);
+    compare::<LeaveGroupResponse, theirs::LeaveGroupResponse>(LeaveGroup);
+    compare::<SyncGroupRequest, theirs::SyncGroupRequest>(SyncGroup);
+    compare::<SyncGroupResponse, theirs::SyncGroupResponse>(SyncGroup);
+    compare::<DescribeGroupsRequest, theirs::DescribeGroupsRequest>(DescribeGroups);
+    compare::<DescribeGroupsResponse, theirs::DescribeGroupsResponse>(DescribeGroups);
+    compare::<ListGroupsRequest, theirs::ListGroupsRequest>(ListGroups);
+    compare::<ListGroupsResponse, theirs::ListGroupsResponse>(ListGroups);
+    compare::<DeleteGroupsRequest, theirs::DeleteGroupsRequest>(DeleteGroups);
+    compare::<DeleteGroupsResponse, theirs::DeleteGroupsResponse>(DeleteGroups);
+    compare::<OffsetDeleteRequest, theirs::OffsetDeleteRequest>(OffsetDelete);
+    compare::<OffsetDeleteResponse, theirs::OffsetDeleteResponse>(OffsetDelete);
+    compare::<ConsumerHeartbeatRequest, theirs::ConsumerGroupHeartbeatRequest>(ConsumerGroupHeartbeat);
+    compare::<ConsumerHeartbeatResponse, theirs::ConsumerGroupHeartbeatResponse>(ConsumerGroupHeartbeat);
+    compare::<ConsumerDescribeRequest, theirs::ConsumerGroupDescribeRequest>(ConsumerGroupDescribe);
+    compare::<ConsumerDescribeResponse, theirs::ConsumerGroupDescribeResponse>(ConsumerGroupDescribe);
+    compare::<DescribeTopicPartitionsRequest, theirs::DescribeTopicPartitionsRequest>(
+        DescribeTopicPartitions,
+    );
+    compare::<DescribeTopicPartitionsResponse, theirs::DescribeTopicPartitionsResponse>(
+        DescribeTopicPartitions,
+    );
+}
+
+pub(crate) fn extended_request(api: extended::Api, version: i16, from: &mut Source) -> Vec<u8> {
+    api.header(version)
+        .request(&*extended::Request::sample(api, from))[0]
+        .to_vec()
+}
+
 /// Every api in every version.
 fn spoken() -> impl Iterator<Item = (Api, i16)> {
     let versions = |api: &Api| {
@@ -371,8 +428,12 @@ proptest! {
         changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..6),
         cut in prop::option::of(any::<prop::sample::Index>()),
     ) {
-        for (api, version) in spoken() {
-            let mut bytes = asked(api, version, &mut Source::new(seed));
+        let public = spoken().map(|(api, version)| asked(api, version, &mut Source::new(seed)));
+        let extended = extended::Api::ALL.iter().flat_map(|api| {
+            let (first, last) = api.versions();
+            (first..=last).map(|version| extended_request(*api, version, &mut Source::new(seed)))
+        });
+        for mut bytes in public.chain(extended) {
             for (at, value) in &changes {
                 let at = at.index(bytes.len());
                 bytes[at] = *value;
@@ -381,9 +442,12 @@ proptest! {
                 bytes.truncate(LENGTH + cut.index(bytes.len() - LENGTH));
             }
             let frame = BufSlice::copy_of(&bytes);
-            let opened = read_frugally(bytes.len(), || open(&frame));
+            let opened = read_frugally(bytes.len(), || match open(&frame) {
+                Err(OpenError::Api(_)) => extended::open(&frame).map(|_| true),
+                opened => opened.map(|opened| matches!(opened, Opened::Request(..))),
+            });
             let whole = changes.is_empty() && cut.is_none();
-            prop_assert!(!whole || matches!(opened, Ok(Opened::Request(..))), "{api:?} {version}: {opened:?}");
+            prop_assert!(!whole || opened == Ok(true), "{bytes:?}: {opened:?}");
         }
     }
 }

@@ -40,10 +40,20 @@ pub struct Shape {
     pub flexible: bool,
 }
 
+impl Shape {
+    /// Version 0, not flexible.
+    pub(crate) const PLAIN: Shape = Shape {
+        version: 0,
+        flexible: false,
+    };
+}
+
 /// Takes values out of a message.
 #[derive(Debug)]
 pub struct Reader<'a> {
-    frame: &'a BufSlice,
+    frame: &'a [u8],
+    /// The same bytes, where records can refer to them.
+    shared: Option<&'a BufSlice>,
     at: usize,
     items: usize,
     /// See [`Shape`].
@@ -56,7 +66,18 @@ impl<'a> Reader<'a> {
     pub fn new(frame: &'a BufSlice, at: usize, shape: Shape) -> Reader<'a> {
         Reader {
             frame,
+            shared: Some(frame),
             at,
+            items: 0,
+            shape,
+        }
+    }
+
+    pub(crate) fn of_bytes(frame: &'a [u8], shape: Shape) -> Reader<'a> {
+        Reader {
+            frame,
+            shared: None,
+            at: 0,
             items: 0,
             shape,
         }
@@ -154,7 +175,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Hands the tagged fields out by number; `take` says whether it has read one.
-    pub(super) fn tagged(&mut self, mut take: impl FnMut(&mut Self, u32) -> Result<bool>) -> Result<()> {
+    pub(crate) fn tagged(&mut self, mut take: impl FnMut(&mut Self, u32) -> Result<bool>) -> Result<()> {
         for _ in 0..self.varint()? {
             let (tag, length) = (self.varint()?, self.varint()? as usize);
             if length > self.left() {
@@ -212,7 +233,7 @@ impl Writer {
     }
 
     /// Writes tagged fields that are there, by rising number.
-    pub(super) fn tagged(&mut self, fields: &[(u32, Option<&dyn Field>)]) {
+    pub(crate) fn tagged(&mut self, fields: &[(u32, Option<&dyn Field>)]) {
         let there = fields.iter().filter_map(|(tag, field)| Some((*tag, (*field)?)));
         self.varint(there.clone().count() as u32);
         for (tag, field) in there {
@@ -222,6 +243,11 @@ impl Writer {
             self.varint(value.bytes.len() as u32);
             self.put(&value.bytes);
         }
+    }
+
+    /// A message without records, and without a length in front.
+    pub(crate) fn into_bytes(self) -> Vec<u8> {
+        self.bytes
     }
 
     /// Everything in pieces, with the length of all in front of them.
@@ -366,6 +392,47 @@ impl<T: Field> Field for Vec<T> {
     }
 }
 
+/// Opaque bytes. They are copied, as a slice would keep its whole frame alive.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Blob(pub(crate) Vec<u8>);
+
+impl Blob {
+    /// Reads the message that the bytes begin with.
+    pub(crate) fn decode<T: Field>(&self) -> Result<T> {
+        T::take(&mut Reader::of_bytes(&self.0, Shape::PLAIN))
+    }
+}
+
+impl Field for Blob {
+    fn take(input: &mut Reader<'_>) -> Result<Blob> {
+        let length = input.length(|input| i32::take(input).map(i64::from))?;
+        Ok(Blob(input.bytes(length.unwrap_or(0))?.to_vec()))
+    }
+
+    fn put(&self, out: &mut Writer) {
+        out.length(Some(self.0.len()), |out, length| length.put(out));
+        out.put(&self.0);
+    }
+}
+
+/// A structure that may be null.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Nullable<T>(pub(crate) Option<T>);
+
+impl<T: Field> Field for Nullable<T> {
+    fn take(input: &mut Reader<'_>) -> Result<Nullable<T>> {
+        (i8::take(input)? >= 0)
+            .then(|| T::take(input))
+            .transpose()
+            .map(Nullable)
+    }
+
+    fn put(&self, out: &mut Writer) {
+        self.0.as_ref().map_or(-1i8, |_| 1).put(out);
+        self.0.iter().for_each(|value| value.put(out));
+    }
+}
+
 /// Record batches, as slices of where they are.
 #[derive(Debug, Clone, Default)]
 pub struct Records(pub Vec<BufSlice>);
@@ -389,7 +456,10 @@ impl Field for Records {
         let length = input.length(|input| i32::take(input).map(i64::from))?;
         let start = input.at;
         input.bytes(length.unwrap_or(0))?;
-        let piece = (start < input.at).then(|| input.frame.slice(start..input.at));
+        let piece = (start < input.at).then(|| match input.shared {
+            Some(frame) => frame.slice(start..input.at),
+            None => BufSlice::copy_of(&input.frame[start..input.at]),
+        });
         Ok(Records(piece.into_iter().collect()))
     }
 
@@ -494,4 +564,4 @@ macro_rules! messages {
     (@default) => { Default::default() };
     (@default $default:expr) => { $default };
 }
-pub(super) use messages;
+pub(crate) use messages;

@@ -46,6 +46,7 @@ pub(crate) struct MetadataCache {
     node: NodeInfo,
     by_id: Map<TopicId, Arc<Topic>>,
     by_name: Map<String, TopicId>,
+    topics_version: u64,
     brokers: BTreeMap<u32, BrokerInfo>,
     controller: NodeId,
     is_clustered: bool,
@@ -62,6 +63,7 @@ impl MetadataCache {
             node,
             by_id: Map::default(),
             by_name: Map::default(),
+            topics_version: 0,
             brokers: BTreeMap::new(),
             is_clustered: false,
             #[cfg(test)]
@@ -92,6 +94,11 @@ impl MetadataCache {
         self.topic(at.topic)?.partitions.get(at.index as usize)
     }
 
+    /// Changes when a topic is created, grown or deleted.
+    pub(crate) fn topics_version(&self) -> u64 {
+        self.topics_version
+    }
+
     /// Of each partition the newest record stays, whatever came late.
     pub(crate) fn put_topic(&mut self, mut topic: Arc<Topic>) {
         let version = |record: &PartitionRecord| (record.leader_epoch, record.partition_epoch);
@@ -104,11 +111,13 @@ impl MetadataCache {
                 Arc::make_mut(&mut topic).partitions[index] = old.clone();
             }
         }
+        self.topics_version += u64::from(known.len() != topic.partitions.len());
         self.by_name.insert(topic.name.clone(), topic.id);
         self.by_id.insert(topic.id, topic);
     }
 
     pub(crate) fn remove_topic(&mut self, id: TopicId) {
+        self.topics_version += 1;
         if let Some(topic) = self.by_id.remove(&id)
             && self.by_name.get(&topic.name) == Some(&id)
         {

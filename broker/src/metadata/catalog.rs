@@ -18,8 +18,9 @@ use super::records::{
     topic_id, topic_key,
 };
 use super::{Commit, MetadataError, MetadataStore, Transaction, Version};
-use crate::config::{TopicConfig, TopicConfigError, TopicNameError, TopicSettings, check_topic_name};
+use crate::config::{TopicConfig, TopicConfigError, TopicNameError, TopicSettings};
 use crate::error::WireError;
+use crate::group::topic::check_stored_name;
 use crate::native::{AddPartitions, Refusal};
 
 /// Brokers of a node that is its own.
@@ -399,7 +400,7 @@ impl<S: MetadataStore> Catalog<S> {
         now_ms: i64,
         validate_only: bool,
     ) -> Result<Arc<Topic>, TopicError> {
-        check_topic_name(new.name)?;
+        check_stored_name(new.name)?;
         self.limits.check_partitions(new.partitions)?;
         let settings = new.config.over(&self.defaults);
         self.limits.check_settings(&new.config)?;
@@ -607,7 +608,7 @@ impl<S: MetadataStore> Catalog<S> {
     }
 
     fn record(&self, name: &str) -> Result<(TopicRecord, Version), TopicError> {
-        check_topic_name(name)?;
+        check_stored_name(name)?;
         fetch(&self.store, &topic_key(name))?.ok_or_else(|| TopicError::Unknown(name.to_owned()))
     }
 

@@ -23,6 +23,7 @@ mod session;
 #[cfg(test)]
 pub(crate) mod tests;
 mod trim;
+mod watches;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -40,7 +41,10 @@ use crate::error::WireError;
 use crate::event::{CallRef, Event, Mail, News, Outbox, Peer, Work, WorkDone, WorkKind, WorkResult};
 pub use crate::frontend::KAFKA_LISTENER;
 use crate::frontend::{Action, Context, Frontend};
+use crate::group::{self, GroupConfig, GroupCoordinator, Term};
 use crate::listener::ConnectionQuota;
+pub use crate::message::Envelope;
+use crate::message::{Message, Seen};
 use crate::metadata::cache::MetadataCache;
 pub use crate::metadata::cache::NodeInfo;
 use crate::replica::strangers::Strangers;
@@ -56,6 +60,7 @@ use partition::{Partition, Role};
 use produce::ProduceTask;
 use repair::RepairTask;
 use trim::TrimTask;
+use watches::Watches;
 
 /// Milliseconds that connections get to take their last answers during a stop.
 const STOP_PATIENCE_MS: u64 = 5_000;
@@ -153,6 +158,11 @@ pub struct Shard {
     /// (fetch task, partition slot) to be looked at again in this step.
     woken: VecDeque<(u64, u32)>,
     frontend: Frontend,
+    groups: GroupCoordinator,
+    watches: Watches,
+    /// Leaders may have changed since the coordinator and the watches were told.
+    roles_changed: bool,
+    envelopes: Vec<(ShardId, Envelope)>,
     /// Until when (mono) the controller waits for this node; `None` when it is its own.
     session: Option<u64>,
     /// See [`crate::event::Order::Leave`].
@@ -198,6 +208,10 @@ impl Shard {
         let feeds = Feeds::new(feed::share_of(limits.catch_up_rate, node.shards));
         Shard {
             id,
+            groups: GroupCoordinator::new(GroupConfig::new(&node.settings)),
+            watches: Watches::default(),
+            roles_changed: false,
+            envelopes: Vec::new(),
             frontend: Frontend::new(id, &node, &limits, &stats),
             // Back-pressure keeps requests below this; only batches that outlive their request can reach it.
             validator: Validator::new(
@@ -250,6 +264,8 @@ impl Shard {
         [
             deadline,
             self.frontend.next_wake(),
+            self.groups.next_wake(),
+            self.roles_changed.then_some(0),
             self.store.next_wake(),
             (!self.validator.is_idle()).then_some(0),
             Some(self.publish_at),
@@ -279,8 +295,20 @@ impl Shard {
         self.pump(now, out);
     }
 
+    /// Takes what another shard of the process left in [`Shard::take_envelopes`].
+    pub fn deliver(&mut self, now: Now, envelope: Envelope, out: &mut Outbox) {
+        self.post(now, self.id, envelope.0, out);
+        self.pump(now, out);
+    }
+
+    /// Messages for other shards, beside the outbox's mail. Consumer groups and fetch sessions need them delivered.
+    pub fn take_envelopes(&mut self) -> Vec<(ShardId, Envelope)> {
+        std::mem::take(&mut self.envelopes)
+    }
+
     /// To be called once per loop turn, after all its events: lets the store issue what it collected.
     pub fn turn_end(&mut self, now: Now, out: &mut Outbox) {
+        self.drive_coordinator(now, out);
         self.pump_validation(now, out);
         self.store.turn_end(now, &mut out.disk);
         self.pump(now, out);
@@ -309,6 +337,17 @@ impl Shard {
                 self.pump_fetch(now, task, Some(slot), out);
             } else if let Some(action) = self.with_frontend(now, out, Frontend::next_action) {
                 self.on_action(now, action, out);
+            } else if self.groups.has_responses() {
+                for (ticket, result) in self.groups.take_responses() {
+                    self.post(
+                        now,
+                        ticket.home,
+                        Message::GroupDone(ticket.call, Box::new(result)),
+                        out,
+                    );
+                }
+            } else if self.watches.is_touched() {
+                self.fire_watches(now, out);
             } else {
                 return;
             }
@@ -342,6 +381,83 @@ impl Shard {
                 self.on_acks(now, peer, acks, out);
             }
             Action::FollowerGone(peer) => self.feeds.close(peer.session),
+            Action::Send(to, message) => self.post(now, to, message, out),
+            Action::LogDone(term, result) => self.groups.complete(now, &self.metadata, term, result),
+        }
+    }
+
+    fn post(&mut self, now: Now, to: ShardId, message: Message, out: &mut Outbox) {
+        match message {
+            message if to != self.id => self.envelopes.push((to, Envelope(message))),
+            Message::Group(ticket, call) => {
+                self.publish_roles();
+                match self.undisputed_leader(now, call.partition, None) {
+                    Some(_) => self.groups.handle(now, &self.metadata, ticket, *call),
+                    None => self.groups.refuse(ticket),
+                }
+            }
+            Message::GroupDone(call, result) => self.frontend.group_done(call, result),
+            Message::Watch(watcher, partitions) => self.watches.watch(watcher, partitions),
+            Message::Unwatch(watcher) => self.watches.unwatch(watcher),
+            Message::Changed(conn, partitions) => self.with_frontend(now, out, |frontend, cx| {
+                frontend.partitions_changed(cx, conn, &partitions);
+            }),
+        }
+    }
+
+    fn publish_roles(&mut self) {
+        if !std::mem::take(&mut self.roles_changed) {
+            return;
+        }
+        self.watches.touch_all();
+        let offsets = self
+            .metadata
+            .named(group::topic::NAME)
+            .filter(|_| !self.is_stopping());
+        let owned = offsets
+            .iter()
+            .flat_map(|topic| self.owned(topic.id, 0..topic.partitions.len() as u32));
+        let terms = owned.filter_map(|partition| {
+            Some(Term {
+                partition,
+                epoch: self.leading(partition, None).ok()?.leader()?.epoch(),
+            })
+        });
+        let terms: Vec<Term> = terms.collect();
+        self.groups.lead(
+            &terms,
+            offsets.map_or(0, |topic| topic.settings.max_message_bytes),
+        );
+    }
+
+    /// Its appends join this turn's journal frame.
+    fn drive_coordinator(&mut self, now: Now, out: &mut Outbox) {
+        self.publish_roles();
+        for (term, operation) in self.groups.poll(now, &self.metadata) {
+            self.with_frontend(now, out, |frontend, cx| frontend.submit_log(cx, term, operation));
+        }
+        self.pump(now, out);
+    }
+
+    fn fire_watches(&mut self, now: Now, out: &mut Outbox) {
+        let mut watches = std::mem::take(&mut self.watches);
+        let fired = watches.fire(|at, seen: &Seen| {
+            let state = self
+                .undisputed_leader(now, at, seen.epoch)
+                .zip(self.store.view(at));
+            state.is_some_and(|(leader, view)| {
+                [leader.high_watermark(), view.log_start].map(|offset| offset.0.cast_signed())
+                    == [seen.high_watermark, seen.log_start]
+            })
+        });
+        self.watches = watches;
+        for (watcher, partitions) in fired {
+            self.post(
+                now,
+                watcher.shard,
+                Message::Changed(watcher.conn, partitions),
+                out,
+            );
         }
     }
 
@@ -418,6 +534,7 @@ impl Shard {
             }
             // Answers look the log start up when they are put together; followers are told.
             StoreEvent::LogStart { partition, .. } => {
+                self.watches.touch(partition);
                 if let Some(state) = self.partitions.get(&partition) {
                     self.feeds.moved(state.slot());
                 }
@@ -481,6 +598,7 @@ impl Shard {
         }
         if self.publish_at <= now.mono {
             self.publish_at = now.mono.saturating_add(PUBLISH_EVERY);
+            self.roles_changed |= self.is_past_session(now);
             self.retry_drops(now, out);
             self.retry_epochs(now, out);
             if self.figures_at <= now.mono {
@@ -573,6 +691,7 @@ impl Shard {
         };
         let slot = partition.slot();
         if watermark_moved && let Some(leader) = partition.leader() {
+            self.watches.touch(id);
             self.store.set_high_watermark(id, leader.high_watermark());
             wake(&self.waiters, &mut self.woken, &mut self.feeds, slot);
         }
@@ -584,6 +703,7 @@ impl Shard {
     fn publish(&mut self, now: Now) {
         let gauges = self.store.gauges();
         self.publish_partitions(now);
+        self.stats.private().groups.set(self.groups.group_count() as u64);
         self.stats.publish_store(&self.store, &gauges);
         self.stats.publish_stalls(&self.store, now.mono);
     }

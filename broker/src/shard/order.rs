@@ -42,6 +42,7 @@ struct Progress {
 
 impl Shard {
     pub(super) fn on_order(&mut self, now: Now, order: Order, out: &mut Outbox) {
+        self.roles_changed |= matches!(order, Order::Topics { .. } | Order::Drop { .. } | Order::Stop);
         match order {
             Order::Topics { token, epoch, topics } => self.serve_topics(now, token, epoch, topics, out),
             Order::Drop {
@@ -51,7 +52,10 @@ impl Shard {
                 forget,
             } => {
                 match forget {
-                    true => self.metadata.remove_topic(topic),
+                    true => {
+                        self.metadata.remove_topic(topic);
+                        self.groups.topic_deleted(topic);
+                    }
                     false => self.count_suspects(topic, &partitions),
                 };
                 self.drop_partitions(now, token, topic, &partitions, out);
@@ -76,7 +80,7 @@ impl Shard {
         }
     }
 
-    fn owned(
+    pub(super) fn owned(
         &self,
         topic: TopicId,
         partitions: impl Iterator<Item = u32>,
@@ -421,6 +425,7 @@ impl Shard {
             progress.left -= 1;
             progress.failed.extend(result.err().map(|error| (id, error)));
         }
+        self.roles_changed = true;
         self.advanced(now, id, true, out);
         self.close_order(order, out);
     }

@@ -1,6 +1,6 @@
 //! What a leader may still do when its session with the controller is over: others may lead by then.
 
-use ringfence_engine::types::{Now, PartitionId};
+use ringfence_engine::types::{LeaderEpoch, Now, PartitionId};
 
 use super::Shard;
 use super::partition::Partition;
@@ -15,8 +15,19 @@ const TOUCH_NS: u64 = 1_000_000_000;
 pub(super) const OUT_OF_TOUCH: &str = "the controller session has expired, so another broker may lead by now";
 
 impl Shard {
+    /// The leader state of a partition that this node leads in `epoch`, unless another node may have taken over.
+    pub(super) fn undisputed_leader(
+        &self,
+        now: Now,
+        at: PartitionId,
+        epoch: Option<LeaderEpoch>,
+    ) -> Option<&Leader> {
+        let leader = self.leading(at, epoch).ok()?.leader();
+        leader.filter(|leader| !self.may_be_deposed(now, at, leader))
+    }
+
     /// Whether the controller has not answered for a session's time: it may have others lead.
-    fn is_past_session(&self, now: Now) -> bool {
+    pub(super) fn is_past_session(&self, now: Now) -> bool {
         self.session.is_some_and(|until| now.mono > until)
     }
 

@@ -2,6 +2,7 @@
 //!
 //! Metrics are read from the shards' [`ShardStats`] without stopping them.
 
+mod group_lag;
 mod metadata;
 mod server;
 
@@ -27,6 +28,7 @@ use crate::error::WireError;
 use crate::native::Api;
 use crate::space::DiskSpace;
 use crate::stats::{BOUNDS, CutCause, Figure, FollowerLag, Histogram, Kind, METRICS, Metric, ShardStats};
+use group_lag::GroupLags;
 use metadata::MetadataHealth;
 pub(super) use metadata::{Blocker, Blockers};
 pub(super) use server::serve;
@@ -72,6 +74,7 @@ pub(super) struct Health {
     not_ready: std::cell::RefCell<String>,
     stats: Vec<Arc<ShardStats>>,
     registry: Registry,
+    group_lags: GroupLags,
     /// Of the controller, while this node is it.
     pub(super) controller: Arc<Seated>,
     pub(super) metadata: MetadataHealth,
@@ -92,7 +95,10 @@ impl Health {
         registry.register_collector(Box::new(ControllerFigures(Arc::clone(&controller))));
         let metadata = MetadataHealth::default();
         registry.register_collector(Box::new(metadata.clone()));
+        let group_lags = GroupLags::default();
+        registry.register_collector(Box::new(group_lags.clone()));
         Health {
+            group_lags,
             not_ready: std::cell::RefCell::new("starting".to_owned()),
             stats,
             registry,
@@ -151,6 +157,14 @@ impl Health {
         let error = WireError::DiskFull.name();
         full.map(|(shard, _)| format!("shard {shard} refuses new records ({error}): its disk is full\n"))
             .collect()
+    }
+
+    pub(super) fn measure_group_lag(
+        &self,
+        kafka: std::net::SocketAddr,
+        interval: Duration,
+    ) -> std::io::Result<()> {
+        self.group_lags.start(kafka, interval, self.stats.clone())
     }
 
     fn readiness(&self) -> (u16, String) {

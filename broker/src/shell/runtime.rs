@@ -141,6 +141,8 @@ fn list(findings: &[Finding]) -> String {
 pub(super) enum Post {
     /// For the machine.
     Mail(Mail),
+    /// The same, between shards.
+    Envelope(crate::shard::Envelope),
     /// To a shard: listen there.
     Listen(SocketAddr),
     /// To control: what came of it.
@@ -501,7 +503,7 @@ fn open_metadata(data: &DataDir, config: &Config) -> Result<(Catalog<Embedded>, 
     let start = Start {
         fresh_id,
         // Whole in every reader of JSON.
-        life: u64::from_be_bytes([0, 0, a, b, c, d, e, f]).max(1),
+        life: crate::features::incarnation_id(u64::from_be_bytes([0, 0, a, b, c, d, e, f])),
         machine: machine.trim(),
         now_ms: now().wall_ms,
     };
@@ -884,6 +886,7 @@ impl Driver {
             };
             match post {
                 Post::Mail(mail) => self.shard.step(now(), Event::Mail { from, mail }, &mut self.out),
+                Post::Envelope(envelope) => self.shard.deliver(now(), envelope, &mut self.out),
                 Post::Listen(address) => {
                     let result = self.reactor.listen(address).map(drop);
                     let post = Post::Listening { address, result };
@@ -905,6 +908,10 @@ impl Driver {
             self.reactor.submit_net(op);
         }
         self.outgoing.flush(&mut self.endpoint);
+        for (to, envelope) in self.shard.take_envelopes() {
+            self.outgoing
+                .send(&mut self.endpoint, to.0.into(), Post::Envelope(envelope));
+        }
         for (peer, mail) in self.out.mail.drain(..) {
             let to = match peer {
                 Peer::Shard(shard) => usize::from(shard.0),

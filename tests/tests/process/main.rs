@@ -12,6 +12,7 @@ mod damage;
 mod etcd;
 mod faults;
 mod gone;
+mod groups;
 mod isolation;
 mod kafka;
 mod kills;

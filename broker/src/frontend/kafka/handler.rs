@@ -4,8 +4,10 @@
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 
+use super::fetch_session::FINAL_EPOCH;
 use super::plan::Plan;
 use crate::error::WireError;
+use crate::group::GroupConfig;
 use crate::kafka::{Addressee, Request as Kafka};
 use crate::metadata::cache::MetadataCache;
 use crate::metadata::catalog::Topic;
@@ -18,7 +20,7 @@ pub(super) struct Handler<'a> {
 }
 
 impl Handler<'_> {
-    pub(super) fn plan(&self, frame: &BufSlice, request: Kafka) -> Plan {
+    pub(super) fn plan(&self, frame: &BufSlice, request: Kafka, groups: &GroupConfig) -> Plan {
         let is_known = matches!(
             request,
             Kafka::ApiVersions(_)
@@ -35,7 +37,10 @@ impl Handler<'_> {
                 Plan::respond(self.versions(Addressee::read(frame, self.version).unwrap_or_default()))
             }
             Kafka::Produce(request) => self.produce(request),
-            Kafka::Fetch(request) => self.fetch(request),
+            Kafka::Fetch(request) if (request.session, request.session_epoch) == (0, FINAL_EPOCH) => {
+                self.fetch(request)
+            }
+            Kafka::Fetch(request) => Plan::SessionFetch(request),
             Kafka::ListOffsets(request) => self.list_offsets(request),
             Kafka::OffsetForLeaderEpoch(request) => self.epoch_ends(request),
             Kafka::DeleteRecords(request) => self.delete_records(request),
@@ -43,7 +48,7 @@ impl Handler<'_> {
             Kafka::InitProducerId(request) => self.init_producer(&request),
             Kafka::Metadata(request) => self.metadata(request),
             Kafka::DescribeCluster(request) => self.describe_cluster(&request),
-            Kafka::FindCoordinator(request) => self.find_coordinator(request),
+            Kafka::FindCoordinator(request) => self.find_coordinator(request, groups),
             Kafka::CreateTopics(request) => self.create_topics(request),
             Kafka::DeleteTopics(request) => self.delete_topics(request),
             Kafka::CreatePartitions(request) => self.create_partitions(request),
@@ -182,6 +187,7 @@ pub(super) fn partition(topic: &Topic, index: i32) -> Result<PartitionId, WireEr
 }
 
 /// The partitions of one topic in a request, each as it is known here, or why it is not.
+#[derive(Debug)]
 pub(super) struct Places {
     pub(super) name: String,
     pub(super) id: TopicId,

@@ -1,4 +1,4 @@
-//! Metadata, DescribeCluster, FindCoordinator.
+//! Metadata, DescribeCluster.
 
 use std::collections::BTreeSet;
 
@@ -11,9 +11,8 @@ use crate::config::check_topic_name;
 use crate::error::WireError;
 use crate::frontend::native::broker_info;
 use crate::kafka::metadata::{
-    ApiVersionsResponse, BrokerDescribed, BrokerKnown, Coordinator, DescribeClusterRequest,
-    DescribeClusterResponse, FindCoordinatorRequest, FindCoordinatorResponse, MetadataRequest,
-    MetadataResponse, OPERATIONS_UNKNOWN, PartitionKnown, TopicKnown, TopicNamed,
+    ApiVersionsResponse, BrokerDescribed, BrokerKnown, DescribeClusterRequest, DescribeClusterResponse,
+    MetadataRequest, MetadataResponse, OPERATIONS_UNKNOWN, PartitionKnown, TopicKnown, TopicNamed,
 };
 use crate::kafka::{self, Addressee};
 use crate::metadata::catalog::Topic;
@@ -21,18 +20,12 @@ use crate::metadata::records::PartitionRecord;
 use crate::native::{BrokerInfo, CreateTopic, Request};
 
 /// Without access control everybody may do everything: these bits stand for it, of a topic and of the cluster.
-const TOPIC_OPERATIONS: i32 = 0b1101_1111_1000;
+pub(super) const TOPIC_OPERATIONS: i32 = 0b1101_1111_1000;
 const CLUSTER_OPERATIONS: i32 = 0b1_1111_1010_0000;
 
 /// Topics that one request makes, at most.
 const MOST_MADE: usize = 100;
 
-/// Kinds of coordinators.
-const GROUP: i8 = 0;
-const TRANSACTIONS: i8 = 1;
-const SHARE: i8 = 2;
-/// Before somebody hears that there is no coordinator.
-const COORDINATOR_PAUSE_MS: u64 = 20;
 /// Whoever asks a broker for controllers is at the wrong one (KIP-919).
 const BROKERS: i8 = 1;
 const CONTROLLERS: i8 = 2;
@@ -40,7 +33,6 @@ const MISMATCHED_ENDPOINT_TYPE: i16 = 114;
 const UNSUPPORTED_ENDPOINT_TYPE: i16 = 115;
 /// The client's metadata are stale: another broker has this address now.
 const REBOOTSTRAP_REQUIRED: i16 = 129;
-const NO_TRANSACTIONS: &str = "transactions are not supported";
 
 impl Handler<'_> {
     pub(super) fn versions(&self, addressee: Addressee) -> ApiVersionsResponse {
@@ -227,13 +219,13 @@ impl Handler<'_> {
             error: 0,
             name: Some(topic.name.clone()),
             id: topic.id,
-            internal: false,
+            internal: topic.name == crate::group::topic::NAME,
             partitions: partitions.collect(),
             operations: OPERATIONS_UNKNOWN,
         }
     }
 
-    fn describe_partition(&self, at: PartitionId, record: &PartitionRecord) -> PartitionKnown {
+    pub(super) fn describe_partition(&self, at: PartitionId, record: &PartitionRecord) -> PartitionKnown {
         let nodes = |ids: &[u32]| ids.iter().map(|id| or_minus_1(Some(*id))).collect();
         let is_gone =
             |node: &&u32| !self.metadata.brokers().is_empty() && !self.metadata.brokers().contains_key(node);
@@ -282,32 +274,5 @@ impl Handler<'_> {
             ..DescribeClusterResponse::default()
         };
         Plan::respond(answer)
-    }
-
-    pub(super) fn find_coordinator(&self, request: FindCoordinatorRequest) -> Plan {
-        // Who asks for groups tries again, as there may be some one day; a transaction has to fail at once.
-        let (error, message) = match request.kind {
-            TRANSACTIONS => (WireError::InvalidRequest, NO_TRANSACTIONS),
-            GROUP | SHARE => (
-                WireError::CoordinatorNotAvailable,
-                WireError::CoordinatorNotAvailable.message(),
-            ),
-            _ => (WireError::InvalidRequest, "the coordinator type is unknown"),
-        };
-        // With one message for all: a small request must not have a huge answer.
-        let coordinators = (0..).zip(request.keys).map(|(nth, key)| Coordinator {
-            key,
-            error: error.code(),
-            message: (nth == 0).then(|| message.to_owned()),
-            ..Coordinator::default()
-        });
-        let answer = FindCoordinatorResponse {
-            error: error.code(),
-            message: Some(message.to_owned()),
-            coordinators: coordinators.collect(),
-            ..FindCoordinatorResponse::default()
-        };
-        // Java's tools ask again without a pause: thousands of times in a second.
-        Plan::Delay(COORDINATOR_PAUSE_MS, finish(|_, _| Box::new(answer)))
     }
 }

@@ -1,28 +1,40 @@
 //! Kafka requests in progress. A [`Handler`] turns each into a [`Plan`]; this runs the plans.
 
 mod configs;
+mod coordinator;
+mod fetch_session;
+mod group_offsets;
+mod groups;
 mod handler;
 mod metadata;
 mod offsets;
 mod plan;
 mod records;
 mod replicas;
+mod topic_partitions;
 mod topics;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
+use std::net::SocketAddr;
 
 use ringfence_engine::io::ConnId;
 use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::types::ShardId;
 
 use super::Context;
 use super::operation::{Operation, OperationResult, ReplyTo};
 use crate::config::Limits;
 use crate::error::WireError;
+use crate::group::GroupConfig;
 use crate::kafka::{self, OpenError, Opened, RequestHeader};
 use crate::listener::{Incoming, Seq};
+use crate::message::Message;
+use crate::metadata::cache::NodeInfo;
 use crate::native::{Refusal, Response};
 use crate::table::Table;
+use fetch_session::FetchSessions;
+use groups::GroupHandler;
 use handler::Handler;
 use plan::{Finish, Plan};
 
@@ -37,6 +49,9 @@ pub(super) enum Output {
     Submit(Operation, ReplyTo),
     Respond(ConnId, Seq, Vec<BufSlice>),
     Close(ConnId),
+    /// The connection's fetches shall stop waiting.
+    Hurry(ConnId),
+    Send(ShardId, Message),
 }
 
 /// Where a request came from.
@@ -84,6 +99,8 @@ impl fmt::Debug for Pending {
 #[derive(Debug)]
 pub(super) struct KafkaApis {
     max_timeout_ms: u64,
+    groups: GroupConfig,
+    sessions: FetchSessions,
     pending: Table<Pending>,
     deadlines: BTreeSet<(u64, u64)>,
     /// Requests with queued operations take turns, so that none waits for all of another's.
@@ -92,9 +109,11 @@ pub(super) struct KafkaApis {
 }
 
 impl KafkaApis {
-    pub(super) fn new(limits: &Limits) -> KafkaApis {
+    pub(super) fn new(id: ShardId, node: &NodeInfo, limits: &Limits) -> KafkaApis {
         KafkaApis {
             max_timeout_ms: limits.max_request_timeout_ms,
+            groups: GroupConfig::new(&node.settings),
+            sessions: FetchSessions::new(id, node, limits),
             pending: Table::default(),
             deadlines: BTreeSet::new(),
             turns: VecDeque::new(),
@@ -103,7 +122,12 @@ impl KafkaApis {
     }
 
     /// Takes a request, and returns the memory that it holds besides its frame.
-    pub(super) fn on_frame(&mut self, cx: &Context<'_>, incoming: &Incoming) -> Result<usize, OpenError> {
+    pub(super) fn on_frame(
+        &mut self,
+        cx: &Context<'_>,
+        incoming: &Incoming,
+        peer: Option<SocketAddr>,
+    ) -> Result<usize, OpenError> {
         let Incoming {
             conn, seq, ref frame, ..
         } = *incoming;
@@ -114,12 +138,17 @@ impl KafkaApis {
                     seq,
                     header: header.into(),
                 };
-                let plan = origin.handler(cx).plan(frame, request);
+                let plan = origin.handler(cx).plan(frame, request, &self.groups);
                 (origin, plan, items)
             }
             Ok(Opened::Newer(response)) => {
                 self.outputs.push_back(Output::Respond(conn, seq, response));
                 return Ok(0);
+            }
+            Err(OpenError::Api(_)) => {
+                let (header, request, items) = kafka::extended::open(frame)?;
+                let plan = GroupHandler::new(cx.metadata, &self.groups, &header, peer).plan(request);
+                (Origin { conn, seq, header }, plan, items)
             }
             Err(error) => return Err(error),
         };
@@ -136,6 +165,12 @@ impl KafkaApis {
                     operation,
                     ReplyTo::Unacknowledged { conn, seq, refused },
                 ));
+            }
+            Plan::SessionFetch(request) => {
+                if let Some((origin, request)) = self.sessions.fetch(cx, origin, request) {
+                    let plan = origin.handler(cx).fetch(request);
+                    self.run(cx, origin, plan);
+                }
             }
             Plan::Delay(ms, finish) => _ = self.wait(origin, 0, Some(cx.now.after_ms(ms)), finish),
             Plan::Submit(operations, finish) | Plan::Admin(operations, _, finish)
@@ -193,6 +228,7 @@ impl KafkaApis {
         is_open: impl Fn(ConnId) -> bool,
     ) -> Option<Output> {
         let output = self.outputs.pop_front();
+        let output = output.or_else(|| self.sessions.next_output());
         if output.is_some() || !has_admin_room {
             return output;
         }
@@ -260,12 +296,22 @@ impl KafkaApis {
     }
 
     pub(super) fn next_deadline(&self) -> Option<u64> {
-        self.deadlines.first().map(|(deadline, _)| *deadline)
+        self.deadlines
+            .first()
+            .map(|(deadline, _)| *deadline)
+            .into_iter()
+            .chain(self.sessions.next_deadline())
+            .min()
     }
 
     pub(super) fn tick(&mut self, cx: &Context<'_>) {
         while let Some(&(_, key)) = self.deadlines.first().filter(|(due, _)| *due <= cx.now.mono) {
             self.finish(cx, key);
         }
+        self.sessions.tick(cx);
+    }
+
+    pub(super) fn sessions(&mut self) -> &mut FetchSessions {
+        &mut self.sessions
     }
 }

@@ -5,6 +5,7 @@ use ringfence_engine::io::buf::BufSlice;
 use super::handler::{Handler, Outcome, Wish, outcome, refused};
 use crate::error::WireError;
 use crate::frontend::operation::{Operation, OperationResult};
+use crate::kafka::records::FetchRequest;
 use crate::kafka::wire::Field;
 use crate::native::{Request, Response};
 
@@ -19,6 +20,8 @@ pub(super) enum Plan {
     Unacknowledged(Operation, Option<WireError>),
     /// Responds after so many milliseconds.
     Delay(u64, Finish),
+    /// A fetch that opens, uses or closes a session.
+    SessionFetch(FetchRequest),
     Close,
 }
 

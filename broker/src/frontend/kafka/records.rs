@@ -163,15 +163,15 @@ impl Handler<'_> {
         record.is_some_and(|record| record.isr.len() > 1)
     }
 
-    pub(super) fn fetch(&self, mut request: FetchRequest) -> Plan {
-        // Epochs -1 and 0 are full fetches, whatever the session id.
-        if !matches!(request.session_epoch, -1 | 0) {
-            let answer = FetchResponse {
-                error: WireError::FetchSessionIdNotFound.code(),
-                ..FetchResponse::default()
-            };
-            return Plan::respond(answer);
-        }
+    pub(super) fn fetch(&self, request: FetchRequest) -> Plan {
+        let (operation, layout) = self.prepare_fetch(request);
+        Plan::submit(
+            operation,
+            finish(|handler, results| Box::new(layout.respond(handler, results))),
+        )
+    }
+
+    pub(super) fn prepare_fetch(&self, mut request: FetchRequest) -> (Operation, FetchLayout) {
         let named = request.topics.iter_mut();
         let named = named.map(|topic| ((&*topic.name, topic.id), &mut topic.partitions));
         name_once(named, |part| part.index);
@@ -214,15 +214,36 @@ impl Handler<'_> {
             partitions: wanted,
         };
         let committed_only = request.isolation != 0;
-        let knows = self.version >= FETCH_KNOWS_STORAGE_ERROR;
-        let respond = finish(move |handler: &Handler<'_>, answers| {
-            let answers = only(answers, |answer| match answer {
-                Response::Fetch(answer) => Some(answer.partitions),
-                _ => None,
-            });
-            Box::new(fetched(handler, places, answers, (committed_only, knows))) as _
+        (
+            Operation::Fetch(fetch),
+            FetchLayout {
+                places,
+                committed_only,
+            },
+        )
+    }
+}
+
+/// What turns the result of a fetch into its response.
+#[derive(Debug)]
+pub(super) struct FetchLayout {
+    places: Vec<Places>,
+    committed_only: bool,
+}
+
+impl FetchLayout {
+    pub(super) fn respond(self, handler: &Handler<'_>, results: Vec<Response<BufSlice>>) -> FetchResponse {
+        let results = only(results, |result| match result {
+            Response::Fetch(fetched) => Some(fetched.partitions),
+            _ => None,
         });
-        Plan::submit(Operation::Fetch(fetch), respond)
+        let knows_storage_error = handler.version >= FETCH_KNOWS_STORAGE_ERROR;
+        fetched(
+            handler,
+            self.places,
+            results,
+            (self.committed_only, knows_storage_error),
+        )
     }
 }
 

@@ -374,6 +374,10 @@ fn who_read_an_earlier_topic_of_the_name_begins_anew() {
 #[test]
 fn who_looks_for_a_coordinator_is_slowed_down() {
     let mut rig = Rig::new(1);
+    // Its leader has no Kafka listener.
+    let mut offsets = topic(9, 1, &[]);
+    Arc::make_mut(&mut offsets).name = crate::group::topic::NAME.into();
+    rig.shard_mut(0).metadata.put_topic(offsets);
     let request = FindCoordinatorRequest {
         keys: vec!["group".into()],
         ..FindCoordinatorRequest::default()

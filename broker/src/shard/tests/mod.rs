@@ -2,6 +2,7 @@
 
 mod administration;
 mod feeds;
+mod fetch_sessions;
 mod frugality;
 mod healing;
 mod kafka;

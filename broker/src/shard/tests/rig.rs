@@ -21,7 +21,7 @@ use crate::native::{
     Acks, Api, ClusterId, FetchPartition, FetchRequest, Frame, Header, HelloRequest, Isolation, NodeId,
     ProduceBatch, ProduceRequest, Request, Response, Role,
 };
-use crate::shard::{KAFKA_LISTENER, NodeInfo, Shard};
+use crate::shard::{Envelope, KAFKA_LISTENER, NodeInfo, Shard};
 use crate::stats::ShardStats;
 
 pub(super) const MS: u64 = 1_000_000;
@@ -68,6 +68,7 @@ struct Seat {
 pub(super) struct Rig {
     seats: Vec<Seat>,
     mail: VecDeque<(Peer, usize, Mail)>,
+    envelopes: VecDeque<(ShardId, Envelope)>,
     pub(super) news: Vec<(usize, News)>,
     wires: Vec<Wire>,
     /// Connections between two shards, by descriptor.
@@ -89,6 +90,7 @@ impl Rig {
         let mut rig = Rig {
             seats,
             mail: VecDeque::new(),
+            envelopes: VecDeque::new(),
             news: Vec::new(),
             wires: Vec::new(),
             moving: HashMap::new(),
@@ -153,6 +155,7 @@ impl Rig {
         for op in std::mem::take(&mut self.seats[shard].out.net) {
             self.net(shard, op);
         }
+        self.envelopes.extend(self.seats[shard].shard.take_envelopes());
     }
 
     fn client_at(&self, shard: usize, conn: ConnId) -> Option<Client> {
@@ -226,13 +229,18 @@ impl Rig {
             self.step(to, Event::Mail { from, mail });
             self.flush(to);
         }
+        while let Some((ShardId(to), envelope)) = self.envelopes.pop_front() {
+            let (now, seat) = (self.now(), &mut self.seats[usize::from(to)]);
+            seat.shard.deliver(now, envelope, &mut seat.out);
+            self.flush(to.into());
+        }
         for shard in 0..self.seats.len() {
             let now = self.now();
             let seat = &mut self.seats[shard];
             seat.shard.turn_end(now, &mut seat.out);
             self.flush(shard);
         }
-        if !self.mail.is_empty() {
+        if !self.mail.is_empty() || !self.envelopes.is_empty() {
             self.settle();
         }
     }

@@ -1,5 +1,6 @@
 //! `ringfence consume`: records of a topic to stdout.
 
+mod member;
 mod reader;
 
 use std::io::{BufWriter, StdoutLock, Write};
@@ -12,6 +13,7 @@ use serde_json::{Map, Value, json};
 use super::Remote;
 use super::output::CliError;
 use crate::client::{ClientError, Fetched, StartAt, Topic};
+use member::Member;
 use reader::Reader;
 
 /// Print the records of a topic
@@ -20,6 +22,7 @@ use reader::Reader;
   ringfence consume events
   ringfence consume events --partition 3 --from 1000 --max 10 --json
   ringfence consume events --from end --follow
+  ringfence consume events --group billing --follow
 
 Stops at the end offsets that it found at startup, unless --follow is given. Records of one partition come in order.
 Partitions without a leader do not hold up the others; the command fails if one has none for 30 s.")]
@@ -32,6 +35,9 @@ pub(super) struct Consume {
     /// Where to begin in each partition: beginning, end, or an offset
     #[arg(long, value_name = "beginning|end|OFFSET", default_value = "beginning", value_parser = start_at)]
     from: StartAt,
+    /// Consume as a member of this group, from its committed offsets (--from where it has none), and commit what is printed
+    #[arg(long, conflicts_with = "partition", value_parser = super::groups::group_id)]
+    group: Option<String>,
     /// Stop after this many records
     #[arg(long, value_name = "N")]
     max: Option<u64>,
@@ -60,14 +66,22 @@ impl Consume {
     pub(super) async fn run(self) -> Result<(), CliError> {
         let client = self.remote.connect().await?;
         let topic = client.topic(&self.topic).await?;
-        let partitions = self.partitions(&topic)?;
-        let mut reader = Reader::open(&client, &partitions, self.from, self.follow).await?;
         let mut printer = Printer {
             out: BufWriter::new(std::io::stdout().lock()),
             json: self.remote.json,
             key_separator: self.key_separator.as_deref(),
             left: self.max.unwrap_or(u64::MAX),
         };
+        if let Some(group) = &self.group {
+            return Member::new(&client, &topic, group)
+                .await?
+                .run(&mut printer, self.from, self.follow)
+                .await;
+        }
+        let positions = choose_partitions(&topic, &self.partition)?
+            .into_iter()
+            .map(|partition| (partition, self.from));
+        let mut reader = Reader::open(&client, positions, self.follow).await?;
         while printer.left > 0
             && let Some((fetched, end)) = reader.next().await?
         {
@@ -75,24 +89,25 @@ impl Consume {
         }
         Ok(printer.out.flush()?)
     }
+}
 
-    fn partitions(&self, topic: &Topic) -> Result<Vec<PartitionId>, CliError> {
-        let mut wanted = self.partition.clone();
-        if wanted.is_empty() {
-            wanted = (0..topic.partitions).collect();
-        }
-        wanted.sort_unstable();
-        wanted.dedup();
-        if let Some(wrong) = wanted.iter().find(|index| **index >= topic.partitions) {
-            return Err(ClientError::UnknownPartition {
-                topic: topic.name.clone(),
-                partition: *wrong,
-                count: topic.partitions,
-            }
-            .into());
-        }
-        Ok(wanted.into_iter().map(|index| topic.partition(index)).collect())
+/// The partitions with these numbers, or all.
+pub(super) fn choose_partitions(topic: &Topic, numbers: &[u32]) -> Result<Vec<PartitionId>, CliError> {
+    let mut wanted = numbers.to_vec();
+    if wanted.is_empty() {
+        wanted = (0..topic.partitions).collect();
     }
+    wanted.sort_unstable();
+    wanted.dedup();
+    if let Some(wrong) = wanted.iter().find(|index| **index >= topic.partitions) {
+        return Err(ClientError::UnknownPartition {
+            topic: topic.name.clone(),
+            partition: *wrong,
+            count: topic.partitions,
+        }
+        .into());
+    }
+    Ok(wanted.into_iter().map(|index| topic.partition(index)).collect())
 }
 
 struct Printer<'a> {
@@ -103,14 +118,13 @@ struct Printer<'a> {
 }
 
 impl Printer<'_> {
-    /// Prints the records below `end`, as many as are left to print.
-    fn print(&mut self, fetched: &Fetched, end: Option<Offset>) -> Result<(), CliError> {
+    /// Prints the records below `end`, as many as are left to print. Returns the offset to continue from.
+    fn print(&mut self, fetched: &Fetched, end: Option<Offset>) -> Result<Offset, CliError> {
+        let mut next = fetched.next;
         for record in fetched.records() {
             let record = record?;
-            if end.is_some_and(|end| record.offset >= end) {
-                break;
-            }
-            if self.left == 0 {
+            if self.left == 0 || end.is_some_and(|end| record.offset >= end) {
+                next = record.offset;
                 break;
             }
             self.left -= 1;
@@ -123,7 +137,7 @@ impl Printer<'_> {
         }
         // A follower of the output shall see what there is.
         self.out.flush()?;
-        Ok(())
+        Ok(next)
     }
 
     fn plain(&mut self, record: &Record<'_>) -> Result<(), CliError> {

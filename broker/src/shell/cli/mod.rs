@@ -13,6 +13,7 @@ mod dump;
 mod elect;
 mod fault;
 mod followers;
+mod groups;
 mod man;
 mod output;
 mod produce;
@@ -61,6 +62,7 @@ enum Command {
     Topics(topics::Topics),
     Produce(produce::Produce),
     Consume(consume::Consume),
+    Groups(groups::Groups),
     Cluster(cluster::Cluster),
     Elect(elect::Elect),
     Reassign(reassign::Reassign),
@@ -136,6 +138,7 @@ fn run(command: Command) -> Result<(), CliError> {
         Command::Topics(topics) => on_runtime(topics.run()),
         Command::Produce(produce) => on_runtime(produce.run()),
         Command::Consume(consume) => on_runtime(consume.run()),
+        Command::Groups(groups) => on_runtime(groups.run()),
         Command::Cluster(cluster) => on_runtime(cluster.run()),
         Command::Elect(elect) => on_runtime(elect.run()),
         Command::Reassign(reassign) => on_runtime(reassign.run()),

@@ -191,6 +191,19 @@ impl Control {
         let listener = listen(setup.admin)?;
         tokio::task::spawn_local(http::serve(listener, Rc::clone(&health)));
         tokio::task::spawn_local(watch_space(setup.node.clone()));
+        let interval = Duration::from_millis(crate::config::number_or_default(
+            &setup.node.settings,
+            "group.lag.interval.ms",
+        ));
+        if let Some(kafka) = setup
+            .listeners
+            .get(usize::from(crate::shard::KAFKA_LISTENER))
+            .filter(|_| !interval.is_zero())
+        {
+            health
+                .measure_group_lag(*kafka, interval)
+                .map_err(io("starting a thread"))?;
+        }
         let rung = watch_bell(&setup.endpoint).map_err(io("watching the mailbox"))?;
         // A closed channel means that the process is on its way down.
         if setup.recovered.await.is_err() {
@@ -287,7 +300,7 @@ impl Control {
                 Post::Mail(mail) => {
                     tracing::error!(?mail, "the control thread received a message meant for a shard")
                 }
-                Post::Listen(_) | Post::StopListening | Post::Fault { .. } => {}
+                Post::Envelope(_) | Post::Listen(_) | Post::StopListening | Post::Fault { .. } => {}
             }
         }
         self.send(orders);

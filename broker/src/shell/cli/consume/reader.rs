@@ -52,8 +52,7 @@ pub(super) struct Reader {
 impl Reader {
     pub(super) async fn open(
         client: &Client,
-        partitions: &[PartitionId],
-        from: StartAt,
+        positions: impl IntoIterator<Item = (PartitionId, StartAt)>,
         follow: bool,
     ) -> Result<Reader, CliError> {
         let mut reader = Reader {
@@ -64,7 +63,7 @@ impl Reader {
             unavailable: BTreeMap::new(),
             notice_at: Some(Instant::now() + NOTICE_AFTER),
         };
-        for &partition in partitions {
+        for (partition, from) in positions {
             let lookup = Span::look_up(client.clone(), partition, from, follow);
             reader.lookups.begin(partition, lookup);
         }

@@ -1,0 +1,460 @@
+//! Consumer groups for the command line and the lag metrics. Only Kafka's protocol has them.
+
+mod transport;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use crate::config::HostPort;
+use crate::error::WireError;
+use crate::group::GroupError;
+use crate::kafka::extended::Api;
+use crate::kafka::groups::{
+    CommitPartition, CommitTopic, CommittedGroup, ConsumerAssignment, ConsumerDescribeRequest,
+    ConsumerDescribeResponse, ConsumerHeartbeatRequest, ConsumerHeartbeatResponse, DeleteGroupsRequest,
+    DeleteGroupsResponse, DescribeGroupsRequest, DescribeGroupsResponse, ListGroupsRequest,
+    ListGroupsResponse, ListedGroup, OffsetCommitRequest, OffsetCommitResponse, OffsetFetchGroup,
+    OffsetFetchRequest, OffsetFetchResponse,
+};
+use crate::kafka::metadata::{
+    FindCoordinatorRequest, FindCoordinatorResponse, MetadataRequest, MetadataResponse, TopicNamed,
+};
+use crate::kafka::offsets::{ListOffsetsRequest, ListOffsetsResponse, PartitionTime, TopicTimes};
+use crate::kafka::wire::Field;
+use crate::kafka::{self, RequestHeader};
+use crate::native::TIMESTAMP_LATEST;
+use transport::Transport;
+
+/// How long a coordinator that moves or loads is waited for.
+const PATIENCE: Duration = Duration::from_secs(30);
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// Items of one OffsetFetch or OffsetCommit, well within the broker's limits.
+const CHUNK: usize = 100;
+
+pub(crate) type TopicPartition = (String, i32);
+pub(crate) type Positions = BTreeMap<TopicPartition, i64>;
+type Result<T> = std::result::Result<T, GroupClientError>;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum GroupClientError {
+    #[error(
+        "the Kafka listener {address} does not respond: {source}; check the broker and advertised.listeners"
+    )]
+    Unreachable { address: String, source: std::io::Error },
+    #[error("no broker has a Kafka listener, which groups need; start them without `--kafka off`")]
+    NoListener,
+    #[error("{message}")]
+    Refused { code: i16, message: String },
+}
+
+impl GroupClientError {
+    pub(crate) fn is(&self, error: GroupError) -> bool {
+        matches!(self, GroupClientError::Refused { code, .. } if *code == error.code)
+    }
+
+    fn is_retriable(&self) -> bool {
+        let passing = [
+            GroupError::LOAD_IN_PROGRESS,
+            GroupError::NOT_AVAILABLE,
+            GroupError::NOT_COORDINATOR,
+        ];
+        matches!(self, GroupClientError::Unreachable { .. })
+            || passing.into_iter().any(|error| self.is(error))
+    }
+}
+
+fn check(code: i16, message: Option<&str>) -> Result<()> {
+    if code == 0 {
+        return Ok(());
+    }
+    let known = GroupError::from_code(code).map(|error| error.message);
+    let message = message
+        .or(known)
+        .or(WireError::from_code(code).map(WireError::message));
+    Err(GroupClientError::Refused {
+        code,
+        message: message.map_or_else(|| format!("Kafka error {code}"), str::to_owned),
+    })
+}
+
+async fn retry<T>(mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        match attempt().await {
+            Err(error) if error.is_retriable() && Instant::now() < deadline => {
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+            result => return result,
+        }
+    }
+}
+
+pub(crate) fn address(host: &str, port: i32) -> String {
+    HostPort {
+        host: host.to_owned(),
+        port: port as u16,
+    }
+    .to_string()
+}
+
+/// A group and its lag by topic; `None` where a partition's end is unknown.
+#[derive(Debug)]
+pub(crate) struct GroupLag {
+    pub(crate) group: ListedGroup,
+    pub(crate) topics: BTreeMap<String, Option<i64>>,
+}
+
+pub(crate) fn lag(committed: i64, end: i64) -> i64 {
+    end.saturating_sub(committed).max(0)
+}
+
+#[derive(Debug)]
+pub(crate) struct Description {
+    pub(crate) protocol: &'static str,
+    pub(crate) state: String,
+    pub(crate) members: Vec<Member>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Member {
+    pub(crate) id: String,
+    pub(crate) client: String,
+    pub(crate) host: String,
+    pub(crate) partitions: Vec<TopicPartition>,
+}
+
+#[derive(Debug)]
+pub(crate) struct GroupClient {
+    brokers: Vec<String>,
+    transport: Transport,
+}
+
+impl GroupClient {
+    /// `brokers` are addresses of Kafka listeners.
+    pub(crate) fn new(brokers: Vec<String>) -> GroupClient {
+        GroupClient {
+            brokers,
+            transport: Transport::default(),
+        }
+    }
+
+    async fn call_any<T: Field>(&mut self, header: RequestHeader, body: &dyn Field) -> Result<T> {
+        let address = self.brokers.first().ok_or(GroupClientError::NoListener)?;
+        let result = self.transport.call(address, header, body).await;
+        result.inspect_err(|_| self.brokers.rotate_left(1))
+    }
+
+    async fn call_coordinator<T: Field>(
+        &mut self,
+        group: &str,
+        (api, version): (Api, i16),
+        body: &dyn Field,
+        verdict: impl Fn(&T) -> Result<()>,
+    ) -> Result<T> {
+        let find = FindCoordinatorRequest {
+            key: group.to_owned(),
+            ..FindCoordinatorRequest::default()
+        };
+        retry(async || {
+            let found: FindCoordinatorResponse = self
+                .call_any(kafka::Api::FindCoordinator.header(3), &find)
+                .await?;
+            check(found.error, found.message.as_deref())?;
+            let response = self
+                .transport
+                .call(&address(&found.host, found.port), api.header(version), body)
+                .await?;
+            verdict(&response).map(|()| response)
+        })
+        .await
+    }
+
+    /// The groups that this client's brokers coordinate, by name.
+    pub(crate) async fn lags(&mut self) -> Result<Vec<GroupLag>> {
+        let mut groups = Vec::new();
+        for broker in self.brokers.clone() {
+            groups.extend(retry(async || self.groups_of(&broker).await).await?);
+        }
+        groups.sort_by(|(a, _), (b, _)| a.group.cmp(&b.group));
+        let ends = self
+            .offsets_at(
+                groups.iter().flat_map(|(_, committed)| committed.keys()),
+                TIMESTAMP_LATEST,
+            )
+            .await?;
+        let lags = groups.into_iter().map(|(group, committed)| {
+            let mut topics = BTreeMap::new();
+            for (at, offset) in committed {
+                let end = ends.get(&at);
+                let total = topics.entry(at.0).or_insert(Some(0i64));
+                *total = total
+                    .zip(end)
+                    .map(|(total, end)| total.saturating_add(lag(offset, *end)));
+            }
+            GroupLag { group, topics }
+        });
+        Ok(lags.collect())
+    }
+
+    async fn groups_of(&mut self, broker: &str) -> Result<Vec<(ListedGroup, Positions)>> {
+        let listed: ListGroupsResponse = self
+            .transport
+            .call(broker, Api::ListGroups.header(5), &ListGroupsRequest::default())
+            .await?;
+        check(listed.error, None)?;
+        let mut groups = Vec::new();
+        for chunk in listed.groups.chunks(CHUNK) {
+            let request = fetch_all(chunk.iter().map(|listed| &*listed.group));
+            let response: OffsetFetchResponse = self
+                .transport
+                .call(broker, Api::OffsetFetch.header(8), &request)
+                .await?;
+            for (listed, committed) in chunk.iter().zip(&response.groups) {
+                check(committed.error, None)?;
+                groups.push((listed.clone(), positions(committed)));
+            }
+        }
+        Ok(groups)
+    }
+
+    /// The offset of each partition for a ListOffsets timestamp; those whose leader does not respond are left out.
+    pub(crate) async fn offsets_at(
+        &mut self,
+        partitions: impl Iterator<Item = &TopicPartition>,
+        timestamp: i64,
+    ) -> Result<Positions> {
+        let names: BTreeSet<&String> = partitions.map(|(topic, _)| topic).collect();
+        let topics = names.into_iter().map(|name| TopicNamed {
+            name: Some(name.clone()),
+            ..TopicNamed::default()
+        });
+        let request = MetadataRequest {
+            topics: Some(topics.collect()),
+            create_missing: false,
+            ..MetadataRequest::default()
+        };
+        let metadata: MetadataResponse =
+            retry(async || self.call_any(kafka::Api::Metadata.header(9), &request).await).await?;
+        let mut found = Positions::new();
+        for broker in &metadata.brokers {
+            let topics = metadata.topics.iter().map(|topic| {
+                let led = topic.partitions.iter().filter(|part| part.leader == broker.node);
+                let partitions = led.map(|part| PartitionTime {
+                    index: part.index,
+                    current_epoch: -1,
+                    timestamp,
+                });
+                TopicTimes {
+                    name: topic.name.clone().unwrap_or_default(),
+                    partitions: partitions.collect(),
+                }
+            });
+            let request = ListOffsetsRequest {
+                topics: topics.collect(),
+                ..ListOffsetsRequest::default()
+            };
+            let response = self
+                .transport
+                .call(
+                    &address(&broker.host, broker.port),
+                    kafka::Api::ListOffsets.header(6),
+                    &request,
+                )
+                .await;
+            for topic in response.map_or_else(|_| Vec::new(), |response: ListOffsetsResponse| response.topics)
+            {
+                let known = topic.partitions.iter().filter(|part| part.error == 0);
+                found.extend(known.map(|part| ((topic.name.clone(), part.index), part.offset)));
+            }
+        }
+        Ok(found)
+    }
+
+    pub(crate) async fn committed(&mut self, group: &str) -> Result<Positions> {
+        let verdict = |response: &OffsetFetchResponse| {
+            response
+                .groups
+                .iter()
+                .try_for_each(|group| check(group.error, None))
+        };
+        let response = self
+            .call_coordinator(group, (Api::OffsetFetch, 8), &fetch_all([group]), verdict)
+            .await?;
+        Ok(response.groups.iter().flat_map(positions).collect())
+    }
+
+    /// Commits as a member with its epoch, or from outside an empty group.
+    pub(crate) async fn commit(
+        &mut self,
+        group: &str,
+        member: Option<(&str, i32)>,
+        positions: &Positions,
+    ) -> Result<()> {
+        let (member, generation) = member.unwrap_or(("", -1));
+        let topics = positions.iter().map(|((name, index), offset)| CommitTopic {
+            name: name.clone(),
+            partitions: vec![CommitPartition {
+                index: *index,
+                offset: *offset,
+                ..CommitPartition::default()
+            }],
+            ..CommitTopic::default()
+        });
+        let verdict = |response: &OffsetCommitResponse| {
+            response
+                .topics
+                .iter()
+                .flat_map(|topic| &topic.partitions)
+                .try_for_each(|part| check(part.error, None))
+        };
+        for chunk in topics.collect::<Vec<_>>().chunks(CHUNK) {
+            let request = OffsetCommitRequest {
+                group: group.to_owned(),
+                generation,
+                member: member.to_owned(),
+                topics: chunk.to_vec(),
+                ..OffsetCommitRequest::default()
+            };
+            self.call_coordinator(group, (Api::OffsetCommit, 9), &request, verdict)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// In version 0, in which the coordinator chooses the member id.
+    pub(crate) async fn heartbeat(
+        &mut self,
+        request: &ConsumerHeartbeatRequest,
+    ) -> Result<ConsumerHeartbeatResponse> {
+        let verdict =
+            |response: &ConsumerHeartbeatResponse| check(response.error, response.message.as_deref());
+        self.call_coordinator(&request.group, (Api::ConsumerGroupHeartbeat, 0), request, verdict)
+            .await
+    }
+
+    pub(crate) async fn delete(&mut self, group: &str) -> Result<()> {
+        let request = DeleteGroupsRequest {
+            groups: vec![group.to_owned()],
+        };
+        let verdict = |response: &DeleteGroupsResponse| {
+            response
+                .groups
+                .iter()
+                .try_for_each(|group| check(group.error, None))
+        };
+        self.call_coordinator(group, (Api::DeleteGroups, 2), &request, verdict)
+            .await
+            .map(drop)
+    }
+
+    pub(crate) async fn describe(&mut self, group: &str) -> Result<Description> {
+        let request = DescribeGroupsRequest {
+            groups: vec![group.to_owned()],
+            operations: false,
+        };
+        let verdict = |response: &DescribeGroupsResponse| {
+            response
+                .groups
+                .iter()
+                .try_for_each(|group| check(group.error, None))
+        };
+        let described = match self
+            .call_coordinator(group, (Api::DescribeGroups, 6), &request, verdict)
+            .await
+        {
+            Err(error) if error.is(GroupError::GROUP_NOT_FOUND) => {
+                return self.describe_consumer_group(group).await;
+            }
+            result => result?.groups.pop().unwrap_or_default(),
+        };
+        let members = described.members.into_iter().map(|member| {
+            let assignment = member
+                .assignment
+                .decode::<ConsumerAssignment>()
+                .ok()
+                .filter(|_| described.protocol_type == "consumer");
+            let partitions = flatten(
+                assignment
+                    .unwrap_or_default()
+                    .topics
+                    .into_iter()
+                    .map(|topic| (topic.name, topic.partitions)),
+            );
+            Member {
+                id: member.member,
+                client: member.client_id,
+                host: member.client_host,
+                partitions,
+            }
+        });
+        Ok(Description {
+            protocol: "classic",
+            members: members.collect(),
+            state: described.state,
+        })
+    }
+
+    async fn describe_consumer_group(&mut self, group: &str) -> Result<Description> {
+        let request = ConsumerDescribeRequest {
+            groups: vec![group.to_owned()],
+            operations: false,
+        };
+        let verdict = |response: &ConsumerDescribeResponse| {
+            response
+                .groups
+                .iter()
+                .try_for_each(|group| check(group.error, None))
+        };
+        let mut response = self
+            .call_coordinator(group, (Api::ConsumerGroupDescribe, 1), &request, verdict)
+            .await?;
+        let described = response.groups.pop().unwrap_or_default();
+        let members = described.members.into_iter().map(|member| {
+            let partitions = flatten(
+                member
+                    .assignment
+                    .topics
+                    .into_iter()
+                    .map(|topic| (topic.name, topic.partitions)),
+            );
+            Member {
+                id: member.member,
+                client: member.client_id,
+                host: member.client_host,
+                partitions,
+            }
+        });
+        Ok(Description {
+            protocol: "consumer",
+            members: members.collect(),
+            state: described.state,
+        })
+    }
+}
+
+fn flatten(topics: impl Iterator<Item = (String, Vec<i32>)>) -> Vec<TopicPartition> {
+    topics
+        .flat_map(|(name, partitions)| std::iter::repeat(name).zip(partitions))
+        .collect()
+}
+
+fn fetch_all<'a>(groups: impl IntoIterator<Item = &'a str>) -> OffsetFetchRequest {
+    let groups = groups.into_iter().map(|group| OffsetFetchGroup {
+        group: group.to_owned(),
+        ..OffsetFetchGroup::default()
+    });
+    OffsetFetchRequest {
+        groups: groups.collect(),
+        ..OffsetFetchRequest::default()
+    }
+}
+
+fn positions(group: &CommittedGroup) -> Positions {
+    let all = group.topics.iter().flat_map(|topic| {
+        topic
+            .partitions
+            .iter()
+            .map(|part| ((topic.name.clone(), part.index), part.offset))
+    });
+    all.filter(|(_, offset)| *offset >= 0).collect()
+}

@@ -1,0 +1,26 @@
+//! Feature levels: what every broker of a cluster has to support before the cluster uses it.
+//!
+//! A broker announces its level above the 48 random bits of its incarnation id. Every release sends that id with each
+//! heartbeat and stores it unchanged in the broker's record, so the controller knows the level of absent brokers too,
+//! and no format changes.
+
+const RANDOM_BITS: u32 = 48;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct FeatureLevel(u64);
+
+impl FeatureLevel {
+    /// The broker coordinates groups and protects `__consumer_offsets`.
+    pub(crate) const GROUPS: FeatureLevel = FeatureLevel(1);
+    const CURRENT: FeatureLevel = FeatureLevel::GROUPS;
+
+    pub(crate) fn of(incarnation: u64) -> FeatureLevel {
+        FeatureLevel(incarnation >> RANDOM_BITS)
+    }
+}
+
+/// An incarnation id that announces this build's feature level, from the low 48 bits of `random`.
+#[must_use]
+pub fn incarnation_id(random: u64) -> u64 {
+    FeatureLevel::CURRENT.0 << RANDOM_BITS | random & ((1 << RANDOM_BITS) - 1)
+}

@@ -1,0 +1,235 @@
+//! OffsetCommit, OffsetFetch and OffsetDelete.
+
+use ringfence_engine::types::TopicId;
+
+use super::groups::{GroupHandler, call_all, call_one, code};
+use super::handler::partition;
+use super::offsets::name_once;
+use super::plan::Plan;
+use super::topics::once;
+use crate::error::WireError;
+use crate::group::{GroupError, GroupRequest, GroupResponse, GroupResult};
+use crate::kafka::groups::{
+    CommitTopic, CommittedGroup, CommittedPartition, CommittedTopic, OffsetCommitRequest,
+    OffsetCommitResponse, OffsetDeleteRequest, OffsetDeleteResponse, OffsetFetchGroup, OffsetFetchRequest,
+    OffsetFetchResponse, PartitionError, TopicErrors, TopicPartitions,
+};
+use crate::metadata::catalog::Topic;
+
+/// From this version of OffsetCommit and OffsetFetch on topics are named by id.
+const BY_TOPIC_ID: i16 = 10;
+/// From these versions on OffsetFetch has an error for the group, and a list of groups.
+const HAS_GROUP_ERROR: i16 = 2;
+const BATCHED: i16 = 8;
+
+const TOO_LARGE: i16 = GroupError::OFFSET_METADATA_TOO_LARGE.code;
+
+fn check(topic: Result<&Topic, WireError>, index: i32) -> PartitionError {
+    let error = topic.and_then(|topic| partition(topic, index)).err();
+    PartitionError {
+        index,
+        error: error.map_or(0, WireError::code),
+    }
+}
+
+/// Whether the partition exists, so that the coordinator's error applies to it.
+fn exists(part: &PartitionError) -> bool {
+    matches!(part.error, 0 | TOO_LARGE)
+}
+
+fn not_fetched(topic: TopicPartitions, error: i16) -> CommittedTopic {
+    let partitions = topic.partitions.into_iter().map(|index| CommittedPartition {
+        index,
+        error,
+        ..CommittedPartition::default()
+    });
+    CommittedTopic {
+        name: topic.name,
+        id: topic.id,
+        partitions: partitions.collect(),
+    }
+}
+
+impl GroupHandler<'_> {
+    fn topic(&self, name: &str, id: TopicId) -> Result<&Topic, WireError> {
+        let topic = match self.version {
+            BY_TOPIC_ID.. => self.metadata.topic(id).ok_or(WireError::UnknownTopicId),
+            _ => self
+                .metadata
+                .named(name)
+                .ok_or(WireError::UnknownTopicOrPartition),
+        };
+        topic.map(|topic| &**topic)
+    }
+
+    pub(super) fn commit(&self, mut request: OffsetCommitRequest) -> Plan {
+        let mut topics: Vec<TopicErrors> = request
+            .topics
+            .iter_mut()
+            .map(|topic| self.screen_commit(topic))
+            .collect();
+        if !topics.iter().flat_map(|topic| &topic.partitions).any(exists) {
+            return Plan::respond(OffsetCommitResponse {
+                throttle_ms: 0,
+                topics,
+            });
+        }
+        call_one(
+            self.call(request.group.clone(), GroupRequest::Commit(request)),
+            |result| {
+                if let Err(error) = result {
+                    let partitions = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
+                    partitions
+                        .filter(|part| exists(part))
+                        .for_each(|part| part.error = error.code);
+                }
+                OffsetCommitResponse {
+                    throttle_ms: 0,
+                    topics,
+                }
+            },
+        )
+    }
+
+    /// Leaves in `topic` what can be committed, and returns the errors of all its partitions.
+    fn screen_commit(&self, topic: &mut CommitTopic) -> TopicErrors {
+        let known = self.topic(&topic.name, topic.id);
+        let mut partitions = Vec::new();
+        topic.partitions.retain(|part| {
+            let mut checked = check(known, part.index);
+            if checked.error == 0
+                && part
+                    .metadata
+                    .as_ref()
+                    .is_some_and(|text| text.len() > self.config.max_metadata_bytes)
+            {
+                checked.error = TOO_LARGE;
+            }
+            partitions.push(checked.clone());
+            checked.error == 0
+        });
+        if let Ok(known) = known {
+            (topic.name, topic.id) = (known.name.clone(), known.id);
+        }
+        TopicErrors {
+            name: topic.name.clone(),
+            id: topic.id,
+            partitions,
+        }
+    }
+
+    pub(super) fn fetch_offsets(&self, request: OffsetFetchRequest) -> Plan {
+        let version = self.version;
+        let mut groups = request.groups;
+        if version < BATCHED {
+            groups.push(OffsetFetchGroup {
+                group: request.group,
+                topics: request.topics,
+                ..OffsetFetchGroup::default()
+            });
+        }
+        once(&mut groups, |group| group.group.clone());
+        let kept: Vec<_> = groups
+            .iter_mut()
+            .map(|group| (group.group.clone(), self.screen_fetch(group)))
+            .collect();
+        let calls = groups
+            .into_iter()
+            .map(|group| self.call(group.group.clone(), GroupRequest::FetchOffsets(group)));
+        call_all(calls, move |results| {
+            let groups = kept
+                .into_iter()
+                .zip(results)
+                .map(|((group, kept), result)| fetched(version, group, kept, result));
+            let mut groups: Vec<CommittedGroup> = groups.collect();
+            let single = groups.pop_if(|_| version < BATCHED).unwrap_or_default();
+            OffsetFetchResponse {
+                throttle_ms: 0,
+                topics: single.topics,
+                error: single.error,
+                groups,
+            }
+        })
+    }
+
+    /// Gives the topics their names. Returns those that the response may have to report an error for itself.
+    fn screen_fetch(&self, group: &mut OffsetFetchGroup) -> Vec<TopicPartitions> {
+        let Some(topics) = &mut group.topics else {
+            return Vec::new();
+        };
+        name_once(
+            topics
+                .iter_mut()
+                .map(|topic| ((&*topic.name, topic.id), &mut topic.partitions)),
+            |index| *index,
+        );
+        let is_unknown = |topic: &mut TopicPartitions| {
+            self.metadata
+                .topic(topic.id)
+                .map(|known| topic.name = known.name.clone())
+                .is_none()
+        };
+        match self.version {
+            BY_TOPIC_ID.. => topics.extract_if(.., is_unknown).collect(),
+            HAS_GROUP_ERROR..BY_TOPIC_ID => Vec::new(),
+            _ => topics.clone(),
+        }
+    }
+
+    pub(super) fn delete_offsets(&self, request: OffsetDeleteRequest) -> Plan {
+        let topics = request.topics.iter().map(|topic| {
+            let known = self.topic(&topic.name, topic.id);
+            let partitions = topic
+                .partitions
+                .iter()
+                .map(|index| check(known, *index))
+                .collect();
+            TopicErrors {
+                name: topic.name.clone(),
+                id: topic.id,
+                partitions,
+            }
+        });
+        let mut topics: Vec<TopicErrors> = topics.collect();
+        call_one(
+            self.call_named(request.group, GroupRequest::DeleteOffsets(request.topics)),
+            |result| {
+                let Ok(GroupResponse::Subscribed(subscribed)) = result else {
+                    return OffsetDeleteResponse {
+                        error: code(&result),
+                        ..OffsetDeleteResponse::default()
+                    };
+                };
+                let kept = topics
+                    .iter_mut()
+                    .zip(subscribed)
+                    .filter(|(_, is_subscribed)| *is_subscribed);
+                for part in kept
+                    .flat_map(|(topic, _)| &mut topic.partitions)
+                    .filter(|part| exists(part))
+                {
+                    part.error = GroupError::SUBSCRIBED_TO_TOPIC.code;
+                }
+                OffsetDeleteResponse {
+                    topics,
+                    ..OffsetDeleteResponse::default()
+                }
+            },
+        )
+    }
+}
+
+fn fetched(version: i16, group: String, kept: Vec<TopicPartitions>, result: GroupResult) -> CommittedGroup {
+    let error = code(&result);
+    let failed = |error| kept.into_iter().map(move |topic| not_fetched(topic, error));
+    let topics = match result {
+        Ok(GroupResponse::Offsets(topics)) if version < BY_TOPIC_ID => topics,
+        Ok(GroupResponse::Offsets(topics)) => topics
+            .into_iter()
+            .chain(failed(WireError::UnknownTopicId.code()))
+            .collect(),
+        _ if version < HAS_GROUP_ERROR => failed(error).collect(),
+        _ => Vec::new(),
+    };
+    CommittedGroup { group, topics, error }
+}

@@ -1,0 +1,130 @@
+//! Consumer groups through the command line, on one node and on clusters.
+
+use ringfence_tests::kafka::Client;
+use ringfence_tests::members::Members;
+use ringfence_tests::process::{Broker, wait_until};
+use serde_json::Value;
+
+use super::{Fixture, plain};
+
+const OFFSETS: &str = "__consumer_offsets";
+
+#[track_caller]
+fn run(broker: &Broker, args: &[&str], code: i32) -> String {
+    let output = broker.cli(args, b"");
+    assert_eq!(output.code, code, "{args:?}: {}", output.stderr);
+    if code == 0 {
+        String::from_utf8(output.stdout).expect("text")
+    } else {
+        output.stderr
+    }
+}
+
+#[track_caller]
+fn json(broker: &Broker, args: &[&str]) -> Value {
+    serde_json::from_str(&run(broker, &[args, &["--json"]].concat(), 0)).expect("JSON")
+}
+
+fn consume(broker: &Broker, group: &str, max: &str) -> String {
+    run(broker, &["consume", "t", "--group", group, "--max", max], 0)
+}
+
+fn five_records() -> Fixture {
+    let f = Fixture::with(|setup| setup.small().cores("2").config("group.lag.interval.ms", "100"));
+    run(&f.broker, &["topics", "create", "t"], 0);
+    assert_eq!(f.broker.cli(&["produce", "t"], b"a\nb\nc\nd\ne\n").code, 0);
+    f
+}
+
+#[test]
+fn a_group_resumes_shows_its_lag_and_is_reset_and_deleted() {
+    let mut f = five_records();
+    assert_eq!(consume(&f.broker, "g", "2"), "a\nb\n");
+    f.broker.kill_and_restart();
+    assert_eq!(json(&f.broker, &["groups", "list"])[0]["lag"], 3);
+    assert_eq!(
+        json(&f.broker, &["groups", "describe", "g"])["partitions"][0]["offset"],
+        2
+    );
+    run(
+        &f.broker,
+        &["groups", "reset-offsets", "g", "--to", "beginning"],
+        0,
+    );
+    assert_eq!(consume(&f.broker, "g", "9"), "c\nd\ne\n");
+    for (to, expected) in [
+        ("4", "e\n"),
+        ("2001-01-01T00:00:00Z", "a\n"),
+        ("2999-01-01T00:00:00Z", ""),
+    ] {
+        run(
+            &f.broker,
+            &["groups", "reset-offsets", "g", "--to", to, "--execute"],
+            0,
+        );
+        assert_eq!(consume(&f.broker, "g", "1"), expected);
+    }
+    run(&f.broker, &["groups", "delete", "g"], 0);
+    assert!(run(&f.broker, &["groups", "describe", "g"], 1).contains("does not exist"));
+    assert!(f.broker.stop().success());
+}
+
+#[test]
+fn lag_is_a_metric_and_a_group_id_stays_text() {
+    let f = five_records();
+    consume(&f.broker, "a\"b\\c\nd", "1");
+    let lag = || f.broker.metric("ringfence_group_lag_records");
+    wait_until("the lag", || {
+        f.broker
+            .admin("/metrics")
+            .contains("ringfence_group_lag_records{")
+    });
+    let page = f.broker.admin("/metrics");
+    assert!(
+        page.contains(r#"ringfence_group_lag_records{group="a\"b\\c\nd",topic="t"} 4"#),
+        "{page}"
+    );
+    assert_eq!(run(&f.broker, &["groups", "list"], 0).lines().count(), 2);
+    run(&f.broker, &["topics", "delete", "t"], 0);
+    wait_until("the end of the offsets", || lag() == 0.0);
+}
+
+#[test]
+fn clients_cannot_change_the_offsets_topic() {
+    let f = five_records();
+    run(&f.broker, &["topics", "create", OFFSETS], 1);
+    consume(&f.broker, "g", "1");
+    run(&f.broker, &["topics", "delete", OFFSETS], 1);
+    run(
+        &f.broker,
+        &["topics", "alter", OFFSETS, "--config", "retention.ms=1"],
+        1,
+    );
+    assert_eq!(f.broker.cli(&["produce", OFFSETS], b"x\n").code, 1);
+    let mut kafka = Client::connect(f.broker.setup.kafka).expect("the broker listens");
+    assert_eq!(kafka.produce(OFFSETS, 3, &plain(&[b"x"])).error_code, 17);
+    assert_eq!(kafka.delete_records(OFFSETS, 3, -1).error_code, 17);
+    assert_eq!(consume(&f.broker, "g", "1"), "b\n");
+}
+
+#[test]
+fn commits_outlive_each_broker_of_a_cluster() {
+    for size in 1..=3 {
+        let Some(mut members) =
+            Members::start("commits_outlive_each_broker_of_a_cluster", size, |setup| setup)
+        else {
+            return;
+        };
+        let topic = members.create("t", 1, &[]);
+        members.produce(1, "t", 0..10);
+        assert_eq!(consume(members.node(1), "g", "1"), "line 0\n");
+        let offsets = members.topic(OFFSETS).expect("the first group creates it");
+        for node in 1..=size {
+            members.wait_in_sync(topic, 1);
+            members.wait_in_sync(offsets, 50);
+            members.node(node).kill();
+            members.restart(node);
+            assert_eq!(consume(members.node(node), "g", "1"), format!("line {node}\n"));
+        }
+    }
+}
