@@ -4,6 +4,7 @@ mod busy;
 mod catch_up;
 mod controller;
 mod disturbance;
+mod groups;
 mod kafka;
 mod parked;
 mod partitions;
@@ -104,13 +105,14 @@ fn apart(plan: &Plan, name: &str, group: Group) -> Outcome<Vec<Figure>> {
 
 type Group = fn(&Plan) -> Outcome<Vec<Figure>>;
 
-const GROUPS: [(&str, Group); 20] = [
+const GROUPS: [(&str, Group); 21] = [
     ("engine", engine),
     ("throughput", throughput::saturated),
     ("kafka", kafka::figures),
     ("kafka-reading", reading::figures),
     ("kafka-client", kafka::client),
     ("kafka-garbage", kafka::garbage),
+    ("groups", groups::figures),
     ("parked", parked::figures),
     ("latency", throughput::low_rate),
     ("partitions", partitions::many_against_few),

@@ -61,7 +61,7 @@ pub(super) fn figures(plan: &Plan) -> Outcome<Vec<Figure>> {
     ])
 }
 
-fn median(mut values: Vec<f64>) -> f64 {
+pub(super) fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     values[values.len() / 2]
 }
