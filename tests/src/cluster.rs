@@ -8,6 +8,7 @@
 mod clients;
 mod control;
 mod faults;
+mod groups;
 mod judge;
 mod network;
 mod operator;
@@ -30,7 +31,7 @@ use ringfence_broker::metadata::{ControllerEpoch, Transaction};
 use ringfence_broker::native::{
     BrokerInfo, ClusterId, CreateTopic, InSync, IsrWanted, NodeId, Request, SessionAnswer, SessionRequest,
 };
-use ringfence_broker::shard::NodeInfo;
+use ringfence_broker::shard::{Envelope, NodeInfo};
 use ringfence_broker::stats::CutCause;
 use ringfence_engine::config::StoreConfig;
 use ringfence_engine::io::rng::Rng;
@@ -82,6 +83,8 @@ pub struct Plan {
     pub rots: bool,
     /// One shard per node, equal settings, and only native producers and consumers.
     pub plain: bool,
+    /// Consumer groups instead of producers and consumers.
+    pub groups: bool,
     /// What is told instead of random faults.
     pub scenario: Option<Scenario>,
     /// A deliberate bug of every node.
@@ -98,6 +101,7 @@ impl Plan {
             faults,
             rots: false,
             plain: false,
+            groups: false,
             scenario: None,
             #[cfg(feature = "canary")]
             canary: None,
@@ -178,6 +182,12 @@ enum Post {
         to: ShardId,
         mail: Mail,
     },
+    Envelope {
+        node: u32,
+        generation: u64,
+        to: ShardId,
+        envelope: Envelope,
+    },
     Session {
         question: u64,
         request: Box<SessionRequest>,
@@ -243,6 +253,7 @@ struct Cluster {
     posted: u64,
     tokens: u64,
     clients: Clients,
+    group_arrivals: Vec<network::Arrival>,
     judge: Judge,
     summary: Summary,
     healed: bool,
@@ -267,6 +278,11 @@ pub fn run(plan: Plan) -> Result<Summary, Violation> {
     });
     let mut cluster = Cluster::new(plan);
     cluster.run_for(200 * MS)?;
+    if plan.groups {
+        groups::GroupRun::run(&mut cluster)?;
+        cluster.summary.simulated_ns = cluster.now;
+        return Ok(cluster.summary);
+    }
     match plan.scenario {
         Some(scenario) => cluster.tell(scenario)?,
         None => cluster.break_often(plan.faults)?,
@@ -337,6 +353,7 @@ impl Cluster {
             posted: 0,
             tokens: 0,
             clients: Clients::new(rng.fork(), &partitions, 0, plan),
+            group_arrivals: Vec::new(),
             judge: Judge::new(plan.scenario.is_some()),
             summary: Summary::default(),
             healed: false,
@@ -601,6 +618,12 @@ impl Cluster {
                 self.look();
                 self.post(LOOK_NS, Post::Look);
             }
+            Post::Envelope {
+                node,
+                generation,
+                to,
+                envelope,
+            } => self.deliver_envelope(node, generation, to, envelope),
             Post::TakeOver => {
                 let now = self.now_at(0);
                 self.control.take_over(now);
@@ -763,6 +786,38 @@ impl Cluster {
                 self.on_net_op(node, shard, op);
             }
         }
+        for (to, envelope) in self
+            .process(node)
+            .map_or_else(Vec::new, |process| process.take_envelopes(shard))
+        {
+            let (delay, generation) = (self.mail_delay(node, to), self.hosts[&node].generation);
+            self.post(
+                delay,
+                Post::Envelope {
+                    node,
+                    generation,
+                    to,
+                    envelope,
+                },
+            );
+        }
+    }
+
+    fn deliver_envelope(&mut self, node: u32, generation: u64, to: ShardId, envelope: Envelope) {
+        let now = self.now_at(node);
+        if self.lives(node, generation)
+            && let Some(process) = self.process(node)
+        {
+            process.deliver(to, now, envelope);
+            self.flush(node, to);
+        }
+    }
+
+    fn mail_delay(&mut self, node: u32, to: ShardId) -> u64 {
+        let at = self.now + self.variety.rng().between(1_000, 200_000);
+        self.process(node)
+            .map_or(at, |process| process.mail_arrival(to, at))
+            - self.now
     }
 
     fn send_mail(&mut self, node: u32, shard: ShardId, to: Peer, mail: Mail) {
@@ -783,12 +838,9 @@ impl Cluster {
             (Peer::Control, mail) => panic!("the control thread gets only news, not {mail:?}"),
             (Peer::Shard(to), mail) if to == shard => self.step(node, to, Event::Mail { from, mail }),
             (Peer::Shard(to), mail) => {
-                let at = self.now + self.variety.rng().between(1_000, 200_000);
-                let at = self
-                    .process(node)
-                    .map_or(at, |process| process.mail_arrival(to, at));
+                let delay = self.mail_delay(node, to);
                 self.post(
-                    at - self.now,
+                    delay,
                     Post::Mail {
                         node,
                         generation,
@@ -824,7 +876,11 @@ impl Cluster {
             ]
         });
         let posts = self.posts.keys().next().map(|(at, _)| *at);
-        let others = [posts, self.network.next_at(), self.clients.next_at()];
+        let others = [
+            posts,
+            self.network.next_at(),
+            self.clients.next_at().filter(|_| !self.plan.groups),
+        ];
         lives.chain(others).flatten().min().unwrap_or(u64::MAX)
     }
 
@@ -865,8 +921,10 @@ impl Cluster {
             }
         }
         self.deliver()?;
-        self.drive_clients()?;
-        if self.look_at <= self.now {
+        if !self.plan.groups {
+            self.drive_clients()?;
+        }
+        if !self.plan.groups && self.look_at <= self.now {
             self.look_at = self.now + LOOK_NS;
             self.check_records()?;
             if self.inspect_at <= self.now {

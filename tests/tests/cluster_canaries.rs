@@ -400,3 +400,26 @@ fn random_seeds_find_a_stale_copy_that_leads() {
 fn random_seeds_find_a_stale_copy_that_displaces_its_owner() {
     assert_caught(Mutant::CloneDisplacesOwner);
 }
+
+#[test]
+fn bugs_of_the_group_coordinator_are_caught() {
+    for (mutant, symptom) in [
+        (Mutant::GroupRespondsBeforeCommit, "was acknowledged"),
+        (Mutant::GroupLoadStopsAtWatermark, "was acknowledged"),
+        (Mutant::GroupTrimsSnapshot, "was acknowledged"),
+        (Mutant::GroupForgetsGeneration, "two owners in generation"),
+        (Mutant::GroupAssignsUnreleased, "before it was revoked"),
+    ] {
+        let mut plans = (1..100).map(|seed| Plan {
+            groups: true,
+            ..Plan::new(seed, 12)
+        });
+        let canary = Some(Canary::Mutant(mutant));
+        let found = plans.find(|plan| {
+            run(Plan { canary, ..*plan }).is_err_and(|violation| violation.to_string().contains(symptom))
+        });
+        let plan = found.unwrap_or_else(|| panic!("no seed catches {mutant:?}"));
+        println!("{mutant:?}: seed {}", plan.seed);
+        run(plan).expect("the seed passes without the bug");
+    }
+}

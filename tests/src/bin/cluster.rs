@@ -37,6 +37,9 @@ struct Args {
     /// One shard per node, equal settings, and only native producers and consumers
     #[arg(long)]
     plain: bool,
+    /// Consumer groups instead of producers and consumers
+    #[arg(long)]
+    groups: bool,
     /// Clusters simulated at the same time
     #[arg(long, default_value_t = std::thread::available_parallelism().map_or(1, usize::from))]
     jobs: usize,
@@ -70,6 +73,7 @@ fn main() -> ExitCode {
                 rots: seed.is_multiple_of(3) && !args.no_rot && args.scenario.is_none(),
                 scenario: args.scenario,
                 plain: args.plain,
+                groups: args.groups,
                 ..Plan::new(seed, args.faults)
             };
             let result = catch_unwind(AssertUnwindSafe(|| run(plan)));

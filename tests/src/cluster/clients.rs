@@ -267,6 +267,10 @@ impl Cluster {
     }
 
     pub(super) fn on_arrival(&mut self, (wire, bytes): Arrival) -> Result<(), Violation> {
+        if self.plan.groups {
+            self.group_arrivals.push((wire, bytes));
+            return Ok(());
+        }
         let mut connections = self
             .clients
             .all

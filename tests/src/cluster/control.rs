@@ -77,6 +77,7 @@ pub(super) struct Past {
 
 impl Past {
     pub(super) fn begin(&mut self, life: u64) {
+        let life = ringfence_broker::features::incarnation_id(life);
         let was_clean = std::mem::take(&mut self.stopped_cleanly);
         self.boot.restart(life, &self.machine.to_string(), was_clean);
         self.began = self.boot.clone();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ringfence_broker::config::Limits;
 use ringfence_broker::event::{Event, Outbox};
-use ringfence_broker::shard::{NodeInfo, Shard};
+use ringfence_broker::shard::{Envelope, NodeInfo, Shard};
 use ringfence_broker::stats::ShardStats;
 use ringfence_engine::config::StoreConfig;
 use ringfence_engine::io::ConnId;
@@ -86,6 +86,15 @@ impl Process {
     pub(super) fn step(&mut self, shard: ShardId, now: Now, event: Event<'_>) {
         let core = self.core(shard);
         core.shard.step(now, event, &mut core.out);
+    }
+
+    pub(super) fn take_envelopes(&mut self, shard: ShardId) -> Vec<(ShardId, Envelope)> {
+        self.core(shard).shard.take_envelopes()
+    }
+
+    pub(super) fn deliver(&mut self, shard: ShardId, now: Now, envelope: Envelope) {
+        let core = self.core(shard);
+        core.shard.deliver(now, envelope, &mut core.out);
     }
 
     pub(super) fn turn_end(&mut self, shard: ShardId, now: Now) {

@@ -64,6 +64,7 @@ impl Variety {
             ("num.replica.fetchers", ["1", "1", "2"][seed % 3]),
             ("leader.replication.throttled.rate", ["0", "100000"][seed % 2]),
         ]);
+        flags.extend(super::groups::SETTINGS);
         let (mut shards, mut journal_blocks) = (1, 129);
         if !self.plan.plain {
             shards = *self.rng.pick(&[1, 2, 2, 3]);
