@@ -9,7 +9,9 @@ use serde_json::Value;
 const PROSE: [&str; 2] = ["ErrorMessage", "Documentation"];
 
 /// Fields that identify an element of a list, whose order the protocol leaves open. The first one that is set counts.
-const KEYS: [&str; 16] = [
+const KEYS: [&str; 18] = [
+    "GroupId",
+    "MemberId",
     "Position",
     "Name",
     "Topic",

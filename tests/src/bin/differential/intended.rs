@@ -36,7 +36,7 @@ impl Intended {
 
 pub(crate) const INTENDED: &[Intended] = &[
     Intended {
-        reason: "APIs and feature flags of groups, transactions, security, quotas and KRaft are not served, so they are not advertised",
+        reason: "APIs and feature flags of share and streams groups, transactions, security, quotas and KRaft are not served, so they are not advertised",
         evidence: Evidence::Matches(|e, d| e.request.api == "ApiVersions" && d.ringfence.is_null()),
     },
     Intended {
@@ -45,7 +45,7 @@ pub(crate) const INTENDED: &[Intended] = &[
             vec![
                 (
                     Request::new("FindCoordinator", 3, json!({"Key": "t", "KeyType": 1})),
-                    json!([15, 42]),
+                    json!([15, 53]),
                 ),
                 (
                     Request::new(
@@ -63,10 +63,6 @@ pub(crate) const INTENDED: &[Intended] = &[
                 (validate(2, topic, "compression.type", "lz4"), json!([0, 40])),
             ]
         }),
-    },
-    Intended {
-        reason: "No fetch session is created, which the protocol allows; clients then send full fetches",
-        evidence: Evidence::Matches(|_, d| d.path == "/SessionId" && d.ringfence == 0),
     },
     Intended {
         reason: "A fetch returns whole batches only, so later partitions get the room that Kafka fills with a partial one",

@@ -33,7 +33,7 @@ use schema::Schemas;
 use side::{Product, Side};
 
 /// Enough to reach every served version and every intended difference.
-const DEFAULT_SEEDS: u64 = 32;
+const DEFAULT_SEEDS: u64 = 40;
 
 /// Compares Ringfence with Apache Kafka.
 #[derive(Parser)]
@@ -92,6 +92,8 @@ fn setup(program: &Path, scratch: &Path) -> Setup {
         .cores("2")
         .config("node.id", "1")
         .config("num.partitions", "2")
+        .config("group.initial.rebalance.delay.ms", "0")
+        .config("group.consumer.session.timeout.ms", "600000")
         .config("log.journal.bytes", "67108864")
 }
 

@@ -148,8 +148,17 @@ impl<'a> Codec<'a> {
                 self.put_length(out, 2, value.as_str().map(str::len));
                 out.extend(text(value).bytes());
             }
+            _ if self.is_nullable_struct(field, kind) && value.is_null() => out.push(0xff),
+            _ if self.is_nullable_struct(field, kind) => {
+                out.push(1);
+                self.put_struct(out, self.members(field, kind), value);
+            }
             _ => self.put_struct(out, self.members(field, kind), value),
         }
+    }
+
+    fn is_nullable_struct(&self, field: &Value, kind: &str) -> bool {
+        field["type"] == kind && covers(&field["nullableVersions"], self.version)
     }
 
     fn put_length(&self, out: &mut Vec<u8>, width: usize, length: Option<usize>) {
@@ -196,6 +205,7 @@ impl<'a> Codec<'a> {
                 Some(length) => json!(String::from_utf8_lossy(take_bytes(input, length)?)),
                 None => Value::Null,
             },
+            _ if self.is_nullable_struct(field, kind) && take_int(input, 1)? < 0 => Value::Null,
             _ => self.take_struct(input, self.members(field, kind))?,
         })
     }

@@ -56,6 +56,14 @@ impl<'a> Side<'a> {
         let metadata = self
             .connection
             .poll(&request, |response| response["Topics"][0]["ErrorCode"] == 0);
+        for request in [
+            Request::new("FindCoordinator", 3, json!({"Key": "g"})),
+            Request::new("OffsetFetch", 7, json!({"GroupId": "g"})),
+            Request::new("ListGroups", 4, json!({})),
+        ] {
+            self.connection
+                .poll(&request, |response| response["ErrorCode"] == 0);
+        }
         let log_dirs = self.raw("DescribeLogDirs", 4, json!({"Topics": null}));
         self.prefix = prefix.to_owned();
         self.symbols = Symbols::new(int(&metadata["Topics"][0]["Partitions"][0]["LeaderEpoch"]));
@@ -89,6 +97,14 @@ impl<'a> Side<'a> {
         if request.api == "InitProducerId" && response["ErrorCode"] == 0 {
             self.symbols
                 .learn("ProducerId", "producer", &response["ProducerId"]);
+        }
+        if request.api == "JoinGroup" && request.body["MemberId"] == "" && response["MemberId"] != "" {
+            self.symbols.learn("MemberId", "member", &response["MemberId"]);
+        }
+        if request.api == "ListGroups"
+            && let Some(groups) = response["Groups"].as_array_mut()
+        {
+            groups.retain(|group| text(&group["GroupId"]).starts_with(&self.prefix));
         }
         if may_change_metadata(&request) {
             self.await_metadata();

@@ -48,6 +48,7 @@ impl Symbols {
     }
 
     fn symbol(&self, field: &str, value: &Value) -> Option<&Value> {
+        let field = if field == "Leader" { "MemberId" } else { field };
         let found = self
             .bound
             .iter()
@@ -76,8 +77,13 @@ impl Symbols {
         edit_fields(response, &mut |field, value| {
             *value = match (field, self.symbol(field, value)) {
                 (_, Some(symbol)) => symbol.clone(),
+                ("Partitions", _) if value[0].is_i64() => {
+                    let sorted: std::collections::BTreeSet<i64> =
+                        crate::json::items(value).iter().map(int).collect();
+                    json!(sorted)
+                }
                 ("Records", _) => batches::describe(value),
-                ("TotalBytes" | "UsableBytes", _) if int(value) > 0 => json!("positive"),
+                ("TotalBytes" | "UsableBytes" | "SessionId", _) if int(value) > 0 => json!("positive"),
                 _ if is_leader_epoch(field, value) && int(value) < self.first_epoch => {
                     json!("before the first")
                 }

@@ -21,7 +21,6 @@ pub(super) fn describe_cluster(g: &mut Generator, _: i16) -> Value {
     json!({"IncludeClusterAuthorizedOperations": g.one_in(2), "EndpointType": g.pick(&[1, 1, 2, 3]), "IncludeFencedBrokers": g.one_in(2)})
 }
 
-/// Kafka has no coordinator either: one broker cannot hold the three replicas of its offsets topic.
 pub(super) fn find_coordinator(g: &mut Generator, _: i16) -> Value {
     let keys = &["a", "b"][..g.pick(&[0, 1, 2])];
     json!({"Key": "a", "KeyType": g.mostly(0, &[9]), "CoordinatorKeys": keys})

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod configs;
+mod groups;
 mod records;
 mod topics;
 
@@ -67,6 +68,8 @@ pub(crate) struct Generator {
     /// Each of Kafka's topic settings, with a value that it has reported.
     configs: BTreeMap<String, String>,
     planned: VecDeque<Request>,
+    generators: &'static [(&'static str, usize, Generate)],
+    groups: groups::Groups,
 }
 
 impl Generator {
@@ -83,6 +86,13 @@ impl Generator {
             producers: records::Producers::new(),
             configs: BTreeMap::new(),
             planned: planned.into(),
+            // Of 40 seeds in a row, the last 8 are about groups.
+            generators: if seed % 40 < 32 {
+                GENERATORS
+            } else {
+                groups::GENERATORS
+            },
+            groups: groups::Groups::default(),
         }
     }
 
@@ -90,7 +100,10 @@ impl Generator {
         if let Some(request) = self.planned.pop_front() {
             return request;
         }
-        let weighted = GENERATORS.iter().flat_map(|row| std::iter::repeat_n(row, row.1));
+        let weighted = self
+            .generators
+            .iter()
+            .flat_map(|row| std::iter::repeat_n(row, row.1));
         let (api, _, generate) = *self.pick(&weighted.collect::<Vec<_>>());
         let version = self.pick(&versions[api].clone().collect::<Vec<_>>());
         Request::new(api, version, generate(self, version))
@@ -109,7 +122,7 @@ impl Generator {
                     .map(|config| (text(&config["Name"]).into(), text(&config["Value"]).into()))
                     .collect();
             }
-            _ => {}
+            _ => self.planned.extend(self.groups.observe(request, response)),
         }
     }
 
