@@ -1,7 +1,6 @@
 // Runs kafkajs against brokers: the checks of suite.py, as far as it has them.
 //
-// Its consumers insist on groups, which brokers do not have yet: most records are read through the cluster object that these
-// are made of; where a consumer is what matters, its group is played here.
+// Its consumers cannot assign partitions, so most records are read through the cluster object that they are made of.
 
 const { randomBytes } = require('crypto')
 const { existsSync } = require('fs')
@@ -169,33 +168,11 @@ async function read(topic, partition, offset) {
   }
 }
 
-/** What each consumer has read, by its group: for each partition a list of [offset, value]. */
-const consumed = new Map()
 const endOf = found => (found.length === 0 ? 0 : found[found.length - 1][0] + 1)
-
-/** The coordinator of groups with one member, which has committed all that it has read. */
-Cluster.prototype.findGroupCoordinator = async ({ groupId }) => {
-  const memberId = 'alone'
-  const committed = ({ partition }) => ({ partition, offset: String(endOf(consumed.get(groupId)[partition])) })
-  return {
-    isConnected: () => true,
-    joinGroup: async ({ groupProtocols: [{ name, metadata }] }) => {
-      const members = [{ memberId, memberMetadata: metadata }]
-      return { generationId: 1, groupProtocol: name, leaderId: memberId, memberId, members }
-    },
-    syncGroup: async ({ groupAssignment: [{ memberAssignment }] }) => ({ memberAssignment }),
-    offsetFetch: async ({ topics }) => ({
-      responses: topics.map(({ topic, partitions }) => ({ topic, partitions: partitions.map(committed) })),
-    }),
-    heartbeat: async () => {},
-    leaveGroup: async () => {},
-  }
-}
 
 /** Starts a consumer of a topic. What is returned waits until it has read all partitions up to an offset, and ends it. */
 async function follow(topic, partitions) {
   const found = Array.from({ length: partitions }, () => [])
-  consumed.set(topic, found)
   const consumer = kafka.consumer({ groupId: topic, maxWaitTimeInMs: 50 })
   let crash
   consumer.on(consumer.events.CRASH, ({ payload }) => { crash = payload.restart ? crash : payload.error })
@@ -205,7 +182,7 @@ async function follow(topic, partitions) {
     const fresh = messages.filter(({ offset }) => Number(offset) >= endOf(found[partition]))
     found[partition].push(...fresh.map(({ offset, value }) => [Number(offset), String(value)]))
   }
-  await consumer.run({ autoCommit: false, eachBatch })
+  await consumer.run({ eachBatch })
   return async end => {
     while (found.some(one => endOf(one) < end)) {
       if (crash) throw crash

@@ -1,0 +1,77 @@
+// member CLIENT BOOTSTRAP TOPIC: subscribes to TOPIC in the group CLIENT, and prints values until SIGTERM.
+package main
+
+import (
+	"context"
+	"fmt"
+	"log"
+	"os"
+	"os/signal"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/IBM/sarama"
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+const session, heartbeat = 6 * time.Second, time.Second
+
+func runFranz(ctx context.Context, brokers []string, topic string) error {
+	client, err := kgo.NewClient(kgo.SeedBrokers(brokers...), kgo.ConsumerGroup("franz-go"), kgo.ConsumeTopics(topic),
+		kgo.SessionTimeout(session), kgo.HeartbeatInterval(heartbeat))
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	for ctx.Err() == nil {
+		fetches := client.PollFetches(ctx)
+		fetches.EachError(func(_ string, _ int32, err error) { log.Print(err) })
+		fetches.EachRecord(func(record *kgo.Record) { fmt.Println(string(record.Value)) })
+	}
+	return nil
+}
+
+type printer struct{}
+
+func (printer) Setup(sarama.ConsumerGroupSession) error   { return nil }
+func (printer) Cleanup(sarama.ConsumerGroupSession) error { return nil }
+
+func (printer) ConsumeClaim(session sarama.ConsumerGroupSession, claim sarama.ConsumerGroupClaim) error {
+	for message := range claim.Messages() {
+		fmt.Println(string(message.Value))
+		session.MarkMessage(message, "")
+	}
+	return nil
+}
+
+func runSarama(ctx context.Context, brokers []string, topic string) error {
+	config := sarama.NewConfig()
+	config.Consumer.Offsets.Initial = sarama.OffsetOldest
+	config.Consumer.Group.Session.Timeout = session
+	config.Consumer.Group.Heartbeat.Interval = heartbeat
+	group, err := sarama.NewConsumerGroup(brokers, "sarama", config)
+	if err != nil {
+		return err
+	}
+	// Consume returns at every rebalance.
+	for ctx.Err() == nil {
+		if err := group.Consume(ctx, []string{topic}, printer{}); err != nil {
+			log.Print(err)
+			time.Sleep(heartbeat)
+		}
+	}
+	return group.Close()
+}
+
+func main() {
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
+	defer stop()
+	run := runFranz
+	if os.Args[1] == "sarama" {
+		run = runSarama
+	}
+	if err := run(ctx, strings.Split(os.Args[2], ","), os.Args[3]); err != nil {
+		log.Fatal(err)
+	}
+}
