@@ -17,9 +17,9 @@ pub(super) const GENERATORS: &[(&str, usize, Generate)] = &[
     ("OffsetCommit", 10, commit),
     ("OffsetFetch", 7, fetch_offsets),
     ("OffsetDelete", 2, delete_offsets),
-    ("DescribeGroups", 4, describe),
-    ("ConsumerGroupDescribe", 3, describe),
-    ("DeleteGroups", 2, describe),
+    ("DescribeGroups", 4, |g, _| describe(g, "Groups")),
+    ("ConsumerGroupDescribe", 3, |g, _| describe(g, "GroupIds")),
+    ("DeleteGroups", 2, |g, _| json!({"GroupsNames": some_groups(g)})),
     ("ListGroups", 3, list),
     ("DescribeTopicPartitions", 2, describe_topic_partitions),
 ];
@@ -100,7 +100,6 @@ fn classic_member(g: &mut Generator) -> Value {
         "MemberId": g.mostly(id, &[json!("stranger"), json!("")]),
         "GroupInstanceId": g.mostly(instance, &[json!("other")]),
         "GenerationId": generation,
-        "GenerationIdOrMemberEpoch": generation,
     })
 }
 
@@ -144,9 +143,16 @@ fn sync(g: &mut Generator, _: i16) -> Value {
 }
 
 fn leave(g: &mut Generator, _: i16) -> Value {
-    let mut request = classic_member(g);
-    request["Members"] = json!([request]);
-    request
+    let own = classic_member(g);
+    let member = json!({"MemberId": own["MemberId"], "GroupInstanceId": own["GroupInstanceId"]});
+    json!({"GroupId": own["GroupId"], "MemberId": own["MemberId"], "Members": [member]})
+}
+
+fn remove(object: &mut Value, field: &str) -> Value {
+    object
+        .as_object_mut()
+        .and_then(|fields| fields.remove(field))
+        .unwrap_or_default()
 }
 
 /// Range is the assignor whose result the protocol determines.
@@ -175,7 +181,11 @@ fn topics(g: &mut Generator, list: &str, partition: fn(&mut Generator, i64) -> V
 fn commit(g: &mut Generator, _: i16) -> Value {
     let epoch = g.groups.consumers.get("m1").map_or(1, |member| member.0) + g.mostly(0, &[1]);
     let mut request = match g.between(0, 2) {
-        0 => classic_member(g),
+        0 => {
+            let mut own = classic_member(g);
+            own["GenerationIdOrMemberEpoch"] = remove(&mut own, "GenerationId");
+            own
+        }
         1 => json!({"GroupId": named(g, &["modern"]), "MemberId": "m1", "GenerationIdOrMemberEpoch": epoch}),
         _ => json!({"GroupId": any_group(g)}),
     };
@@ -187,21 +197,26 @@ fn commit(g: &mut Generator, _: i16) -> Value {
 }
 
 fn fetch_offsets(g: &mut Generator, version: i16) -> Value {
-    let topics = (version < 2 || g.one_in(2)).then(|| topics(g, "PartitionIndexes", |_, index| json!(index)));
-    let mut request =
-        json!({"GroupId": any_group(g), "Topics": topics, "MemberId": g.mostly(None, &[Some("m1")])});
-    request["Groups"] = json!([request]);
-    request
+    let is_listed = version < 2 || g.one_in(2);
+    if version < 8 {
+        return json!({"GroupId": any_group(g), "Topics": is_listed.then(|| g.partition_indexes(["Name", "PartitionIndexes"]))});
+    }
+    let topics = is_listed.then(|| topics(g, "PartitionIndexes", |_, index| json!(index)));
+    json!({"Groups": [{"GroupId": any_group(g), "Topics": topics, "MemberId": g.mostly(None, &[Some("m1")])}]})
 }
 
 fn delete_offsets(g: &mut Generator, _: i16) -> Value {
-    json!({"GroupId": any_group(g), "Topics": topics(g, "Partitions", |_, index| json!({"PartitionIndex": index}))})
+    json!({"GroupId": any_group(g), "Topics": g.partitions(["Name", "Partitions"], |_, index, _| json!({"PartitionIndex": index}))})
 }
 
-fn describe(g: &mut Generator, _: i16) -> Value {
+fn some_groups(g: &mut Generator) -> Vec<String> {
     let mut groups = vec![any_group(g), any_group(g)];
     groups.dedup();
-    json!({"Groups": groups, "GroupIds": groups, "GroupsNames": groups, "IncludeAuthorizedOperations": g.one_in(2)})
+    groups
+}
+
+fn describe(g: &mut Generator, list: &str) -> Value {
+    json!({list: some_groups(g), "IncludeAuthorizedOperations": g.one_in(2)})
 }
 
 fn list(g: &mut Generator, _: i16) -> Value {
