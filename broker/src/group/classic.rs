@@ -169,7 +169,7 @@ impl ClassicGroup {
             client_id: member.client_id.clone(),
             client_host: member.client_host.clone(),
             metadata: shown(member.metadata(&self.protocol)),
-            assignment: shown(Some(&member.assignment)),
+            assignment: member.assignment.clone(),
         });
         DescribedGroup {
             state: self.state_name().to_owned(),
@@ -434,6 +434,9 @@ impl ClassicGroup {
         for member in self.members.values_mut() {
             member.refuse_parked(cx, GroupError::REBALANCE_IN_PROGRESS);
             member.sync_by = None;
+            if self.phase == Phase::Completing {
+                member.assignment = Blob::default();
+            }
         }
         self.enter(
             cx.env,

@@ -387,7 +387,7 @@ impl ConsumerGroup {
                 client_host: info.client_host,
                 topics: info.topics,
                 regex: info.regex,
-                assignment: with_names(metadata, member.assignment()),
+                assignment: with_names(metadata, to_assignment(member.held().collect::<BTreeSet<_>>())),
                 target: with_names(metadata, to_assignment(&member.target)),
                 ..DescribedConsumer::default()
             }
