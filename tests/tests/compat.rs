@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use kafka_protocol::messages::FindCoordinatorRequest;
 use ringfence_broker::native::TIMESTAMP_EARLIEST;
 use ringfence_engine::types::{PartitionId, TopicId};
 use ringfence_tests::batch::{self, Producer};
-use ringfence_tests::kafka::Client;
+use ringfence_tests::kafka::{Client, text};
 use ringfence_tests::members::Members;
 use ringfence_tests::native::Native;
-use ringfence_tests::process::{Broker, Setup, cli, program, scratch};
+use ringfence_tests::process::{Broker, Setup, cli, program, scratch, wait_until};
 
 const PARTITIONS: u32 = 3;
 const TIME: i64 = 1_700_000_000_000;
@@ -26,6 +27,11 @@ fn partitions(topic: TopicId) -> impl Iterator<Item = PartitionId> {
 
 fn kafka(broker: &Broker) -> Client {
     Client::connect(broker.setup.kafka).expect("the broker listens")
+}
+
+fn has_coordinator(broker: &Broker) -> bool {
+    let request = FindCoordinatorRequest::default().with_key(text("g"));
+    kafka(broker).call(3, &request).expect("a response").error_code == 0
 }
 
 /// Id, settings, log starts and every byte of topic `kept`.
@@ -106,6 +112,7 @@ fn upgrade_single_node(stop: impl Fn(&mut Broker), cores: &str) {
     assert_eq!(client.fetch("deleted", 0, 0).error_code, 3);
     let next = batch::build(&[b"new"], TIME, Producer::NONE);
     assert_eq!(client.produce("kept", 0, &next).base_offset, 400);
+    wait_until("a group coordinator", || has_coordinator(&new));
     assert!(new.stop().success());
     output(program(), &["dump", "--verify", &setup.data.to_string_lossy()]);
 }
@@ -170,7 +177,17 @@ fn a_cluster_upgrades_one_broker_at_a_time() {
         members.node(node).setup.program = program().to_owned();
         members.restart(node);
         assert_holds_lines(&members, topic, 1_000 * (node + 1));
+        assert!(node == 3 || !has_coordinator(members.node(node)));
+        assert_eq!(members.topic("__consumer_offsets"), None);
     }
+    wait_until("a group coordinator", || has_coordinator(&members.brokers[0]));
+
+    assert!(members.node(3).stop().success());
+    members.node(3).setup.program = released();
+    let old = members.node(3).setup.spawn().expect("the broker starts");
+    wait_until("the refusal of a downgrade", || {
+        old.output().contains("the cluster uses consumer groups")
+    });
 }
 
 fn output(program: &Path, args: &[&str]) -> String {

@@ -224,3 +224,13 @@ fn recorded_regressions_stay_fixed() {
         check(&plan);
     }
 }
+
+#[test]
+fn a_crash_at_boundaries_of_the_producer_limit() {
+    crash_everywhere(Script::ProducerLimit, 3);
+}
+
+#[test]
+fn a_crash_at_boundaries_of_retention_by_write_time() {
+    crash_everywhere(Script::Ageing, 3);
+}
