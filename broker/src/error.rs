@@ -68,7 +68,7 @@ wire_errors! {
     NotLeaderOrFollower 6 NOT_LEADER_OR_FOLLOWER retry "this broker does not lead the partition; refresh the metadata";
     RequestTimedOut 7 REQUEST_TIMED_OUT retry "the acknowledgement did not arrive within the request's timeout; retry";
     MessageTooLarge 10 MESSAGE_TOO_LARGE final "the batch exceeds the topic's max.message.bytes; send smaller batches";
-    CoordinatorNotAvailable 15 COORDINATOR_NOT_AVAILABLE retry "consumer groups are not supported; assign partitions manually";
+    CoordinatorNotAvailable 15 COORDINATOR_NOT_AVAILABLE retry "the group coordinator is not available; retry";
     InvalidTopic 17 INVALID_TOPIC final "a topic name has 1 to 249 of the characters a-z A-Z 0-9 . _ - and is not . or ..";
     NotEnoughReplicas 19 NOT_ENOUGH_REPLICAS retry "fewer replicas are in sync than min.insync.replicas; retry";
     NotEnoughReplicasAfterAppend 20 NOT_ENOUGH_REPLICAS_AFTER_APPEND retry "the ISR shrank below min.insync.replicas after the append; retry";

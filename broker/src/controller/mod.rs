@@ -347,7 +347,7 @@ impl Controller {
             return Err(MetadataError::Damaged {
                 key: key.to_owned(),
                 reason: format!(
-                    "{} partitions promised, {} described",
+                    "{} partitions expected, {} found",
                     record.partitions,
                     partitions.len()
                 ),
@@ -453,7 +453,10 @@ impl Controller {
         }
         let pause = now.mono.saturating_sub(self.stepped_at);
         if pause > DEAF_NS {
-            tracing::warn!(ms = pause / MS, "the controller had no time to listen");
+            tracing::warn!(
+                ms = pause / MS,
+                "the controller was paused; extending broker sessions"
+            );
             self.brokers.excuse(pause);
         }
         self.stepped_at = now.mono;
@@ -710,7 +713,7 @@ impl Controller {
     /// so the office is not passed round.
     fn stand_back(&mut self, out: &mut Outbox) {
         self.over = true;
-        let why = "it does not hear most brokers; others may".to_owned();
+        let why = "no heartbeats from most brokers; resigning".to_owned();
         out.push(Effect::StandBack { why });
     }
 

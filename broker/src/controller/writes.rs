@@ -353,7 +353,7 @@ impl Controller {
                 self.leaderless.remove(&at);
             }
             if let Some(wrong) = forbidden(record, &next) {
-                tracing::error!(topic = %topic.name, index, wrong, ?record, ?next, "a partition may not change so");
+                tracing::error!(topic = %topic.name, index, wrong, ?record, ?next, "illegal partition state transition");
                 self.figures.illegal_transitions += 1;
                 change.records.push(record.clone());
                 continue;
@@ -459,7 +459,7 @@ impl Controller {
                 version
             }
             Ok(Commit::Conflict { key }) => {
-                return self.resign(format!("somebody else changed the record '{key}'"), out);
+                return self.resign(format!("conflicting write to metadata record '{key}'"), out);
             }
             Err(error @ MetadataError::Full) => return self.put_off(now, write, &error, out),
             Err(error) => return self.resign(error.to_string(), out),
@@ -632,7 +632,7 @@ fn tell_election(topic: &str, index: u32, record: &PartitionRecord) {
             topic,
             index,
             epoch = record.leader_epoch,
-            "nobody can lead a partition"
+            "partition offline: no replica can be elected"
         ),
     }
 }

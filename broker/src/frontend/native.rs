@@ -14,9 +14,9 @@ use crate::native::{
 };
 use crate::replica::leader::Asker as Replica;
 
-const NOT_A_BROKER: &str = "only the node that said Hello on this connection fetches as a replica";
-const JOINING: &str = "this broker has only just started and joins its cluster; retry, or ask another one";
-const NOT_FOR_REPAIR: &str = "a fetch for repair is a broker's, and names one partition";
+const NOT_A_BROKER: &str = "the replica id does not match this connection's Hello";
+const JOINING: &str = "this broker is still joining its cluster; retry, or use another broker";
+const NOT_FOR_REPAIR: &str = "a repair fetch must come from a broker and name one partition";
 
 pub(super) enum Dispatch {
     Respond(Response<BufSlice>),
@@ -158,7 +158,7 @@ pub(super) fn open_request(frame: &Frame<BufSlice>) -> Result<Request<BufSlice>,
     if frame.header.flags & FLAG_ANSWER != 0 {
         return Err(Refusal::because(
             WireError::InvalidRequest,
-            "an answer where a request belongs",
+            "expected a request, received a response",
         ));
     }
     let api = frame

@@ -492,7 +492,11 @@ impl Shard {
             Mail::Done(done) => self.with_frontend(now, out, |frontend, cx| frontend.work_done(cx, *done)),
             Mail::Order(order) => self.on_order(now, order, out),
             // Only control gets news; a shard that does has been wired wrongly.
-            Mail::News(news) => tracing::error!(?from, ?news, "news sent to a shard"),
+            Mail::News(news) => tracing::error!(
+                ?from,
+                ?news,
+                "a shard received an event meant for the control thread"
+            ),
         }
     }
 
@@ -549,7 +553,7 @@ impl Shard {
             StoreEvent::StallBegan(wait) => self.on_stall(now, wait),
             StoreEvent::StallEnded { lasted } => {
                 let (shard, ms) = (self.id.0, lasted / 1_000_000);
-                tracing::warn!(shard, ms, "the disk no longer hangs");
+                tracing::warn!(shard, ms, "disk stall ended");
                 self.stats.publish_stalls(&self.store, now.mono);
             }
         }
@@ -558,12 +562,12 @@ impl Shard {
     /// New records are refused by the store; those on their way are answered when they are durable or their time is up.
     fn on_stall(&mut self, now: Now, wait: Wait) {
         let (shard, ms) = (self.id.0, wait.lasted(now.mono) / 1_000_000);
-        tracing::warn!(shard, ms, cause = %wait.cause, "the disk hangs: new records are refused until it answers");
+        tracing::warn!(shard, ms, cause = %wait.cause, "disk stalled: new records are refused until it recovers");
         self.stats.publish_stalls(&self.store, now.mono);
     }
 
     fn on_shard_fenced(&mut self, now: Now, reason: FenceReason, out: &mut Outbox) {
-        tracing::error!(shard = self.id.0, %reason, "shard fenced: it takes no writes until the process restarts");
+        tracing::error!(shard = self.id.0, %reason, "shard fenced: it refuses writes until the process restarts");
         self.stats.shard_fenced.set(1);
         out.mail.push((Peer::Control, Mail::News(News::Fenced(reason))));
         let all: Vec<PartitionId> = self.partitions.keys().copied().collect();

@@ -506,7 +506,7 @@ fn a_journal_that_hangs_refuses_until_it_answers_and_clients_try_again() {
     );
     let log = f.broker.output();
     assert!(
-        log.contains("the disk hangs") && log.contains("the disk no longer hangs"),
+        log.contains("disk stalled") && log.contains("disk stall ended"),
         "{log}"
     );
 }

@@ -100,14 +100,14 @@ impl Office {
                 Ok(Campaign::Won(leadership)) => {
                     told.clear();
                     let epoch = leadership.epoch.0;
-                    tracing::info!(epoch, "this node is the controller");
+                    tracing::info!(epoch, "won the controller election: this node is the controller");
                     let why = self.hold(&leadership, former).await;
                     former = Some(self.holder.node);
                     self.seated.publish(None);
                     self.untold.set(false);
-                    tracing::warn!(epoch, why, "this node is the controller no more");
+                    tracing::warn!(epoch, why, "this node is no longer the controller");
                     if let Err(error) = self.store.resign(leadership).await {
-                        tracing::info!(%error, "the office is free when its lease ends");
+                        tracing::info!(%error, "cannot release the controller key; waiting for its lease to expire");
                     }
                 }
                 // The news of it are on their way.
@@ -115,7 +115,7 @@ impl Office {
                 Err(error) => {
                     let error = error.to_string();
                     if told != error {
-                        tracing::warn!(error, "nobody can become the controller");
+                        tracing::warn!(error, "controller election failed");
                         told = error;
                     }
                 }
@@ -153,7 +153,7 @@ impl Office {
         if let Some(seat) = own
             && let Err(error) = self.store.depose(seat.since).await
         {
-            tracing::warn!(%error, "the office of this node's earlier life is free when its lease ends");
+            tracing::warn!(%error, "cannot release the previous incarnation's controller key; waiting for its lease to expire");
         }
     }
 
@@ -166,8 +166,8 @@ impl Office {
                 Err(MetadataError::Damaged {
                     key: CLUSTER.to_owned(),
                     reason: format!(
-                        "it should have cluster {}, and has {found}: restore the records of etcd from a backup; until then leaders \
-                         serve on and nothing is decided",
+                        "expected cluster {}, found {found}: restore etcd from a backup; until then leaders \
+                         keep serving, but nothing fails over",
                         self.cluster
                     ),
                 })
@@ -275,7 +275,7 @@ impl Lease {
         let asked = now().mono;
         match tokio::time::timeout(patience, store.renew(leadership)).await {
             Ok(Ok(Renewal::Renewed)) => self.0.set(asked + leadership.ttl.as_nanos() as u64),
-            Ok(Ok(Renewal::Gone)) => return Some("its lease ended".to_owned()),
+            Ok(Ok(Renewal::Gone)) => return Some("its lease expired".to_owned()),
             Ok(Err(error)) => tracing::warn!(%error, "the controller's lease was not renewed"),
             Err(_) => return Some("etcd did not renew its lease in time".to_owned()),
         }
@@ -337,7 +337,7 @@ impl Horizon {
                     }
                 }
                 Ok(_) => {}
-                Err(error) => tracing::debug!(%error, "etcd does not say how far it is"),
+                Err(error) => tracing::debug!(%error, "cannot read etcd's current revision"),
             }
         }
     }
@@ -403,7 +403,7 @@ impl Term {
             self.seated.queue.set((asks.len() + happened.len()) as u64);
             let began = now();
             if self.lease.left().is_zero() {
-                return "its lease was over before it was renewed".to_owned();
+                return "its lease expired before it was renewed".to_owned();
             }
             self.controller.step(began, event, &mut out);
             self.untold.set(!self.controller.has_told_all(self.me));
@@ -413,7 +413,7 @@ impl Term {
                 && let Some(since) = self.unsettled_since.take()
             {
                 let ms = now().mono.saturating_sub(since) / 1_000_000;
-                tracing::info!(ms, "the controller decides");
+                tracing::info!(ms, "controller takeover complete");
                 self.seated.take_over_ms.set(ms);
             }
         }
