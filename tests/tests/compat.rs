@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
 
 use kafka_protocol::messages::FindCoordinatorRequest;
 use ringfence_broker::native::TIMESTAMP_EARLIEST;
@@ -168,10 +169,57 @@ fn a_killed_cluster_and_its_etcd_records_open_whole() {
     assert_holds_lines(&members, topic, 2_000);
 }
 
+/// `ringfence-bench torture` against a cluster.
+struct Load(Child);
+
+impl Load {
+    fn start(members: &Members, dir: &Path) -> Load {
+        let brokers: Vec<_> = members
+            .brokers
+            .iter()
+            .map(|broker| broker.setup.native.to_string())
+            .collect();
+        let child = Command::new(program().with_file_name("ringfence-bench"))
+            .args(["torture", "--topic", "load", "--bootstrap", &brokers.join(",")])
+            .args(["--replication", "3", "--topic-config", "min.insync.replicas=2"])
+            .args([
+                "--partitions",
+                &PARTITIONS.to_string(),
+                "--rate",
+                "200",
+                "--minutes",
+                "60",
+            ])
+            .current_dir(dir)
+            .spawn();
+        let load = Load(child.expect("scripts/compat builds it"));
+        wait_until("the topic of the load", || members.topic("load").is_some());
+        load
+    }
+
+    fn assert_lossless(mut self) {
+        let signal = Command::new("kill")
+            .args(["-INT", &self.0.id().to_string()])
+            .status();
+        assert!(signal.is_ok_and(|status| status.success()));
+        assert!(self.0.wait().is_ok_and(|status| status.success()));
+    }
+}
+
+impl Drop for Load {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
 #[test]
-fn a_cluster_upgrades_one_broker_at_a_time() {
+fn a_cluster_upgrades_one_broker_at_a_time_under_load() {
     let (mut members, topic) = released_cluster();
+    let dir = scratch();
+    let load = Load::start(&members, dir.path());
     for node in 1..=3 {
+        members.wait_in_sync(members.topic("load").expect("it exists"), PARTITIONS);
         assert!(members.node(node).stop().success());
         members.produce(node % 3 + 1, "kept", 1_000 * node..1_000 * (node + 1));
         members.node(node).setup.program = program().to_owned();
@@ -181,6 +229,7 @@ fn a_cluster_upgrades_one_broker_at_a_time() {
         assert_eq!(members.topic("__consumer_offsets"), None);
     }
     wait_until("a group coordinator", || has_coordinator(&members.brokers[0]));
+    load.assert_lossless();
 
     assert!(members.node(3).stop().success());
     members.node(3).setup.program = released();
