@@ -1,3 +1,5 @@
+//! Tests of batch validation.
+
 use proptest::collection::vec;
 use proptest::prelude::*;
 

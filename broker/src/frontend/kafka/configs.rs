@@ -224,7 +224,7 @@ fn to_wire(setting: Described, resource: i8, request: &DescribeConfigsRequest) -
 fn unsupported(kind: i8) -> Refusal {
     let message = match kind {
         BROKER => READ_AT_START,
-        GROUP => "consumer groups are not supported, so they have no settings",
+        GROUP => "groups have no settings of their own; set group.* on the brokers",
         _ => "only topics and brokers have settings",
     };
     Refusal::because(WireError::InvalidRequest, message)
