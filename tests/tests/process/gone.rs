@@ -110,7 +110,11 @@ fn a_broker_goes_for_good(mut cluster: Members, stays: TopicId, goes: TopicId) {
     }
     stop_the_third(&mut cluster, &[stays, goes]);
     run(&cluster, &["topics", "delete", "spare"], "");
-    for (node, why) in [("1", "lives"), ("3", "orders partition 0"), ("7", "no broker 7")] {
+    for (node, why) in [
+        ("1", "is running"),
+        ("3", "orders partition 0"),
+        ("7", "no broker 7"),
+    ] {
         let refused = cluster.brokers[0].cli(&["cluster", "forget", node], b"");
         assert_eq!(refused.code, 1, "{refused:?}");
         assert!(refused.stderr.contains(why), "{refused:?}");

@@ -131,7 +131,7 @@ fn garbage_on_the_kafka_port() {
 
 /// Followers speak the native protocol, where their words are fenced: a replica id here would prove nothing, and see what is not committed.
 #[test]
-fn who_says_that_it_is_a_replica_is_refused() {
+fn a_replica_id_is_refused_in_fetches_and_ignored_in_offset_lookups() {
     let fixture = Fixture::new();
     let topic = fixture.connect().create_topic(TOPIC, 1, &[]);
     let topic = topic.expect("a good topic");
@@ -147,19 +147,11 @@ fn who_says_that_it_is_a_replica_is_refused() {
             );
         }
         for version in versions(Api::ListOffsets) {
-            assert_eq!(
-                latest(&mut stream, version, replica),
-                error,
-                "ListOffsets {version}"
-            );
+            assert_eq!(latest(&mut stream, version, replica), 0, "ListOffsets {version}");
         }
         // Before version 3 it does not say who asks.
         for version in 3..=Api::OffsetForLeaderEpoch.versions().1 {
-            assert_eq!(
-                epoch_end(&mut stream, version, replica),
-                error,
-                "epochs {version}"
-            );
+            assert_eq!(epoch_end(&mut stream, version, replica), 0, "epochs {version}");
         }
     }
     assert_eq!(
