@@ -298,7 +298,7 @@ impl Control {
                 Post::Listening { address, result } => self.on_listening(address, result)?,
                 Post::Ended => self.alive -= 1,
                 Post::Mail(mail) => {
-                    tracing::error!(?mail, "the control thread received a message meant for a shard")
+                    tracing::error!(?mail, "the control thread received a message meant for a shard");
                 }
                 Post::Envelope(_) | Post::Listen(_) | Post::StopListening | Post::Fault { .. } => {}
             }
