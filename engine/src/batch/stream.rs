@@ -1,6 +1,6 @@
 //! Walks the records of a compressed batch through a fixed buffer, and can pause anywhere, also inside a record.
 //!
-//! It accepts exactly what [`super::records`] accepts of the same records uncompressed.
+//! It accepts exactly what [`super::records()`] accepts of the same records uncompressed.
 
 use std::fmt;
 use std::task::{Poll, ready};
