@@ -272,7 +272,11 @@ fn names(program: &Path) -> BTreeSet<String> {
     let first_words = help
         .lines()
         .filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
-    names.extend(first_words.filter(|word| word.contains('.')).map(str::to_owned));
+    names.extend(
+        first_words
+            .filter(|word| word.contains('.') && !word.ends_with('.'))
+            .map(str::to_owned),
+    );
     names
 }
 
