@@ -303,6 +303,12 @@ fn snapshots(runner: &mut Runner) -> Result<(), Violation> {
         }
         runner.checkpoint()?;
     }
+    // Without appends the append times stay equal, so the body's checksum cannot tell these snapshots apart.
+    for start in 1..=12 {
+        runner.raise_log_start(a, start)?;
+        runner.drain()?;
+        runner.checkpoint()?;
+    }
     Ok(())
 }
 
