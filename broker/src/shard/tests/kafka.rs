@@ -477,5 +477,11 @@ fn the_error_for_group_settings_names_groups() {
     let response: AlterConfigsResponse = Rig::new(1).ask_kafka(Api::AlterConfigs, 2, &request);
     let result = &response.resources[0];
     assert_eq!(result.error, WireError::InvalidRequest.code());
-    assert!(result.message.as_ref().unwrap().contains("consumer groups"));
+    assert!(
+        result
+            .message
+            .as_ref()
+            .unwrap()
+            .contains("groups have no settings")
+    );
 }
