@@ -1,6 +1,6 @@
 //! Idempotent producers that a partition does not know, and when they may begin in the middle of their sequence.
 //!
-//! It happens when a topic was deleted and made anew, or after `producer.id.expiration.ms` of silence; Kafka's clients count on being taken then. But a client has
+//! It happens when a topic was deleted and recreated, or after `producer.id.expiration.ms` of silence; Kafka's clients count on being taken then. But a client has
 //! several batches on their way: *the first one ever is refused for the moment, or by a broker that leads no longer; the one behind it is
 //! taken; the first cannot be any more.* So who is not known is refused for [`PAUSE_NS`], in which whatever came before comes again, and
 //! begins with the lowest sequence. When too many are waiting, further ones wait for their turn.
