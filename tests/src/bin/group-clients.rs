@@ -8,7 +8,7 @@ use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
 use ringfence_tests::members::Members;
-use ringfence_tests::process::scratch;
+use ringfence_tests::process::{scratch, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 
 const PARTITIONS: u32 = 2;
@@ -98,6 +98,20 @@ impl Run {
         for group in &self.groups {
             kill_process(Pid::from_child(&group.members[number].child), signal).expect("it is our child");
         }
+    }
+
+    /// Stops members while no record is in flight: after SIGTERM, kcat commits the next record without printing it.
+    fn stop_members(&mut self, number: usize) {
+        self.is_producing = false;
+        self.step("the backlog is read", PATIENCE, has_read_everything);
+        self.signal_members(number, Signal::TERM);
+        for group in &mut self.groups {
+            let child = &mut group.members[number].child;
+            wait_until(&format!("the exit of {}", group.name), || {
+                matches!(child.try_wait(), Ok(Some(_)))
+            });
+        }
+        self.is_producing = true;
     }
 
     /// Runs the command line against a live broker.
@@ -197,6 +211,12 @@ fn has_committed_more(run: &Run, group: &Group, end: u64) -> bool {
     run.committed(group).iter().all(|offset| *offset > end)
 }
 
+fn has_read_everything(_: &Run, group: &Group, end: u64) -> bool {
+    let read: BTreeSet<_> = group.members.iter().flat_map(Member::records).collect();
+    read.into_iter()
+        .eq((0..PARTITIONS).flat_map(|partition| (0..end).map(move |offset| (partition, offset))))
+}
+
 fn reads_all(member: usize) -> impl Fn(&Run, &Group, u64) -> bool {
     move |_, group, end| group.members[member].reading(end).len() == PARTITIONS as usize
 }
@@ -243,12 +263,8 @@ fn main() {
     run.signal_members(1, Signal::KILL);
     run.step("a dead member's share moves", PATIENCE, reads_all(0));
     run.start_members();
-    run.signal_members(0, Signal::TERM);
+    run.stop_members(0);
     run.step("a member that leaves hands over", PATIENCE, reads_all(2));
     run.is_producing = false;
-    run.step("no record is skipped", PATIENCE, |_, group, end| {
-        let read: BTreeSet<_> = group.members.iter().flat_map(Member::records).collect();
-        read.into_iter()
-            .eq((0..PARTITIONS).flat_map(|partition| (0..end).map(move |offset| (partition, offset))))
-    });
+    run.step("no record is skipped", PATIENCE, has_read_everything);
 }
