@@ -13,6 +13,7 @@ use ringfence_engine::types::{LeaderEpoch, PartitionId};
 use ringfence_engine::validation::{Rules, Validator};
 
 use crate::figure::{Figure, Report};
+use crate::flags;
 use crate::host::Host;
 
 /// By codec number.
@@ -27,7 +28,7 @@ const SAMPLE_KIB: usize = 2048;
 #[derive(Debug, clap::Args)]
 pub struct CodecsArgs {
     /// Milliseconds per measurement
-    #[arg(long, default_value_t = 300)]
+    #[arg(long, default_value_t = 300, value_parser = flags::duration::<u64, 1000>)]
     millis: u64,
     /// Print Markdown instead of text
     #[arg(long)]

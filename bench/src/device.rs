@@ -290,7 +290,7 @@ mod tests {
 
     #[test]
     fn writes_are_counted_and_the_file_is_removed() {
-        let dir = ringfence_tests::process::scratch();
+        let dir = ringfence_harness::process::scratch();
         let mut device = Device::open(dir.path(), 8 << 20).expect("the build's disk takes a file");
         let stream = device.stream(64 << 10, 4, 20 << 20).expect("writes succeed");
         assert_eq!(stream.latency.count, 320);

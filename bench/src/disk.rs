@@ -9,6 +9,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 
 use crate::device::{Device, Synced};
+use crate::flags;
 use crate::host::Host;
 use crate::latency::Percentiles;
 use crate::loopback::{self, Trips};
@@ -29,28 +30,28 @@ pub struct DiskArgs {
     #[arg(long, default_value = ".")]
     pub data_dir: PathBuf,
     /// Size of the test file, in MiB; writes wrap around in it, as in a journal
-    #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u64).range(4..=65536))]
+    #[arg(long, default_value_t = 256, value_parser = flags::size_within::<u64, { 1 << 20 }, 4, 65536>)]
     pub file_mib: u64,
     /// Sizes of a write, in KiB
-    #[arg(long, value_delimiter = ',', default_values_t = [4, 16, 64, 256, 512, 1024])]
+    #[arg(long, value_delimiter = ',', default_values_t = [4, 16, 64, 256, 512, 1024], value_parser = flags::size::<usize, 1024>)]
     pub kib: Vec<usize>,
     /// Writes in flight
     #[arg(long, value_delimiter = ',', default_values_t = [1, 2, 4, 8, 16])]
     pub depths: Vec<usize>,
     /// MiB written per size and depth
-    #[arg(long, default_value_t = 128)]
+    #[arg(long, default_value_t = 128, value_parser = flags::size::<u64, { 1 << 20 }>)]
     pub cell_mib: u64,
     /// Rates of single 4 KiB writes, per second
     #[arg(long, value_delimiter = ',', default_values_t = [100.0])]
     pub paced: Vec<f64>,
     /// How long each paced measurement takes, in seconds
-    #[arg(long, default_value_t = 5.0)]
+    #[arg(long, default_value_t = 5.0, value_parser = flags::seconds)]
     pub seconds: f64,
     /// Also measure round trips over loopback TCP at the paced rates
     #[arg(long)]
     pub loopback: bool,
     /// Bytes of a loopback round trip, each way
-    #[arg(long, default_value_t = 4096)]
+    #[arg(long, default_value_t = 4096, value_parser = flags::size::<usize, 1>)]
     pub loopback_bytes: usize,
     /// Print JSON
     #[arg(long)]
@@ -261,7 +262,7 @@ mod tests {
 
     #[test]
     fn every_cell_is_measured_and_printed() {
-        let dir = ringfence_tests::process::scratch();
+        let dir = ringfence_harness::process::scratch();
         let mut args =
             args("--file-mib 8 --kib 4,64 --depths 1,4 --cell-mib 1 --paced 500 --seconds 0.1 --loopback");
         args.data_dir = dir.path().to_path_buf();

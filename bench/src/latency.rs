@@ -90,6 +90,16 @@ impl fmt::Display for Percentiles {
     }
 }
 
+/// The middle value; 0 of none.
+pub(crate) fn median(values: &[f64]) -> f64 {
+    let mut sorted = values.to_vec();
+    sorted.sort_by(f64::total_cmp);
+    match sorted.len() {
+        0 => 0.0,
+        count => sorted[(count - 1) / 2].midpoint(sorted[count / 2]),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -11,6 +11,7 @@ pub mod device;
 pub mod disk;
 pub mod engine;
 pub mod figure;
+mod flags;
 pub mod host;
 pub mod latency;
 pub mod load;

@@ -11,12 +11,13 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use ringfence_broker::native::Acks;
 use ringfence_engine::types::{PartitionId, ShardId};
-use ringfence_tests::native::Native;
-use ringfence_tests::process::cpu_time;
+use ringfence_harness::native::Native;
+use ringfence_harness::process::cpu_time;
 
 use crate::batches::batch;
 use crate::device::Device;
 use crate::figure::{Figure, Report};
+use crate::flags;
 use crate::host::Host;
 use crate::subject::{Outcome, Subject, broker_core, load_core, pin};
 use generator::{Load, Sent};
@@ -51,10 +52,10 @@ pub struct LoadArgs {
     #[arg(long, default_value_t = 4)]
     pub producers: usize,
     /// Bytes of a record's value.
-    #[arg(long, default_value_t = 1024)]
+    #[arg(long, default_value_t = 1024, value_parser = flags::size::<usize, 1>)]
     pub record_bytes: usize,
     /// Approximate batch size in bytes.
-    #[arg(long, default_value_t = 1 << 20)]
+    #[arg(long, default_value_t = 1 << 20, value_parser = flags::size::<usize, 1>)]
     pub batch_bytes: usize,
     /// Partitions of the topic.
     #[arg(long, default_value_t = 16)]
@@ -69,10 +70,10 @@ pub struct LoadArgs {
     #[arg(long, default_value_t = 4)]
     pub window: usize,
     /// Length of the run in seconds.
-    #[arg(long, default_value_t = 10.0)]
+    #[arg(long, default_value_t = 10.0, value_parser = flags::seconds)]
     pub seconds: f64,
     /// Length of the run in bytes of batches, instead.
-    #[arg(long)]
+    #[arg(long, value_parser = flags::size::<u64, 1>)]
     pub bytes: Option<u64>,
     /// Topic setting.
     #[arg(long, value_name = "KEY=VALUE")]

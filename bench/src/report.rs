@@ -17,7 +17,7 @@ mod throughput;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use ringfence_tests::members::{self, Members};
+use ringfence_harness::members::{self, Members};
 
 use crate::figure::{Figure, Figures, Report};
 use crate::host::{Host, cpus};

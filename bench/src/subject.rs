@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use ringfence_engine::types::{PartitionId, ShardId};
-use ringfence_tests::native::Native;
-use ringfence_tests::process::{Broker, Setup};
+use ringfence_harness::native::Native;
+use ringfence_harness::process::{Broker, Setup};
 use tempfile::TempDir;
 
 use crate::host::cpus;

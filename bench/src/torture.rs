@@ -28,6 +28,7 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use ringfence_broker::client::{Client, ClientConfig, NewTopic, Topic};
 use ringfence_broker::executor;
 
+use crate::flags;
 use crate::subject::Outcome;
 use desk::Desk;
 use event::Event;
@@ -96,6 +97,7 @@ struct RunArgs {
     /// Bootstrap brokers
     #[arg(
         long,
+        visible_alias = "bootstrap-server",
         value_name = "HOST:PORT,...",
         value_delimiter = ',',
         default_value = "127.0.0.1:9192",
@@ -103,7 +105,7 @@ struct RunArgs {
     )]
     bootstrap: Vec<String>,
     /// Duration of the load
-    #[arg(long, default_value_t = 1.0, value_parser = positive)]
+    #[arg(long, default_value_t = 1.0, value_parser = flags::positive_minutes)]
     minutes: f64,
     /// End the load after this many records, if that comes first
     #[arg(long)]
@@ -115,7 +117,7 @@ struct RunArgs {
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     window: u32,
     /// Largest value of a record; each is from 32 bytes to this
-    #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(32..=1_000_000))]
+    #[arg(long, default_value_t = 1024, value_parser = flags::size_within::<u32, 1, 32, 1_000_000>)]
     record_bytes: u32,
     /// Partitions of the topic
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=10_000))]
@@ -139,13 +141,13 @@ struct RunArgs {
     #[arg(long)]
     seed: Option<u64>,
     /// How long a producer retries a record before its outcome counts as unknown, in seconds
-    #[arg(long, default_value_t = 120.0, value_parser = positive)]
+    #[arg(long, default_value_t = 120.0, value_parser = flags::positive_seconds)]
     delivery_timeout: f64,
     /// Pause between the load and the final read, in seconds
-    #[arg(long, default_value_t = 2.0, value_parser = not_negative)]
+    #[arg(long, default_value_t = 2.0, value_parser = flags::seconds)]
     quiet: f64,
     /// How long the final read waits for a broker that makes no progress, in seconds
-    #[arg(long, default_value_t = 120.0, value_parser = positive)]
+    #[arg(long, default_value_t = 120.0, value_parser = flags::positive_seconds)]
     ready_timeout: f64,
     /// Shell command that causes a fault; run repeatedly
     #[arg(long, value_name = "COMMAND", alias = "kill-command")]
@@ -159,10 +161,10 @@ struct RunArgs {
     )]
     mend_command: Option<String>,
     /// Mean time until the next fault, in seconds
-    #[arg(long, default_value_t = 20.0, value_parser = positive)]
+    #[arg(long, default_value_t = 20.0, value_parser = flags::positive_seconds)]
     break_every: f64,
     /// Mean duration of a fault, in seconds
-    #[arg(long, default_value_t = 2.0, value_parser = not_negative)]
+    #[arg(long, default_value_t = 2.0, value_parser = flags::seconds)]
     break_for: f64,
     /// Shell command before the final read; restart the broker here to read from its disk
     #[arg(long, value_name = "COMMAND")]
@@ -186,10 +188,6 @@ fn number(text: &str, fits: impl Fn(f64) -> bool, what: &str) -> Result<f64, Str
     number.ok_or_else(|| format!("expected {what}"))
 }
 
-fn positive(text: &str) -> Result<f64, String> {
-    number(text, |number| number > 0.0, "a number above 0")
-}
-
 fn not_negative(text: &str) -> Result<f64, String> {
     number(text, |number| number >= 0.0, "0 or a number above")
 }
@@ -199,7 +197,10 @@ fn setting(text: &str) -> Result<(String, String), String> {
     if key.starts_with("retention.") {
         return Err("records that retention deletes would count as lost".into());
     }
-    Ok((key.to_owned(), value.to_owned()))
+    Ok((
+        key.to_owned(),
+        ringfence_broker::config::units::normalize(key, value)?,
+    ))
 }
 
 /// Runs the command.

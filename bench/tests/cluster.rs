@@ -6,9 +6,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use ringfence_engine::types::{PartitionId, TopicId};
-use ringfence_tests::members::{Members, in_namespace};
-use ringfence_tests::process::{scratch, wait_until};
-use ringfence_tests::relay::Relay;
+use ringfence_harness::members::{Members, in_namespace};
+use ringfence_harness::process::{scratch, wait_until};
+use ringfence_harness::relay::Relay;
 use serde_json::Value;
 use tempfile::TempDir;
 

@@ -9,8 +9,8 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ringfence_tests::native::Native;
-use ringfence_tests::process::{Broker, CliOutput, PATIENCE, Setup, cli, scratch};
+use ringfence_harness::native::Native;
+use ringfence_harness::process::{Broker, CliOutput, PATIENCE, Setup, cli, scratch};
 use serde_json::Value;
 use tempfile::TempDir;
 

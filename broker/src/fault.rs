@@ -106,6 +106,7 @@ struct RuleFile {
     after: u64,
     probability: Option<f64>,
     times: Option<u64>,
+    #[serde(default, deserialize_with = "milliseconds")]
     stall_ms: Option<u32>,
 }
 
@@ -259,6 +260,15 @@ pub fn sentence(rule: &FaultRule) -> String {
         1 => text + ", at most once",
         times => text + &format!(", at most {times} times"),
     }
+}
+
+/// A number, or a duration with a unit.
+fn milliseconds<'de, D: serde::Deserializer<'de>>(input: D) -> Result<Option<u32>, D::Error> {
+    let value = toml::Value::deserialize(input)?;
+    let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    crate::config::units::duration::<u32, 1000>(&text)
+        .map(Some)
+        .map_err(serde::de::Error::custom)
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ringfence_broker::native::Acks;
 use ringfence_engine::types::PartitionId;
-use ringfence_tests::members::Members;
+use ringfence_harness::members::Members;
 
 use crate::batches::batch;
 use crate::load::generator::{self, Load};

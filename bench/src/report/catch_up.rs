@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use ringfence_broker::native::Acks;
 use ringfence_engine::types::PartitionId;
-use ringfence_tests::members::Members;
-use ringfence_tests::process::wait_until;
+use ringfence_harness::members::Members;
+use ringfence_harness::process::wait_until;
 
 use super::Plan;
 use super::replication::{load, partition};
@@ -274,7 +274,7 @@ pub(super) fn idle(plan: &Plan) -> Outcome<Vec<Figure>> {
             .iter()
             .map(|b| b.metric("ringfence_partitions_leading"))
             .sum();
-        let short = |b: &ringfence_tests::process::Broker| {
+        let short = |b: &ringfence_harness::process::Broker| {
             b.metric("ringfence_partitions_under_replicated")
                 + b.metric("ringfence_follower_lagging_partitions")
         };
@@ -286,7 +286,7 @@ pub(super) fn idle(plan: &Plan) -> Outcome<Vec<Figure>> {
     thread::sleep(Duration::from_secs(5));
     let time = Duration::from_secs(plan.scaled(20).max(5));
     let look = || -> Outcome<Vec<(f64, f64)>> {
-        let of = |broker: &ringfence_tests::process::Broker| -> Outcome<_> {
+        let of = |broker: &ringfence_harness::process::Broker| -> Outcome<_> {
             let bytes =
                 broker.metric("ringfence_sent_bytes_total") + broker.metric("ringfence_received_bytes_total");
             Ok((bytes, broker.cpu_time()?.as_secs_f64()))

@@ -10,9 +10,9 @@ use ringfence_broker::native::{
 };
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{PartitionId, TopicId};
-use ringfence_tests::members::Members;
-use ringfence_tests::native::Native;
-use ringfence_tests::process::{Broker, http_get};
+use ringfence_harness::members::Members;
+use ringfence_harness::native::Native;
+use ringfence_harness::process::{Broker, http_get};
 
 use super::Plan;
 use super::busy::Busy;

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use ringfence_broker::native::{Acks, AlterTopic, Request, Response, Setting};
-use ringfence_tests::native::Native;
+use ringfence_harness::native::Native;
 
 use super::Plan;
 use super::partitions::MANY;

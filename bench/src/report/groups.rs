@@ -12,8 +12,8 @@ use kafka_protocol::messages::offset_commit_request::{
 use kafka_protocol::messages::{
     FetchRequest, FindCoordinatorRequest, JoinGroupRequest, OffsetCommitRequest, SyncGroupRequest,
 };
-use ringfence_tests::kafka::{Client, fetch_request, text, topic_name};
-use ringfence_tests::process::{Broker, PATIENCE};
+use ringfence_harness::kafka::{Client, fetch_request, text, topic_name};
+use ringfence_harness::process::{Broker, PATIENCE};
 
 use super::Plan;
 use crate::batches::batch;
@@ -113,7 +113,7 @@ fn latency(plan: &Plan) -> Outcome<Figure> {
     Ok(ratio(
         "p50 of a commit against a small acks=all produce, alternating",
         "ms",
-        times.map(super::take_over::median),
+        times.map(|times| crate::latency::median(&times)),
         1.3,
     ))
 }

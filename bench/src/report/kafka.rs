@@ -8,7 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use ringfence_broker::native::Acks;
-use ringfence_tests::process::cpu_time;
+use ringfence_harness::process::cpu_time;
 
 use super::Plan;
 use crate::batches::batch;

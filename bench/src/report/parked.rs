@@ -9,7 +9,7 @@ use ringfence_broker::kafka::records::{FetchRequest, PartitionWanted, TopicWante
 use ringfence_broker::native::Acks;
 use ringfence_engine::io::probe::raise_descriptor_limit;
 use ringfence_engine::types::PartitionId;
-use ringfence_tests::process::PATIENCE;
+use ringfence_harness::process::PATIENCE;
 use tokio::net::TcpSocket;
 
 use super::Plan;

@@ -9,7 +9,7 @@ use ringfence_broker::kafka::{self, Api, Header};
 use ringfence_broker::native::Acks;
 use ringfence_engine::batch;
 use ringfence_engine::types::PartitionId;
-use ringfence_tests::native::{self, From, Native};
+use ringfence_harness::native::{self, From, Native};
 
 use super::Plan;
 use crate::batches;

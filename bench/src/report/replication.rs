@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use ringfence_broker::native::Acks;
 use ringfence_engine::types::{PartitionId, TopicId};
-use ringfence_tests::members::Members;
-use ringfence_tests::native::Native;
+use ringfence_harness::members::Members;
+use ringfence_harness::native::Native;
 
 use super::Plan;
 use crate::batches::batch;

@@ -8,14 +8,15 @@ use ringfence_broker::metadata::records::{
 };
 use ringfence_broker::metadata::{MetadataStore, Transaction};
 use ringfence_engine::types::{PartitionId, TopicId};
-use ringfence_tests::etcd::Blocking;
-use ringfence_tests::members::Members;
-use ringfence_tests::native::Native;
-use ringfence_tests::process::{Broker, PATIENCE, wait_until};
+use ringfence_harness::etcd::Blocking;
+use ringfence_harness::members::Members;
+use ringfence_harness::native::Native;
+use ringfence_harness::process::{Broker, PATIENCE, wait_until};
 
 use super::Plan;
 use crate::batches::batch;
 use crate::figure::{Figure, Target};
+use crate::latency::median;
 use crate::subject::Outcome;
 
 const FEW: u64 = 10_000;
@@ -38,7 +39,8 @@ pub(super) fn figures(plan: &Plan) -> Outcome<Vec<Figure>> {
         large.push(take_over(plan, many)?);
     }
     let figure = |what: &str, seconds: fn(&TakeOver) -> f64| {
-        let [small, large] = [&small, &large].map(|runs| median(runs.iter().map(seconds).collect()));
+        let [small, large] =
+            [&small, &large].map(|runs| median(&runs.iter().map(seconds).collect::<Vec<_>>()));
         Figure {
             name: format!("controller take-over with {many} topics against {few}: {what}"),
             measured: format!("{:.0} ms", large * 1e3),
@@ -59,11 +61,6 @@ pub(super) fn figures(plan: &Plan) -> Outcome<Vec<Figure>> {
             |run| run.writable,
         ),
     ])
-}
-
-pub(super) fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
 }
 
 fn take_over(plan: &Plan, topics: u64) -> Outcome<TakeOver> {

@@ -24,6 +24,7 @@ mod producer;
 mod tests;
 mod topology;
 mod watch;
+mod wrong_port;
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -159,7 +160,9 @@ impl Client {
                 connecting_to: RefCell::default(),
             }),
         };
-        client.any_connection().await?;
+        if let Err(error) = client.any_connection().await {
+            return Err(wrong_port::explain(error).await);
+        }
         // A broker that has only just started may have to join its cluster first.
         let deadline = Instant::now() + client.inner.config.connect_timeout;
         client.retry(deadline, || client.refresh_topology(0, &[])).await?;

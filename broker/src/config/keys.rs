@@ -1,7 +1,7 @@
 //! The table of a node's settings: name, meaning, how its text is read.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
@@ -35,7 +35,7 @@ keys! {
         |_, v| directory(v).map(drop);
     "shard.cores", "Cores that run a shard each: a count (4) or a list (0,2-5 or 3-3). Default: as many as the CPU quota and the memory limit allow.",
         |d, v| put(&mut d.config.cores, cores(v)?);
-    "listeners", "Listen addresses, as comma-separated NAME://HOST:PORT with the names NATIVE, KAFKA, ADMIN and CONTROLLER. KAFKA://off disables the Kafka listener.",
+    "listeners", "Listen addresses, as comma-separated NAME://HOST:PORT with the names NATIVE, KAFKA (or PLAINTEXT), ADMIN and CONTROLLER. KAFKA://off disables the Kafka listener.",
         set_listeners;
     "advertised.listeners", "Addresses given to clients and other brokers, in the same form, for NATIVE, KAFKA and CONTROLLER. Default: the listen addresses.",
         set_advertised;
@@ -284,20 +284,30 @@ fn named_addresses(text: &str) -> Result<Vec<(String, &str)>, String> {
             let (name, address) = part
                 .split_once("://")
                 .ok_or_else(|| format!("'{part}' is not NAME://HOST:PORT"))?;
-            Ok((name.to_ascii_uppercase(), address))
+            Ok((
+                if name.eq_ignore_ascii_case("PLAINTEXT") {
+                    "KAFKA".to_owned()
+                } else {
+                    name.to_ascii_uppercase()
+                },
+                address,
+            ))
         })
         .collect()
 }
 
-/// An address to listen on; names are not resolved here, but for `localhost`.
+/// An address to listen on. No host means all interfaces, as in Kafka; of a name's addresses IPv4 is preferred.
 fn socket_address(text: &str) -> Result<SocketAddr, String> {
-    let numeric = match text.strip_prefix("localhost:") {
-        Some(port) => format!("127.0.0.1:{port}"),
-        None => text.to_owned(),
+    let complete = match text.split_once(':') {
+        Some(("", port)) => format!("0.0.0.0:{port}"),
+        Some(("localhost", port)) => format!("127.0.0.1:{port}"),
+        _ => text.to_owned(),
     };
-    numeric
-        .parse()
-        .map_err(|_| format!("'{text}' is not HOST:PORT with an IP address or localhost"))
+    let found = complete
+        .to_socket_addrs()
+        .ok()
+        .and_then(|all| all.min_by_key(SocketAddr::is_ipv6));
+    found.ok_or_else(|| format!("'{text}' is not HOST:PORT with an IP address or a name that resolves"))
 }
 
 fn set_listeners(draft: &mut Draft, text: &str) -> Result<(), String> {

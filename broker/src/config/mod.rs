@@ -1,14 +1,17 @@
 //! Settings of a node and of a topic: names, defaults, layers, validation.
 //!
 //! Kafka's key names are kept where Kafka has the setting. Each key is defined once, in the table [`KEYS`]; file,
-//! environment and flags are layers of (key, value) text, a later layer wins. Pure: reading a file or the
+//! environment and flags are layers of (key, value) text, a later layer wins. Reading a file or the
 //! environment is the caller's work.
 
 pub(crate) mod describe;
+pub(crate) mod file;
+mod foreign;
 mod inert;
 mod keys;
 pub(crate) mod produce;
 mod topic;
+pub mod units;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -51,7 +54,7 @@ impl fmt::Display for Source {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ConfigError {
     /// No such key.
-    #[error("unknown setting '{key}' in the {from}; `ringfence serve --help` lists the known ones")]
+    #[error("unknown setting '{key}' in the {from}{}; `ringfence serve --help` lists the known ones", foreign::suggestion(key, KEYS.iter().map(|key| key.name)))]
     UnknownKey { key: String, from: Source },
     /// The value does not fit the key.
     #[error("setting '{key}' = '{value}' ({from}): {reason}")]
@@ -325,23 +328,26 @@ impl Config {
     /// See [`ConfigError`]; the first problem found is reported.
     pub fn from_layers(layers: &[Layer]) -> Result<Config, ConfigError> {
         let mut draft = Draft::default();
+        let mut ignored = Vec::new();
         for layer in layers {
             for (name, value) in &layer.entries {
-                let key =
-                    KEYS.iter()
-                        .find(|key| key.name == name)
-                        .ok_or_else(|| ConfigError::UnknownKey {
-                            key: name.clone(),
-                            from: layer.from,
-                        })?;
-                (key.set)(&mut draft, value.trim()).map_err(|reason| ConfigError::BadValue {
-                    key: name.clone(),
-                    value: value.clone(),
-                    from: layer.from,
-                    reason,
-                })?;
-                draft.config.given.insert(name.clone(), value.trim().to_owned());
+                if !draft.apply(name, value, layer.from)? {
+                    ignored.push(name.as_str());
+                }
             }
+        }
+        if !ignored.is_empty() {
+            let is_cluster =
+                |key: &&str| key.starts_with("controller.quorum.") || *key == "zookeeper.connect";
+            let hint =
+                match draft.config.metadata == MetadataChoice::Embedded && ignored.iter().any(is_cluster) {
+                    true => "; this broker is a single node until metadata.store names an etcd",
+                    false => "",
+                };
+            tracing::warn!(
+                "these Kafka settings have no effect here: {}{hint}",
+                ignored.join(", ")
+            );
         }
         draft.finish()
     }
@@ -429,6 +435,33 @@ impl Default for Draft {
 }
 
 impl Draft {
+    /// False for a setting of Kafka that has no effect here.
+    fn apply(&mut self, name: &str, value: &str, from: Source) -> Result<bool, ConfigError> {
+        let Some(key) = KEYS.iter().find(|key| key.name == foreign::canonical(name)) else {
+            return match foreign::is_ignorable(name, value.trim()) {
+                Ok(true) => Ok(false),
+                Ok(false) => Err(ConfigError::UnknownKey {
+                    key: name.to_owned(),
+                    from,
+                }),
+                // Without the value, which may be a secret.
+                Err(reason) => Err(ConfigError::Contradiction(format!(
+                    "setting '{name}' ({from}): {reason}"
+                ))),
+            };
+        };
+        let bad_value = |reason| ConfigError::BadValue {
+            key: name.to_owned(),
+            value: value.to_owned(),
+            from,
+            reason,
+        };
+        let value = units::normalize(key.name, value.trim()).map_err(bad_value)?;
+        (key.set)(self, &value).map_err(bad_value)?;
+        self.config.given.insert(key.name.to_owned(), value);
+        Ok(true)
+    }
+
     fn finish(self) -> Result<Config, ConfigError> {
         let mut config = self.config;
         config.data_dir = self.data_dir.ok_or(ConfigError::Missing {
@@ -583,7 +616,7 @@ mod tests {
             ("shard.cores", "5-2", "range"),
             ("log.segment.bytes", "10", "between"),
             ("log.retention.ms", "-2", "-1"),
-            ("listeners", "PLAINTEXT://127.0.0.1:1", "NATIVE"),
+            ("listeners", "OTHER://127.0.0.1:1", "NATIVE"),
             ("listeners", "NATIVE://nonsense", "HOST:PORT"),
             (
                 "listeners",

@@ -260,7 +260,7 @@ const TOPIC_KEYS: &[TopicKey] = &[
 /// Why a topic setting is refused.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum TopicConfigError {
-    #[error("unknown topic setting '{0}'")]
+    #[error("unknown topic setting '{0}'{suggestion}", suggestion = super::foreign::suggestion(.0, TOPIC_KEYS.iter().map(|key| key.name)))]
     UnknownKey(String),
     #[error("topic setting '{key}' = '{value}': {reason}")]
     BadValue {

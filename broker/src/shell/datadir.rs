@@ -217,6 +217,9 @@ impl DataDir {
                 name: RESERVE.to_owned(),
             });
         }
+        if self.path.join("meta.properties").exists() {
+            tracing::warn!(path = %self.path.display(), "this is a log directory of Kafka: its topics are not imported, and Kafka may refuse the files added to it; prefer an empty directory");
+        }
         tracing::info!(path = %self.path.display(), "no node has used this directory; it starts without topics");
         Ok(())
     }

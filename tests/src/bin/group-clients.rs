@@ -106,9 +106,9 @@ impl Run {
         self.step("the backlog is read", PATIENCE, has_read_everything);
         self.signal_members(number, Signal::TERM);
         for group in &mut self.groups {
-            let child = &mut group.members[number].child;
+            let child = std::cell::RefCell::new(&mut group.members[number].child);
             wait_until(&format!("the exit of {}", group.name), || {
-                matches!(child.try_wait(), Ok(Some(_)))
+                matches!(child.borrow_mut().try_wait(), Ok(Some(_)))
             });
         }
         self.is_producing = true;

@@ -21,6 +21,7 @@ mod leaderless;
 mod log_start;
 mod stale;
 mod topics;
+mod typed_input;
 mod unequal;
 
 use ringfence_engine::types::{PartitionId, TopicId};

@@ -1,6 +1,7 @@
 //! `ringfence consume`: records of a topic to stdout.
 
 mod member;
+mod position;
 mod reader;
 
 use std::io::{BufWriter, StdoutLock, Write};
@@ -12,8 +13,9 @@ use serde_json::{Map, Value, json};
 
 use super::Remote;
 use super::output::CliError;
-use crate::client::{ClientError, Fetched, StartAt, Topic};
+use crate::client::{ClientError, Fetched, Topic};
 use member::Member;
+use position::Position;
 use reader::Reader;
 
 /// Print the records of a topic
@@ -21,6 +23,8 @@ use reader::Reader;
 #[command(after_help = "Examples:
   ringfence consume events
   ringfence consume events --partition 3 --from 1000 --max 10 --json
+  ringfence consume events --from -10
+  ringfence consume events --from 2026-12-01T00:00:00Z
   ringfence consume events --from end --follow
   ringfence consume events --group billing --follow
 
@@ -32,9 +36,14 @@ pub(super) struct Consume {
     /// Only these partitions [default: all]
     #[arg(long, value_name = "P")]
     partition: Vec<u32>,
-    /// Where to begin in each partition: beginning, end, or an offset
-    #[arg(long, value_name = "beginning|end|OFFSET", default_value = "beginning", value_parser = start_at)]
-    from: StartAt,
+    /// Where to begin in each partition: beginning, end, an offset, -N for the last N, or a time
+    #[arg(
+        long,
+        value_name = "beginning|end|OFFSET|-N|TIME",
+        default_value = "beginning",
+        allow_negative_numbers = true
+    )]
+    from: Position,
     /// Consume as a member of this group, from its committed offsets (--from where it has none), and commit what is printed
     #[arg(long, conflicts_with = "partition", value_parser = super::groups::group_id)]
     group: Option<String>,
@@ -49,17 +58,6 @@ pub(super) struct Consume {
     key_separator: Option<String>,
     #[command(flatten)]
     remote: Remote,
-}
-
-fn start_at(text: &str) -> Result<StartAt, String> {
-    match text {
-        "beginning" => Ok(StartAt::Beginning),
-        "end" => Ok(StartAt::End),
-        offset => match offset.parse::<i64>() {
-            Ok(offset) if offset >= 0 => Ok(StartAt::Offset(Offset(offset.unsigned_abs()))),
-            _ => Err("expected beginning, end, or an offset from 0".to_owned()),
-        },
-    }
 }
 
 impl Consume {

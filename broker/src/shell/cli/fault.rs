@@ -81,7 +81,7 @@ struct Add {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     times: Option<u64>,
     /// Length of a stall
-    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_STALL_MS)))]
+    #[arg(long, value_name = "MS", value_parser = stall_ms)]
     stall_ms: Option<u32>,
     /// Restart the shards' random streams from this seed
     #[arg(long, value_name = "N")]
@@ -111,6 +111,13 @@ struct Clear {
     rules: Vec<u32>,
     #[command(flatten)]
     remote: Remote,
+}
+
+fn stall_ms(text: &str) -> Result<u32, String> {
+    match crate::config::units::duration::<u32, 1000>(text)? {
+        ms @ 1..=MAX_STALL_MS => Ok(ms),
+        _ => Err(format!("expected 1 to {MAX_STALL_MS} ms")),
+    }
 }
 
 impl Fault {

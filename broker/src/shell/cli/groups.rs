@@ -1,7 +1,6 @@
 //! `ringfence groups`: consumer groups, their members, offsets and lag.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::UNIX_EPOCH;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
@@ -85,14 +84,11 @@ pub(super) fn group_id(text: &str) -> Result<String, String> {
 }
 
 fn target(text: &str) -> Result<Target, String> {
-    let time = humantime::parse_rfc3339_weak(text)
-        .ok()
-        .and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-    match (text, text.parse(), time) {
+    match (text, text.parse(), super::timestamp(text)) {
         ("beginning" | "earliest", ..) => Ok(Target::Offset(0)),
         ("end" | "latest", ..) => Ok(Target::Offset(i64::MAX)),
         (_, Ok(offset @ 0..), _) => Ok(Target::Offset(offset)),
-        (_, _, Some(time)) => Ok(Target::Time(time.as_millis() as i64)),
+        (_, _, Some(time)) => Ok(Target::Time(time)),
         _ => Err(
             "expected beginning, end, an offset from 0, or a UTC time such as 2026-12-01T00:00:00Z"
                 .to_owned(),

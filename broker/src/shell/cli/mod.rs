@@ -31,6 +31,7 @@ use std::process::ExitCode;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 
 use crate::client::{Client, ClientConfig, ClientError};
+use crate::config::units;
 use crate::executor;
 use crate::fault::Plan;
 use output::CliError;
@@ -81,6 +82,7 @@ struct Remote {
     /// Native address of a broker
     #[arg(
         long,
+        visible_alias = "bootstrap-server",
         value_name = "HOST:PORT",
         default_value = "127.0.0.1:9192",
         env = "RINGFENCE_BOOTSTRAP"
@@ -166,10 +168,40 @@ fn read_plan(path: &Path) -> Result<Plan, CliError> {
         .map_err(|error| CliError::failed(format!("{name}: {error}; see `ringfence fault add --help`")))
 }
 
+/// Refuses 0.
+fn positive(number: u64) -> Result<u64, String> {
+    (number > 0)
+        .then_some(number)
+        .ok_or_else(|| "expected at least 1".to_owned())
+}
+
+/// Milliseconds since 1970 of a date, or of a time in RFC 3339; UTC unless it has an offset.
+fn timestamp(text: &str) -> Option<i64> {
+    let (local, east_minutes) = match text.rfind(['+', '-']).filter(|at| *at > "2026-12-01".len()) {
+        Some(at) => {
+            let (hours, minutes) = text[at + 1..].split_once(':')?;
+            let minutes = i64::from(hours.parse::<u8>().ok()?) * 60 + i64::from(minutes.parse::<u8>().ok()?);
+            (
+                &text[..at],
+                if text[at..].starts_with('+') {
+                    minutes
+                } else {
+                    -minutes
+                },
+            )
+        }
+        None => (text, 0),
+    };
+    let time = humantime::parse_rfc3339_weak(local)
+        .or_else(|_| humantime::parse_rfc3339_weak(&format!("{local} 00:00:00")));
+    let since = time.ok()?.duration_since(std::time::UNIX_EPOCH).ok()?;
+    Some((since.as_millis() as i64 - east_minutes * 60_000).max(0))
+}
+
 /// Reads `KEY=VALUE`.
 fn key_value(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
-        Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
+        Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), units::normalize(key, value)?)),
         _ => Err("expected KEY=VALUE, for instance retention.ms=3600000".to_owned()),
     }
 }

@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 use super::Remote;
 use super::output::CliError;
 use crate::client::{Client, ClientError, OutgoingRecord, Partitioner, Producer, ProducerConfig, Topic};
+use crate::config::units;
 use crate::native::Acks;
 
 /// Write the lines of stdin into a topic, one record each
@@ -31,7 +32,7 @@ pub(super) struct Produce {
     /// Write all records to this partition
     #[arg(long, value_name = "P")]
     partition: Option<u32>,
-    /// Split each line into key and value at this text
+    /// Split each line into key and value at this text; blank lines are skipped
     #[arg(long, value_name = "S", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     key_separator: Option<String>,
     /// What an acknowledgement means: synced on all in-sync replicas, synced on the leader, or none is awaited
@@ -41,7 +42,7 @@ pub(super) struct Produce {
     #[arg(long, value_name = "N", default_value_t = 256 << 10, value_parser = batch_bytes)]
     batch_bytes: usize,
     /// How long a batch that is not full waits for more records
-    #[arg(long, value_name = "MS", default_value_t = 5)]
+    #[arg(long, value_name = "MS", default_value_t = 5, value_parser = units::duration::<u64, 1000>)]
     linger_ms: u64,
     #[command(flatten)]
     remote: Remote,
@@ -67,7 +68,7 @@ impl From<AcksArg> for Acks {
 }
 
 fn batch_bytes(text: &str) -> Result<usize, String> {
-    match text.parse::<usize>() {
+    match units::size::<usize, 1>(text) {
         Ok(bytes) if (1..=MAX_BATCH_BYTES).contains(&bytes) => Ok(bytes),
         _ => Err(format!(
             "expected a number of bytes between 1 and {MAX_BATCH_BYTES}"
@@ -111,6 +112,7 @@ impl Produce {
             most,
             topic,
             lines: 0,
+            blank_lines: 0,
             bytes: 0,
         };
         let began = Instant::now();
@@ -174,14 +176,19 @@ impl Produce {
                 "topic": self.topic,
                 "records": summary.records,
                 "acknowledged": summary.acknowledged,
+                "blank_lines": summary.blank_lines,
                 "bytes": summary.bytes,
                 "seconds": seconds,
             });
             writeln!(err, "{object}")?;
         } else {
+            let skipped = match summary.blank_lines {
+                0 => String::new(),
+                count => format!("; {count} blank line(s) skipped"),
+            };
             writeln!(
                 err,
-                "{} of {} records ({megabytes:.1} MB) written to {} in {seconds:.2} s, {rate:.1} MB/s",
+                "{} of {} records ({megabytes:.1} MB) written to {} in {seconds:.2} s, {rate:.1} MB/s{skipped}",
                 summary.acknowledged, summary.records, self.topic
             )?;
         }
@@ -199,12 +206,14 @@ struct Job<'a> {
     most: usize,
     topic: Topic,
     lines: u64,
+    blank_lines: u64,
     bytes: u64,
 }
 
 struct Summary {
     records: u64,
     acknowledged: u64,
+    blank_lines: u64,
     bytes: u64,
     took: Duration,
     failed: Option<ClientError>,
@@ -233,6 +242,10 @@ impl Job<'_> {
         self.lines += 1;
         let (key, value) = match self.separator {
             None => (None, line),
+            Some(separator) if line.trim_ascii().is_empty() && split_key(line, separator).is_none() => {
+                self.blank_lines += 1;
+                return Ok(());
+            }
             Some(separator) => {
                 let (key, value) = split_key(line, separator).ok_or_else(|| {
                     CliError::failed(format!(
@@ -267,6 +280,7 @@ impl Job<'_> {
         Summary {
             records: totals.records,
             acknowledged: totals.acknowledged,
+            blank_lines: self.blank_lines,
             bytes: self.bytes,
             took,
             failed: totals.first_error,

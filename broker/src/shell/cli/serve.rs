@@ -57,7 +57,7 @@ pub(super) struct Serve {
     /// Metadata store: embedded, or etcd://HOST:PORT for a cluster; more endpoints after commas, a key prefix after /
     #[arg(long, value_name = "STORE")]
     metadata: Option<String>,
-    /// Configuration file (TOML, Kafka's key names)
+    /// Configuration file (TOML, or Kafka's server.properties)
     #[arg(long, value_name = "FILE", env = "RINGFENCE_CONFIG")]
     config: Option<PathBuf>,
     /// Accept fault plans, which can destroy data: for tests only
@@ -176,11 +176,11 @@ fn joined<const N: usize>(addresses: [Option<String>; N]) -> Option<String> {
 }
 
 fn read_file(path: &Path) -> Result<Layer, ConfigError> {
-    let text = std::fs::read_to_string(path).map_err(|error| ConfigError::Unreadable {
+    let bytes = std::fs::read(path).map_err(|error| ConfigError::Unreadable {
         path: path.display().to_string(),
         reason: error.to_string(),
     })?;
-    Layer::from_toml(&text)
+    Layer::from_file(path, bytes)
 }
 
 /// Log lines on standard error; set by RINGFENCE_LOG.

@@ -543,6 +543,9 @@ impl Control {
 
     fn announce(&self) {
         self.health.ready();
+        if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
+            tracing::warn!(%error, "cannot notify systemd of readiness");
+        }
         let (node, shards) = (self.node.node, self.node.shards);
         let (native, admin) = (self.listeners[0], self.admin);
         let kafka = self.listeners.get(1);

@@ -44,7 +44,7 @@ pub(super) struct Cluster {
     #[arg(long)]
     watch: bool,
     /// Seconds between refreshes
-    #[arg(long, value_name = "S", default_value_t = 1, requires = "watch", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "S", default_value_t = 1, requires = "watch", value_parser = |text: &str| crate::config::units::duration::<u64, 1_000_000>(text).and_then(super::positive))]
     interval: u64,
     /// Also show the metrics of every shard
     #[arg(long)]

@@ -7,6 +7,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep_until};
 
 use super::Printer;
+use super::position::Position;
 use super::reader::Reader;
 use crate::client::groups::{GroupClient, GroupClientError, Positions};
 use crate::client::{Client, StartAt, Topic};
@@ -61,7 +62,7 @@ impl<'a> Member<'a> {
     pub(super) async fn run(
         mut self,
         printer: &mut Printer<'_>,
-        from: StartAt,
+        from: Position,
         follow: bool,
     ) -> Result<(), CliError> {
         let (mut interrupt, mut terminate) =
@@ -80,7 +81,7 @@ impl<'a> Member<'a> {
     async fn consume(
         &mut self,
         printer: &mut Printer<'_>,
-        from: StartAt,
+        from: Position,
         follow: bool,
     ) -> Result<(), CliError> {
         let (mut reader, mut is_read, mut quiet_heartbeats) =
@@ -113,7 +114,7 @@ impl<'a> Member<'a> {
     }
 
     /// Reads from the committed offsets, or from `from` where there are none.
-    async fn open(&mut self, from: StartAt, follow: bool) -> Result<Reader, CliError> {
+    async fn open(&mut self, from: Position, follow: bool) -> Result<Reader, CliError> {
         let committed = self.groups.committed(&self.request.group).await?;
         let wanted: Vec<_> = self
             .assigned
@@ -121,7 +122,7 @@ impl<'a> Member<'a> {
             .map(|index| (self.topic.name.clone(), *index))
             .collect();
         let starts = self.groups.offsets_at(wanted.iter(), TIMESTAMP_EARLIEST).await?;
-        if from == StartAt::End {
+        if from == Position::At(StartAt::End) {
             // Otherwise the next run would skip what is produced until then.
             let mut ends = self.groups.offsets_at(wanted.iter(), TIMESTAMP_LATEST).await?;
             let new = wanted.iter().filter(|at| !committed.contains_key(at));
@@ -135,7 +136,9 @@ impl<'a> Member<'a> {
                 .map(|offset| offset.max(starts.get(at).unwrap_or(&0)));
             (
                 self.topic.partition(at.1.cast_unsigned()),
-                offset.map_or(from, |offset| StartAt::Offset(Offset(offset.cast_unsigned()))),
+                offset.map_or(from, |offset| {
+                    Position::At(StartAt::Offset(Offset(offset.cast_unsigned())))
+                }),
             )
         });
         Reader::open(self.client, positions, follow).await

@@ -6,6 +6,7 @@ use std::time::Duration;
 use ringfence_engine::types::{Offset, PartitionId};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::position::Position;
 use crate::client::{Client, ClientError, Consumer, ConsumerConfig, Fetched, Lookups, StartAt};
 use crate::shell::cli::output::{self, CliError};
 
@@ -26,7 +27,7 @@ impl Span {
     async fn look_up(
         client: Client,
         partition: PartitionId,
-        from: StartAt,
+        from: Position,
         follow: bool,
     ) -> Result<Span, ClientError> {
         let begin = from.resolve(&client, partition).await?;
@@ -52,7 +53,7 @@ pub(super) struct Reader {
 impl Reader {
     pub(super) async fn open(
         client: &Client,
-        positions: impl IntoIterator<Item = (PartitionId, StartAt)>,
+        positions: impl IntoIterator<Item = (PartitionId, Position)>,
         follow: bool,
     ) -> Result<Reader, CliError> {
         let mut reader = Reader {

@@ -85,7 +85,7 @@ pub(super) struct Reassign {
     wait: bool,
     /// Limit what each broker sends to replicas outside the ISR, until --verify or --cancel finds no move in progress; on its
     /// own, changes the limit for running moves
-    #[arg(long, value_name = "BYTES_PER_SECOND", conflicts_with_all = ["generate", "verify", "cancel"], value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "BYTES_PER_SECOND", conflicts_with_all = ["generate", "verify", "cancel"], value_parser = |text: &str| crate::config::units::size::<u64, 1>(text).and_then(super::positive))]
     throttle: Option<u64>,
     #[command(flatten)]
     remote: Remote,

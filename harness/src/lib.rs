@@ -1,0 +1,13 @@
+//! Runs brokers, etcd and file systems for benchmarks and tests, and talks to the brokers with minimal clients.
+
+#![forbid(unsafe_code)]
+
+pub mod batch;
+pub mod etcd;
+pub mod faulty_dir;
+pub mod kafka;
+pub mod members;
+pub mod native;
+pub mod process;
+pub mod relay;
+pub mod volume;
