@@ -1,5 +1,7 @@
 //! `ringfence-bench log`: the engine without network, beside the device.
 
+mod library;
+
 use std::error::Error;
 use std::path::{Path, PathBuf};
 
@@ -12,6 +14,7 @@ use crate::batches::batch;
 use crate::device::{Device, Synced};
 use crate::engine::{Done, Engine, Work};
 use crate::figure::{Figure, Report, Target};
+use crate::flags;
 use crate::host::Host;
 use crate::subject::broker_core;
 
@@ -48,7 +51,7 @@ pub struct LogArgs {
     #[arg(long, default_value_t = 10)]
     pub laps: u64,
     /// Sizes of a batch for `partitions`, in KiB.
-    #[arg(long, num_args = 1.., default_values_t = [1, 4])]
+    #[arg(long, num_args = 1.., default_values_t = [1, 4], value_parser = flags::size::<usize, 1024>)]
     pub batch_kib: Vec<usize>,
     /// Print JSON.
     #[arg(long)]
@@ -67,6 +70,28 @@ pub fn run(args: &LogArgs) -> Outcome<()> {
         figures: figures(args)?,
     };
     report.print(args.json);
+    Ok(())
+}
+
+/// What `log --versus` compares the engine with.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[non_exhaustive]
+pub enum Versus {
+    /// The same engine behind its library interface.
+    Library,
+}
+
+/// Runs `log --versus`.
+///
+/// # Errors
+/// When the device or the engine fails.
+pub fn compare(args: &LogArgs, versus: Versus) -> Outcome<()> {
+    let host = Host::of(&args.data_dir);
+    crate::subject::pin(broker_core())?;
+    let figures = match versus {
+        Versus::Library => library::figures(&args.data_dir)?,
+    };
+    Report { host, figures }.print(args.json);
     Ok(())
 }
 

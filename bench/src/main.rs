@@ -23,7 +23,13 @@ enum Command {
     /// Ceiling of the device: synced writes by size and depth, alone and paced; loopback round trips
     Disk(disk::DiskArgs),
     /// The engine without the network, compared with the device
-    Log(log::LogArgs),
+    Log {
+        #[command(flatten)]
+        args: log::LogArgs,
+        /// Compare the engine with this instead of the device
+        #[arg(long, value_enum, conflicts_with = "only")]
+        versus: Option<log::Versus>,
+    },
     /// CPU cost of validating batches, per codec
     Codecs(codecs::CodecsArgs),
     /// All benchmarks, written to a Markdown and a JSON file
@@ -40,7 +46,11 @@ fn main() -> ExitCode {
     let done = |()| ExitCode::SUCCESS;
     let result = match cli.command {
         Command::Disk(args) => disk::run(&args).map(done),
-        Command::Log(args) => log::run(&args).map(done),
+        Command::Log { args, versus: None } => log::run(&args).map(done),
+        Command::Log {
+            args,
+            versus: Some(versus),
+        } => log::compare(&args, versus).map(done),
         Command::Codecs(args) => codecs::run(&args).map(done),
         Command::Report(args) => report::run(&args).map(done),
         Command::Load(args) => load::run(&args).map(done),

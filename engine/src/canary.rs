@@ -122,16 +122,18 @@ pub enum Mutant {
     SyncOneFileSystem,
     /// A checkpoint syncs every file system, but flushes only the device of the journal.
     FlushOneDevice,
+    /// The embedded engine acknowledges an append when the store accepts it.
+    EmbeddedAckBeforeSync,
 }
 
-#[cfg(feature = "canary")]
+#[cfg(any(test, feature = "canary"))]
 thread_local! {
     static MUTANT: std::cell::Cell<Option<Mutant>> = const { std::cell::Cell::new(None) };
 }
 
 impl Mutant {
     /// Gives all code on this thread the bug, or takes it away.
-    #[cfg(feature = "canary")]
+    #[cfg(any(test, feature = "canary"))]
     pub fn set(mutant: Option<Mutant>) {
         MUTANT.set(mutant);
     }
@@ -140,9 +142,9 @@ impl Mutant {
     #[inline(always)]
     #[must_use]
     pub fn is_on(self) -> bool {
-        #[cfg(feature = "canary")]
+        #[cfg(any(test, feature = "canary"))]
         return MUTANT.get() == Some(self);
-        #[cfg(not(feature = "canary"))]
+        #[cfg(not(any(test, feature = "canary")))]
         false
     }
 }

@@ -1,0 +1,214 @@
+//! The engine's thread: owns the directory's lock, the ring and the sequencer.
+
+use std::fs::{self, File, TryLockError};
+use std::path::Path;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::thread::{self, JoinHandle};
+use std::{fmt, io};
+
+use super::handle::Reply;
+use super::sequencer::{Operation, Sequencer};
+use super::{EngineError, Options, Pending};
+use crate::config::StoreConfig;
+use crate::io::Disk;
+use crate::io::fault::Fault;
+use crate::io::mailbox::{Endpoint, Waker, mesh};
+use crate::io::uring::{Injector, IoEvent, Reactor, RingConfig, now};
+use crate::recovery::open_set;
+use crate::store::Store;
+use crate::types::Now;
+
+pub(super) enum Command {
+    Log(u32, Operation),
+    List(Reply<Vec<u32>>),
+    SetFaults(Vec<Fault>, Reply<()>),
+    Close,
+}
+
+/// The way into the thread.
+#[derive(Clone)]
+pub(super) struct Commands {
+    sender: Sender<Command>,
+    waker: Waker,
+}
+
+impl fmt::Debug for Commands {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Commands").finish_non_exhaustive()
+    }
+}
+
+impl Commands {
+    /// After the close the command is dropped, which fails its [`Pending`].
+    pub(super) fn send(&self, command: Command) {
+        if self.sender.send(command).is_ok() {
+            self.waker.wake();
+        }
+    }
+
+    pub(super) fn call<T>(&self, command: impl FnOnce(Reply<T>) -> Command) -> Pending<T> {
+        let (reply, pending) = Pending::new();
+        self.send(command(reply));
+        pending
+    }
+}
+
+/// Returns when the directory is recovered.
+pub(super) fn spawn(
+    dir: &Path,
+    options: Options,
+) -> Result<(Commands, JoinHandle<Result<(), EngineError>>), EngineError> {
+    let lock = lock(dir)?;
+    let endpoint: Endpoint<()> = mesh(1, 1).map_err(open_error(dir))?.remove(0);
+    let (sender, receiver) = channel();
+    let commands = Commands {
+        sender,
+        waker: endpoint.waker(),
+    };
+    let (opened, is_open) = channel();
+    let ring = RingConfig {
+        recv_buffers: 1,
+        ..RingConfig::new(dir)
+    };
+    let body = move || {
+        let _lock = lock;
+        let mut driver = Driver::open(&ring, &options)?;
+        driver.reactor.attach(&endpoint);
+        opened.send(()).map_err(|_| EngineError::Closed)?;
+        driver.run(receiver)
+    };
+    let thread = thread::Builder::new()
+        .name("ringfence".into())
+        .spawn(body)
+        .map_err(open_error(dir))?;
+    match is_open.recv() {
+        Ok(()) => Ok((commands, thread)),
+        Err(_) => Err(thread
+            .join()
+            .ok()
+            .and_then(Result::err)
+            .unwrap_or(EngineError::Closed)),
+    }
+}
+
+fn open_error(dir: &Path) -> impl Fn(io::Error) -> EngineError {
+    |source| EngineError::Open {
+        path: dir.to_owned(),
+        source,
+    }
+}
+
+fn lock(dir: &Path) -> Result<File, EngineError> {
+    if dir.join("node.meta").exists() {
+        return Err(EngineError::BrokerDirectory(dir.to_owned()));
+    }
+    let file =
+        create_durably(dir).and_then(|()| File::options().append(true).create(true).open(dir.join("lock")));
+    let file = file.map_err(open_error(dir))?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => Err(EngineError::InUse(dir.to_owned())),
+        Err(TryLockError::Error(error)) => Err(open_error(dir)(error)),
+    }
+}
+
+fn create_durably(dir: &Path) -> io::Result<()> {
+    let dir = std::path::absolute(dir)?;
+    let missing = dir.ancestors().take_while(|path| !path.exists()).count();
+    fs::create_dir_all(&dir)?;
+    dir.ancestors()
+        .skip(1)
+        .take(missing)
+        .try_for_each(|parent| File::open(parent)?.sync_all())
+}
+
+pub(super) fn recover(disk: &mut dyn Disk, options: &Options, now: Now) -> Result<Sequencer, EngineError> {
+    let config = options.store_config();
+    let set = open_set(disk, &config, 1, now)?;
+    let (store, report) = Store::recover(
+        disk,
+        StoreConfig {
+            generation: set.generation,
+            term: set.term,
+            ..config
+        },
+        now,
+    )?;
+    tracing::info!(?report, "engine recovered");
+    Ok(Sequencer::new(store, options.log_settings()))
+}
+
+fn set_faults(reactor: &mut Reactor, faults: Vec<Fault>) -> Result<(), EngineError> {
+    let injector = reactor
+        .injector()
+        .ok_or(EngineError::Options("fault injection needs Options::faults"))?;
+    faults.iter().try_for_each(Fault::check)?;
+    (0..injector.rules().len() as u32).for_each(|id| injector.remove(id));
+    faults
+        .into_iter()
+        .zip(0..)
+        .for_each(|(fault, id)| injector.insert(id, fault));
+    Ok(())
+}
+
+struct Driver {
+    reactor: Reactor,
+    sequencer: Sequencer,
+}
+
+impl Driver {
+    fn open(ring: &RingConfig, options: &Options) -> Result<Driver, EngineError> {
+        let mut reactor = Reactor::new(ring)?;
+        if let Some((seed, plan)) = &options.faults {
+            reactor.inject(Injector::new(0, *seed));
+            set_faults(&mut reactor, plan.clone())?;
+        }
+        let sequencer = recover(&mut reactor, options, now())?;
+        Ok(Driver { reactor, sequencer })
+    }
+
+    fn run(&mut self, commands: Receiver<Command>) -> Result<(), EngineError> {
+        while commands.try_iter().all(|command| self.execute(command)) {
+            self.submit();
+            self.wait(self.sequencer.next_wake())?;
+        }
+        drop(commands);
+        loop {
+            self.submit();
+            if let Some(outcome) = self.sequencer.close() {
+                return outcome;
+            }
+            self.wait(Some(
+                self.sequencer
+                    .next_wake()
+                    .unwrap_or(u64::MAX)
+                    .min(now().after_ms(1)),
+            ))?;
+        }
+    }
+
+    /// False at the close.
+    fn execute(&mut self, command: Command) -> bool {
+        match command {
+            Command::Log(log, operation) => self.sequencer.submit(log, operation),
+            Command::List(reply) => reply.send(Ok(self.sequencer.logs())),
+            Command::SetFaults(faults, reply) => reply.send(set_faults(&mut self.reactor, faults)),
+            Command::Close => return false,
+        }
+        true
+    }
+
+    fn submit(&mut self) {
+        for (id, op) in self.sequencer.turn_end(now()) {
+            self.reactor.submit_disk(id, op);
+        }
+    }
+
+    fn wait(&mut self, until: Option<u64>) -> Result<(), EngineError> {
+        Ok(self.reactor.turn(until, &mut |event| {
+            if let IoEvent::Disk(completion) = event {
+                self.sequencer.complete(now(), completion);
+            }
+        })?)
+    }
+}

@@ -1,0 +1,96 @@
+//! The engine as a library: a store, its ring and its thread behind handles.
+
+mod batches;
+mod driver;
+mod error;
+mod handle;
+mod options;
+mod sequencer;
+#[cfg(test)]
+mod tests;
+
+use std::path::Path;
+use std::thread::JoinHandle;
+
+pub use batches::{Batch, Fetched};
+use driver::{Command, Commands};
+pub use error::EngineError;
+pub use handle::{LogHandle, LogStatus, Pending};
+pub use options::Options;
+use sequencer::Operation;
+
+use crate::io::fault::Fault;
+
+/// An open directory of logs. Dropping it closes it.
+#[derive(Debug)]
+pub struct Engine {
+    commands: Commands,
+    thread: Option<JoinHandle<Result<(), EngineError>>>,
+}
+
+impl Engine {
+    /// Opens `dir` with the default [`Options`].
+    ///
+    /// # Errors
+    /// See [`Engine::open_with`].
+    pub fn open(dir: impl AsRef<Path>) -> Result<Engine, EngineError> {
+        Engine::open_with(dir, Options::default())
+    }
+
+    /// Creates `dir` if it is missing, locks it and recovers its logs. Blocks. The engine's thread inherits the caller's CPU affinity.
+    ///
+    /// # Errors
+    /// When the directory is in use, belongs to a broker or cannot be recovered, or the kernel refuses io_uring.
+    pub fn open_with(dir: impl AsRef<Path>, options: Options) -> Result<Engine, EngineError> {
+        options.check()?;
+        let (commands, thread) = driver::spawn(dir.as_ref(), options)?;
+        Ok(Engine {
+            commands,
+            thread: Some(thread),
+        })
+    }
+
+    /// The log with this number. A new one is empty and in epoch 0.
+    pub fn log(&self, number: u32) -> Pending<LogHandle> {
+        let handle = LogHandle::new(number, self.commands.clone());
+        self.commands.call(|reply| {
+            Command::Log(
+                number,
+                Operation::Open(Box::new(move |result| reply.send(result.map(|()| handle)))),
+            )
+        })
+    }
+
+    /// The numbers of the logs that exist, ascending.
+    pub fn logs(&self) -> Pending<Vec<u32>> {
+        self.commands.call(Command::List)
+    }
+
+    /// Replaces the fault plan; see [`Options::faults`]. Fails unless the engine was opened with a plan, which may be empty.
+    pub fn set_faults(&self, faults: Vec<Fault>) -> Pending<()> {
+        self.commands.call(|reply| Command::SetFaults(faults, reply))
+    }
+
+    /// Completes everything submitted so far and unlocks the directory. Blocks. Handles fail from then on.
+    ///
+    /// # Errors
+    /// When the journal or the ring had failed. What was acknowledged is durable all the same.
+    pub fn close(mut self) -> Result<(), EngineError> {
+        self.join()
+    }
+
+    fn join(&mut self) -> Result<(), EngineError> {
+        self.commands.send(Command::Close);
+        self.thread
+            .take()
+            .map_or(Ok(()), |thread| thread.join().unwrap_or(Err(EngineError::Closed)))
+    }
+}
+
+impl Drop for Engine {
+    fn drop(&mut self) {
+        if let Err(error) = self.join() {
+            tracing::error!(%error, "the engine did not close cleanly");
+        }
+    }
+}

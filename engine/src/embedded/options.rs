@@ -1,0 +1,107 @@
+//! Settings of the embedded engine.
+
+use super::EngineError;
+use crate::config::StoreConfig;
+use crate::io::fault::Fault;
+use crate::limits::{MAX_BATCH_BYTES, MAX_SEGMENT_BYTES};
+use crate::store::LogSettings;
+use crate::types::ShardId;
+
+const MIB: u64 = 1 << 20;
+
+/// Settings of an [`Engine`](super::Engine). All can change between opens.
+#[derive(Debug, Clone)]
+#[must_use]
+pub struct Options {
+    journal_bytes: u64,
+    memory_bytes: u64,
+    segment_bytes: u64,
+    pub(super) faults: Option<(u64, Vec<Fault>)>,
+}
+
+impl Default for Options {
+    fn default() -> Options {
+        Options {
+            journal_bytes: 128 * MIB,
+            memory_bytes: 256 * MIB,
+            segment_bytes: 256 * MIB,
+            faults: None,
+        }
+    }
+}
+
+impl Options {
+    /// Size of the journal, which is allocated at once; 128 MiB by default. A batch may take just under 1/64 of it, or 1/128 from 1 GiB.
+    pub fn journal_bytes(self, journal_bytes: u64) -> Options {
+        Options {
+            journal_bytes,
+            ..self
+        }
+    }
+
+    /// Memory for unwritten and recent records; 256 MiB by default.
+    pub fn memory_bytes(self, memory_bytes: u64) -> Options {
+        Options { memory_bytes, ..self }
+    }
+
+    /// Size of a log's files, and so the unit in which trimming frees space; 256 MiB by default.
+    pub fn segment_bytes(self, segment_bytes: u64) -> Options {
+        Options {
+            segment_bytes,
+            ..self
+        }
+    }
+
+    /// Injects disk faults, from recovery on. They can destroy data: for tests only.
+    pub fn faults(self, seed: u64, plan: Vec<Fault>) -> Options {
+        Options {
+            faults: Some((seed, plan)),
+            ..self
+        }
+    }
+
+    pub(super) fn check(&self) -> Result<(), EngineError> {
+        let rules = [
+            (
+                self.journal_bytes >= 8 * MIB,
+                "journal_bytes must be at least 8 MiB",
+            ),
+            (self.memory_bytes >= MIB, "memory_bytes must be at least 1 MiB"),
+            (
+                (4096..=MAX_SEGMENT_BYTES).contains(&self.segment_bytes),
+                "segment_bytes must be at least 4 KiB and below 2 GiB",
+            ),
+        ];
+        rules
+            .into_iter()
+            .try_for_each(|(holds, rule)| holds.then_some(()).ok_or(EngineError::Options(rule)))
+    }
+
+    pub(super) fn store_config(&self) -> StoreConfig {
+        let defaults = StoreConfig::new(0, ShardId(0));
+        let files = if self.journal_bytes < 1024 * MIB { 8 } else { 16 };
+        let dirty_bytes = self.memory_bytes / 2;
+        StoreConfig {
+            journal_files: files as usize,
+            journal_file_bytes: self.journal_bytes / files / MIB * MIB,
+            resize_journal: true,
+            checkpoint_bytes: defaults.checkpoint_bytes.min(self.journal_bytes / 4),
+            memory_bytes: self.memory_bytes,
+            dirty_bytes,
+            burst_bytes: (dirty_bytes / 4 * 3).min(self.journal_bytes / 2),
+            // There is no other replica to turn to, so appends wait for a stalled disk.
+            stall_ns: 0,
+            delete_delay_ms: 0,
+            ..defaults
+        }
+    }
+
+    pub(super) fn log_settings(&self) -> LogSettings {
+        LogSettings {
+            segment_bytes: self.segment_bytes,
+            retention_ms: None,
+            max_message_bytes: MAX_BATCH_BYTES,
+            ..LogSettings::default()
+        }
+    }
+}
