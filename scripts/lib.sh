@@ -62,6 +62,14 @@ need_component() {
     "$1" --version >/dev/null 2>&1 || rustup component add "$2"
 }
 
+# need_cargo_tool NAME VERSION [OPTION]...: installs it into target/tools. Unoptimized: compiling is what takes the time.
+need_cargo_tool() {
+    PATH=$PATH:$PWD/target/tools/bin
+    command -v "$1" >/dev/null ||
+        cargo install --quiet --debug --locked --root target/tools "$1@$2" --config profile.dev.debug=false \
+            --config 'profile.dev.package."*".opt-level=0' "${@:3}"
+}
+
 # is_open HOST PORT: whether somebody listens there.
 is_open() {
     (exec 3<>"/dev/tcp/$1/$2") 2>/dev/null

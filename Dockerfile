@@ -1,0 +1,18 @@
+# Run it with --security-opt seccomp=packaging/seccomp.json: the default profile forbids io_uring.
+FROM rust:1-bookworm AS build
+RUN apt-get update && apt-get install -y --no-install-recommends protobuf-compiler libprotobuf-dev
+WORKDIR /source
+COPY . .
+RUN cargo build --locked --release --bin ringfence --bin ringfence-bench \
+    && install -Dst /out target/release/ringfence target/release/ringfence-bench
+
+FROM debian:bookworm-slim
+RUN useradd --system --uid 999 --user-group ringfence && install -d -o ringfence -g ringfence /var/lib/ringfence
+COPY --from=build /out/ /usr/bin/
+USER 999
+ENV RINGFENCE_LOG_DIRS=/var/lib/ringfence
+ENV RINGFENCE_LISTENERS=KAFKA://:9092,NATIVE://:9192,CONTROLLER://:9193,ADMIN://:9644
+VOLUME /var/lib/ringfence
+EXPOSE 9092 9192 9193 9644
+ENTRYPOINT ["ringfence"]
+CMD ["serve"]

@@ -1,0 +1,92 @@
+"""Unpacks what scripts/package built and runs it without root, under the seccomp profile. Prints a line per check."""
+
+import json
+import os
+import socket
+import subprocess
+import tempfile
+from pathlib import Path
+
+import seccomp
+import yaml
+
+PROFILE = json.loads(Path("packaging/seccomp.json").read_text())
+USER = {"user": 65534, "group": 65534, "extra_groups": []} if os.geteuid() == 0 else {}
+passed = []
+
+
+def check(name, holds):
+    assert holds, name
+    passed.append(name)
+    print("ok", name)
+
+
+def run(*command, **options):
+    return subprocess.run(command, check=True, text=True, stdout=subprocess.PIPE, timeout=300, **options).stdout
+
+
+def confine():
+    rules = seccomp.SyscallFilter(seccomp.ERRNO(PROFILE["defaultErrnoRet"]))
+    for group in PROFILE["syscalls"]:
+        args = [seccomp.Arg(a["index"], seccomp.MASKED_EQ, a["value"], a["valueTwo"]) for a in group.get("args", [])]
+        for name in group["names"]:
+            # Container runtimes also skip the calls that an architecture lacks.
+            if seccomp.resolve_syscall(seccomp.Arch.NATIVE, name) >= 0:
+                rules.add_rule(seccomp.ALLOW, name, *args)
+    rules.load()
+
+
+def round_trip(name, program, config, work, env):
+    state = work / f"{name}-state"
+    state.mkdir()
+    state.chmod(0o777)
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.bind(str(state / "notify"))
+        (state / "notify").chmod(0o777)
+        systemd.settimeout(120)
+        ports = [f"--{listener}=127.0.0.1:0" for listener in ("native", "kafka", "admin", "control")]
+        command = [program, "serve", "--config", config, "--data-dir", state / "data", "--cores=1", "--journal-bytes=64MiB"]
+        env = env | {"NOTIFY_SOCKET": str(state / "notify")}
+        broker = subprocess.Popen(command + ports, env=env, cwd=work, preexec_fn=confine, stdout=subprocess.PIPE, text=True, **USER)
+        try:
+            check(f"{name}: notifies readiness", b"READY=1" in systemd.recv(100))
+            address = broker.stdout.readline().split("native ")[1].split(",")[0]
+            client = {"env": {"RINGFENCE_BOOTSTRAP": address}, "cwd": work, **USER}
+            run(program, "topics", "create", "t", **client)
+            run(program, "produce", "t", input="hello\n", **client)
+            check(f"{name}: produces and consumes", run(program, "consume", "t", **client) == "hello\n")
+            broker.terminate()
+            check(f"{name}: stops cleanly", broker.wait(120) == 0)
+        finally:
+            broker.kill()
+            broker.wait()
+
+
+def check_tree(name, prefix, unit):
+    wanted = ["bin/ringfence-bench", "share/man/man1/ringfence-serve.1*", "share/bash-completion/completions/ringfence"]
+    check(f"{name}: has its files", all(any(prefix.glob(path)) for path in wanted))
+    check(f"{name}: is stripped", ".debug_line" not in run("readelf", "-S", prefix / "bin/ringfence"))
+    unit.write_text(unit.read_text().replace("/usr/local/", "/usr/").replace("/usr/", f"{prefix}/"))
+    complaints = run("systemd-analyze", "verify", "--man=no", unit, stderr=subprocess.STDOUT)
+    check(f"{name}: systemd accepts the unit", "ringfence" not in complaints)
+
+
+def container_environment():
+    lines = Path("Dockerfile").read_text().splitlines()
+    env = dict(line[4:].split("=", 1) for line in lines if line.startswith("ENV "))
+    env |= yaml.safe_load(Path("packaging/compose.yaml").read_text())["x-settings"]
+    # The name of etcd resolves only inside the containers.
+    return env | {"RINGFENCE_METADATA_STORE": "embedded"}
+
+
+with tempfile.TemporaryDirectory() as folder:
+    work = Path(folder)
+    work.chmod(0o755)
+    run("dpkg-deb", "--extract", *Path("target/dist").glob("*.deb"), work / "deb")
+    run("tar", "-xf", *Path("target/dist").glob("*.tar.gz"), "-C", work)
+    (tar,) = work.glob("ringfence-*")
+    check_tree("deb", work / "deb/usr", *work.glob("deb/**/ringfence.service"))
+    check_tree("tar", tar, *tar.glob("**/ringfence.service"))
+    round_trip("deb", work / "deb/usr/bin/ringfence", work / "deb/etc/ringfence/ringfence.toml", work, {})
+    round_trip("tar", tar / "bin/ringfence", tar / "share/ringfence/ringfence.toml", work, container_environment())
+print(f"test result: ok. {len(passed)} passed; 0 failed;")
