@@ -87,7 +87,7 @@ codec() {
     eventually appears "$topic"
     wide=$(printf 'wide %.0s' {1..1000})
     # All in one batch.
-    said=$(produce "$topic" -X linger.ms=100 -X debug=msg -X "compression.codec=$1" -X "enable.idempotence=$2" \
+    said=$(produce "$topic" -X linger.ms=10000 -X batch.num.messages=3 -X debug=msg -X "compression.codec=$1" -X "enable.idempotence=$2" \
         -H a=1 -H b= 2>&1 <<<"k1:$wide
 k2:
 :no key") || fail "$said"
@@ -199,7 +199,7 @@ numbers() {
 }
 
 # kcat ends when it has lost the connection to each broker once, though all are there again: it shall keep them all.
-steadfast=(-X enable.sparse.connections=false -X reconnect.backoff.max.ms=200)
+steadfast=(-E -X enable.sparse.connections=false -X reconnect.backoff.max.ms=200)
 
 # load: one after the other while brokers are killed.
 load() {
