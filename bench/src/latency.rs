@@ -37,6 +37,10 @@ impl Latencies {
         self.0.len()
     }
 
+    pub(crate) fn percentile_ms(&self, percentile: f64) -> f64 {
+        self.0.value_at_percentile(percentile) as f64 / 1e6
+    }
+
     /// The percentiles of the report.
     #[must_use]
     pub fn percentiles(&self) -> Percentiles {

@@ -206,7 +206,7 @@ fn figure(args: &LoadArgs, sent: &Sent, cpu: Option<Duration>) -> Figure {
 }
 
 /// Splits `KEY=VALUE` arguments.
-fn pairs(arguments: &[String]) -> Outcome<Vec<(&str, &str)>> {
+pub(crate) fn pairs(arguments: &[String]) -> Outcome<Vec<(&str, &str)>> {
     let pair = |argument| {
         let split = str::split_once(argument, '=');
         split.ok_or_else(|| format!("'{argument}' is not KEY=VALUE").into())

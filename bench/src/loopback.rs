@@ -1,6 +1,6 @@
 //! A round trip over loopback TCP without any of our code: what the kernel alone costs a request.
 //!
-//! Both ends sleep in the kernel, as a broker and the load generator do; the asking side spins only for the last moments
+//! Both ends sleep in the kernel, as a broker does; the asking side spins only for the last moments
 //! before a request is due.
 
 use std::io::{self, Read, Write};

@@ -5,7 +5,7 @@
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use ringfence_bench::{codecs, disk, load, log, report, subject, torture};
+use ringfence_bench::{codecs, disk, kafka_load, load, log, report, subject, torture};
 
 /// Measures the device, the engine and the broker, and prints them side by side
 #[derive(Debug, Parser)]
@@ -35,7 +35,12 @@ enum Command {
     /// All benchmarks, written to a Markdown and a JSON file
     Report(report::ReportArgs),
     /// A broker under load (open-loop rate or saturation), compared with the device
-    Load(load::LoadArgs),
+    Load {
+        #[command(flatten)]
+        args: load::LoadArgs,
+        #[command(flatten)]
+        kafka: kafka_load::KafkaArgs,
+    },
     /// Load a live broker while you break it, then check what was acknowledged and read
     Torture(Box<torture::TortureArgs>),
 }
@@ -53,7 +58,7 @@ fn main() -> ExitCode {
         } => log::compare(&args, versus).map(done),
         Command::Codecs(args) => codecs::run(&args).map(done),
         Command::Report(args) => report::run(&args).map(done),
-        Command::Load(args) => load::run(&args).map(done),
+        Command::Load { args, kafka } => kafka_load::run(&args, &kafka).map(done),
         Command::Torture(args) => torture::run(&args),
     };
     match result {

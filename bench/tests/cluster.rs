@@ -1,5 +1,7 @@
 //! `ringfence-bench torture` on clusters of real brokers whose nodes die, hang and lose their links.
 
+mod kafka_load;
+
 use std::cell::RefCell;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};

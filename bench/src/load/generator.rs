@@ -1,8 +1,7 @@
 //! Drives all connections of a load from one pinned thread.
 //!
-//! The loop sleeps in the kernel until a socket is ready or a batch is nearly due, and spins only for the last moments
-//! before that: a timer that wakes late would be measured as the broker's latency, and a loop that never sleeps keeps
-//! the kernel's own threads, which complete synced writes, from the core for milliseconds (measured).
+//! The loop sleeps in the kernel until a socket is ready or a batch is due. It never spins: that keeps the kernel's
+//! own threads, which complete synced writes, from the core.
 
 use std::collections::VecDeque;
 use std::io;
@@ -19,12 +18,10 @@ use thiserror::Error;
 use super::schedule::{Length, Pace, Schedule};
 use super::wire::{Answer, Wire};
 use crate::latency::Latencies;
+use crate::timers::PreciseTimers;
 
 /// A refused batch is sent again this much later.
 const RETRY_AFTER: Duration = Duration::from_millis(1);
-
-/// Before a due time the loop spins for this long instead of sleeping: more than a timer is late.
-const SPIN: Duration = Duration::from_micros(150);
 
 /// The longest sleep.
 const LONGEST_SLEEP: Duration = Duration::from_millis(100);
@@ -127,6 +124,7 @@ struct Generator<'a> {
 /// # Errors
 /// See [`LoadError`].
 pub fn run(load: &Load) -> Result<Sent, LoadError> {
+    let _timers = PreciseTimers::enable();
     let mut generator = Generator::connect(load)?;
     generator.run()?;
     Ok(generator.sent)
@@ -208,13 +206,9 @@ impl Generator<'_> {
         let due = schedule.due().filter(|_| !schedule.finished(now));
         let until = due.into_iter().chain(retry).min();
         let sleep = until.map_or(LONGEST_SLEEP, |until| {
-            until
-                .saturating_duration_since(now)
-                .saturating_sub(SPIN)
-                .min(LONGEST_SLEEP)
+            until.saturating_duration_since(now).min(LONGEST_SLEEP)
         });
         if sleep.is_zero() {
-            std::hint::spin_loop();
             return Ok(());
         }
         let mut interests: Vec<_> = self.wires.iter().map(Wire::interest).collect();

@@ -1,0 +1,159 @@
+//! `ringfence-bench load --kafka`: producers and consumers for any broker that speaks Kafka's protocol.
+
+pub(crate) mod admin;
+mod consumer;
+pub(crate) mod measurement;
+mod messages;
+pub(crate) mod plan;
+mod poller;
+mod producer;
+mod stream;
+pub(crate) mod sweep;
+
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+
+use crate::flags;
+use crate::load::{AcksArg, LoadArgs, pairs};
+use crate::subject::Outcome;
+use admin::{Admin, Topic};
+use plan::{Backlog, Plan, Producers};
+
+/// In the order of Kafka's codec ids.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Compression {
+    #[default]
+    None,
+    Gzip,
+    Snappy,
+    Lz4,
+    Zstd,
+}
+
+/// The options that `load --kafka` adds to [`LoadArgs`].
+#[derive(Debug, Clone, Args)]
+#[command(next_help_heading = "Kafka protocol")]
+#[group(requires = "kafka")]
+pub struct KafkaArgs {
+    /// Load this Kafka-protocol broker. --producers counts connections, and --window also applies with --rate.
+    #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["bootstrap", "config", "pid"])]
+    kafka: Option<String>,
+    /// Topic to produce to, created if missing and kept; default: a temporary topic.
+    #[arg(long)]
+    topic: Option<String>,
+    /// Replication factor of a new topic.
+    #[arg(long, default_value_t = 1)]
+    replicas: i16,
+    /// Time under load before the measurement starts.
+    #[arg(long, default_value_t = 1.0, value_parser = flags::seconds, conflicts_with = "bytes")]
+    warm_up: f64,
+    /// Consumers that share the partitions, follow the producers and measure end-to-end latency.
+    #[arg(long, default_value_t = 0)]
+    consumers: usize,
+    /// Existing topic to read from its start, over and over; add --producers 0 to only read.
+    #[arg(long, value_name = "TOPIC")]
+    backlog_topic: Option<String>,
+    /// Readers that share the partitions of --backlog-topic.
+    #[arg(long, default_value_t = 1, requires = "backlog_topic")]
+    backlog_readers: usize,
+    /// Stop reading at the end of the backlog.
+    #[arg(long, requires = "backlog_topic")]
+    backlog_once: bool,
+    /// Give records keys, and choose partitions by hash instead of in turn.
+    #[arg(long)]
+    keyed: bool,
+    /// Send producer ids and sequence numbers.
+    #[arg(long)]
+    idempotent: bool,
+    /// Codec of the batches. Sizes are before compression, MB/s after.
+    #[arg(long, value_enum, default_value_t)]
+    compression: Compression,
+    /// Measure saturation, then 10 % to 100 % of that rate, and report the knee.
+    #[arg(long, conflicts_with_all = ["rate", "bytes"])]
+    sweep: bool,
+}
+
+/// Runs `load`: over Kafka's protocol with `--kafka`, else over the native one.
+///
+/// # Errors
+/// When the options contradict each other, or the broker fails.
+pub fn run(load: &LoadArgs, args: &KafkaArgs) -> Outcome<()> {
+    let Some(address) = &args.kafka else {
+        return crate::load::run(load);
+    };
+    validate(load, args)?;
+    let admin = Admin::new(address)?;
+    let backlog = args
+        .backlog_topic
+        .as_ref()
+        .map(|name| admin.existing(name))
+        .transpose()?;
+    if load.producers == 0 {
+        return measure(load, args, None, backlog.as_ref());
+    }
+    let name = args.topic.clone().unwrap_or_else(admin::temporary_name);
+    let topic = admin.create(&name, load.partitions, args.replicas, &pairs(&load.topic_config)?)?;
+    let result = measure(load, args, Some(&topic), backlog.as_ref());
+    match args.topic {
+        Some(_) => result,
+        None => result.and(admin.delete(&name).map_err(Into::into)),
+    }
+}
+
+fn validate(load: &LoadArgs, args: &KafkaArgs) -> Result<(), &'static str> {
+    let needs_producers =
+        args.backlog_topic.is_none() || args.sweep || args.consumers > 0 || load.bytes.is_some();
+    if load.acks == AcksArg::None {
+        Err("--kafka counts acknowledged batches only; use --acks all or --acks 1")
+    } else if load.producers == 0 && needs_producers {
+        Err("--producers 0 needs --backlog-topic, and excludes --sweep, --consumers and --bytes")
+    } else if load.window == 0 || load.seconds <= 0.0 || args.backlog_readers == 0 {
+        Err("--window, --seconds and --backlog-readers must be above 0")
+    } else if load.rate.is_some_and(|rate| !(1e-3..=1e8).contains(&rate)) {
+        Err("--rate must be between 0.001 and 100000000")
+    } else if args.idempotent && (load.window > 5 || load.acks != AcksArg::All) {
+        Err("--idempotent needs --acks all and a --window of at most 5")
+    } else {
+        Ok(())
+    }
+}
+
+fn measure(load: &LoadArgs, args: &KafkaArgs, topic: Option<&Topic>, backlog: Option<&Topic>) -> Outcome<()> {
+    let producers = Producers {
+        connections: load.producers,
+        in_flight: load.window,
+        record_bytes: load.record_bytes,
+        batch_bytes: load.batch_bytes,
+        rate: load.rate,
+        bytes: load.bytes,
+        leader_acks: load.acks == AcksArg::Leader,
+        keyed: args.keyed,
+        idempotent: args.idempotent,
+        compression: args.compression,
+    };
+    let plan = Plan {
+        topic,
+        producers,
+        consumers: args.consumers,
+        backlog: backlog.map(|topic| Backlog {
+            topic,
+            readers: args.backlog_readers,
+            once: args.backlog_once,
+        }),
+        warm_up: Duration::try_from_secs_f64(args.warm_up)?,
+        length: Duration::try_from_secs_f64(load.seconds)?,
+    };
+    match args.sweep {
+        true => print(&sweep::run(plan)?, load.json),
+        false => print(&plan.run()?, load.json),
+    }
+}
+
+fn print(result: &(impl serde::Serialize + std::fmt::Display), json: bool) -> Outcome<()> {
+    match json {
+        true => println!("{}", serde_json::to_string_pretty(result)?),
+        false => println!("{result}"),
+    }
+    Ok(())
+}

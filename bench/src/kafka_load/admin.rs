@@ -1,0 +1,208 @@
+//! Creates and deletes topics, and finds their leaders and offsets.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
+use kafka_protocol::messages::{
+    CreateTopicsRequest, DeleteTopicsRequest, InitProducerIdRequest, ListOffsetsRequest, MetadataRequest,
+    MetadataResponse,
+};
+use kafka_protocol::protocol::Request;
+use ringfence_harness::kafka::{LATEST, text, topic_name};
+
+use super::stream::{Stream, TIMEOUT};
+
+pub(crate) const TIMEOUT_MS: i32 = TIMEOUT.as_millis() as i32;
+
+#[derive(Debug, Clone)]
+pub(crate) struct Topic {
+    pub(crate) name: String,
+    /// Partitions by the address of their leader.
+    pub(super) leaders: BTreeMap<SocketAddr, Vec<i32>>,
+}
+
+impl Topic {
+    /// The offset of `timestamp` in each partition.
+    pub(super) fn offsets(&self, timestamp: i64) -> io::Result<BTreeMap<i32, i64>> {
+        let mut offsets = BTreeMap::new();
+        for (leader, partitions) in &self.leaders {
+            let partition = |index: &i32| {
+                ListOffsetsPartition::default()
+                    .with_partition_index(*index)
+                    .with_timestamp(timestamp)
+            };
+            let topic = ListOffsetsTopic::default()
+                .with_name(topic_name(&self.name))
+                .with_partitions(partitions.iter().map(partition).collect());
+            let request = ListOffsetsRequest::default()
+                .with_replica_id((-1).into())
+                .with_topics(vec![topic]);
+            let response = Stream::connect(*leader)?.call(4, &request)?;
+            for partition in response.topics.iter().flat_map(|topic| &topic.partitions) {
+                check("ListOffsets", partition.error_code)?;
+                offsets.insert(partition.partition_index, partition.offset);
+            }
+        }
+        Ok(offsets)
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Admin(pub(crate) SocketAddr);
+
+impl Admin {
+    pub(super) fn new(address: &str) -> io::Result<Admin> {
+        resolve(address).map(Admin)
+    }
+
+    pub(crate) fn call<R: Request>(self, version: i16, request: &R) -> io::Result<R::Response> {
+        Stream::connect(self.0)?.call(version, request)
+    }
+
+    /// Creates the topic unless it exists, and waits until all its leaders serve it.
+    pub(crate) fn create(
+        self,
+        name: &str,
+        partitions: u32,
+        replicas: i16,
+        configs: &[(&str, &str)],
+    ) -> io::Result<Topic> {
+        let partitions = i32::try_from(partitions).map_err(io::Error::other)?;
+        self.create_as(
+            name,
+            CreatableTopic::default()
+                .with_num_partitions(partitions)
+                .with_replication_factor(replicas),
+            configs,
+        )
+    }
+
+    /// The same with any replica layout.
+    pub(crate) fn create_as(
+        self,
+        name: &str,
+        layout: CreatableTopic,
+        configs: &[(&str, &str)],
+    ) -> io::Result<Topic> {
+        let configs = configs.iter().map(|(key, value)| {
+            CreatableTopicConfig::default()
+                .with_name(text(key))
+                .with_value(Some(text(value)))
+        });
+        let topic = layout.with_name(topic_name(name)).with_configs(configs.collect());
+        let request = CreateTopicsRequest::default()
+            .with_topics(vec![topic])
+            .with_timeout_ms(TIMEOUT_MS);
+        for result in self.call(4, &request)?.topics {
+            if result.error_code != ResponseError::TopicAlreadyExists.code() {
+                let reason = result.error_message.unwrap_or_default();
+                check(
+                    &format!("cannot create topic '{name}' ({reason})"),
+                    result.error_code,
+                )?;
+            }
+        }
+        retry(|| self.existing(name))
+    }
+
+    pub(crate) fn delete(self, name: &str) -> io::Result<()> {
+        let request = DeleteTopicsRequest::default()
+            .with_topic_names(vec![topic_name(name)])
+            .with_timeout_ms(TIMEOUT_MS);
+        self.call(3, &request)?
+            .responses
+            .iter()
+            .try_for_each(|result| check("DeleteTopics", result.error_code))
+    }
+
+    pub(crate) fn metadata(self, names: &[&str]) -> io::Result<MetadataResponse> {
+        let topics = names
+            .iter()
+            .map(|name| MetadataRequestTopic::default().with_name(Some(topic_name(name))));
+        self.call(
+            8,
+            &MetadataRequest::default()
+                .with_topics(Some(topics.collect()))
+                .with_allow_auto_topic_creation(false),
+        )
+    }
+
+    /// Fails unless every partition has a leader that serves it.
+    pub(crate) fn existing(self, name: &str) -> io::Result<Topic> {
+        let metadata = self.metadata(&[name])?;
+        let no_leader = || io::Error::other(format!("topic '{name}' lacks a leader; check the brokers"));
+        let mut brokers = BTreeMap::new();
+        for broker in &metadata.brokers {
+            brokers.insert(
+                broker.node_id,
+                resolve((broker.host.as_str(), broker.port as u16))?,
+            );
+        }
+        let found = metadata.topics.first().ok_or_else(no_leader)?;
+        check(&format!("topic '{name}'"), found.error_code)?;
+        found.partitions.first().ok_or_else(no_leader)?;
+        let mut topic = Topic {
+            name: name.to_owned(),
+            leaders: BTreeMap::new(),
+        };
+        for partition in &found.partitions {
+            let leader = brokers.get(&partition.leader_id).ok_or_else(no_leader)?;
+            topic
+                .leaders
+                .entry(*leader)
+                .or_default()
+                .push(partition.partition_index);
+        }
+        topic.offsets(LATEST)?;
+        Ok(topic)
+    }
+}
+
+pub(super) fn producer_id(stream: &mut Stream) -> io::Result<(i64, i16)> {
+    retry(|| {
+        let response = stream.call(1, &InitProducerIdRequest::default().with_transactional_id(None))?;
+        check("InitProducerId", response.error_code)?;
+        Ok((response.producer_id.0, response.producer_epoch))
+    })
+}
+
+pub(crate) fn temporary_name() -> String {
+    format!(
+        "load-{}-{}",
+        std::process::id(),
+        UNIX_EPOCH.elapsed().unwrap_or_default().as_micros()
+    )
+}
+
+/// Turns a Kafka error code into an error.
+pub(crate) fn check(context: &str, code: i16) -> io::Result<()> {
+    ResponseError::try_from_code(code).map_or(Ok(()), |error| {
+        Err(io::Error::other(format!("{context}: {error}")))
+    })
+}
+
+/// Repeats `attempt` until it succeeds or the timeout passes.
+pub(crate) fn retry<T>(mut attempt: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        match attempt() {
+            Err(_) if Instant::now() < deadline => std::thread::sleep(Duration::from_millis(25)),
+            result => return result,
+        }
+    }
+}
+
+/// Prefers IPv4, since a broker that advertises `localhost` seldom listens on both.
+fn resolve(address: impl ToSocketAddrs + std::fmt::Debug) -> io::Result<SocketAddr> {
+    let found = address
+        .to_socket_addrs()
+        .ok()
+        .and_then(|all| all.min_by_key(SocketAddr::is_ipv6));
+    found.ok_or_else(|| io::Error::other(format!("cannot resolve {address:?}; expected HOST:PORT")))
+}

@@ -1,0 +1,227 @@
+//! Drives all producer connections from one thread.
+
+use std::collections::VecDeque;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::io;
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::ApiVersionsRequest;
+use ringfence_harness::batch::Producer;
+
+use super::admin::{Topic, check, producer_id};
+use super::measurement::{Distribution, Produced};
+use super::messages::{Template, produced};
+use super::plan::{Producers, Timeline};
+use super::poller::Poller;
+use super::stream::{Stream, TIMEOUT, timed_out};
+use crate::latency::Latencies;
+
+struct Connection {
+    stream: Stream,
+    /// The leader's partitions, each with its next sequence number.
+    partitions: Vec<(i32, i32)>,
+    turn: usize,
+    identity: Option<(i64, i16)>,
+    /// Partition and intended send time of each request in flight.
+    pending: VecDeque<(i32, Instant)>,
+}
+
+impl Connection {
+    fn open(leader: SocketAddr, partitions: &[i32], turn: usize, idempotent: bool) -> io::Result<Connection> {
+        let mut stream = Stream::connect(leader)?;
+        // A round trip keeps many connections from overflowing the broker's accept queue.
+        stream.call(0, &ApiVersionsRequest::default())?;
+        Ok(Connection {
+            identity: idempotent.then(|| producer_id(&mut stream)).transpose()?,
+            stream,
+            partitions: partitions.iter().map(|partition| (*partition, 0)).collect(),
+            turn,
+            pending: VecDeque::new(),
+        })
+    }
+
+    fn send(&mut self, template: &mut Template, keyed: bool, due: Instant) -> io::Result<()> {
+        self.turn = match keyed {
+            true => BuildHasherDefault::<DefaultHasher>::new().hash_one(self.turn) as usize,
+            false => self.turn + 1,
+        };
+        let index = self.turn % self.partitions.len();
+        let (partition, sequence) = self.partitions[index];
+        self.partitions[index].1 = sequence.wrapping_add(template.records) & i32::MAX;
+        let producer = self.identity.map(|(id, epoch)| Producer { id, epoch, sequence });
+        self.pending.push_back((partition, due));
+        self.stream
+            .send(template.head(partition, producer), template.payload.clone())
+    }
+}
+
+pub(super) struct Sender {
+    options: Producers,
+    template: Template,
+    connections: Vec<Connection>,
+    poller: Poller,
+    /// A connection's index, once for each further request that it may have in flight.
+    slots: VecDeque<usize>,
+    next_due: Instant,
+    bytes_left: u64,
+    last_activity: Instant,
+    counts: Produced,
+    last_error: i16,
+    latencies: Latencies,
+    timeline: Option<Timeline>,
+}
+
+impl Sender {
+    pub(super) fn connect(topic: &Topic, options: Producers, timeline: bool) -> io::Result<Sender> {
+        let count = options.connections.max(topic.leaders.len());
+        let connections =
+            (0..count)
+                .zip(topic.leaders.iter().cycle())
+                .map(|(index, (leader, partitions))| {
+                    Connection::open(
+                        *leader,
+                        partitions,
+                        index * partitions.len() / count,
+                        options.idempotent,
+                    )
+                });
+        let connections = connections.collect::<io::Result<Vec<_>>>()?;
+        Ok(Sender {
+            options,
+            template: Template::new(&topic.name, &options)?,
+            poller: Poller::new(connections.iter().map(|connection| &connection.stream))?,
+            connections,
+            slots: (0..options.in_flight).flat_map(|_| 0..count).collect(),
+            next_due: Instant::now(),
+            bytes_left: options.bytes.unwrap_or(u64::MAX),
+            last_activity: Instant::now(),
+            counts: Produced::default(),
+            last_error: 0,
+            latencies: Latencies::new(),
+            timeline: timeline.then(Vec::new),
+        })
+    }
+
+    pub(super) fn run(mut self, window: &Range<Instant>) -> io::Result<(Produced, Timeline)> {
+        self.send_during(Instant::now()..window.start, window)?;
+        self.send_during(window.clone(), window)?;
+        while self.is_waiting() {
+            self.receive(Instant::now() + TIMEOUT, window)?;
+        }
+        if self.counts.batches == 0 {
+            check("Produce", self.last_error)?;
+        }
+        self.count_unsent(window.end);
+        let seconds = (Instant::now().min(window.end) - window.start).as_secs_f64();
+        let rate = self.counts.batches as f64 / seconds;
+        let result = Produced {
+            offered_per_s: self.options.rate,
+            batches_per_s: rate,
+            records_per_s: rate * f64::from(self.template.records),
+            mb_per_s: rate * self.template.batch.len() as f64 / 1e6,
+            latency: Distribution::of(&self.latencies),
+            ..self.counts
+        };
+        Ok((result, self.timeline.unwrap_or_default()))
+    }
+
+    fn is_waiting(&self) -> bool {
+        self.slots.len() < self.connections.len() * self.options.in_flight
+    }
+
+    /// Each phase has its own schedule, so arrears of the warm-up are not measured.
+    fn send_during(&mut self, phase: Range<Instant>, window: &Range<Instant>) -> io::Result<()> {
+        self.next_due = phase.start;
+        while self.bytes_left > 0 && Instant::now() < phase.end {
+            self.send_due()?;
+            let wake = if self.slots.is_empty() {
+                phase.end
+            } else {
+                self.next_due.min(phase.end)
+            };
+            self.receive(wake, window)?;
+        }
+        Ok(())
+    }
+
+    fn send_due(&mut self) -> io::Result<()> {
+        let now = Instant::now();
+        while self.bytes_left > 0
+            && self.next_due <= now
+            && let Some(index) = self.slots.pop_front()
+        {
+            let due = self.take_due().unwrap_or_else(Instant::now);
+            let connection = &mut self.connections[index];
+            connection.send(&mut self.template, self.options.keyed, due)?;
+            self.poller.update(index, &connection.stream)?;
+            self.bytes_left = self.bytes_left.saturating_sub(self.template.batch.len() as u64);
+            self.last_activity = now;
+        }
+        Ok(())
+    }
+
+    /// Advances the schedule of an open loop.
+    fn take_due(&mut self) -> Option<Instant> {
+        let due = self.next_due;
+        self.next_due += Duration::from_secs_f64(1.0 / self.options.rate?);
+        Some(due)
+    }
+
+    /// Leaving out batches that never got a slot would hide a stall at the end of the run.
+    fn count_unsent(&mut self, end: Instant) {
+        let now = Instant::now();
+        while self.bytes_left > 0
+            && let Some(due) = self.take_due().filter(|due| *due < end)
+        {
+            self.latencies.record(now - due);
+            self.counts.unsent += 1;
+        }
+    }
+
+    fn receive(&mut self, deadline: Instant, window: &Range<Instant>) -> io::Result<()> {
+        let mut responses = Vec::new();
+        for index in self.poller.wait(deadline.min(Instant::now() + TIMEOUT))? {
+            let stream = &mut self.connections[index].stream;
+            stream.receive(|response| produced(response).map(|result| responses.push(result)))?;
+            self.last_activity = Instant::now();
+            stream.flush()?;
+            self.poller.update(index, stream)?;
+            for (code, offset) in responses.drain(..) {
+                self.complete(index, code, offset, window)?;
+            }
+        }
+        match self.is_waiting() && self.last_activity.elapsed() > TIMEOUT {
+            true => Err(timed_out()),
+            false => Ok(()),
+        }
+    }
+
+    fn complete(&mut self, index: usize, code: i16, offset: i64, window: &Range<Instant>) -> io::Result<()> {
+        let request = self.connections[index].pending.pop_front();
+        let (partition, due) =
+            request.ok_or_else(|| io::Error::other("the broker sent a response without a request"))?;
+        self.slots.push_back(index);
+        if let Some(error) = ResponseError::try_from_code(code) {
+            self.counts.errors += 1;
+            self.last_error = code;
+            // Nothing is retried, so an idempotent producer would go on with a gap in its sequence.
+            return if error.is_retriable() && !self.options.idempotent {
+                Ok(())
+            } else {
+                check("Produce", code)
+            };
+        }
+        let now = self.last_activity;
+        self.counts.batches += u64::from(window.contains(&now));
+        if window.start <= self.options.rate.map_or(now, |_| due) {
+            self.latencies.record(now - due);
+            if let Some(timeline) = &mut self.timeline {
+                timeline.push(((partition, offset), due));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,82 @@
+//! `ringfence-bench load --kafka` against a real broker.
+
+use std::path::Path;
+
+use ringfence_harness::batch::{at, i64_at};
+use ringfence_harness::kafka::Client;
+use ringfence_harness::process::{Broker, CliOutput, Setup, cli, scratch};
+use serde_json::Value;
+
+fn bench(arguments: &str) -> CliOutput {
+    cli(
+        Path::new(env!("CARGO_BIN_EXE_ringfence-bench")),
+        &Vec::from_iter(arguments.split(' ')),
+        &[],
+    )
+}
+
+fn attempt(broker: &Broker, options: &str) -> CliOutput {
+    bench(&format!(
+        "load --kafka {} --json --partitions 2 --batch-bytes 4KiB {options}",
+        broker.setup.kafka
+    ))
+}
+
+fn load(broker: &Broker, options: &str) -> Value {
+    let output = attempt(broker, options);
+    assert_eq!(output.code, 0, "{options}: {}", output.stderr);
+    serde_json::from_slice(&output.stdout).expect("JSON")
+}
+
+#[test]
+fn consumers_and_backlog_readers_get_every_acknowledged_batch() {
+    let dir = scratch();
+    let broker = Setup::new(dir.path()).small().start();
+    let mut client = Client::connect(broker.setup.kafka).expect("a connection");
+    for (id, codec) in (0..).zip(["none", "gzip", "snappy", "lz4", "zstd"]) {
+        let run = load(
+            &broker,
+            &format!(
+                "--topic {codec} --compression {codec} --keyed --idempotent --consumers 2 --rate 2000 --bytes 100KiB"
+            ),
+        );
+        assert_eq!(run["end_to_end"]["count"], run["produce"]["batches"]);
+        let stored = [0, 1]
+            .map(|partition| client.fetch(codec, partition, 0).records.expect("records"))
+            .concat();
+        assert_eq!(stored[at::ATTRIBUTES + 1] & 7, id);
+        assert!(i64_at(&stored, at::PRODUCER_ID) >= 0);
+        assert_eq!(run["consume"]["bytes"], stored.len());
+        let read = load(
+            &broker,
+            &format!("--producers 0 --backlog-topic {codec} --backlog-once --seconds 5m"),
+        );
+        assert_eq!(read["backlog"]["bytes"], stored.len());
+    }
+    let sweep = load(
+        &broker,
+        "--sweep --warm-up 0 --seconds 50ms --backlog-topic none --backlog-readers 3",
+    );
+    assert_eq!(sweep["steps"].as_array().map(Vec::len), Some(10));
+}
+
+#[test]
+fn rejected_batches_and_bad_options_fail_the_run() {
+    let dir = scratch();
+    let broker = Setup::new(dir.path()).small().start();
+    for (options, cause) in [
+        ("--topic-config max.message.bytes=2000", "MessageTooLarge"),
+        ("--replicas 3", "InvalidReplicationFactor"),
+        ("--backlog-topic missing", "UnknownTopicOrPartition"),
+        ("--rate 0", "--rate"),
+        ("--producers 0", "--backlog-topic"),
+    ] {
+        let output = attempt(&broker, options);
+        assert!(
+            output.code == 1 && output.stderr.contains(cause),
+            "{options}: {}",
+            output.stderr
+        );
+    }
+    assert_eq!(bench("load --keyed").code, 2);
+}
