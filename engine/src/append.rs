@@ -13,6 +13,7 @@ use crate::journal::{Blocks, Body, PlacedBatch, Record};
 use crate::limits::BLOCK;
 use crate::log::{Log, LogNo, LogState};
 use crate::producers::Verdict as ProducerVerdict;
+use crate::scheduler::IoClass;
 use crate::segment::{FileState, Tail};
 use crate::store::{AppendRequest, Appended, Outbox, Store, StoreEvent};
 use crate::types::{LeaderEpoch, Now, Offset, PartitionId, Pos};
@@ -283,7 +284,8 @@ impl Store {
         } = waiting;
         let (token, partition) = (request.token, request.partition);
         let len = request.batch.len() as u64;
-        let room = self.has_room(len) && !self.is_straight_way_full(request.batch.len());
+        let is_its_turn = request.is_awaited || self.io.admits_copy() || self.commit.is_idle();
+        let room = is_its_turn && self.has_room(len) && !self.is_straight_way_full(request.batch.len());
         let early = self.cfg.has(Canary::DuplicateBeforeDurable);
         let Some(log) = self.log_mut(no) else {
             return Err(AppendError::UnknownPartition(partition));
@@ -427,8 +429,14 @@ impl Store {
         self.write_back.dirty += end.0 - pos.0;
         self.stats.batches += 1;
         self.stats.accepted_bytes += end.0 - pos.0;
+        self.io.note_append(now.mono, end.0 - pos.0, request.is_awaited);
+        let class = if request.is_awaited {
+            IoClass::Journal
+        } else {
+            IoClass::CatchUp
+        };
         match straight {
-            true => self.hold_extent(now, no, batch, body, effect),
+            true => self.hold_extent(now, no, batch, body, effect, class),
             false => self.journal(now, no, Record::Append { batch }, body, effect),
         }
         Appended {

@@ -12,6 +12,7 @@ use crate::io::buf::AppendBuf;
 use crate::io::{DiskError, DiskOp, Done, FileId};
 use crate::limits::BLOCK;
 use crate::log::{Log, LogNo};
+use crate::scheduler::IoClass;
 use crate::segment::{FileState, SegmentState};
 use crate::snapshot::{SNAPSHOT_FILES, SnapshotHeader, encode_entry, entry_seed};
 use crate::store::{Outbox, Pending, Store};
@@ -547,17 +548,19 @@ impl Store {
             buf.append_zeros(piece.len().next_multiple_of(BLOCK) - piece.len());
             self.checkpoint.submitted += piece.len();
             self.checkpoint.outstanding += 1;
-            let op = self.ops.id(Pending::Checkpoint);
+
             let pos = (BLOCK + from) as u64;
-            out.ops.push((
-                op,
+            self.schedule(
+                IoClass::WriteBack,
+                Pending::Checkpoint,
                 DiskOp::Write {
                     file,
                     pos,
                     bufs: vec![buf.freeze()],
                     sync: false,
                 },
-            ));
+                out,
+            );
         }
         if self.checkpoint.submitted == self.checkpoint.body.len() {
             self.write_header(file, out);
@@ -580,16 +583,18 @@ impl Store {
         // An empty body has been submitted in full too.
         checkpoint.submitted = checkpoint.submitted.max(1);
         checkpoint.outstanding += 1;
-        let op = self.ops.id(Pending::Checkpoint);
-        out.ops.push((
-            op,
+
+        self.schedule(
+            IoClass::WriteBack,
+            Pending::Checkpoint,
             DiskOp::Write {
                 file,
                 pos: 0,
                 bufs: vec![header.encode()],
                 sync: false,
             },
-        ));
+            out,
+        );
     }
 
     fn checkpoint_completed(&mut self) {

@@ -232,11 +232,6 @@ impl Commit {
         self.durable
     }
 
-    /// Mono time at which the durable end last moved.
-    pub(crate) fn last_change(&self) -> u64 {
-        self.last_change
-    }
-
     /// Journal writes in flight.
     #[must_use]
     pub fn in_flight(&self) -> usize {

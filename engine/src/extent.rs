@@ -19,6 +19,7 @@ use crate::io::buf::{AppendBuf, BufSlice};
 use crate::io::{DiskError, DiskOp, Done};
 use crate::journal::{Body, ExtentPlace, PlacedBatch, Record};
 use crate::log::LogNo;
+use crate::scheduler::IoClass;
 use crate::segment::{Extent, FileState, NameState, Segment};
 use crate::store::{AppendRequest, Outbox, Pending, Store};
 use crate::types::{Now, Offset, Pos};
@@ -62,6 +63,7 @@ pub(crate) struct Wanted {
     pub(crate) segment: Offset,
     pub(crate) from: Pos,
     pub(crate) to: Pos,
+    class: IoClass,
 }
 
 impl Wanted {
@@ -88,11 +90,6 @@ impl Extents {
     /// Whether nothing is on its way.
     pub(crate) fn is_idle(&self) -> bool {
         self.queue.is_empty() && self.flight.is_empty() && self.released.is_empty()
-    }
-
-    /// Whether more wait than may be in flight.
-    pub(crate) fn is_full(&self) -> bool {
-        !self.queue.is_empty()
     }
 
     /// Nothing more is issued, for the shard is fenced: what waits will never be written.
@@ -288,6 +285,7 @@ impl Store {
         batch: PlacedBatch,
         body: Body,
         effect: Effect,
+        class: IoClass,
     ) {
         let Some(log) = self.log(no) else { return };
         let straight = Straight::of(log.active(), batch);
@@ -296,6 +294,7 @@ impl Store {
             segment: batch.segment,
             from: straight.place.from,
             to: straight.place.to,
+            class,
         };
         self.extents.backlog += wanted.len();
         self.extents.queue.push_back(wanted);
@@ -331,6 +330,7 @@ impl Store {
             segment: base,
             from,
             to,
+            ..
         } = wanted;
         let Some(segment) = self.log_mut(no).and_then(|log| log.segment_mut(base)) else {
             self.extents.backlog -= wanted.len();
@@ -357,6 +357,8 @@ impl Store {
         let is_alone = self.extents.queue.is_empty() && self.extents.flight.len() == 1;
         let end = if is_alone {
             to.min(at.plus(self.cfg.calm_bytes))
+        } else if extent.class == IoClass::CatchUp {
+            to.min(at.plus(self.io.piece()))
         } else {
             to
         };
@@ -372,8 +374,8 @@ impl Store {
             bufs: segment.tail.slices(at, end),
             sync: true,
         };
-        let op = self.ops.id(Pending::Extent { extent, end });
-        out.ops.push((op, write));
+
+        self.schedule(extent.class, Pending::Extent { extent, end }, write, out);
     }
 
     /// An extent is written up to `end`, or failed.

@@ -59,6 +59,7 @@ pub mod refill;
 pub mod removal;
 pub mod restore;
 pub mod retention;
+pub mod scheduler;
 pub mod scrub;
 pub mod segment;
 mod small;

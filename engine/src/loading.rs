@@ -8,6 +8,7 @@ use crate::index::{self, IndexBuilder, Resync, SegmentIndex, SegmentKey, Stretch
 use crate::io::{DiskError, DiskOp, Done, FileClass, FileId, OpenHow};
 use crate::limits::BLOCK;
 use crate::log::LogNo;
+use crate::scheduler::IoClass;
 use crate::segment::{FileState, IndexState, Segment, SegmentState};
 use crate::small::SmallKind;
 use crate::store::{Outbox, Pending, Store};
@@ -137,8 +138,13 @@ impl Store {
             (Step::Open { file }, Ok(Done::Opened { len })) if len > 0 && !segment.index_distrusted => {
                 load.step = Step::Read { file };
                 let len = len.min(MAX_INDEX_FILE) as usize;
-                let op = self.ops.id(Pending::IndexLoad { log: no, base });
-                out.ops.push((op, DiskOp::Read { file, pos: 0, len }));
+
+                self.schedule(
+                    IoClass::Read,
+                    Pending::IndexLoad { log: no, base },
+                    DiskOp::Read { file, pos: 0, len },
+                    out,
+                );
             }
             (Step::Open { file }, Ok(_)) => {
                 self.close_file(file, out);
@@ -219,15 +225,17 @@ impl Store {
                 let to = load.window_end(end).min(tail_start).ceil(B);
                 load.step = Step::Walk { from };
                 load.walked = Some(load.walked.map_or(from, |first| first.min(from)));
-                let op = self.ops.id(Pending::IndexLoad { log: no, base });
-                out.ops.push((
-                    op,
+
+                self.schedule(
+                    IoClass::Read,
+                    Pending::IndexLoad { log: no, base },
                     DiskOp::Read {
                         file,
                         pos: from.0,
                         len: (to.0 - from.0) as usize,
                     },
-                ));
+                    out,
+                );
             }
             FileState::Closed => {
                 load.step = Step::Segment;

@@ -5,7 +5,9 @@
 //! it decided before a wait is trusted after it: offsets, segments and cuts may have moved. Bytes that fail their
 //! checks are damage of exactly their offsets, never served, never a cut (`docs/storage.md`).
 
+mod ahead;
 mod checks;
+mod plan;
 mod search;
 mod times;
 
@@ -13,20 +15,23 @@ use std::collections::{HashMap, VecDeque};
 use std::task::Poll;
 
 use crate::batch::scheduler::{Budget, Scan, Scheduler, Turn};
-use crate::batch::{self, HEADER_BYTES};
-use crate::damage::Damage;
-use crate::epochs::older::{EpochOf, Missing};
+use crate::epochs::older::EpochOf;
 use crate::error::ReadError;
 use crate::io::buf::{AppendBuf, BufSlice};
 use crate::io::{DiskError, DiskOp, Done};
 use crate::limits::BLOCK;
-use crate::log::{Listing, Log, LogNo, LogState};
-use crate::segment::{FileState, IndexState, Segment, SegmentState};
+use crate::log::{LogNo, LogState};
+use crate::scheduler::IoClass;
+use crate::segment::{FileState, SegmentState};
 use crate::store::{Outbox, Pending, ReadBytes, ReadRequest, Store, StoreEvent};
 use crate::truncate::Edge;
 use crate::types::{Now, Offset, PartitionId, Pos};
 
 pub(crate) use checks::{Checked, batches_are_good, check_bytes};
+use plan::{
+    copy_range, cut_place, disk_bytes, in_tail, memory_bytes, next_for_bytes, next_for_epochs,
+    next_for_offset, not_found, refuse, refuse_damaged,
+};
 use search::{Hit, Search};
 use times::{Target, next_for_time};
 
@@ -47,6 +52,8 @@ pub(crate) const MAX_OPEN_SEALED: usize = if cfg!(test) { 3 } else { 256 };
 #[derive(Debug, Clone)]
 enum Want {
     Bytes(ReadRequest),
+    /// What a sequential reader will ask for.
+    Ahead(ReadRequest),
     /// Whole batches from any offset that is still there, for a rebuild of the producer table.
     Batches(ReadRequest),
     Time {
@@ -80,6 +87,7 @@ enum Blocked {
 struct Job {
     log: LogNo,
     partition: PartitionId,
+    class: IoClass,
     want: Want,
     blocked: Blocked,
     /// For a lookup by time: segments below this one were searched.
@@ -131,6 +139,7 @@ pub(crate) struct Reads {
     /// Sealed segments whose files are open, longest open first.
     open_sealed: VecDeque<(LogNo, Offset)>,
     searches: Scheduler<Search>,
+    ahead: ahead::ReadAhead,
 }
 
 impl Reads {
@@ -155,6 +164,14 @@ impl Reads {
             .copied()
             .filter(|id| wanted(self.jobs[id].blocked))
             .collect()
+    }
+
+    /// The read-ahead that is under way for this offset.
+    fn ahead_at(&mut self, no: LogNo, offset: Offset) -> Option<&mut Job> {
+        let is_it =
+            |id: &&u64| matches!(&self.jobs[id].want, Want::Ahead(request) if request.offset == offset);
+        let id = self.by_log.get(&no)?.iter().find(is_it)?;
+        self.jobs.get_mut(id)
     }
 
     fn add(&mut self, job: Job) -> u64 {
@@ -195,8 +212,58 @@ enum Answer {
 impl Store {
     /// Reads whole batches; answered by [`StoreEvent::Read`], at once when the bytes are in memory.
     pub fn read(&mut self, now: Now, request: ReadRequest, out: &mut Outbox) {
-        let partition = request.partition;
-        self.start_job(now, partition, Want::Bytes(request), out);
+        self.read_as(now, IoClass::Read, request, out);
+    }
+
+    /// Like [`Store::read`], in another class of the I/O scheduler.
+    pub fn read_as(&mut self, now: Now, class: IoClass, request: ReadRequest, out: &mut Outbox) {
+        let no = self
+            .find_no(request.partition)
+            .filter(|no| self.reads.is_reading(*no) && !self.is_locating_cut(*no));
+        let is_valid = |no: &LogNo| self.log(*no).is_some_and(|log| request.offset >= log.log_start);
+        match no
+            .filter(is_valid)
+            .and_then(|no| self.reads.ahead_at(no, request.offset))
+        {
+            Some(job) => job.want = Want::Bytes(request),
+            None => self.start_job_as(now, class, request.partition, Want::Bytes(request), out),
+        }
+    }
+
+    /// Ends a job whose bytes came from disk, and reads on for a sequential reader.
+    fn answer_and_read_ahead(&mut self, now: Now, job: &Job, answer: Answer, out: &mut Outbox) {
+        let budget = (self.cfg.memory_bytes / 64) as usize;
+        let ahead = &mut self.reads.ahead;
+        let goes_on = match (&job.want, &answer) {
+            (_, Answer::Bytes(read)) if read.batches.is_empty() => None,
+            (Want::Bytes(request), Answer::Bytes(read)) => ahead
+                .served(job.log, request.offset..read.next)
+                .then_some(request),
+            (Want::Ahead(request), Answer::Bytes(read)) => ahead
+                .keep(
+                    job.log,
+                    request.offset..read.next,
+                    read.batches[0].clone(),
+                    budget,
+                )
+                .then_some(request),
+            _ => None,
+        };
+        self.answer(now, job, answer, out);
+        if let Some(request) = goes_on.filter(|request| request.max_bytes.min(MAX_READ as usize) <= budget)
+            && !self.io.is_queued(job.class)
+            && self.log(job.log).is_some_and(|log| log.state == LogState::Open)
+            && let Some(offset) = self.reads.ahead.wanted(job.log)
+            && self.reads.ahead_at(job.log, offset).is_none()
+        {
+            self.start_job_as(
+                now,
+                job.class,
+                job.partition,
+                Want::Ahead(ReadRequest { offset, ..*request }),
+                out,
+            );
+        }
     }
 
     /// Looks the first record below `limit` up whose timestamp is at or after `timestamp`; answered by
@@ -266,6 +333,17 @@ impl Store {
     }
 
     fn start_job(&mut self, now: Now, partition: PartitionId, want: Want, out: &mut Outbox) {
+        self.start_job_as(now, IoClass::Read, partition, want, out);
+    }
+
+    fn start_job_as(
+        &mut self,
+        now: Now,
+        class: IoClass,
+        partition: PartitionId,
+        want: Want,
+        out: &mut Outbox,
+    ) {
         let no = self.find_no(partition);
         let refused = match no {
             None => Some(ReadError::UnknownPartition(partition)),
@@ -280,6 +358,7 @@ impl Store {
         let job = Job {
             log,
             partition,
+            class,
             want,
             blocked: Blocked::Nothing,
             searched: Offset(0),
@@ -357,7 +436,9 @@ impl Store {
             return Next::Answer(Answer::Refused(ReadError::UnknownPartition(job.partition)));
         };
         match &job.want {
-            Want::Bytes(request) => next_for_bytes(log, request, job.wanted(request.max_bytes)),
+            Want::Bytes(request) | Want::Ahead(request) => {
+                next_for_bytes(log, request, job.wanted(request.max_bytes))
+            }
             Want::Batches(request) => match log.given_up_at(request.offset) {
                 Some(range) => refuse(ReadError::Damaged {
                     from: Offset(range.offsets.start),
@@ -384,7 +465,7 @@ impl Store {
         let Some(job) = self.reads.jobs.get(&id) else {
             return false;
         };
-        let no = job.log;
+        let (no, class) = (job.log, job.class);
         let Some(log) = self.log(no) else { return false };
         let Some(in_segment) = log.segment(segment) else {
             return false;
@@ -396,7 +477,7 @@ impl Store {
             };
             let Some(log) = self.log(no) else { return false };
             let answer = match &job.want {
-                Want::Bytes(request) | Want::Batches(request) => {
+                Want::Bytes(request) | Want::Ahead(request) | Want::Batches(request) => {
                     match memory_bytes(log, segment, from, request) {
                         Some(bytes) => Answer::Bytes(bytes),
                         None if !job.reindexed => return self.reindex(id, no, segment),
@@ -414,6 +495,15 @@ impl Store {
             self.answer(now, &job, answer, out);
             return false;
         }
+        if let Want::Bytes(request) = &job.want
+            && let Some(bytes) = self.reads.ahead.get(no, request.offset)
+        {
+            let answer = disk_bytes(log, request, bytes);
+            if let Some(job) = self.reads.remove(id) {
+                self.answer_and_read_ahead(now, &job, answer, out);
+            }
+            return false;
+        }
         let FileState::Open(file) = in_segment.file else {
             self.set_blocked(id, Blocked::File(segment));
             self.provide(no, Blocked::File(segment), out);
@@ -425,19 +515,21 @@ impl Store {
         if let Some(segment) = self.log_mut(no).and_then(|log| log.segment_mut(segment)) {
             segment.readers += 1;
         }
-        let op = self.ops.id(Pending::Read {
-            read: id,
-            log: no,
-            segment,
-        });
-        out.ops.push((
-            op,
+
+        self.schedule(
+            class,
+            Pending::Read {
+                read: id,
+                log: no,
+                segment,
+            },
             DiskOp::Read {
                 file,
                 pos: start.0,
                 len: (end.0 - start.0) as usize,
             },
-        ));
+            out,
+        );
         false
     }
 
@@ -563,7 +655,9 @@ impl Store {
         };
         let bytes = bytes.slice(0..good);
         let answer = match &mut job.want {
-            Want::Bytes(request) | Want::Batches(request) => disk_bytes(log, request, &bytes),
+            Want::Bytes(request) | Want::Ahead(request) | Want::Batches(request) => {
+                disk_bytes(log, request, &bytes)
+            }
             Want::Cut { edge } => cut_place(log, segment, from, *edge, &bytes, &job.lead),
             // Answered from indexes: no bytes are read for it.
             Want::Epochs { .. } => Answer::Epochs,
@@ -583,7 +677,7 @@ impl Store {
         let Some(job) = self.reads.remove(id) else {
             return false;
         };
-        self.answer(now, &job, answer, out);
+        self.answer_and_read_ahead(now, &job, answer, out);
         false
     }
 
@@ -661,6 +755,7 @@ impl Store {
                 });
                 self.truncate_may_go_on(now, job.log, out);
             }
+            Want::Ahead(_) => self.truncate_may_go_on(now, job.log, out),
             Want::Batches(_) => {
                 let result = match answer {
                     Answer::Bytes(bytes) => Ok(bytes),
@@ -766,6 +861,7 @@ impl Store {
 
     /// Answers every reader of a log with `error`.
     pub(crate) fn fail_reads(&mut self, now: Now, no: LogNo, error: &ReadError, out: &mut Outbox) {
+        self.reads.ahead.forget(no);
         for id in self.reads.of_log(no, |_| true) {
             let Some(job) = self.reads.remove(id) else {
                 continue;
@@ -776,6 +872,7 @@ impl Store {
 
     /// Readers that were waiting when the log was cut look at it anew; disk reads in flight find out by themselves.
     pub(crate) fn reads_were_cut(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
+        self.reads.ahead.forget(no);
         for id in self
             .reads
             .of_log(no, |b| !matches!(b, Blocked::Disk { .. } | Blocked::Search))
@@ -802,251 +899,4 @@ impl Store {
             self.advance_read(now, id, out);
         }
     }
-}
-
-fn refuse(error: ReadError) -> Next {
-    Next::Answer(Answer::Refused(error))
-}
-
-fn refuse_damaged(damage: &Damage) -> Next {
-    refuse(ReadError::Damaged {
-        from: Offset(damage.offsets.start),
-        to: Offset(damage.offsets.end),
-    })
-}
-
-fn next_for_bytes(log: &Log, request: &ReadRequest, wanted: Wanted) -> Next {
-    let (log_start, log_end) = (log.log_start, log.log_end());
-    if request.offset < log_start || request.offset > log_end {
-        return refuse(ReadError::OutOfRange { log_start, log_end });
-    }
-    let limit = request.limit.min(log_end);
-    if request.offset >= limit {
-        return Next::Answer(Answer::Bytes(ReadBytes {
-            batches: Vec::new(),
-            next: request.offset,
-        }));
-    }
-    let filler = match log.filler(request.offset) {
-        Ok(filler) => filler,
-        Err(missing) => return next_for_missing(missing),
-    };
-    if let Some((filler, next)) = filler {
-        let whole = next <= limit;
-        return Next::Answer(Answer::Bytes(ReadBytes {
-            batches: whole.then(|| BufSlice::copy_of(&filler)).into_iter().collect(),
-            next: if whole { next } else { request.offset },
-        }));
-    }
-    next_for_offset(log, request.offset, wanted)
-}
-
-/// The range to look at for the batch that contains `offset`.
-fn next_for_offset(log: &Log, offset: Offset, wanted: Wanted) -> Next {
-    if let Some(damage) = log.damage_at(offset) {
-        return refuse_damaged(damage);
-    }
-    if offset < log.segments[0].base {
-        return match log.listing {
-            Listing::Known => refuse(ReadError::Damaged {
-                from: offset,
-                to: log.segments[0].base,
-            }),
-            Listing::Unknown | Listing::Pending => Next::Wait(Blocked::Listing),
-        };
-    }
-    let Some(segment) = log.segment_at(offset).map(|at| &log.segments[at]) else {
-        return refuse(ReadError::OutOfRange {
-            log_start: log.log_start,
-            log_end: log.log_end(),
-        });
-    };
-    let IndexState::Ready(builder) = &segment.index else {
-        return Next::Wait(Blocked::Index(segment.base));
-    };
-    let (open, open_offset) = builder.open_start();
-    if offset >= builder.next_offset() {
-        // The walk stopped before the segment's end: what lies behind is damaged.
-        return refuse(ReadError::Damaged {
-            from: builder.next_offset(),
-            to: segment.next,
-        });
-    }
-    let from = if offset >= open_offset {
-        open
-    } else {
-        match builder.index().find_offset(offset) {
-            Some(interval) => interval.pos,
-            None => {
-                return refuse(ReadError::Damaged {
-                    from: offset,
-                    to: open_offset,
-                });
-            }
-        }
-    };
-    let to = range_end(segment, builder, from, wanted);
-    Next::Range {
-        segment: segment.base,
-        from,
-        to,
-    }
-}
-
-/// End of a read from `from`: whole intervals, at least one.
-fn range_end(segment: &Segment, builder: &crate::index::IndexBuilder, from: Pos, wanted: Wanted) -> Pos {
-    let about = match wanted {
-        Wanted::Interval => from.plus(1),
-        Wanted::About(bytes) => from.plus(bytes).min(builder.end()),
-    };
-    let closed = builder.index().end();
-    if about >= closed {
-        return if about.0 - closed.0.min(about.0) > 0 || from >= closed {
-            builder.end()
-        } else {
-            closed
-        };
-    }
-    builder.index().covering(about).map_or(segment.end(), |interval| {
-        if interval.pos > from {
-            interval.pos
-        } else {
-            interval.end
-        }
-    })
-}
-
-/// What has to be in memory for the store to answer `of`.
-fn next_for_epochs(log: &Log, of: EpochOf) -> Next {
-    let known = match of {
-        EpochOf::End(epoch) => log.epoch_end(epoch).map(|_| ()),
-        EpochOf::LastRecord => log.last_record_epoch().map(|_| ()),
-    };
-    match known {
-        Ok(()) => Next::Answer(Answer::Epochs),
-        Err(missing) => next_for_missing(missing),
-    }
-}
-
-fn next_for_missing(missing: Missing) -> Next {
-    match missing {
-        Missing::Listing => Next::Wait(Blocked::Listing),
-        Missing::Index(base) => Next::Wait(Blocked::Index(base)),
-        Missing::Lost(error) => refuse(error),
-    }
-}
-
-fn in_tail(log: &Log, segment: Offset) -> &crate::segment::Tail {
-    &log.segment(segment).expect("the caller found the segment").tail
-}
-
-fn copy_range(tail: &crate::segment::Tail, from: Pos, to: Pos) -> BufSlice {
-    let mut buf = AppendBuf::with_capacity((to.0 - from.0) as usize);
-    tail.slices(from, to).iter().for_each(|slice| buf.append(slice));
-    buf.freeze()
-}
-
-/// Bytes of a read that lies in memory: nothing is copied, and nothing needs a check that was checked on the way in.
-/// `None` when the batches from `from` on do not lead to the offset.
-fn memory_bytes(log: &Log, segment: Offset, from: Pos, request: &ReadRequest) -> Option<ReadBytes> {
-    let tail = in_tail(log, segment);
-    let limit = request.limit.min(log.log_end());
-    let mut head = [0; HEADER_BYTES];
-    let (mut pos, mut start, mut next) = (from, None, request.offset);
-    let mut reaches_limit = false;
-    while tail.copy_to(pos, &mut head) == HEADER_BYTES {
-        let served = |h: &batch::BatchHeader| {
-            log.damage_at(h.base_offset).is_none() && log.may_serve(h.base_offset, request.offset)
-        };
-        let Some(header) = batch::peek(&head).filter(served) else {
-            break;
-        };
-        if header.next_offset() > limit {
-            reaches_limit = header.base_offset <= request.offset;
-            break;
-        }
-        let end = pos.plus(header.size as u64);
-        if header.next_offset() > request.offset {
-            let begin = *start.get_or_insert(pos);
-            let too_much = begin < pos && end.0 - begin.0 > request.max_bytes as u64;
-            if too_much {
-                break;
-            }
-            next = header.next_offset();
-        }
-        pos = end;
-    }
-    let batches = match start {
-        Some(start) => tail.slices(start, pos),
-        None if reaches_limit => Vec::new(),
-        None => return None,
-    };
-    Some(ReadBytes { batches, next })
-}
-
-/// The interval that should hold `offset` does not: nobody knows where it lies.
-fn not_found(log: &Log, segment: Offset, offset: Offset) -> ReadError {
-    let in_segment = log.segment(segment);
-    let interval = in_segment.and_then(|s| match &s.index {
-        IndexState::Ready(builder) => builder.index().find_offset(offset),
-        IndexState::Unloaded | IndexState::Loading(_) => None,
-    });
-    let behind = interval.map(|i| i.next).or(in_segment.map(|s| s.next));
-    ReadError::Damaged {
-        from: offset,
-        to: behind.unwrap_or(offset.plus(1)),
-    }
-}
-
-fn disk_bytes(log: &Log, request: &ReadRequest, bytes: &BufSlice) -> Answer {
-    let limit = request.limit.min(log.log_end());
-    let (mut pos, mut start, mut next) = (0, None, request.offset);
-    for (header, batch) in batch::batches(bytes).map_while(Result::ok) {
-        if header.next_offset() > limit || !log.may_serve(header.base_offset, request.offset) {
-            break;
-        }
-        let end = pos + batch.len();
-        if header.next_offset() > request.offset {
-            let begin = *start.get_or_insert(pos);
-            if begin < pos && end - begin > request.max_bytes {
-                break;
-            }
-            next = header.next_offset();
-        }
-        pos = end;
-    }
-    let batches = start.map_or_else(Vec::new, |start| vec![bytes.slice(start..pos)]);
-    Answer::Bytes(ReadBytes { batches, next })
-}
-
-/// Where a cut at `edge` falls in `bytes`, which begin at `from`; `lead` are the bytes of that block before `from`.
-fn cut_place(log: &Log, segment: Offset, from: Pos, edge: Edge, bytes: &BufSlice, lead: &[u8]) -> Answer {
-    let Some((pos, header)) = crate::truncate::find_batch(bytes, from, edge.offset()) else {
-        return Answer::Refused(ReadError::OutOfRange {
-            log_start: log.log_start,
-            log_end: log.log_end(),
-        });
-    };
-    let (base, pos) = match edge {
-        Edge::Before(_) => (header.base_offset, pos),
-        Edge::Behind(_) => (header.next_offset(), pos.plus(header.size as u64)),
-    };
-    let floor = pos.floor(B);
-    let tail = in_tail(log, segment);
-    let prefix = if tail.start() <= floor {
-        copy_range(tail, floor, pos).to_vec()
-    } else {
-        let skip = (pos.0 - from.0) as usize;
-        match floor.0.checked_sub(from.0) {
-            Some(begin) => bytes[begin as usize..skip].to_vec(),
-            // The cut block begins before the range.
-            None => [lead, &bytes[..skip]].concat(),
-        }
-    };
-    Answer::Cut(Place {
-        base,
-        segment,
-        pos,
-        prefix,
-    })
 }

@@ -21,6 +21,7 @@ use crate::limits::{BLOCK, MAX_SEGMENT_BYTES};
 use crate::log::{Listing, Log, LogNo};
 use crate::read::batches_are_good;
 use crate::restore::Wound;
+use crate::scheduler::IoClass;
 use crate::segment::{FileState, Segment, SegmentState};
 use crate::store::{Outbox, Pending, Store, StoreEvent};
 use crate::types::{LeaderEpoch, Now, Offset, Pos};
@@ -386,7 +387,7 @@ impl Store {
             _ => {}
         }
         match op {
-            Some(op) => out.ops.push((self.ops.id(Pending::Refill { log: no }), op)),
+            Some(op) => self.schedule(IoClass::CatchUp, Pending::Refill { log: no }, op, out),
             None => self.end_piece(now, no, result.map(|_| ()), out),
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! A name set aside is removed only when two checkpoints that began after its rename have completed, so that no
 //! snapshot which recovery could use still counts on it, and when `file.delete.delay.ms` has passed. One file is
-//! removed at a time, a large one in steps with pauses: freeing gigabytes at once stalls the journal (see
+//! removed at a time, a large one in steps: freeing gigabytes at once stalls the journal (see
 //! `docs/storage.md`). The new name is unique, so a file made later under the old name is never meant.
 
 use std::collections::{HashMap, VecDeque};
@@ -12,14 +12,11 @@ use crate::error::FenceReason;
 use crate::io::{DirEntry, DiskError, DiskOp, Done, FileClass, FileId, OpenHow};
 use crate::log::{Listing, LogNo};
 use crate::names::is_partition_file;
+use crate::scheduler::IoClass;
 use crate::segment::FileState;
 use crate::store::{Outbox, Pending, Store, StoreEvent};
 use crate::types::{Now, Offset, PartitionId};
 
-/// A file to be removed shrinks by this much at a time.
-const SHRINK_STEP: u64 = 32 << 20;
-/// Pause between two steps, so that the journal's writes pass.
-const PAUSE_NS: u64 = 5_000_000;
 /// After so long a rename that found the disk full is tried again.
 const RENAME_AGAIN_MS: u64 = 500;
 /// Ending of every name set aside.
@@ -57,9 +54,6 @@ pub(crate) struct Removal {
     /// The name being removed, on top of the directories that contain it.
     stack: Vec<(String, bool)>,
     step: Option<Step>,
-    /// A further step of shrinking is due then.
-    paused: Option<(FileId, u64)>,
-    pause_until: u64,
     unique: u64,
     /// Partitions whose drop was accepted and whose directory is not set aside yet.
     pub(crate) dropping: Vec<LogNo>,
@@ -85,15 +79,12 @@ impl Removal {
 
     /// When the store should be called although nothing happened.
     pub(crate) fn next_wake(&self) -> Option<u64> {
-        if self.paused.is_some() {
-            return Some(self.pause_until);
-        }
         let idle = self.stack.is_empty() && self.step.is_none();
         let removal = self
             .waiting
             .front()
             .filter(|doomed| idle && !doomed.asked)
-            .map(|doomed| doomed.not_before.max(self.pause_until));
+            .map(|doomed| doomed.not_before);
         let again = self.again.front().map(|(due, _)| *due);
         removal.into_iter().chain(again).min()
     }
@@ -238,12 +229,7 @@ impl Store {
     /// Removes what may go now, one step at a time.
     pub(crate) fn pump_removal(&mut self, now: Now, out: &mut Outbox) {
         self.set_aside_again(now, out);
-        if self.removal.step.is_some() || now.mono < self.removal.pause_until {
-            return;
-        }
-        if let Some((file, len)) = self.removal.paused.take() {
-            let len = len.saturating_sub(SHRINK_STEP);
-            self.removal_op(Step::Shrink { file, len }, DiskOp::Resize { file, len }, out);
+        if self.removal.step.is_some() {
             return;
         }
         if self.removal.stack.is_empty() {
@@ -286,22 +272,22 @@ impl Store {
 
     fn removal_op(&mut self, step: Step, disk_op: DiskOp, out: &mut Outbox) {
         self.removal.step = Some(step);
-        let op = self.ops.id(Pending::Remove);
-        out.ops.push((op, disk_op));
+
+        self.schedule(IoClass::Deletion, Pending::Remove, disk_op, out);
     }
 
     /// Takes in the end of a step. A failure leaves the name behind: it is met again when its directory is listed.
-    pub(crate) fn removal_step(&mut self, now: Now, result: Result<Done, DiskError>, out: &mut Outbox) {
+    pub(crate) fn removal_step(&mut self, result: Result<Done, DiskError>, out: &mut Outbox) {
         let Some(step) = self.removal.step.take() else {
             return;
         };
         match (step, result) {
-            (Step::Open { file }, Ok(Done::Opened { len })) => self.shrink_or_close(now, file, len, out),
+            (Step::Open { file }, Ok(Done::Opened { len })) => self.shrink_or_close(file, len, out),
             (Step::Open { file }, _) => {
                 self.ops.free_file(file);
                 self.unlink_top(out);
             }
-            (Step::Shrink { file, len }, Ok(_)) => self.shrink_or_close(now, file, len, out),
+            (Step::Shrink { file, len }, Ok(_)) => self.shrink_or_close(file, len, out),
             (Step::Shrink { file, .. }, Err(_)) => {
                 self.removal_op(Step::Close { file }, DiskOp::Close { file }, out);
             }
@@ -343,10 +329,9 @@ impl Store {
         self.removal_op(Step::RemoveDir, DiskOp::RemoveDir { path }, out);
     }
 
-    fn shrink_or_close(&mut self, now: Now, file: FileId, len: u64, out: &mut Outbox) {
-        if len > SHRINK_STEP {
-            self.removal.paused = Some((file, len));
-            self.removal.pause_until = now.mono.saturating_add(PAUSE_NS);
+    fn shrink_or_close(&mut self, file: FileId, len: u64, out: &mut Outbox) {
+        if let Some(len @ 1..) = len.checked_sub(self.io.shrink_bytes()) {
+            self.removal_op(Step::Shrink { file, len }, DiskOp::Resize { file, len }, out);
         } else {
             self.removal_op(Step::Close { file }, DiskOp::Close { file }, out);
         }

@@ -19,6 +19,7 @@ use crate::io::buf::BufSlice;
 use crate::io::{DiskError, DiskOp, Done, FileClass, FileId, OpenHow};
 use crate::log::{Log, LogNo};
 use crate::read::batches_are_good;
+use crate::scheduler::IoClass;
 use crate::store::{Outbox, Pending, Store, StoreEvent};
 use crate::types::{Now, Offset, PartitionId, Pos};
 
@@ -289,8 +290,8 @@ impl Store {
                 if let Some(log) = self.log_mut(no) {
                     log.restoring = Some(restoring);
                 }
-                let op = self.ops.id(Pending::Restore { log: no });
-                out.ops.push((op, write));
+
+                self.schedule(IoClass::CatchUp, Pending::Restore { log: no }, write, out);
                 return;
             }
             (Step::Open, Err(_)) => self.ops.free_file(file),

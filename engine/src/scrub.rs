@@ -22,6 +22,7 @@ use crate::io::{DiskError, DiskOp, Done, FileId};
 use crate::limits::BLOCK;
 use crate::log::{Listing, Log, LogNo, LogState};
 use crate::read::{Checked, batches_are_good, check_bytes};
+use crate::scheduler::IoClass;
 use crate::segment::{FileState, IndexState, Segment, SegmentState};
 use crate::store::{Outbox, Pending, Store};
 use crate::types::{Now, Offset, PartitionId, Pos};
@@ -33,15 +34,10 @@ const READ: u64 = 128 << 10;
 const ASKED_RATE: u64 = 256 << 20;
 /// A start has other things to do first.
 const FIRST_ROUND_MS: u64 = 60_000;
-/// How long it stands back when the journal is pressed, and looks away when something of its own is under way.
-const YIELD_NS: u64 = 10_000_000;
+/// Pause before looking again at something that is not ready.
 const WAIT_NS: u64 = 1_000_000;
 /// Partitions and segments without anything to read that are passed in one turn.
 const MOST_STEPS: usize = 64;
-/// The third frame in flight is issued only when much waits already (see `commit`): the device is what it waits for.
-const MOST_FRAMES: usize = 2;
-/// A journal write that takes this long is held up by something.
-const LATE_NS: u64 = 50_000_000;
 
 /// How sure it is of bad bytes at its position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -229,26 +225,11 @@ impl Store {
             let Some(scan) = self.next_scan(now, out) else {
                 return;
             };
-            if self.is_pressed(now) {
-                self.scrub.due = now.mono.saturating_add(YIELD_NS);
-                self.scrub.scan = Some(scan);
-                return;
-            }
             if !self.scrub_step(now, scan, out) {
                 return;
             }
         }
         self.scrub.due = now.mono.saturating_add(WAIT_NS);
-    }
-
-    /// Whether acknowledgements need the device for themselves: more frames or extents wait for it than are issued
-    /// without need, one is late, or appends wait for room.
-    fn is_pressed(&self, now: Now) -> bool {
-        let late = |issued: u64| now.mono.saturating_sub(issued) > LATE_NS;
-        self.commit.in_flight() > MOST_FRAMES
-            || self.extents.is_full()
-            || self.oldest_journal_write().is_some_and(late)
-            || !self.admission.is_empty()
     }
 
     /// The scan to go on with: what the owner asked for, then the round.
@@ -400,20 +381,22 @@ impl Store {
         // Of a damaged batch the end may be in memory only.
         let (start, end) = (from.floor(B), to.min(segment.written).ceil(B));
         self.scrub.busy = true;
-        let op = self.ops.id(Pending::Scrub {
-            log: no,
-            segment: base,
-            from,
-            to,
-        });
-        out.ops.push((
-            op,
+
+        self.schedule(
+            IoClass::Scrub,
+            Pending::Scrub {
+                log: no,
+                segment: base,
+                from,
+                to,
+            },
             DiskOp::Read {
                 file,
                 pos: start.0,
                 len: (end.0 - start.0) as usize,
             },
-        ));
+            out,
+        );
     }
 
     /// A read of the scrub came back.

@@ -22,6 +22,7 @@ use crate::producers::ProducerTable;
 use crate::read::Reads;
 use crate::removal::Removal;
 use crate::retention::Retention;
+use crate::scheduler::{DeviceQueue, IoClass, IoScheduler};
 use crate::scrub::Scrub;
 use crate::small::SmallFiles;
 use crate::stall::{Stalls, Wait};
@@ -405,6 +406,7 @@ pub struct Store {
     pub(crate) by_id: HashMap<PartitionId, LogNo>,
     pub(crate) commit: Commit,
     pub(crate) ops: Ops,
+    pub(crate) io: IoScheduler,
     pub(crate) write_back: WriteBack,
     pub(crate) extents: Extents,
     pub(crate) checkpoint: Checkpointer,
@@ -444,6 +446,7 @@ impl Store {
             by_id: HashMap::new(),
             commit,
             ops,
+            io: IoScheduler::new(),
             write_back: WriteBack::default(),
             extents: Extents::default(),
             checkpoint,
@@ -494,6 +497,22 @@ impl Store {
         self.by_id.insert(log.id, no);
         self.logs.push(Some(Box::new(log)));
         no
+    }
+
+    /// Hands an operation to the scheduler; its completion continues with `pending`.
+    pub(crate) fn schedule(&mut self, class: IoClass, pending: Pending, op: DiskOp, out: &mut Outbox) {
+        self.io.submit(class, self.ops.id(pending), op, &mut out.ops);
+    }
+
+    /// Schedules background I/O together with the other stores that have a clone of `device`.
+    pub fn share_device(&mut self, device: DeviceQueue) {
+        self.io.share(device);
+    }
+
+    /// How large a transfer for a replica that catches up should be, while appends wait for the device.
+    #[must_use]
+    pub fn background_bytes(&self) -> Option<usize> {
+        self.io.is_contended().then(|| self.io.piece() as usize)
     }
 
     // Commands.
@@ -674,6 +693,9 @@ impl Store {
 
     /// Takes in the end of an operation.
     pub fn handle(&mut self, now: Now, completion: Completion, out: &mut Outbox) {
+        let Some(completion) = self.io.complete(now.mono, completion) else {
+            return;
+        };
         let Some(pending) = self.ops.pending.remove(&completion.op) else {
             return;
         };
@@ -736,7 +758,7 @@ impl Store {
                 is_dir,
             } => self.was_set_aside(now, log, (&from, to), is_dir, result, out),
             Pending::Inventory => self.inventory.completed(result),
-            Pending::Remove => self.removal_step(now, result, out),
+            Pending::Remove => self.removal_step(result, out),
             Pending::Scrub {
                 log,
                 segment,
@@ -852,15 +874,19 @@ impl Store {
     /// To be called once per loop turn, after all events: issues the next journal frames, write-back, and a slice of a
     /// checkpoint.
     pub fn turn_end(&mut self, now: Now, out: &mut Outbox) {
+        self.io.advance(now.mono, self.write_back_share());
         self.pump_searches(now, out);
         self.refuse_for_space(now, out);
         self.drain_admission(now, out);
         self.watch_for_stalls(now, out);
         self.pump_extents(now, out);
         if self.fenced.is_none() {
-            let ops = &mut self.ops;
+            let (ops, before) = (&mut self.ops, out.ops.len());
             self.commit
                 .issue(now, &mut || ops.id(Pending::Journal), &mut out.ops);
+            out.ops[before..]
+                .iter()
+                .for_each(|(id, op)| self.io.note_journal_write(*id, op));
         }
         // A checkpoint says what must be written back, so write-back comes after it.
         self.pump_checkpoint(now, out);
@@ -869,6 +895,7 @@ impl Store {
         self.pump_removal(now, out);
         inventory::pump(self, now, out);
         self.pump_scrub(now, out);
+        self.io.dispatch(&mut out.ops);
     }
 
     /// Whether room in journal or memory waits for space on the disk: it may be long in coming.
@@ -936,6 +963,7 @@ impl Store {
                 .next_wake()
                 .filter(|_| self.fenced.is_none() && !self.is_stopping()),
             self.stall_due(),
+            self.io.next_wake(),
             self.stop.next_wake(),
             self.write_back_due(),
         ];

@@ -13,44 +13,20 @@ use crate::io::{DiskError, DiskOp, Done, FileClass, FileId};
 use crate::limits::BLOCK;
 use crate::log::{Listing, Log, LogNo};
 use crate::producers::encode_file;
+use crate::scheduler::{IoClass, Pace};
 use crate::segment::{FileState, SegmentState};
 use crate::small::SmallKind;
 use crate::store::{Outbox, Pending, Store};
 use crate::types::{Now, Offset, Pos};
 
-/// Largest single write-back.
-const PIECE: u64 = 1 << 20;
-/// So long nobody must have waited for the device before write-back takes it for idle: who was answered soon sends more.
-const QUIET_NS: u64 = 100_000;
-/// Write-backs in flight at least while they compete with the journal.
-const LEAST_DEPTH: usize = 2;
 /// Bytes that may be written back per journal byte while there is time, and when none is left: in between
 /// write-back keeps up.
 const CALM_SHARE: f64 = 1.0 / 32.0;
 const URGENT_SHARE: f64 = 4.0;
 /// Share of the memory for dirty bytes that a burst may use up before write-back takes more of the device.
 const CALM_DIRTY: f64 = 2.0 / 3.0;
-/// Most bytes of write-back that journal writes earn ahead, and how many begin a run of write-backs.
-const MOST_CREDIT: f64 = (4 * PIECE) as f64;
-const RUN_CREDIT: f64 = (2 * PIECE) as f64;
 /// Write-backs of one segment in flight at once.
 const PER_SEGMENT: usize = 4;
-
-/// How write-back uses the device.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Pace {
-    /// Not now.
-    Rest,
-    /// One small piece at a time, while nobody waits for the device. Each is synced behind its write, not with it: only so is a
-    /// bad sector, which ends a partition, told from a cache that was not emptied, which ends the shard. A device that caches writes has to empty
-    /// its cache for the next frame of the journal, which then waits for all that was written back since the last one. Synced
-    /// writes of 4 KiB had a p50 of 0.26 ms alone, 0.27 beside such pieces of 128 KiB, and 1.4 beside as many bytes in
-    /// large ones without sync (ext4). Where only little can be written at a time its sync costs more than it saves: a
-    /// virtual disk that allows so many operations per second stands still when they are used up.
-    Calm,
-    /// Large pieces, so many at once.
-    Full { depth: usize },
-}
 
 /// Write-back state of a shard.
 #[derive(Debug, Default)]
@@ -65,12 +41,6 @@ pub(crate) struct WriteBack {
     pub(crate) told_full: Option<u64>,
     /// Operations in flight.
     pub(crate) in_flight: usize,
-    /// Bytes that may be written back although acknowledgements wait for the device, earned by the first `paid` bytes
-    /// that became durable for them.
-    credit: f64,
-    paid: u64,
-    /// Credit is being used up.
-    runs: bool,
     /// Accepted bytes not yet in segments.
     pub(crate) dirty: u64,
     /// Bytes of tails in memory.
@@ -115,63 +85,37 @@ impl Store {
         if self.fenced.is_some() || self.stop == Stop::Finished {
             return;
         }
-        let share = self.write_back_share();
-        self.earn_write_back(share);
-        loop {
-            let pace = self.write_back_pace(now, share);
-            let depth = match pace {
-                Pace::Rest => 0,
-                Pace::Calm => 1,
-                Pace::Full { depth } => depth,
-            };
-            if self.write_back.in_flight >= depth {
-                break;
-            }
+        while !self.write_back.queue.is_empty() && self.write_back_pace().is_some() {
             let Some(no) = self.write_back.queue.pop_front() else {
                 break;
             };
             if let Some(log) = self.log_mut(no) {
                 log.queued = false;
             }
-            self.write_back_log(now, no, pace, out);
+            self.write_back_log(now, no, out);
         }
         self.evict();
     }
 
-    fn write_back_pace(&mut self, now: Now, share: f64) -> Pace {
-        let most = self.cfg.write_back_depth;
-        let more = most.saturating_sub(LEAST_DEPTH) as f64;
-        let full = Pace::Full {
-            depth: LEAST_DEPTH.min(most) + (more * (share / URGENT_SHARE).sqrt()) as usize,
-        };
-        let write_back = &mut self.write_back;
-        if self.commit.in_flight() == 0 && self.extents.is_idle() {
-            // More has to be written back than comes: there is no time for small pieces.
-            if share > 1.0 {
-                return full;
-            }
-            if now.mono < self.commit.last_change().saturating_add(QUIET_NS) {
-                return Pace::Rest;
-            }
-            write_back.credit = write_back.credit.min(0.0);
-            return Pace::Calm;
-        }
-        write_back.runs = write_back.credit > if write_back.runs { 0.0 } else { RUN_CREDIT };
-        if write_back.runs { full } else { Pace::Rest }
+    fn write_back_pace(&self) -> Option<Pace> {
+        let pace = self
+            .io
+            .write_back_pace(self.cfg.calm_bytes, self.cfg.write_back_depth);
+        pace.filter(|pace| self.write_back.in_flight < pace.depth)
     }
 
     /// When write-back goes on although nothing happens.
     pub(crate) fn write_back_due(&self) -> Option<u64> {
         let waits = !self.write_back.queue.is_empty() && self.write_back.in_flight == 0;
-        let is_idle = self.commit.in_flight() == 0 && self.extents.is_idle();
-        (waits && is_idle && self.fenced.is_none() && self.stop != Stop::Finished)
-            .then(|| self.commit.last_change().saturating_add(QUIET_NS))
+        self.io
+            .write_back_due()
+            .filter(|_| waits && self.fenced.is_none() && self.stop != Stop::Finished)
     }
 
     /// Bytes to write back for each byte of the journal: few while a third of the memory for dirty bytes and half of the
     /// journal are free, more as one is used up, and with a little less of the journal free as many as let a checkpoint
     /// that waits for write-back end in time.
-    fn write_back_share(&self) -> f64 {
+    pub(crate) fn write_back_share(&self) -> f64 {
         if self.is_stopping() {
             return URGENT_SHARE;
         }
@@ -190,16 +134,7 @@ impl Store {
         by_bounds.max(by_checkpoint).min(URGENT_SHARE)
     }
 
-    /// Write-back shares the device with the journal in proportion: some devices let a synced write wait for as long
-    /// as others keep coming, so a bound on what is in flight alone starves acknowledgements.
-    fn earn_write_back(&mut self, share: f64) {
-        let durable = self.commit.durable_lsn().0 + self.stats.extent_bytes;
-        let written = durable.saturating_sub(self.write_back.paid) as f64;
-        self.write_back.paid = durable;
-        self.write_back.credit = (self.write_back.credit + written * share).min(MOST_CREDIT);
-    }
-
-    fn write_back_log(&mut self, now: Now, no: LogNo, pace: Pace, out: &mut Outbox) {
+    fn write_back_log(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
         let Some(log) = self.log(no) else { return };
         if !log.may_write_back() {
             return;
@@ -213,21 +148,21 @@ impl Store {
             .map(|s| s.base)
             .collect();
         for base in open.into_iter().rev() {
-            self.write_back_segment(now, no, base, pace, out);
+            self.write_back_segment(now, no, base, out);
         }
     }
 
-    fn write_back_segment(&mut self, now: Now, no: LogNo, base: Offset, pace: Pace, out: &mut Outbox) {
-        let is_calm = pace == Pace::Calm;
-        let calm = self.cfg.calm_bytes;
+    fn write_back_segment(&mut self, now: Now, no: LogNo, base: Offset, out: &mut Outbox) {
         loop {
             self.pass_extents(no, base, out);
-            let is_enough = is_calm && self.write_back.in_flight > 0;
+            let Some(pace) = self.write_back_pace() else {
+                return;
+            };
             let Some(segment) = self.log_mut(no).and_then(|log| log.segment_mut(base)) else {
                 return;
             };
             let end = segment.writable_end();
-            if is_enough || segment.refused || segment.in_flight.len() >= PER_SEGMENT {
+            if segment.refused || segment.in_flight.len() >= PER_SEGMENT {
                 return;
             }
             if segment.submitted >= end && !segment.wants_cut() {
@@ -246,7 +181,7 @@ impl Store {
                 return;
             }
             let from = segment.submitted;
-            let to = end.min(from.plus(if is_calm { calm } else { PIECE }));
+            let to = end.min(from.plus(pace.piece));
             let bufs = segment.write_buffers(from, to);
             segment.submitted = to;
             segment.in_flight.push_back((to, false));
@@ -256,11 +191,13 @@ impl Store {
                 base,
                 end: to,
                 bytes,
-                then_sync: is_calm && bytes >= calm / 2,
+                // A sync of its own tells a bad sector, which fences a partition, from a failed flush, which fences the shard.
+                // After a small write it would cost more than it saves.
+                then_sync: pace.sync && bytes >= self.cfg.calm_bytes / 2,
             });
             self.write_back.in_flight += 1;
-            self.write_back.credit = (self.write_back.credit - bytes as f64).max(-MOST_CREDIT);
-            out.ops.push((
+            self.io.submit(
+                IoClass::WriteBack,
                 op,
                 DiskOp::Write {
                     file,
@@ -268,7 +205,9 @@ impl Store {
                     bufs,
                     sync: false,
                 },
-            ));
+                &mut out.ops,
+            );
+            self.io.dispatch(&mut out.ops);
         }
     }
 

@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use ringfence_engine::batch;
 use ringfence_engine::error::ReadError;
 use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::scheduler::IoClass;
 use ringfence_engine::store::{ReadBytes, ReadRequest};
 use ringfence_engine::types::{Now, PartitionId};
 
@@ -543,7 +544,9 @@ impl Shard {
         // eight the follower writes its journal.*
         let max_bytes = room.min(self.expected_bytes(part.partition, part.next, limit));
         let max_bytes = match outside {
-            true => max_bytes.min(self.feeds.throttle.portion()),
+            true => max_bytes
+                .min(self.feeds.throttle.portion())
+                .min(self.store.background_bytes().unwrap_or(usize::MAX)),
             false => max_bytes,
         };
         let read = FeedRead {
@@ -560,7 +563,12 @@ impl Shard {
             max_bytes,
         };
         self.feeds.begin_read(now, read, request.token);
-        self.store.read(now, request, &mut out.disk);
+        let class = if outside {
+            IoClass::CatchUp
+        } else {
+            IoClass::Journal
+        };
+        self.store.read_as(now, class, request, &mut out.disk);
     }
 
     /// The store has read for a follower.

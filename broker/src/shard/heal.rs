@@ -18,6 +18,7 @@ use ringfence_engine::batch;
 use ringfence_engine::error::{CommandError, ReadError};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::restore::Wound;
+use ringfence_engine::scheduler::IoClass;
 use ringfence_engine::store::{ReadBytes, ReadRequest};
 use ringfence_engine::types::{Now, Offset, PartitionId};
 
@@ -226,7 +227,7 @@ impl Shard {
                 limit: Offset(wound.offsets.end),
                 max_bytes: piece.bytes as usize,
             };
-            self.store.read(now, request, &mut out.disk);
+            self.store.read_as(now, IoClass::CatchUp, request, &mut out.disk);
             return true;
         }
         let node = lenders[attempt.failed % lenders.len()];
@@ -431,7 +432,7 @@ impl Shard {
                     limit,
                     max_bytes: asked.max_bytes as usize,
                 };
-                self.store.read(now, request, &mut out.disk);
+                self.store.read_as(now, IoClass::CatchUp, request, &mut out.disk);
             }
             Err(error) => self.lent(now, call, index, partition, Err(error), out),
         }

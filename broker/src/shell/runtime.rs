@@ -25,6 +25,7 @@ use ringfence_engine::io::probe::{self, Finding, Needs, Verdict, raise_descripto
 use ringfence_engine::io::uring::{Injector, IoEvent, Reactor, RingConfig, RingError, now};
 use ringfence_engine::meta::{JournalSet, NodeMeta};
 use ringfence_engine::recovery::{RecoverError, RecoveryReport, open_moved_set};
+use ringfence_engine::scheduler::DeviceQueue;
 use ringfence_engine::store::Store;
 use ringfence_engine::types::ShardId;
 use thiserror::Error;
@@ -258,11 +259,13 @@ pub fn serve(config: &Config, faults: Option<Plan>) -> Result<(), ServeError> {
     let buffers = store_config(config, ShardId(0)).buffer_bytes() * u64::from(shards);
     limit_memory(usize::try_from(buffers).unwrap_or(usize::MAX));
     let ring = RingConfig::new(data.path());
+    let device = device_queue(config);
     let connections = ConnectionQuota::new(config.limits.max_connections);
     for (((cores, endpoint), stats), shard) in cores.into_iter().zip(endpoints).zip(stats).zip(0..) {
         let id = ShardId(shard);
         let setup = ShardSetup {
             connections: connections.clone(),
+            device: device.clone(),
             id,
             cores,
             ring: ring.clone(),
@@ -651,6 +654,13 @@ fn own_host(native: SocketAddr) -> String {
     }
 }
 
+fn device_queue(config: &Config) -> DeviceQueue {
+    DeviceQueue::new(crate::config::number_or_default(
+        &config.given,
+        "log.io.queue.bytes",
+    ))
+}
+
 fn topic_limits(config: &Config) -> TopicLimits {
     TopicLimits {
         partitions: config.max_partitions_per_topic,
@@ -732,6 +742,7 @@ fn panic_text(panic: &(dyn Any + Send)) -> &str {
 
 struct ShardSetup {
     connections: ConnectionQuota,
+    device: DeviceQueue,
     id: ShardId,
     /// Where its thread may run.
     cores: Vec<usize>,
@@ -780,6 +791,7 @@ fn run_shard(setup: ShardSetup, news: &Sender<ThreadNews>) -> Result<(), ServeEr
     let (mut store, report) = Store::recover(&mut reactor, setup.store, now())
         .map_err(|source| ServeError::Recover { shard: id, source })?;
     store.check_files();
+    store.share_device(setup.device);
     let shards = usize::from(setup.node.shards);
     let mut driver = Driver {
         shard: Shard::new(id, setup.node, setup.limits, store, Arc::clone(&setup.stats)),

@@ -163,7 +163,11 @@ impl Rig {
         let limit = self.disk.now() + 10_000_000;
         let Some(completion) = self.disk.step(limit) else {
             // Write-back waits until the device has been quiet for a while.
-            let due = self.store.write_back_due().filter(|_| self.disk.in_flight() == 0);
+            let due = self
+                .store
+                .write_back_due()
+                .or(self.store.io.next_wake())
+                .filter(|_| self.disk.in_flight() == 0);
             due.into_iter()
                 .for_each(|due| self.disk.pass_time(due.max(self.disk.now())));
             return due.is_some();

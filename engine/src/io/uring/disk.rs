@@ -238,6 +238,12 @@ impl DiskDriver {
         !self.ready.is_empty()
     }
 
+    pub(super) fn is_read(&self, key: Key) -> bool {
+        self.flights
+            .get(key)
+            .is_some_and(|flight| matches!(flight.step, Step::Read(_)))
+    }
+
     pub(super) fn pop_ready(&mut self) -> Option<Completion> {
         self.ready.pop_front()
     }

@@ -68,7 +68,7 @@ pub struct RingConfig {
     pub recv_buffers: u16,
     /// Size of a receive buffer, in bytes.
     pub recv_buffer_bytes: u32,
-    /// A turn that has delivered this many bytes from sockets leaves the rest to the next one, so that what they set
+    /// A turn that has delivered this many bytes from sockets and files leaves the rest to the next one, so that what they set
     /// off is submitted before more is taken in.
     pub turn_bytes: usize,
     /// Go without what newer kernels and other file systems offer, as if this were Linux 6.1 and a directory without direct I/O:
@@ -366,6 +366,7 @@ impl Reactor {
     ) -> Result<(), RingError> {
         self.send_wakes();
         self.net.end_lull(&mut self.ring);
+        self.net.start_sends(&mut self.ring, self.turn_bytes / 2 + 1);
         let mut wait = self.patience(wait_until);
         let mut mail = std::mem::take(&mut self.mail_kept);
         if mail {
@@ -446,7 +447,9 @@ impl Reactor {
         while bytes < self.turn_bytes
             && let Some(cqe) = self.cqes.pop_front()
         {
-            if cqe.tag.kind == Kind::Receive {
+            // What was read is checked, which costs about as much as taking it from a socket.
+            if cqe.tag.kind == Kind::Receive || (cqe.tag.kind == Kind::Disk && self.disk.is_read(cqe.tag.key))
+            {
                 bytes += usize::try_from(cqe.result).unwrap_or(0);
             }
             self.dispatch(cqe, handler);

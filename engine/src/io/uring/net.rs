@@ -27,7 +27,10 @@ use crate::io::{ConnId, NetEvent, NetOp, Socket};
 const MAX_SLICES: usize = 256;
 
 /// A send takes slices until it has this many bytes, so that `Sent` keeps coming while much is queued.
-const SEND_BYTES: usize = 1 << 20;
+const SEND_BYTES: usize = 512 << 10;
+
+/// Sends of at most this size, such as acknowledgements, never wait for larger ones.
+const SMALL_SEND: usize = 16 << 10;
 
 /// Most bytes of the short receive after a fill: a request's head, and all of a small request.
 const PEEK_BYTES: u32 = 4096;
@@ -107,6 +110,8 @@ struct SendFlight {
     iovecs: Vec<libc::iovec>,
     message: libc::msghdr,
     in_flight: bool,
+    /// It is in one of the driver's lists of sends.
+    is_listed: bool,
 }
 
 impl SendFlight {
@@ -119,6 +124,7 @@ impl SendFlight {
             iovecs: Vec::new(),
             message,
             in_flight: false,
+            is_listed: false,
         })
     }
 
@@ -142,6 +148,11 @@ impl SendFlight {
         self.message.msg_iov = self.iovecs.as_mut_ptr();
         self.message.msg_iovlen = self.iovecs.len();
         !self.iovecs.is_empty()
+    }
+
+    fn next_bytes(&self) -> usize {
+        let queued: usize = self.bufs.iter().take(MAX_SLICES).map(|buf| buf.len()).sum();
+        queued.saturating_sub(self.skip).min(SEND_BYTES)
     }
 
     /// Drops everything queued and returns its length.
@@ -240,6 +251,9 @@ pub(super) struct NetDriver {
     ready: VecDeque<Ready>,
     /// Connections whose next receive waits for what the caller says to the last one.
     lull: Vec<Key>,
+    /// Connections that got something to send in this turn, and those that have much.
+    to_send: Vec<Key>,
+    large_sends: VecDeque<Key>,
     /// See [`super::Reactor::report_eof`].
     reports_eof: bool,
 }
@@ -268,6 +282,8 @@ impl NetDriver {
             buffers,
             ready: VecDeque::new(),
             lull: Vec::new(),
+            to_send: Vec::new(),
+            large_sends: VecDeque::new(),
             reports_eof: false,
         }
     }
@@ -286,6 +302,24 @@ impl NetDriver {
         }
     }
 
+    /// Starts one send per connection. The kernel copies while the ring is entered, so large ones take turns within `budget` bytes.
+    pub(super) fn start_sends(&mut self, ring: &mut Ring, mut budget: usize) {
+        for key in self.to_send.drain(..) {
+            match self.conns.get_mut(key) {
+                Some(conn) if conn.send.next_bytes() <= SMALL_SEND => arm_send(ring, key, conn),
+                _ => self.large_sends.push_back(key),
+            }
+        }
+        while budget > 0
+            && let Some(key) = self.large_sends.pop_front()
+        {
+            if let Some(conn) = self.conns.get_mut(key) {
+                budget = budget.saturating_sub(conn.send.next_bytes());
+                arm_send(ring, key, conn);
+            }
+        }
+    }
+
     /// Connections that live.
     pub(super) fn connections(&self) -> usize {
         self.conns.len()
@@ -297,7 +331,7 @@ impl NetDriver {
     }
 
     pub(super) fn has_ready(&self) -> bool {
-        !self.ready.is_empty()
+        !self.ready.is_empty() || !self.large_sends.is_empty()
     }
 
     /// Delivers what came about without the kernel.
@@ -462,8 +496,11 @@ impl NetDriver {
         } else if conn.receive == Receive::Off && wanted && !conn.awaits_caller() {
             arm_receive(ring, key, conn);
         }
-        if conn.phase != Phase::Closing && !conn.send.in_flight {
-            arm_send(ring, key, conn);
+        if !conn.send.in_flight
+            && !conn.send.bufs.is_empty()
+            && !std::mem::replace(&mut conn.send.is_listed, true)
+        {
+            self.to_send.push(key);
         }
         let leaving = match conn.phase {
             Phase::Closing => conn.idle(),
@@ -685,6 +722,7 @@ fn end_fill(key: Key, conn: &mut Conn, handler: &mut Handler<'_>) {
 }
 
 fn arm_send(ring: &mut Ring, key: Key, conn: &mut Conn) {
+    conn.send.is_listed = false;
     if !conn.send.fill() {
         return;
     }

@@ -320,3 +320,39 @@ fn appends_during_a_read_are_no_damage() {
         assert!(result.expect("an answer").is_ok(), "offset {offset}");
     }
 }
+
+#[test]
+fn a_sequential_reader_is_read_ahead_of_but_never_gets_truncated_records() {
+    let mut rig = Rig::new();
+    let fill = |rig: &mut Rig, byte| {
+        (0..600).for_each(|_| rig.append_durably(&[byte; 10_000]));
+        rig.checkpoint();
+    };
+    let read = |rig: &mut Rig, offset| {
+        let request = ReadRequest {
+            token: 0,
+            partition: P,
+            offset: Offset(offset),
+            limit: Offset(600),
+            max_bytes: 1,
+        };
+        rig.events.clear();
+        rig.call(|store, now, out| store.read(now, request, out));
+        let is_at_once = !rig.events.is_empty();
+        let read = rig.wait(|event| match event {
+            StoreEvent::Read { result, .. } => result.clone().ok(),
+            _ => None,
+        });
+        rig.settle();
+        (is_at_once, read.batches[0][500])
+    };
+    fill(&mut rig, 1);
+    assert_eq!(
+        [0, 1, 2].map(|offset| read(&mut rig, offset)),
+        [(false, 1), (false, 1), (true, 1)]
+    );
+    rig.call(|store, now, out| store.truncate(now, 9, P, Offset(3), out));
+    assert_eq!(rig.done(9), Ok(()));
+    fill(&mut rig, 2);
+    assert_eq!(read(&mut rig, 3), (false, 2));
+}

@@ -1,0 +1,75 @@
+//! What the shards that share a device know of each other.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+/// The queue of one device. Clones share it; give one to each store whose segments are on the device.
+#[derive(Debug, Clone)]
+pub struct DeviceQueue(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    limit: u64,
+    /// Cost of all background operations that ever took a ticket, and of those that have ended.
+    taken: AtomicU64,
+    released: AtomicU64,
+    contended_until: AtomicU64,
+}
+
+/// A place in the queue, given up when dropped. Tickets come up in the order in which they were taken, so no shard starves.
+#[derive(Debug)]
+pub(super) struct Ticket {
+    queue: DeviceQueue,
+    start: u64,
+    cost: u64,
+}
+
+impl Default for DeviceQueue {
+    fn default() -> DeviceQueue {
+        DeviceQueue::new(512 << 10)
+    }
+}
+
+impl DeviceQueue {
+    /// A journal write finds about `limit` bytes of background work ahead of it, at most.
+    #[must_use]
+    pub fn new(limit: u64) -> DeviceQueue {
+        DeviceQueue(Arc::new(Shared {
+            limit: limit.clamp(8 << 10, 1 << 40),
+            ..Shared::default()
+        }))
+    }
+
+    pub(super) fn limit(&self) -> u64 {
+        self.0.limit
+    }
+
+    pub(super) fn take(&self, cost: u64) -> Ticket {
+        Ticket {
+            queue: self.clone(),
+            start: self.0.taken.fetch_add(cost, Relaxed),
+            cost,
+        }
+    }
+
+    pub(super) fn contended_until(&self) -> u64 {
+        self.0.contended_until.load(Relaxed)
+    }
+
+    pub(super) fn contend_until(&self, mono: u64) {
+        self.0.contended_until.store(mono, Relaxed);
+    }
+}
+
+impl Ticket {
+    pub(super) fn is_up(&self, limit: u64) -> bool {
+        let ahead = self.start.saturating_sub(self.queue.0.released.load(Relaxed));
+        ahead == 0 || ahead + self.cost <= limit
+    }
+}
+
+impl Drop for Ticket {
+    fn drop(&mut self) {
+        self.queue.0.released.fetch_add(self.cost, Relaxed);
+    }
+}

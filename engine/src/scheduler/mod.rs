@@ -1,0 +1,381 @@
+//! The I/O scheduler: decides when background work reaches the device. Sans-IO; see `docs/storage.md`.
+//!
+//! Journal writes are never queued. The scheduler only delays and splits other operations, as a device might, so it has no
+//! part in durability.
+
+mod device;
+mod job;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, VecDeque};
+
+pub use device::DeviceQueue;
+use device::Ticket;
+use job::Job;
+
+use crate::io::{Completion, DiskOp, OpId};
+use crate::limits::BLOCK;
+
+/// The device counts as contended for about this long after an append that somebody waits for.
+const CONTENDED_NS: u64 = 200_000_000;
+/// The limit is this many times larger when it is not.
+const IDLE_FACTOR: u64 = 16;
+/// An operation that takes longer hangs, and holds nothing back any more.
+const OVERDUE_NS: u64 = 50_000_000;
+/// Other shards do not wake this one when they free the device.
+const POLL_NS: u64 = 100_000;
+/// A producer that was just acknowledged may send more within this time.
+const QUIET_NS: u64 = 100_000;
+/// What the smallest operation, and a sync, cost the device, in bytes.
+const MIN_COST: u64 = 16 << 10;
+const SYNC_COST: u64 = 64 << 10;
+const MAX_WRITE: u64 = 1 << 20;
+const MAX_CREDIT: f64 = (2 << 20) as f64;
+/// Bytes by which a deleted file shrinks at a time.
+const SHRINK_RANGE: (u64, u64) = (256 << 10, 32 << 20);
+/// How long a step of shrinking should keep a contended device.
+const SHRINK_NS: u64 = 500_000;
+
+/// Whose work a disk operation is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum IoClass {
+    /// Acknowledgements wait for it.
+    Journal,
+    /// Segments and snapshots.
+    WriteBack,
+    /// Consumers and lookups.
+    Read,
+    /// Replicas outside the ISR, and repair.
+    CatchUp,
+    Scrub,
+    Deletion,
+}
+
+/// By class: bytes that it may move for each byte of a busy journal, and its part of what the classes share.
+const WEIGHTS: [f64; 6] = [0.0, 1.0, 1.0, 0.5, 0.125, 0.25];
+
+#[derive(Debug, Default)]
+struct Class {
+    queue: VecDeque<Job>,
+    weight: f64,
+    /// Bytes that it may start while the journal is busy.
+    credit: f64,
+    /// Work so far, divided by its weight. The class with the least goes next.
+    virtual_time: f64,
+    rests_until: u64,
+}
+
+#[derive(Debug)]
+struct Flight {
+    job: Job,
+    ticket: Option<Ticket>,
+    since: u64,
+    is_shrink: bool,
+}
+
+/// How write-back may use the device now.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Pace {
+    pub(crate) piece: u64,
+    pub(crate) depth: usize,
+    /// No journal write is about to flush the device's cache, so the next one would wait for all that collects there.
+    pub(crate) sync: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct IoScheduler {
+    device: DeviceQueue,
+    now: u64,
+    classes: [Class; WEIGHTS.len()],
+    virtual_time: f64,
+    /// The operation whose ticket is not up yet.
+    next: Option<(Flight, DiskOp)>,
+    flights: BTreeMap<OpId, Flight>,
+    /// Journal writes in flight: bytes, and since when.
+    journal: BTreeMap<OpId, (u64, u64)>,
+    journal_done_at: u64,
+    /// Bytes of catch-up that entered the journal since its last write completed.
+    copied: u64,
+    shrink_bytes: u64,
+    /// Bytes appended during the last few steps of deletion.
+    appended: u64,
+}
+
+impl IoScheduler {
+    pub(crate) fn new() -> IoScheduler {
+        IoScheduler {
+            device: DeviceQueue::default(),
+            now: 0,
+            classes: WEIGHTS.map(|weight| Class {
+                weight,
+                ..Class::default()
+            }),
+            virtual_time: 0.0,
+            next: None,
+            flights: BTreeMap::new(),
+            journal: BTreeMap::new(),
+            journal_done_at: 0,
+            copied: 0,
+            appended: 0,
+            shrink_bytes: SHRINK_RANGE.0,
+        }
+    }
+
+    pub(crate) fn share(&mut self, device: DeviceQueue) {
+        self.device = device;
+    }
+
+    /// Begins a turn. Write-back's weight follows its backlog.
+    pub(crate) fn advance(&mut self, now: u64, write_back_weight: f64) {
+        self.now = now;
+        self.classes[IoClass::WriteBack as usize].weight = write_back_weight;
+        for flight in self
+            .flights
+            .values_mut()
+            .filter(|flight| now >= flight.since + OVERDUE_NS)
+        {
+            flight.ticket = None;
+        }
+    }
+
+    /// An append was accepted.
+    pub(crate) fn note_append(&mut self, now: u64, bytes: u64, is_awaited: bool) {
+        self.appended += if self.is_deleting() { bytes } else { 0 };
+        if !is_awaited {
+            self.copied += bytes;
+        // Seldom written: every shard reads it.
+        } else if self.device.contended_until() < now + CONTENDED_NS / 2 {
+            self.device.contend_until(now + CONTENDED_NS);
+        }
+    }
+
+    /// Whether a replica that catches up may put another batch into the journal, ahead of producers.
+    pub(crate) fn admits_copy(&self) -> bool {
+        !self.is_contended() || self.copied < self.piece()
+    }
+
+    pub(crate) fn is_contended(&self) -> bool {
+        self.now < self.device.contended_until()
+    }
+
+    /// Bytes of background work that may be in flight. More beside large journal writes, and when write-back falls behind.
+    fn limit(&self) -> u64 {
+        if !self.is_contended() {
+            return self.device.limit() * IDLE_FACTOR;
+        }
+        let urgency = self.classes[IoClass::WriteBack as usize].weight.max(1.0);
+        let journal: u64 = self.journal.values().map(|(bytes, _)| bytes).sum();
+        ((self.device.limit() as f64 * urgency * urgency) as u64).max(2 * journal)
+    }
+
+    /// The largest background operation: two fit the limit, so that the device has the next one at hand.
+    pub(crate) fn piece(&self) -> u64 {
+        (1 << (self.limit() / 2).ilog2()).max(BLOCK as u64)
+    }
+
+    /// By how much a deleted file shrinks next. Its cost depends on the file system and on discards, so it is measured.
+    pub(crate) fn shrink_bytes(&self) -> u64 {
+        match self.is_contended() {
+            // However slow it is, deletion must outpace appends.
+            true => self
+                .shrink_bytes
+                .max(4 * self.appended)
+                .min(SHRINK_RANGE.1)
+                .next_multiple_of(BLOCK as u64),
+            false => SHRINK_RANGE.1,
+        }
+    }
+
+    fn is_deleting(&self) -> bool {
+        self.is_queued(IoClass::Deletion)
+            || self
+                .flights
+                .values()
+                .any(|flight| flight.job.class == IoClass::Deletion)
+    }
+
+    pub(crate) fn is_queued(&self, class: IoClass) -> bool {
+        !self.classes[class as usize].queue.is_empty()
+            || self
+                .next
+                .as_ref()
+                .is_some_and(|(next, _)| next.job.class == class)
+    }
+
+    /// When write-back may issue more although nothing completes. It asks first, because waiting makes its writes larger.
+    pub(crate) fn write_back_due(&self) -> Option<u64> {
+        if self.is_queued(IoClass::WriteBack) {
+            return None;
+        }
+        match self.journal.is_empty() && self.classes[IoClass::WriteBack as usize].weight <= 1.0 {
+            true => Some(self.journal_done_at + QUIET_NS),
+            false => self.opens_at(IoClass::WriteBack as usize),
+        }
+    }
+
+    pub(crate) fn write_back_pace(&self, calm_bytes: u64, depth: usize) -> Option<Pace> {
+        self.write_back_due().filter(|due| *due <= self.now)?;
+        let sync = self.journal.is_empty() && self.classes[IoClass::WriteBack as usize].weight <= 1.0;
+        Some(match sync && self.is_contended() {
+            true => Pace {
+                piece: calm_bytes,
+                depth: 1,
+                sync,
+            },
+            false => Pace {
+                piece: self.piece().min(MAX_WRITE),
+                depth: if sync { depth.min(4) } else { depth },
+                sync,
+            },
+        })
+    }
+
+    /// Passes an operation on to `ops`, now or later.
+    pub(crate) fn submit(&mut self, class: IoClass, id: OpId, op: DiskOp, ops: &mut Vec<(OpId, DiskOp)>) {
+        if class == IoClass::Journal {
+            self.note_journal_write(id, &op);
+            return ops.push((id, op));
+        }
+        let state = &mut self.classes[class as usize];
+        // A class saves nothing up while it is idle.
+        state.virtual_time = state.virtual_time.max(self.virtual_time);
+        state.queue.push_back(Job::new(id, class, op));
+    }
+
+    pub(crate) fn note_journal_write(&mut self, id: OpId, op: &DiskOp) {
+        if let DiskOp::Write { bufs, .. } = op {
+            let bytes = bufs.iter().map(|buf| buf.len() as u64).sum();
+            tracing::trace!(op = id.0, bytes, ahead = ?self.flights.values().map(|flight| flight.job.class).collect::<Vec<_>>(), "journal write");
+            self.journal.insert(id, (bytes, self.now));
+        }
+    }
+
+    /// From when a class may start an operation; `None` until a journal write completes.
+    fn opens_at(&self, class: usize) -> Option<u64> {
+        let state = &self.classes[class];
+        match self.journal.values().next() {
+            Some((_, since)) if state.credit <= 0.0 => {
+                (class != IoClass::Scrub as usize).then_some(since + OVERDUE_NS)
+            }
+            _ => Some(state.rests_until),
+        }
+    }
+
+    fn waiting_classes(&self) -> impl Iterator<Item = (usize, u64)> {
+        let waiting = (0..self.classes.len()).filter(|class| !self.classes[*class].queue.is_empty());
+        waiting.filter_map(|class| Some((class, self.opens_at(class)?)))
+    }
+
+    fn pick(&mut self) -> Option<(Flight, DiskOp)> {
+        let open = self
+            .waiting_classes()
+            .filter(|(_, at)| *at <= self.now)
+            .map(|(class, _)| class);
+        let class = open.min_by(|a, b| {
+            self.classes[*a]
+                .virtual_time
+                .total_cmp(&self.classes[*b].virtual_time)
+        })?;
+        let piece = self.piece();
+        let state = &mut self.classes[class];
+        let mut job = state.queue.pop_front()?;
+        let (op, bytes) = job.next_piece(piece as usize);
+        let cost = (bytes as u64).max(MIN_COST);
+        self.virtual_time = self.virtual_time.max(state.virtual_time);
+        state.virtual_time += cost as f64 / state.weight;
+        state.credit = state.credit.max(0.0) - bytes as f64;
+        let ticket = Some(self.device.take(if cost <= piece + piece / 8 {
+            cost.min(piece)
+        } else {
+            cost
+        }));
+        Some((
+            Flight {
+                job,
+                ticket,
+                since: self.now,
+                is_shrink: matches!(op, DiskOp::Resize { .. }),
+            },
+            op,
+        ))
+    }
+
+    /// Starts what may start. To be called after the turn's journal writes are issued.
+    pub(crate) fn dispatch(&mut self, ops: &mut Vec<(OpId, DiskOp)>) {
+        while let Some((mut flight, op)) = self.next.take().or_else(|| self.pick()) {
+            let is_up = flight
+                .ticket
+                .as_ref()
+                .is_none_or(|ticket| ticket.is_up(self.limit()));
+            // The shard that is ahead may hang.
+            if !is_up && self.now < flight.since + 20 * OVERDUE_NS {
+                self.next = Some((flight, op));
+                return;
+            }
+            flight.since = self.now;
+            ops.push((flight.job.id, op));
+            self.flights.insert(flight.job.id, flight);
+        }
+    }
+
+    /// Takes any completion of the store; `None` while its operation has pieces left.
+    pub(crate) fn complete(&mut self, now: u64, completion: Completion) -> Option<Completion> {
+        self.now = now;
+        let op = completion.op;
+        if let Some((bytes, since)) = self.journal.remove(&op) {
+            tracing::trace!(
+                op = op.0,
+                micros = now.saturating_sub(since) / 1000,
+                "journal write completed"
+            );
+            self.earn(bytes + SYNC_COST);
+        }
+        let Some(mut flight) = self.flights.remove(&op) else {
+            return Some(completion);
+        };
+        if flight.job.class == IoClass::Deletion && self.is_contended() {
+            self.pace_deletion(now.saturating_sub(flight.since), flight.is_shrink);
+        }
+        let result = flight.job.absorb(completion.result);
+        if result.is_none() {
+            self.classes[flight.job.class as usize]
+                .queue
+                .push_front(flight.job);
+        }
+        Some(Completion { op, result: result? })
+    }
+
+    fn earn(&mut self, journal_cost: u64) {
+        (self.journal_done_at, self.copied) = (self.now, 0);
+        for class in &mut self.classes {
+            let earned = journal_cost as f64 * class.weight;
+            class.credit = (class.credit + earned).min((2.0 * earned).min(MAX_CREDIT));
+        }
+    }
+
+    /// Deletion has the device for a third of the time, in steps that a journal write can wait for.
+    fn pace_deletion(&mut self, took: u64, is_shrink: bool) {
+        self.classes[IoClass::Deletion as usize].rests_until = self.now + (2 * took).min(OVERDUE_NS);
+        if is_shrink {
+            self.appended /= 2;
+            let next = if took > SHRINK_NS {
+                self.shrink_bytes / 2
+            } else {
+                self.shrink_bytes * 2
+            };
+            self.shrink_bytes = next.clamp(SHRINK_RANGE.0, SHRINK_RANGE.1);
+        }
+    }
+
+    pub(crate) fn next_wake(&self) -> Option<u64> {
+        let counted = self.flights.values().filter(|flight| flight.ticket.is_some());
+        let overdue = counted.map(|flight| flight.since + OVERDUE_NS).min();
+        let start = match self.next {
+            Some(_) => Some(self.now + POLL_NS * if overdue.is_some() { 10 } else { 1 }),
+            None => self.waiting_classes().map(|(_, at)| at).min(),
+        };
+        start.into_iter().chain(overdue).min()
+    }
+}
