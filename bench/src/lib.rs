@@ -7,6 +7,7 @@
 
 pub mod batches;
 pub mod codecs;
+pub mod compare;
 pub mod device;
 pub mod disk;
 pub mod engine;

@@ -1,6 +1,8 @@
 //! `ringfence-bench log`: the engine without network, beside the device.
 
+mod conventional;
 mod library;
+mod per_partition;
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -79,6 +81,8 @@ pub fn run(args: &LogArgs) -> Outcome<()> {
 pub enum Versus {
     /// The same engine behind its library interface.
     Library,
+    /// A file per partition with batched fdatasync, on tokio-uring.
+    TokioUring,
 }
 
 /// Runs `log --versus`.
@@ -89,6 +93,7 @@ pub fn compare(args: &LogArgs, versus: Versus) -> Outcome<()> {
     let host = Host::of(&args.data_dir);
     crate::subject::pin(broker_core())?;
     let figures = match versus {
+        Versus::TokioUring => conventional::figures(&args.data_dir)?,
         Versus::Library => library::figures(&args.data_dir)?,
     };
     Report { host, figures }.print(args.json);

@@ -5,7 +5,7 @@
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use ringfence_bench::{codecs, disk, kafka_load, load, log, report, subject, torture};
+use ringfence_bench::{codecs, compare, disk, kafka_load, load, log, report, subject, torture};
 
 /// Measures the device, the engine and the broker, and prints them side by side
 #[derive(Debug, Parser)]
@@ -41,6 +41,8 @@ enum Command {
         #[command(flatten)]
         kafka: kafka_load::KafkaArgs,
     },
+    /// Ringfence beside Apache Kafka, in alternating runs; scripts/compare installs what it needs
+    Compare(compare::CompareArgs),
     /// Load a live broker while you break it, then check what was acknowledged and read
     Torture(Box<torture::TortureArgs>),
 }
@@ -59,6 +61,7 @@ fn main() -> ExitCode {
         Command::Codecs(args) => codecs::run(&args).map(done),
         Command::Report(args) => report::run(&args).map(done),
         Command::Load { args, kafka } => kafka_load::run(&args, &kafka).map(done),
+        Command::Compare(args) => compare::run(&args).map(done),
         Command::Torture(args) => torture::run(&args),
     };
     match result {

@@ -23,6 +23,7 @@ pub(crate) const TIMEOUT_MS: i32 = TIMEOUT.as_millis() as i32;
 #[derive(Debug, Clone)]
 pub(crate) struct Topic {
     pub(crate) name: String,
+    pub(crate) id: [u8; 16],
     /// Partitions by the address of their leader.
     pub(super) leaders: BTreeMap<SocketAddr, Vec<i32>>,
 }
@@ -126,7 +127,7 @@ impl Admin {
             .iter()
             .map(|name| MetadataRequestTopic::default().with_name(Some(topic_name(name))));
         self.call(
-            8,
+            10,
             &MetadataRequest::default()
                 .with_topics(Some(topics.collect()))
                 .with_allow_auto_topic_creation(false),
@@ -149,6 +150,7 @@ impl Admin {
         found.partitions.first().ok_or_else(no_leader)?;
         let mut topic = Topic {
             name: name.to_owned(),
+            id: found.topic_id.into_bytes(),
             leaders: BTreeMap::new(),
         };
         for partition in &found.partitions {

@@ -1,0 +1,153 @@
+//! `ringfence-bench compare`: Ringfence and Apache Kafka in alternating runs.
+
+mod chart;
+mod cluster;
+mod disturbance;
+mod files;
+mod kafka;
+mod render;
+mod results;
+mod runner;
+mod targets;
+#[cfg(test)]
+mod tests;
+mod usage;
+mod workload;
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Instant;
+
+use clap::{Args, ValueEnum, value_parser};
+
+use crate::flags;
+use crate::host::Host;
+use crate::subject::Outcome;
+use results::{Results, System};
+use runner::Runner;
+use workload::Workload;
+
+/// Options of `compare`.
+#[derive(Debug, Clone, Args)]
+#[command(args_override_self = true)]
+pub struct CompareArgs {
+    /// Only these workloads and their baselines; default: all.
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "WORKLOAD")]
+    only: Vec<Workload>,
+    /// Systems to measure.
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = System::ALL)]
+    systems: Vec<System>,
+    /// Replication factors; each gets clusters of as many brokers.
+    #[arg(long, value_delimiter = ',', default_values_t = [1, 3], value_parser = value_parser!(i16).range(1..=9))]
+    replicas: Vec<i16>,
+    /// Runs per workload and system.
+    #[arg(long, default_value_t = 3, value_parser = value_parser!(u16).range(1..))]
+    rounds: u16,
+    /// Length of a measurement.
+    #[arg(long, default_value_t = 5.0, value_parser = flags::positive_seconds)]
+    seconds: f64,
+    /// Time under load before Kafka's first measurement; Ringfence gets a fifth.
+    #[arg(long, default_value_t = 20.0, value_parser = flags::positive_seconds)]
+    jvm_warm_up: f64,
+    /// The broker to measure; default: the one beside this program.
+    #[arg(long, value_name = "PATH")]
+    ringfence: Option<PathBuf>,
+    /// Ringfence's --cores; default: one shard per broker, on the allowed cores in turn.
+    #[arg(long, value_name = "CORES")]
+    ringfence_cores: Option<String>,
+    /// Ringfence's --memory-bytes. Backlogs grow with it.
+    #[arg(long, default_value = "1GiB", value_parser = flags::size::<u64, 1>)]
+    memory_bytes: u64,
+    /// Directory with Kafka's jars.
+    #[arg(long, default_value = "target/compare/lib")]
+    kafka_lib: PathBuf,
+    /// Directory on the device to measure; holds temporary directories.
+    #[arg(long, default_value = ".")]
+    data_dir: PathBuf,
+    /// Directory for comparison.json, .html, .md and .svg.
+    #[arg(long, default_value = "target/compare/results")]
+    out: PathBuf,
+    /// Render these results instead of measuring. Later files replace the rows that they repeat.
+    #[arg(long, value_name = "JSON", num_args = 1..)]
+    render: Vec<PathBuf>,
+}
+
+/// Runs the command. A missed target is not an error.
+///
+/// # Errors
+/// When a broker does not start, a run fails, or the results cannot be written.
+pub fn run(args: &CompareArgs) -> Outcome<()> {
+    fs::create_dir_all(&args.out)?;
+    let results = match args.render.is_empty() {
+        true => measure(args)?,
+        false => Results::read(&args.render)?,
+    };
+    render::write(&results, &args.out)?;
+    println!("{}", render::markdown(&results));
+    eprintln!(
+        "wrote {}",
+        args.out.join("comparison.{json,html,md,svg}").display()
+    );
+    match results.failures.len() {
+        0 => Ok(()),
+        count => Err(format!("{count} runs failed; see the list above").into()),
+    }
+}
+
+fn measure(args: &CompareArgs) -> Outcome<Results> {
+    let start = Instant::now();
+    let mut results = Results {
+        setup: setup(args)?,
+        ..Results::default()
+    };
+    for &replicas in &args.replicas {
+        let workloads = Workload::select(&args.only, replicas);
+        if workloads.is_empty() {
+            continue;
+        }
+        eprintln!("starting and warming up clusters of {replicas}");
+        let mut runner = Runner::start(args, replicas)?;
+        for (index, &workload) in (1..).zip(&workloads) {
+            eprintln!(
+                "[{} s] replicas {replicas}, {index}/{}: {}",
+                start.elapsed().as_secs(),
+                workloads.len(),
+                workload.title()
+            );
+            runner.alternate(workload, &mut results)?;
+        }
+    }
+    match results.rows.is_empty() && results.failures.is_empty() {
+        true => Err("no workload in --only runs with these --replicas; see docs/comparison.md".into()),
+        false => Ok(results),
+    }
+}
+
+fn setup(args: &CompareArgs) -> Outcome<Vec<String>> {
+    let mut lines = Host::of(&args.data_dir).lines();
+    lines.push(format!(
+        "acks=all, {} alternating rounds of {} s; brokers and clients share the machine",
+        args.rounds, args.seconds
+    ));
+    lines.push(format!(
+        "Ringfence: --cores {}, --memory-bytes {}MiB",
+        args.ringfence_cores.as_deref().unwrap_or("1"),
+        args.memory_bytes >> 20
+    ));
+    if args.systems.iter().any(|system| *system != System::Ringfence) {
+        lines.push(format!(
+            "Kafka {}, warmed up for {} s",
+            kafka::version(&args.kafka_lib)?,
+            args.jvm_warm_up
+        ));
+    }
+    Ok(lines)
+}
+
+/// The doc comment of a variant.
+fn help(value: &impl ValueEnum) -> String {
+    value
+        .to_possible_value()
+        .and_then(|value| value.get_help().map(ToString::to_string))
+        .unwrap_or_default()
+}

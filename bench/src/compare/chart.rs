@@ -1,0 +1,214 @@
+//! SVG charts of the results.
+
+use super::results::{Row, Run, System};
+
+/// By system; distinct for colour-blind readers too.
+const COLORS: [&str; 3] = ["#0072b2", "#e69f00", "#8c8c8c"];
+/// The cell of one workload in the bar chart, and its longest bar.
+const CELL: Point = (300.0, 100.0);
+const BAR: f64 = 215.0;
+/// The corners of a line chart's plot area.
+const ORIGIN: Point = (60.0, 280.0);
+const CORNER: Point = (560.0, 65.0);
+/// A logarithmic axis cannot show zero.
+const MIN_MS: f64 = 0.01;
+
+type Point = (f64, f64);
+
+#[derive(Default)]
+struct Svg(String);
+
+impl Svg {
+    fn text(&mut self, (x, y): Point, anchor: &str, text: &str) {
+        self.0 += &format!(
+            "<text x='{x:.0}' y='{y:.0}' text-anchor='{anchor}'>{}</text>\n",
+            escape(text)
+        );
+    }
+
+    fn heading(&mut self, (x, y): Point, text: &str) {
+        self.0 += &format!(
+            "<text x='{x:.0}' y='{y:.0}' font-weight='bold'>{}</text>\n",
+            escape(text)
+        );
+    }
+
+    fn bar(&mut self, (x, y): Point, width: f64, system: System) {
+        let color = COLORS[system as usize];
+        self.0 += &format!("<rect x='{x:.0}' y='{y:.0}' width='{width:.1}' height='12' fill='{color}'/>\n");
+    }
+
+    fn line(&mut self, points: impl IntoIterator<Item = Point>, color: &str) {
+        let points = Vec::from_iter(points.into_iter().map(|(x, y)| format!("{x:.1},{y:.1}"))).join(" ");
+        self.0 += &format!("<polyline points='{points}' fill='none' stroke='{color}' stroke-width='1.4'/>\n");
+    }
+
+    /// Adds title and legend. The white background keeps the chart readable on dark pages.
+    fn finish(mut self, (width, height): Point, title: &str) -> String {
+        self.heading((15.0, 22.0), title);
+        for (system, x) in System::ALL.into_iter().zip([15.0, 170.0, 350.0]) {
+            self.bar((x, 34.0), 12.0, system);
+            self.text((x + 18.0, 44.0), "start", &system.title());
+        }
+        format!(
+            "<svg xmlns='http://www.w3.org/2000/svg' width='{width}' height='{height}' viewBox='0 0 {width} {height}' \
+             role='img' font-family='Helvetica, Arial, sans-serif' font-size='12' fill='#222'><title>{}</title>\n\
+             <rect width='{width}' height='{height}' fill='#fff'/>\n{}</svg>\n",
+            escape(title),
+            self.0
+        )
+    }
+}
+
+/// The main metric of each row; all rows have the same number of replicas.
+pub(super) fn bars(rows: &[Row]) -> String {
+    let mut svg = Svg::default();
+    for (index, row) in rows.iter().enumerate() {
+        cell(
+            &mut svg,
+            (
+                15.0 + (index % 3) as f64 * CELL.0,
+                78.0 + (index / 3) as f64 * CELL.1,
+            ),
+            row,
+        );
+    }
+    let replicas = rows.first().map_or(1, |row| row.replicas);
+    let size = (15.0 + 3.0 * CELL.0, 65.0 + rows.len().div_ceil(3) as f64 * CELL.1);
+    svg.finish(
+        size,
+        &format!("acks=all, replication factor {replicas}: median and range of alternating runs"),
+    )
+}
+
+fn cell(svg: &mut Svg, (x, y): Point, row: &Row) {
+    let metric = row.workload.metrics()[0];
+    let better = if metric.is_time() { "lower" } else { "higher" };
+    svg.heading((x, y), &row.workload.title());
+    svg.text(
+        (x, y + 15.0),
+        "start",
+        &format!("{}, {better} is better", metric.title()),
+    );
+    let spreads = Vec::from_iter(
+        System::ALL
+            .into_iter()
+            .filter_map(|system| Some((system, row.spread(system, metric)?))),
+    );
+    let scale = BAR
+        / spreads
+            .iter()
+            .map(|(_, spread)| spread.max)
+            .fold(f64::EPSILON, f64::max);
+    for (system, spread) in spreads {
+        let top = y + 23.0 + 16.0 * f64::from(system as u8);
+        svg.bar((x, top), (spread.median * scale).max(1.0), system);
+        svg.line(
+            [spread.min, spread.max].map(|value| (x + value * scale, top + 6.0)),
+            "#222",
+        );
+        svg.text(
+            (x + spread.max * scale + 6.0, top + 10.0),
+            "start",
+            &number(spread.median),
+        );
+    }
+}
+
+pub(super) fn percentiles(row: &Row) -> Option<String> {
+    let nines = |percentile: f64| -(1.0 - percentile / 100.0).log10();
+    let ticks =
+        [50.0, 90.0, 99.0, 99.9, 99.99].map(|percentile| (nines(percentile), format!("p{percentile}")));
+    lines(row, "latency in ms by percentile", &ticks, |run| {
+        let curve = run
+            .load
+            .produce
+            .iter()
+            .filter(|_| run.sweep.is_empty())
+            .flat_map(|produced| &produced.latency.curve);
+        curve.map(|(percentile, ms)| (nines(*percentile), *ms)).collect()
+    })
+}
+
+pub(super) fn latency_by_rate(row: &Row) -> Option<String> {
+    let fastest = row
+        .runs
+        .iter()
+        .flat_map(|(_, run)| &run.sweep)
+        .map(|step| step.mb_per_s)
+        .fold(1.0, f64::max);
+    let step = (fastest / 50.0).ceil() * 10.0;
+    let ticks = Vec::from_iter(
+        (0..=5)
+            .map(|index| f64::from(index) * step)
+            .map(|rate| (rate, rate.to_string())),
+    );
+    lines(row, "p99 in ms by achieved MB/s", &ticks, |run| {
+        run.sweep
+            .iter()
+            .map(|step| (step.mb_per_s, step.latency.p99_ms))
+            .collect()
+    })
+}
+
+/// One line per run, with milliseconds on a logarithmic axis.
+fn lines(
+    row: &Row,
+    axes: &str,
+    ticks: &[(f64, String)],
+    points: impl Fn(&Run) -> Vec<Point>,
+) -> Option<String> {
+    let log = |ms: f64| ms.max(MIN_MS).log10();
+    let logs = || {
+        row.runs
+            .iter()
+            .flat_map(|(_, run)| points(run))
+            .map(|(_, ms)| log(ms))
+    };
+    let (low, high) = (
+        logs().reduce(f64::min)?.floor(),
+        logs().reduce(f64::max)?.floor() + 1.0,
+    );
+    let right = ticks.last()?.0;
+    let x = |value: f64| ORIGIN.0 + (CORNER.0 - ORIGIN.0) * value / right;
+    let y = |ms: f64| ORIGIN.1 + (CORNER.1 - ORIGIN.1) * (log(ms) - low) / (high - low);
+    let mut svg = Svg::default();
+    for ms in (low as i32..=high as i32).map(|exponent| 10f64.powi(exponent)) {
+        svg.line([(ORIGIN.0, y(ms)), (CORNER.0, y(ms))], "#e4e4e4");
+        svg.text((ORIGIN.0 - 6.0, y(ms) + 4.0), "end", &ms.to_string());
+    }
+    for (value, label) in ticks {
+        svg.line([(x(*value), ORIGIN.1), (x(*value), CORNER.1)], "#e4e4e4");
+        svg.text((x(*value), ORIGIN.1 + 16.0), "middle", label);
+    }
+    for (system, run) in &row.runs {
+        svg.line(
+            points(run).into_iter().map(|(value, ms)| (x(value), y(ms))),
+            COLORS[*system as usize],
+        );
+    }
+    svg.text(
+        (x(right / 2.0), ORIGIN.1 + 36.0),
+        "middle",
+        &format!("{axes}, one line per run"),
+    );
+    let title = format!("{}, replication factor {}", row.workload.title(), row.replicas);
+    Some(svg.finish((CORNER.0 + 35.0, ORIGIN.1 + 55.0), &title))
+}
+
+/// About three significant digits.
+pub(super) fn number(value: f64) -> String {
+    match value {
+        10_000.0.. => format!("{:.1}k", value / 1e3),
+        0.0 | 100.0.. => format!("{value:.0}"),
+        10.0.. => format!("{value:.1}"),
+        _ => format!("{value:.2}"),
+    }
+}
+
+/// For element content; no text goes into attributes.
+pub(super) fn escape(text: &str) -> String {
+    text.replace('&', "&amp;")
+        .replace('<', "&lt;")
+        .replace('>', "&gt;")
+}

@@ -1,0 +1,187 @@
+//! Writes the results as JSON, Markdown, HTML and SVG.
+
+use std::path::Path;
+use std::{fs, io};
+
+use super::chart::{self, escape, number};
+use super::results::{Metric, Results, Row, System};
+use super::targets;
+
+const LOST: &str = "Kafka ahead";
+const MISSED: &str = "MISSED";
+const NOTES: [&str; 3] = [
+    "Cells show the median, and the range over the rounds.",
+    "At a fixed rate, latency counts from the intended send time.",
+    "The 16 backlog readers start cold and wrap around; Kafka serves later passes from the page cache.",
+];
+const RESOURCES: [Metric; 5] = [
+    Metric::Cpu,
+    Metric::Memory,
+    Metric::DeviceRead,
+    Metric::DeviceP99,
+    Metric::Errors,
+];
+
+/// The first line is the header.
+type Table = Vec<Vec<String>>;
+
+pub(super) fn write(results: &Results, dir: &Path) -> io::Result<()> {
+    fs::write(
+        dir.join("comparison.json"),
+        serde_json::to_string(results)? + "\n",
+    )?;
+    fs::write(dir.join("comparison.md"), markdown(results))?;
+    fs::write(dir.join("comparison.html"), html(results))?;
+    let summary = results.rows.chunk_by(|a, b| a.replicas == b.replicas).next();
+    fs::write(
+        dir.join("comparison.svg"),
+        chart::bars(summary.unwrap_or_default()),
+    )
+}
+
+pub(super) fn markdown(results: &Results) -> String {
+    let [measured, targets] = [measured(results), verdicts(results)].map(|mut table| {
+        table.insert(1, vec!["---".into(); table[0].len()]);
+        String::from_iter(table.iter().map(|cells| format!("| {} |\n", cells.join(" | "))))
+    });
+    let notes = String::from_iter(notes(results).map(|note| format!("- {note}\n")));
+    format!("{measured}\n{targets}\n{notes}")
+}
+
+pub(super) fn html(results: &Results) -> String {
+    let resources = metrics(results, |_| &RESOURCES, |_, _| false);
+    let sections = [
+        (
+            "Setup",
+            format!(
+                "<ul>{}</ul>",
+                String::from_iter(notes(results).map(|note| element("li", note)))
+            ),
+        ),
+        (
+            "Summary",
+            results
+                .rows
+                .chunk_by(|a, b| a.replicas == b.replicas)
+                .map(chart::bars)
+                .collect(),
+        ),
+        ("Results", html_table(&measured(results))),
+        ("Targets", html_table(&verdicts(results))),
+        (
+            "Latency against rate",
+            results.rows.iter().filter_map(chart::latency_by_rate).collect(),
+        ),
+        (
+            "Latency percentiles",
+            results.rows.iter().filter_map(chart::percentiles).collect(),
+        ),
+        ("Resources and errors", html_table(&resources)),
+    ];
+    let body = String::from_iter(
+        sections
+            .iter()
+            .filter(|(_, body)| !body.is_empty())
+            .map(|(title, body)| element("h2", title) + body),
+    );
+    let (title, style) = ("Ringfence and Apache Kafka", include_str!("page.css"));
+    format!(
+        "<!doctype html>\n<html lang='en'><meta charset='utf-8'><meta name='viewport' content='width=device-width'>\n\
+         <title>{title}</title><style>{style}</style><h1>{title}</h1>\n{body}</html>\n"
+    )
+}
+
+fn notes(results: &Results) -> impl Iterator<Item = &str> {
+    results
+        .setup
+        .iter()
+        .map(String::as_str)
+        .chain(NOTES)
+        .chain(results.failures.iter().map(String::as_str))
+}
+
+fn measured(results: &Results) -> Table {
+    metrics(results, |row| row.workload.metrics(), Row::is_lost)
+}
+
+fn metrics(results: &Results, select: fn(&Row) -> &[Metric], is_lost: fn(&Row, Metric) -> bool) -> Table {
+    let line = |labels: [String; 3], cells: [String; 3], remark: &str| {
+        labels.into_iter().chain(cells).chain([remark.into()]).collect()
+    };
+    let mut table = vec![line(
+        ["Workload", "Replicas", "Metric"].map(String::from),
+        System::ALL.map(System::title),
+        "",
+    )];
+    for row in &results.rows {
+        for &metric in select(row) {
+            let cells = System::ALL.map(|system| {
+                let spread = row.spread(system, metric)?;
+                Some(format!(
+                    "{} ({}–{})",
+                    number(spread.median),
+                    number(spread.min),
+                    number(spread.max)
+                ))
+            });
+            if cells.iter().any(Option::is_some) {
+                let labels = [
+                    row.workload.title(),
+                    row.replicas.to_string(),
+                    metric.title().into(),
+                ];
+                table.push(line(
+                    labels,
+                    cells.map(Option::unwrap_or_default),
+                    if is_lost(row, metric) { LOST } else { "" },
+                ));
+            }
+        }
+    }
+    table
+}
+
+fn verdicts(results: &Results) -> Table {
+    let line = |workload: String, replicas: String, (name, ratio, target): targets::Check| {
+        let verdict = if target.is_met_by(ratio?) { "met" } else { MISSED };
+        Some(vec![
+            workload,
+            replicas,
+            name.into(),
+            number(ratio?),
+            target.to_string(),
+            verdict.into(),
+        ])
+    };
+    let mut table = vec![
+        ["Workload", "Replicas", "Ratio", "Measured", "Target", ""]
+            .map(String::from)
+            .into(),
+    ];
+    for row in &results.rows {
+        table.extend(
+            targets::of(results, row)
+                .into_iter()
+                .filter_map(|check| line(row.workload.title(), row.replicas.to_string(), check)),
+        );
+    }
+    table.extend(line("All".into(), String::new(), targets::memory(results)));
+    table
+}
+
+fn html_table(table: &Table) -> String {
+    let lines = table.iter().enumerate().map(|(index, cells)| {
+        let tag = if index == 0 { "th" } else { "td" };
+        let behind = cells.iter().any(|cell| cell == LOST || cell == MISSED);
+        let class = if behind { " class='behind'" } else { "" };
+        format!(
+            "<tr{class}>{}</tr>\n",
+            String::from_iter(cells.iter().map(|cell| element(tag, cell)))
+        )
+    });
+    format!("<table>{}</table>", String::from_iter(lines))
+}
+
+fn element(tag: &str, text: &str) -> String {
+    format!("<{tag}>{}</{tag}>", escape(text))
+}

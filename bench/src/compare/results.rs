@@ -1,0 +1,223 @@
+//! The runs of a comparison as they are stored in JSON, and the metrics taken from them.
+
+use std::path::PathBuf;
+
+use clap::ValueEnum;
+use serde::{Deserialize, Serialize};
+
+use super::usage::Usage;
+use super::workload::Workload;
+use crate::kafka_load::measurement::{Measurement, Produced};
+use crate::kafka_load::sweep::knee;
+use crate::latency::median;
+use crate::subject::Outcome;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum System {
+    /// Ringfence, synced
+    Ringfence,
+    /// Kafka default, no sync
+    Kafka,
+    /// Kafka, flush.messages=1
+    KafkaSynced,
+}
+
+impl System {
+    pub(super) const ALL: [System; 3] = [System::Ringfence, System::Kafka, System::KafkaSynced];
+
+    pub(super) fn title(self) -> String {
+        super::help(&self)
+    }
+
+    pub(super) fn topic_configs(self) -> &'static [(&'static str, &'static str)] {
+        match self {
+            System::KafkaSynced => &[("flush.messages", "1")],
+            _ => &[],
+        }
+    }
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Results {
+    pub(super) setup: Vec<String>,
+    pub(super) rows: Vec<Row>,
+    pub(super) failures: Vec<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Row {
+    pub(super) workload: Workload,
+    pub(super) replicas: i16,
+    pub(super) runs: Vec<(System, Run)>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Run {
+    #[serde(flatten)]
+    pub(super) load: Measurement,
+    pub(super) sweep: Vec<Produced>,
+    pub(super) usage: Usage,
+    pub(super) memory_limit_bytes: Option<u64>,
+    pub(super) device_p99_ms: Option<f64>,
+    pub(super) catch_up_seconds: Option<f64>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Spread {
+    pub(super) min: f64,
+    pub(super) median: f64,
+    pub(super) max: f64,
+}
+
+impl Results {
+    pub(super) fn read(paths: &[PathBuf]) -> Outcome<Results> {
+        let mut merged = Results::default();
+        for path in paths {
+            let parsed = std::fs::read(path).and_then(|json| Ok(serde_json::from_slice::<Results>(&json)?));
+            let next =
+                parsed.map_err(|error| format!("{}: {error}; expected a comparison.json", path.display()))?;
+            merged
+                .rows
+                .retain(|row| next.row(row.workload, row.replicas).is_none());
+            merged.setup.retain(|line| !next.setup.contains(line));
+            merged.rows.extend(next.rows);
+            merged.setup.extend(next.setup);
+            merged.failures.extend(next.failures);
+        }
+        merged.rows.sort_by_key(|row| (row.replicas, row.workload));
+        Ok(merged)
+    }
+
+    pub(super) fn row(&self, workload: Workload, replicas: i16) -> Option<&Row> {
+        self.rows
+            .iter()
+            .find(|row| (row.workload, row.replicas) == (workload, replicas))
+    }
+
+    pub(super) fn add(&mut self, workload: Workload, replicas: i16, system: System, run: Run) {
+        match self
+            .rows
+            .iter_mut()
+            .find(|row| (row.workload, row.replicas) == (workload, replicas))
+        {
+            Some(row) => row.runs.push((system, run)),
+            None => self.rows.push(Row {
+                workload,
+                replicas,
+                runs: vec![(system, run)],
+            }),
+        }
+    }
+}
+
+impl Row {
+    pub(super) fn of(&self, system: System) -> impl Iterator<Item = &Run> {
+        self.runs
+            .iter()
+            .filter(move |(other, _)| *other == system)
+            .map(|(_, run)| run)
+    }
+
+    pub(super) fn spread(&self, system: System, metric: Metric) -> Option<Spread> {
+        let mut values = Vec::from_iter(self.of(system).filter_map(|run| metric.of(run)));
+        values.sort_by(f64::total_cmp);
+        Some(Spread {
+            min: *values.first()?,
+            median: median(&values),
+            max: *values.last()?,
+        })
+    }
+
+    pub(super) fn median(&self, system: System, metric: Metric) -> Option<f64> {
+        Some(self.spread(system, metric)?.median)
+    }
+
+    /// Whether either Kafka has a better median. Reaching an offered rate is a tie.
+    pub(super) fn is_lost(&self, metric: Metric) -> bool {
+        let ours = |metric| self.median(System::Ringfence, metric);
+        if matches!(metric, Metric::Records | Metric::Written) && ours(Metric::Share) >= Some(0.99) {
+            return false;
+        }
+        let mut pairs = System::ALL
+            .into_iter()
+            .filter_map(|system| ours(metric).zip(self.median(system, metric)));
+        pairs.any(|(ours, theirs)| {
+            if metric.is_time() {
+                ours > theirs
+            } else {
+                ours < theirs
+            }
+        })
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Metric {
+    Records,
+    Batches,
+    Written,
+    Share,
+    Read,
+    P50,
+    P99,
+    DeviceP99,
+    Knee,
+    CatchUp,
+    Errors,
+    Cpu,
+    Memory,
+    DeviceRead,
+}
+
+impl Metric {
+    fn of(self, run: &Run) -> Option<f64> {
+        let produced = run.load.produce.as_ref();
+        Some(match self {
+            Metric::Records => produced?.records_per_s,
+            Metric::Batches => produced?.batches_per_s,
+            Metric::Written => produced?.mb_per_s,
+            Metric::Share => produced?.share()?,
+            Metric::Read => run.load.backlog.as_ref()?.mb_per_s,
+            Metric::P50 => produced?.latency.p50_ms,
+            Metric::P99 => produced?.latency.p99_ms,
+            Metric::DeviceP99 => run.device_p99_ms?,
+            Metric::Knee => knee(run.sweep.iter()).map_or(0.0, |step| step.mb_per_s),
+            Metric::CatchUp => run.catch_up_seconds?,
+            Metric::Errors => produced?.errors as f64,
+            Metric::Cpu => run.usage.cpu_cores,
+            Metric::Memory => (run.usage.peak_rss_bytes >> 20) as f64,
+            Metric::DeviceRead => run
+                .load
+                .backlog
+                .as_ref()
+                .and(Some(run.usage.device_read_mb_per_s))?,
+        })
+    }
+
+    pub(super) fn title(self) -> &'static str {
+        match self {
+            Metric::Records => "records/s",
+            Metric::Batches => "batches/s",
+            Metric::Written => "MB/s",
+            Metric::Share => "share of the offered rate",
+            Metric::Read => "MB/s read",
+            Metric::P50 => "p50 ms",
+            Metric::P99 => "p99 ms",
+            Metric::DeviceP99 => "device p99 ms",
+            Metric::Knee => "MB/s at the knee",
+            Metric::CatchUp => "catch-up s",
+            Metric::Errors => "errors",
+            Metric::Cpu => "CPU cores",
+            Metric::Memory => "peak RSS MiB",
+            Metric::DeviceRead => "MB/s from the device",
+        }
+    }
+
+    pub(super) fn is_time(self) -> bool {
+        matches!(
+            self,
+            Metric::P50 | Metric::P99 | Metric::DeviceP99 | Metric::CatchUp
+        )
+    }
+}

@@ -1,0 +1,267 @@
+//! Alternates the systems over a workload.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+use std::{io, thread};
+
+use super::cluster::Cluster;
+use super::disturbance::{BACKLOG, Disturbance, cold_backlog, fill};
+use super::results::{Metric, Results, Run, System};
+use super::workload::Workload;
+use super::{CompareArgs, files, kafka, render, usage};
+use crate::device::Device;
+use crate::kafka_load::admin::Topic;
+use crate::kafka_load::plan::{Backlog, Plan};
+use crate::subject::Outcome;
+
+/// Shares of a system's own saturation.
+const SWEEP: [f64; 5] = [0.2, 0.4, 0.6, 0.8, 1.0];
+/// `kafka-producer-perf-test` takes a count, not a time.
+const PERF_TEST_RECORDS_PER_SECOND: f64 = 40_000.0;
+/// Topics are slow to create, so rounds share them while this much disk is free.
+const RESERVE_BYTES: u64 = 25 << 30;
+
+pub(super) struct Runner<'a> {
+    args: &'a CompareArgs,
+    replicas: i16,
+    /// By whether it is Kafka, whose two configurations share their brokers.
+    clusters: BTreeMap<bool, Cluster>,
+}
+
+impl<'a> Runner<'a> {
+    pub(super) fn start(args: &'a CompareArgs, replicas: i16) -> Outcome<Runner<'a>> {
+        let mut clusters = BTreeMap::new();
+        for (is_kafka, seconds) in [(false, args.jvm_warm_up / 5.0), (true, args.jvm_warm_up)] {
+            if args
+                .systems
+                .iter()
+                .any(|system| (*system != System::Ringfence) == is_kafka)
+            {
+                let mut cluster = Cluster::start(args, is_kafka, replicas)?;
+                warm_up(&mut cluster, is_kafka, Duration::try_from_secs_f64(seconds)?)?;
+                clusters.insert(is_kafka, cluster);
+            }
+        }
+        Ok(Runner {
+            args,
+            replicas,
+            clusters,
+        })
+    }
+
+    pub(super) fn alternate(&mut self, workload: Workload, results: &mut Results) -> Outcome<()> {
+        let (args, replicas) = (self.args, self.replicas);
+        let mut order = args.systems.clone();
+        self.delete_topics(workload)?;
+        for round in 1..=args.rounds {
+            for &system in &order {
+                eprint!("  round {round} {:<24}", system.title());
+                let cluster = self
+                    .clusters
+                    .get_mut(&(system != System::Ringfence))
+                    .expect("every system is started");
+                match (Trial {
+                    args,
+                    workload,
+                    system,
+                    earlier: results,
+                })
+                .run(cluster)
+                {
+                    Ok(run) => {
+                        eprintln!(
+                            "{}; CPU {:.2}, RSS {} MiB",
+                            run.load,
+                            run.usage.cpu_cores,
+                            run.usage.peak_rss_bytes >> 20
+                        );
+                        results.add(workload, replicas, system, run);
+                    }
+                    Err(error) => {
+                        eprintln!("failed: {error}");
+                        results.failures.push(format!(
+                            "Failed: {}, replicas {replicas}, {}: {error}",
+                            workload.title(),
+                            system.title()
+                        ));
+                    }
+                }
+                render::write(results, &args.out)?;
+                cluster.settle()?;
+                if files::free_bytes(&args.data_dir)? < RESERVE_BYTES {
+                    self.delete_topics(workload)?;
+                }
+            }
+            order.rotate_left(1);
+        }
+        Ok(())
+    }
+
+    fn delete_topics(&mut self, next: Workload) -> io::Result<()> {
+        let keep = |purpose: &str| purpose == BACKLOG && next.readers().is_some();
+        self.clusters
+            .values_mut()
+            .try_for_each(|cluster| cluster.retain(keep))
+    }
+}
+
+/// Exercises the produce, fetch and flush paths. Small requests reach the JIT's thresholds soonest.
+fn warm_up(cluster: &mut Cluster, is_kafka: bool, length: Duration) -> io::Result<()> {
+    let [plain, synced] = if is_kafka {
+        [System::Kafka, System::KafkaSynced]
+    } else {
+        [System::Ringfence; 2]
+    };
+    for (system, workload, consumers, tenths) in [
+        (synced, Workload::Small, 1, 1),
+        (plain, Workload::Batches, 4, 2),
+        (plain, Workload::Small, 4, 7),
+    ] {
+        let topic = topic(cluster, system, 16)?;
+        Plan {
+            topic: Some(&topic),
+            producers: workload.producers(),
+            consumers,
+            length: length * tenths / 10,
+            ..Plan::default()
+        }
+        .run()?;
+    }
+    Ok(())
+}
+
+/// A first write to each partition creates its files and waits for its followers.
+fn topic(cluster: &mut Cluster, system: System, partitions: u32) -> io::Result<Topic> {
+    cluster.topic(&system.title(), |cluster, name| {
+        let topic = cluster
+            .admin
+            .create(name, partitions, cluster.size, system.topic_configs())?;
+        fill(topic, Workload::Batches, u64::from(partitions) * (32 << 10))
+    })
+}
+
+/// One run of one system.
+struct Trial<'a> {
+    args: &'a CompareArgs,
+    workload: Workload,
+    system: System,
+    earlier: &'a Results,
+}
+
+impl Trial<'_> {
+    fn run(&self, cluster: &mut Cluster) -> Outcome<Run> {
+        let Trial {
+            args,
+            workload,
+            system,
+            ..
+        } = *self;
+        let topic = workload
+            .partitions()
+            .map(|partitions| topic(cluster, system, partitions))
+            .transpose()?;
+        let backlog = workload
+            .readers()
+            .map(|_| cold_backlog(cluster, args.memory_bytes))
+            .transpose()?;
+        let disturbance = Disturbance::prepare(cluster, workload, args.memory_bytes)?;
+        let plan = self.plan(topic.as_ref(), backlog.as_ref(), cluster.size)?;
+        let admin = cluster.admin;
+        let (measured, catch_up) = thread::scope(|scope| {
+            let background = scope.spawn(|| {
+                thread::sleep(plan.warm_up);
+                disturbance.run(admin)
+            });
+            (
+                usage::during(&cluster.pids(), || self.measure(cluster, plan)),
+                background.join(),
+            )
+        });
+        let catch_up_seconds = catch_up.expect("a disturbance does not panic")?;
+        disturbance.clean_up(cluster)?;
+        let (run, usage) = measured?;
+        let wants_device = (workload, system) == (Workload::Moderate, System::Ringfence);
+        let device_p99_ms = wants_device.then(|| device_p99_ms(cluster, &plan)).transpose()?;
+        Ok(Run {
+            usage,
+            catch_up_seconds,
+            device_p99_ms,
+            memory_limit_bytes: cluster.memory_limit,
+            ..run?
+        })
+    }
+
+    fn plan<'t>(
+        &self,
+        topic: Option<&'t Topic>,
+        backlog: Option<&'t Topic>,
+        replicas: i16,
+    ) -> Outcome<Plan<'t>> {
+        let mut producers = self.workload.producers();
+        if self.workload == Workload::Moderate {
+            producers.rate = Some(0.4 * self.saturation(&System::ALL, replicas)?);
+        }
+        let length = Duration::try_from_secs_f64(self.args.seconds)?;
+        let once = self.workload == Workload::Cold;
+        let backlog = backlog
+            .zip(self.workload.readers())
+            .map(|(topic, readers)| Backlog { topic, readers, once });
+        Ok(Plan {
+            topic,
+            producers,
+            consumers: 0,
+            backlog,
+            warm_up: length / 10,
+            length,
+        })
+    }
+
+    fn measure(&self, cluster: &Cluster, mut plan: Plan<'_>) -> Outcome<Run> {
+        let mut run = Run::default();
+        match (self.workload, plan.topic) {
+            (Workload::PerfTest, Some(topic)) => {
+                let records = (self.args.seconds * PERF_TEST_RECORDS_PER_SECOND).ceil() as u64;
+                run.load.produce = Some(kafka::perf_test(
+                    &self.args.kafka_lib,
+                    cluster.admin.0,
+                    &topic.name,
+                    records,
+                )?);
+            }
+            (Workload::Sweep, _) => {
+                (plan.warm_up, plan.length) = (plan.warm_up / 3, plan.length / 3);
+                for share in SWEEP {
+                    plan.producers.rate = Some(share * self.saturation(&[self.system], cluster.size)?);
+                    run.load = plan.run()?;
+                    run.sweep.extend(run.load.produce.clone());
+                }
+            }
+            _ => run.load = plan.run()?,
+        }
+        Ok(run)
+    }
+
+    /// Batches per second of the first of `systems` that was measured.
+    fn saturation(&self, systems: &[System], replicas: i16) -> Outcome<f64> {
+        let row = self.earlier.row(Workload::Batches, replicas);
+        let rate = systems
+            .iter()
+            .find_map(|system| row?.median(*system, Metric::Batches));
+        Ok(rate
+            .filter(|rate| *rate > 0.0)
+            .ok_or("no saturation rate, because the workload 'batches' failed")?)
+    }
+}
+
+/// Synced writes at the plan's rate, each as large as all replicas of a batch.
+fn device_p99_ms(cluster: &Cluster, plan: &Plan<'_>) -> Outcome<f64> {
+    cluster.settle()?;
+    let rate = plan.producers.rate.ok_or("the device baseline needs a rate")?;
+    let count = (rate * plan.length.as_secs_f64()).ceil() as u64;
+    let size = plan.producers.batch_bytes * cluster.size as usize;
+    Ok(Device::open(cluster.dir(), 128 << 20)?
+        .paced(size, rate, count)?
+        .latency
+        .p99_us
+        / 1e3)
+}

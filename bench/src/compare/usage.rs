@@ -1,0 +1,72 @@
+//! CPU, memory and device traffic of broker processes, from `/proc`.
+
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+use ringfence_harness::process::cpu_time;
+use serde::{Deserialize, Serialize};
+
+/// Rates are sums over the brokers; memory is that of the largest.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Usage {
+    pub(super) cpu_cores: f64,
+    pub(super) peak_rss_bytes: u64,
+    pub(super) device_read_mb_per_s: f64,
+    pub(super) device_write_mb_per_s: f64,
+}
+
+/// What the processes use while `work` runs.
+pub(super) fn during<T>(pids: &[u32], work: impl FnOnce() -> T) -> io::Result<(T, Usage)> {
+    for pid in pids {
+        // Resets the peak RSS.
+        fs::write(format!("/proc/{pid}/clear_refs"), "5")?;
+    }
+    let (start, before) = (Instant::now(), counters(pids)?);
+    let result = work();
+    let (seconds, after) = (start.elapsed().as_secs_f64(), counters(pids)?);
+    let [cpu_cores, device_read_mb_per_s, device_write_mb_per_s] =
+        [0, 1, 2].map(|i| (after[i] - before[i]) / seconds);
+    let peak_rss_bytes = pids.iter().try_fold(0, |peak, pid| {
+        field(*pid, "status", "VmHWM:").map(|kib| (kib << 10).max(peak))
+    })?;
+    Ok((
+        result,
+        Usage {
+            cpu_cores,
+            peak_rss_bytes,
+            device_read_mb_per_s,
+            device_write_mb_per_s,
+        },
+    ))
+}
+
+/// Waits up to ten seconds for write-back, compilation and garbage collection to end.
+pub(super) fn wait_until_idle(pids: &[u32]) -> io::Result<()> {
+    for _ in 0..100 {
+        let ((), usage) = during(pids, || std::thread::sleep(Duration::from_millis(100)))?;
+        if usage.cpu_cores < 0.25 && usage.device_write_mb_per_s < 2.0 {
+            return Ok(());
+        }
+    }
+    eprintln!("  warning: the brokers are still busy, which may slow the next run");
+    Ok(())
+}
+
+/// CPU seconds, MB read and MB written.
+fn counters(pids: &[u32]) -> io::Result<[f64; 3]> {
+    let mut sums = [0.0; 3];
+    for &pid in pids {
+        sums[0] += cpu_time(pid)?.as_secs_f64();
+        sums[1] += field(pid, "io", "read_bytes:")? as f64 / 1e6;
+        sums[2] += field(pid, "io", "write_bytes:")? as f64 / 1e6;
+    }
+    Ok(sums)
+}
+
+fn field(pid: u32, file: &str, key: &str) -> io::Result<u64> {
+    let text = fs::read_to_string(format!("/proc/{pid}/{file}"))?;
+    let value = text
+        .lines()
+        .find_map(|line| line.strip_prefix(key)?.split_whitespace().next()?.parse().ok());
+    value.ok_or_else(|| io::Error::other(format!("broker process {pid} has exited")))
+}

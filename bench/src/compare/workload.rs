@@ -1,0 +1,134 @@
+//! What the comparison measures.
+
+use clap::ValueEnum;
+use serde::{Deserialize, Serialize};
+
+use super::results::Metric;
+use crate::kafka_load::plan::Producers;
+
+/// In the order of measurement. The doc comments are the titles in the report.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Workload {
+    /// 100 B single records, 200 connections
+    Small,
+    /// 1 MB batches
+    Large,
+    /// 16 KB batches, 16 partitions
+    Batches,
+    /// 16 KB batches at 100 MB/s
+    Steady,
+    /// 16 KB batches at 40 % of saturation
+    Moderate,
+    /// 16 KB batches at rising rates
+    Sweep,
+    /// 1 KB at 1,000/s
+    Light,
+    /// 1 KB at 1,000/s beside 16 backlog readers
+    BesideReaders,
+    /// 16 backlog readers
+    Readers,
+    /// One cold reader
+    Cold,
+    /// 1 KB at 1,000/s beside replica catch-up
+    BesideCatchUp,
+    /// 1 KB at 1,000/s beside topic deletion
+    BesideDeletion,
+    /// kafka-producer-perf-test, 1 KB records
+    PerfTest,
+    /// 16 KB batches, 1,000 partitions
+    Partitions,
+}
+
+impl Workload {
+    pub(super) fn select(only: &[Workload], replicas: i16) -> Vec<Workload> {
+        let mut selected = if only.is_empty() {
+            Self::value_variants()
+        } else {
+            only
+        }
+        .to_vec();
+        selected.retain(|workload| match workload {
+            Self::BesideCatchUp => replicas > 1,
+            Self::Sweep | Self::BesideDeletion => replicas == 1 || !only.is_empty(),
+            _ => true,
+        });
+        selected.extend(selected.clone().into_iter().flat_map(Self::baselines));
+        selected.sort();
+        selected.dedup();
+        selected
+    }
+
+    fn baselines(self) -> &'static [Workload] {
+        match self {
+            Self::Moderate | Self::Sweep => &[Self::Batches],
+            Self::BesideReaders => &[Self::Light, Self::Readers],
+            Self::BesideCatchUp | Self::BesideDeletion => &[Self::Light],
+            _ => &[],
+        }
+    }
+
+    pub(super) fn title(self) -> String {
+        super::help(&self)
+    }
+
+    fn is_light(self) -> bool {
+        self == Self::Light || self.baselines().contains(&Self::Light)
+    }
+
+    /// Of the topic that is produced to.
+    pub(super) fn partitions(self) -> Option<u32> {
+        match self {
+            Self::Readers | Self::Cold => None,
+            Self::Partitions => Some(1000),
+            _ if self.is_light() => Some(1),
+            _ => Some(16),
+        }
+    }
+
+    pub(super) fn readers(self) -> Option<usize> {
+        match self {
+            Self::BesideReaders | Self::Readers => Some(16),
+            Self::Cold => Some(1),
+            _ => None,
+        }
+    }
+
+    pub(super) fn producers(self) -> Producers {
+        let (connections, in_flight, record_bytes, batch_bytes, rate) = match self {
+            Self::Small => (200, 1, 100, 100, None),
+            Self::Large => (4, 4, 1000, 1_000_000, None),
+            Self::Steady => (8, 5, 1000, 16 << 10, Some(6170.0)),
+            _ if self.is_light() => (1, 5, 1000, 1000, Some(1000.0)),
+            _ => (8, 5, 1000, 16 << 10, None),
+        };
+        Producers {
+            connections,
+            in_flight,
+            record_bytes,
+            batch_bytes,
+            rate,
+            ..Producers::default()
+        }
+    }
+
+    /// The first is the one in the summary chart.
+    pub(super) fn metrics(self) -> &'static [Metric] {
+        match self {
+            Self::Small => &[Metric::Records, Metric::P99],
+            Self::Large | Self::Batches | Self::Partitions | Self::PerfTest => {
+                &[Metric::Written, Metric::P99]
+            }
+            Self::Steady | Self::Moderate => &[Metric::P99, Metric::P50, Metric::Written],
+            Self::Sweep => &[Metric::Knee],
+            Self::Readers | Self::Cold => &[Metric::Read],
+            _ => &[
+                Metric::P99,
+                Metric::P50,
+                Metric::Records,
+                Metric::Read,
+                Metric::CatchUp,
+            ],
+        }
+    }
+}
