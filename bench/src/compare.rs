@@ -46,7 +46,7 @@ pub struct CompareArgs {
     /// Length of a measurement.
     #[arg(long, default_value_t = 5.0, value_parser = flags::positive_seconds)]
     seconds: f64,
-    /// Time under load before Kafka's first measurement; Ringfence gets a fifth.
+    /// Time under load per Kafka broker before the first measurement; Ringfence gets a fifth.
     #[arg(long, default_value_t = 20.0, value_parser = flags::positive_seconds)]
     jvm_warm_up: f64,
     /// The broker to measure; default: the one beside this program.
@@ -58,6 +58,9 @@ pub struct CompareArgs {
     /// Ringfence's --memory-bytes. Backlogs grow with it.
     #[arg(long, default_value = "1GiB", value_parser = flags::size::<u64, 1>)]
     memory_bytes: u64,
+    /// Partitions of the topic that beside-deletion deletes; fewer shorten its preparation.
+    #[arg(long, default_value_t = 1000)]
+    deleted_partitions: u32,
     /// Directory with Kafka's jars.
     #[arg(long, default_value = "target/compare/lib")]
     kafka_lib: PathBuf,
@@ -134,9 +137,10 @@ fn setup(args: &CompareArgs) -> Outcome<Vec<String>> {
         args.ringfence_cores.as_deref().unwrap_or("1"),
         args.memory_bytes >> 20
     ));
+    lines.push(format!("Topic deletion: {} partitions", args.deleted_partitions));
     if args.systems.iter().any(|system| *system != System::Ringfence) {
         lines.push(format!(
-            "Kafka {}, warmed up for {} s",
+            "Kafka {}, warmed up for {} s per broker",
             kafka::version(&args.kafka_lib)?,
             args.jvm_warm_up
         ));

@@ -73,6 +73,13 @@ pub(super) fn bars(rows: &[Row]) -> String {
             row,
         );
     }
+    if rows.iter().any(|row| row.title() != row.workload.title()) {
+        svg.text(
+            (15.0 + 2.0 * CELL.0, 44.0),
+            "start",
+            "† Kafka's JIT compiler was still busy",
+        );
+    }
     let replicas = rows.first().map_or(1, |row| row.replicas);
     let size = (15.0 + 3.0 * CELL.0, 65.0 + rows.len().div_ceil(3) as f64 * CELL.1);
     svg.finish(
@@ -84,7 +91,7 @@ pub(super) fn bars(rows: &[Row]) -> String {
 fn cell(svg: &mut Svg, (x, y): Point, row: &Row) {
     let metric = row.workload.metrics()[0];
     let better = if metric.is_time() { "lower" } else { "higher" };
-    svg.heading((x, y), &row.workload.title());
+    svg.heading((x, y), &row.title());
     svg.text(
         (x, y + 15.0),
         "start",
@@ -192,7 +199,7 @@ fn lines(
         "middle",
         &format!("{axes}, one line per run"),
     );
-    let title = format!("{}, replication factor {}", row.workload.title(), row.replicas);
+    let title = format!("{}, replication factor {}", row.title(), row.replicas);
     Some(svg.finish((CORNER.0 + 35.0, ORIGIN.1 + 55.0), &title))
 }
 

@@ -11,8 +11,8 @@ use kafka_protocol::messages::{AlterPartitionReassignmentsRequest, BrokerId};
 use ringfence_harness::kafka::topic_name;
 
 use super::cluster::{Cluster, wait_for, wait_until_removed};
-use super::files;
 use super::workload::Workload;
+use super::{CompareArgs, files};
 use crate::kafka_load::admin::{Admin, TIMEOUT_MS, Topic, check, temporary_name};
 use crate::kafka_load::plan::{Plan, Producers};
 
@@ -66,10 +66,18 @@ pub(super) enum Disturbance {
 }
 
 impl Disturbance {
-    pub(super) fn prepare(cluster: &mut Cluster, workload: Workload, memory: u64) -> io::Result<Disturbance> {
+    pub(super) fn prepare(
+        cluster: &mut Cluster,
+        workload: Workload,
+        args: &CompareArgs,
+    ) -> io::Result<Disturbance> {
+        let memory = args.memory_bytes;
         match workload {
             Workload::BesideDeletion => {
-                let topic = cluster.admin.create(&temporary_name(), 1000, cluster.size, &[])?;
+                let topic =
+                    cluster
+                        .admin
+                        .create(&temporary_name(), args.deleted_partitions, cluster.size, &[])?;
                 let topic = fill(topic, Workload::Partitions, memory / 4)?;
                 cluster.settle()?;
                 Ok(Disturbance::Deletion(topic))

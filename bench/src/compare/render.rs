@@ -9,13 +9,15 @@ use super::targets;
 
 const LOST: &str = "Kafka ahead";
 const MISSED: &str = "MISSED";
-const NOTES: [&str; 3] = [
+const NOTES: [&str; 4] = [
     "Cells show the median, and the range over the rounds.",
     "At a fixed rate, latency counts from the intended send time.",
     "The 16 backlog readers start cold and wrap around; Kafka serves later passes from the page cache.",
+    "† marks runs in which JIT compilation took over 0.2 cores; they understate Kafka. Raise --jvm-warm-up.",
 ];
-const RESOURCES: [Metric; 5] = [
+const RESOURCES: [Metric; 6] = [
     Metric::Cpu,
+    Metric::Jit,
     Metric::Memory,
     Metric::DeviceRead,
     Metric::DeviceP99,
@@ -125,11 +127,7 @@ fn metrics(results: &Results, select: fn(&Row) -> &[Metric], is_lost: fn(&Row, M
                 ))
             });
             if cells.iter().any(Option::is_some) {
-                let labels = [
-                    row.workload.title(),
-                    row.replicas.to_string(),
-                    metric.title().into(),
-                ];
+                let labels = [row.title(), row.replicas.to_string(), metric.title().into()];
                 table.push(line(
                     labels,
                     cells.map(Option::unwrap_or_default),
@@ -162,7 +160,7 @@ fn verdicts(results: &Results) -> Table {
         table.extend(
             targets::of(results, row)
                 .into_iter()
-                .filter_map(|check| line(row.workload.title(), row.replicas.to_string(), check)),
+                .filter_map(|check| line(row.title(), row.replicas.to_string(), check)),
         );
     }
     table.extend(line("All".into(), String::new(), targets::memory(results)));

@@ -133,6 +133,14 @@ impl Row {
         Some(self.spread(system, metric)?.median)
     }
 
+    /// With a dagger when compilation took enough CPU from Kafka to understate it.
+    pub(super) fn title(&self) -> String {
+        let compiling = System::ALL
+            .into_iter()
+            .any(|system| self.median(system, Metric::Jit) > Some(0.2));
+        self.workload.title() + if compiling { " †" } else { "" }
+    }
+
     /// Whether either Kafka has a better median. Reaching an offered rate is a tie.
     pub(super) fn is_lost(&self, metric: Metric) -> bool {
         let ours = |metric| self.median(System::Ringfence, metric);
@@ -166,6 +174,7 @@ pub(super) enum Metric {
     CatchUp,
     Errors,
     Cpu,
+    Jit,
     Memory,
     DeviceRead,
 }
@@ -185,6 +194,7 @@ impl Metric {
             Metric::Knee => knee(run.sweep.iter()).map_or(0.0, |step| step.mb_per_s),
             Metric::CatchUp => run.catch_up_seconds?,
             Metric::Errors => produced?.errors as f64,
+            Metric::Jit => run.usage.jit_cores,
             Metric::Cpu => run.usage.cpu_cores,
             Metric::Memory => (run.usage.peak_rss_bytes >> 20) as f64,
             Metric::DeviceRead => run
@@ -208,6 +218,7 @@ impl Metric {
             Metric::Knee => "MB/s at the knee",
             Metric::CatchUp => "catch-up s",
             Metric::Errors => "errors",
+            Metric::Jit => "JIT cores",
             Metric::Cpu => "CPU cores",
             Metric::Memory => "peak RSS MiB",
             Metric::DeviceRead => "MB/s from the device",

@@ -11,15 +11,15 @@ use super::workload::Workload;
 use super::{CompareArgs, files, kafka, render, usage};
 use crate::device::Device;
 use crate::kafka_load::admin::Topic;
-use crate::kafka_load::plan::{Backlog, Plan};
+use crate::kafka_load::plan::{Backlog, Plan, Producers};
 use crate::subject::Outcome;
 
 /// Shares of a system's own saturation.
 const SWEEP: [f64; 5] = [0.2, 0.4, 0.6, 0.8, 1.0];
 /// `kafka-producer-perf-test` takes a count, not a time.
 const PERF_TEST_RECORDS_PER_SECOND: f64 = 40_000.0;
-/// Topics are slow to create, so rounds share them while this much disk is free.
-const RESERVE_BYTES: u64 = 25 << 30;
+/// Topics are slow to create, so rounds share them while this much disk is free per second of a run.
+const RESERVE_BYTES: u64 = 6 << 30;
 
 pub(super) struct Runner<'a> {
     args: &'a CompareArgs,
@@ -31,7 +31,10 @@ pub(super) struct Runner<'a> {
 impl<'a> Runner<'a> {
     pub(super) fn start(args: &'a CompareArgs, replicas: i16) -> Outcome<Runner<'a>> {
         let mut clusters = BTreeMap::new();
-        for (is_kafka, seconds) in [(false, args.jvm_warm_up / 5.0), (true, args.jvm_warm_up)] {
+        for (is_kafka, seconds) in [
+            (false, args.jvm_warm_up / 5.0),
+            (true, args.jvm_warm_up * f64::from(replicas)),
+        ] {
             if args
                 .systems
                 .iter()
@@ -70,9 +73,10 @@ impl<'a> Runner<'a> {
                 {
                     Ok(run) => {
                         eprintln!(
-                            "{}; CPU {:.2}, RSS {} MiB",
+                            "{}; CPU {:.2} (JIT {:.2}), RSS {} MiB",
                             run.load,
                             run.usage.cpu_cores,
+                            run.usage.jit_cores,
                             run.usage.peak_rss_bytes >> 20
                         );
                         results.add(workload, replicas, system, run);
@@ -88,7 +92,7 @@ impl<'a> Runner<'a> {
                 }
                 render::write(results, &args.out)?;
                 cluster.settle()?;
-                if files::free_bytes(&args.data_dir)? < RESERVE_BYTES {
+                if files::free_bytes(&args.data_dir)? / RESERVE_BYTES < args.seconds.ceil() as u64 {
                     self.delete_topics(workload)?;
                 }
             }
@@ -105,22 +109,28 @@ impl<'a> Runner<'a> {
     }
 }
 
-/// Exercises the produce, fetch and flush paths. Small requests reach the JIT's thresholds soonest.
+/// Exercises the produce, fetch and flush paths. Small requests reach the JIT's thresholds soonest, and few
+/// connections leave the compiler a core.
 fn warm_up(cluster: &mut Cluster, is_kafka: bool, length: Duration) -> io::Result<()> {
     let [plain, synced] = if is_kafka {
         [System::Kafka, System::KafkaSynced]
     } else {
         [System::Ringfence; 2]
     };
-    for (system, workload, consumers, tenths) in [
-        (synced, Workload::Small, 1, 1),
-        (plain, Workload::Batches, 4, 2),
-        (plain, Workload::Small, 4, 7),
+    for (system, workload, connections, consumers, tenths) in [
+        (synced, Workload::Small, 200, 1, 1),
+        (plain, Workload::Batches, 2, 1, 2),
+        (plain, Workload::Small, 2, 1, 2),
+        (plain, Workload::Small, 2, 0, 4),
+        (plain, Workload::Small, 200, 0, 1),
     ] {
         let topic = topic(cluster, system, 16)?;
         Plan {
             topic: Some(&topic),
-            producers: workload.producers(),
+            producers: Producers {
+                connections,
+                ..workload.producers()
+            },
             consumers,
             length: length * tenths / 10,
             ..Plan::default()
@@ -164,7 +174,7 @@ impl Trial<'_> {
             .readers()
             .map(|_| cold_backlog(cluster, args.memory_bytes))
             .transpose()?;
-        let disturbance = Disturbance::prepare(cluster, workload, args.memory_bytes)?;
+        let disturbance = Disturbance::prepare(cluster, workload, args)?;
         let plan = self.plan(topic.as_ref(), backlog.as_ref(), cluster.size)?;
         let admin = cluster.admin;
         let (measured, catch_up) = thread::scope(|scope| {

@@ -1,5 +1,6 @@
 //! CPU, memory and device traffic of broker processes, from `/proc`.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
@@ -10,6 +11,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Usage {
     pub(super) cpu_cores: f64,
+    /// The part of `cpu_cores` that went to JIT compilation.
+    pub(super) jit_cores: f64,
     pub(super) peak_rss_bytes: u64,
     pub(super) device_read_mb_per_s: f64,
     pub(super) device_write_mb_per_s: f64,
@@ -24,8 +27,8 @@ pub(super) fn during<T>(pids: &[u32], work: impl FnOnce() -> T) -> io::Result<(T
     let (start, before) = (Instant::now(), counters(pids)?);
     let result = work();
     let (seconds, after) = (start.elapsed().as_secs_f64(), counters(pids)?);
-    let [cpu_cores, device_read_mb_per_s, device_write_mb_per_s] =
-        [0, 1, 2].map(|i| (after[i] - before[i]) / seconds);
+    let [cpu_cores, device_read_mb_per_s, device_write_mb_per_s, jit_cores] =
+        [0, 1, 2, 3].map(|i| (after[i] - before[i]).max(0.0) / seconds);
     let peak_rss_bytes = pids.iter().try_fold(0, |peak, pid| {
         field(*pid, "status", "VmHWM:").map(|kib| (kib << 10).max(peak))
     })?;
@@ -33,6 +36,7 @@ pub(super) fn during<T>(pids: &[u32], work: impl FnOnce() -> T) -> io::Result<(T
         result,
         Usage {
             cpu_cores,
+            jit_cores,
             peak_rss_bytes,
             device_read_mb_per_s,
             device_write_mb_per_s,
@@ -52,15 +56,27 @@ pub(super) fn wait_until_idle(pids: &[u32]) -> io::Result<()> {
     Ok(())
 }
 
-/// CPU seconds, MB read and MB written.
-fn counters(pids: &[u32]) -> io::Result<[f64; 3]> {
-    let mut sums = [0.0; 3];
+/// CPU seconds, MB read, MB written and JIT seconds.
+fn counters(pids: &[u32]) -> io::Result<[f64; 4]> {
+    let mut sums = [0.0; 4];
     for &pid in pids {
         sums[0] += cpu_time(pid)?.as_secs_f64();
         sums[1] += field(pid, "io", "read_bytes:")? as f64 / 1e6;
         sums[2] += field(pid, "io", "write_bytes:")? as f64 / 1e6;
+        sums[3] += fs::read_dir(format!("/proc/{pid}/task"))?
+            .filter_map(|thread| jit_seconds(&thread.ok()?.path()))
+            .sum::<f64>();
     }
     Ok(sums)
+}
+
+/// The CPU time of a thread, if it is one of HotSpot's compilers.
+fn jit_seconds(thread: &Path) -> Option<f64> {
+    let stat = fs::read_to_string(thread.join("stat")).ok()?;
+    let user_and_system = stat.split_once(" CompilerThre) ")?.1.split(' ').skip(11).take(2);
+    user_and_system
+        .map(|ticks| Some(ticks.parse::<f64>().ok()? / 100.0))
+        .sum()
 }
 
 fn field(pid: u32, file: &str, key: &str) -> io::Result<u64> {
