@@ -2,6 +2,9 @@
 
 use std::path::Path;
 use std::time::{Duration, Instant};
+use std::{fs, io, thread};
+
+use rustix::process::{Resource, getrlimit};
 
 use super::per_partition::Log;
 use super::{GIB, MIB, Outcome, config, folder};
@@ -12,7 +15,7 @@ use crate::latency::median;
 
 const ROUNDS: usize = 3;
 /// Ends a run of the baseline early; it defers no work, so its rate does not depend on the length.
-const LIMIT: Duration = Duration::from_millis(1500);
+const LIMIT: Duration = Duration::from_secs(1);
 
 pub(super) fn figures(dir: &Path) -> Outcome<Vec<Figure>> {
     // The kernel's workers do the baseline's writes and syncs, and may use every core.
@@ -20,7 +23,7 @@ pub(super) fn figures(dir: &Path) -> Outcome<Vec<Figure>> {
     let work = Work {
         batches: vec![batch(4 << 10, 4 << 10, 0)],
         window: 256,
-        total: 384 * MIB,
+        total: 256 * MIB,
     };
     [1, 100, 10_000]
         .into_iter()
@@ -31,8 +34,12 @@ pub(super) fn figures(dir: &Path) -> Outcome<Vec<Figure>> {
 fn compare(dir: &Path, partitions: u32, work: &Work) -> Outcome<Figure> {
     eprintln!("measuring with partitions: {partitions}");
     let dirs = [folder(dir)?, folder(dir)?];
-    let mut engine = Engine::open(dirs[0].path(), config(32 * MIB, 16), partitions)?;
     let log = Log::create(dirs[1].path(), partitions, 2 * GIB)?;
+    let mut settings = config(32 * MIB, 16);
+    // The engine gets the descriptors that the baseline leaves.
+    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    settings.open_files = limit.saturating_sub(u64::from(partitions) + 1000).max(64) as usize;
+    let mut engine = Engine::open(dirs[0].path(), settings, partitions)?;
     let size = work.batches[0].len() as u64;
     // Neither side is timed while it creates files.
     engine.run(&Work {
@@ -54,6 +61,10 @@ fn compare(dir: &Path, partitions: u32, work: &Work) -> Outcome<Figure> {
             .map(|done| (rate(done, done.elapsed), done.latencies.percentile_ms(99.0)))
             .unzip()
     });
+    eprintln!("  MB/s: engine {ours:.0?}, tokio-uring {theirs:.0?}");
+    drop((engine, log));
+    empty(&dirs[0].path().join("logs"))?;
+    empty(dirs[1].path())?;
     Ok(Figure {
         name: format!(
             "log: partitions {partitions}, {} KiB batches, {} in flight",
@@ -76,4 +87,20 @@ fn compare(dir: &Path, partitions: u32, work: &Work) -> Outcome<Figure> {
             ),
         ],
     })
+}
+
+/// In parallel, since a file system that discards freed blocks takes milliseconds per file.
+fn empty(dir: &Path) -> io::Result<()> {
+    let paths = Vec::from_iter(fs::read_dir(dir)?.flatten().map(|entry| entry.path()));
+    thread::scope(|scope| {
+        for chunk in paths.chunks(256) {
+            // What a failure leaves goes with the temporary directory.
+            scope.spawn(|| {
+                chunk
+                    .iter()
+                    .try_for_each(|path| fs::remove_file(path).or_else(|_| fs::remove_dir_all(path)))
+            });
+        }
+    });
+    Ok(())
 }
