@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
-use rustix::process::{Resource, getrlimit};
+use rustix::process::{Resource, getrlimit, setrlimit};
 
 use super::per_partition::Log;
 use super::{GIB, MIB, Outcome, config, folder};
@@ -20,6 +20,9 @@ const LIMIT: Duration = Duration::from_secs(1);
 pub(super) fn figures(dir: &Path) -> Outcome<Vec<Figure>> {
     // The kernel's workers do the baseline's writes and syncs, and may use every core.
     crate::subject::unpin()?;
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    setrlimit(Resource::Nofile, limit)?;
     let work = Work {
         batches: vec![batch(4 << 10, 4 << 10, 0)],
         window: 256,
@@ -34,12 +37,7 @@ pub(super) fn figures(dir: &Path) -> Outcome<Vec<Figure>> {
 fn compare(dir: &Path, partitions: u32, work: &Work) -> Outcome<Figure> {
     eprintln!("measuring with partitions: {partitions}");
     let dirs = [folder(dir)?, folder(dir)?];
-    let log = Log::create(dirs[1].path(), partitions, 2 * GIB)?;
-    let mut settings = config(32 * MIB, 16);
-    // The engine gets the descriptors that the baseline leaves.
-    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    settings.open_files = limit.saturating_sub(u64::from(partitions) + 1000).max(64) as usize;
-    let mut engine = Engine::open(dirs[0].path(), settings, partitions)?;
+    let mut engine = Engine::open(dirs[0].path(), config(32 * MIB, 16), partitions)?;
     let size = work.batches[0].len() as u64;
     // Neither side is timed while it creates files.
     engine.run(&Work {
@@ -48,21 +46,26 @@ fn compare(dir: &Path, partitions: u32, work: &Work) -> Outcome<Figure> {
     })?;
     engine.settle()?;
     let rate = |done: &Done, time: Duration| (done.batches * size) as f64 / time.as_secs_f64() / 1e6;
-    let (mut shared, mut separate, mut settled) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut shared, mut settled) = (Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
         let (start, done) = (Instant::now(), engine.run(work)?);
         engine.settle()?;
         settled.push(rate(&done, start.elapsed()));
         shared.push(done);
-        separate.push(log.run(work, LIMIT)?);
     }
+    // Both sides keep a file open per partition; together they can exceed the descriptor limit.
+    drop(engine);
+    let log = Log::create(dirs[1].path(), partitions, 2 * GIB)?;
+    let separate = (0..ROUNDS)
+        .map(|_| log.run(work, LIMIT))
+        .collect::<io::Result<_>>()?;
     let [(ours, our_p99), (theirs, their_p99)] = [shared, separate].map(|runs| -> (Vec<_>, Vec<_>) {
         runs.iter()
             .map(|done| (rate(done, done.elapsed), done.latencies.percentile_ms(99.0)))
             .unzip()
     });
     eprintln!("  MB/s: engine {ours:.0?}, tokio-uring {theirs:.0?}");
-    drop((engine, log));
+    drop(log);
     empty(&dirs[0].path().join("logs"))?;
     empty(dirs[1].path())?;
     Ok(Figure {
@@ -80,7 +83,7 @@ fn compare(dir: &Path, partitions: u32, work: &Work) -> Outcome<Figure> {
         value: median(&ours) / median(&theirs),
         target: None,
         notes: vec![
-            format!("alternating runs: engine {ours:.0?}, tokio-uring {theirs:.0?}"),
+            format!("runs: engine {ours:.0?}, tokio-uring {theirs:.0?}"),
             format!(
                 "engine including write-back of everything and two checkpoints: {:.0} MB/s",
                 median(&settled)

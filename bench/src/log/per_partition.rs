@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rustix::fs::{FallocateFlags, fallocate, syncfs};
-use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_uring::fs::File;
 
@@ -30,9 +29,6 @@ pub(super) struct Log {
 
 impl Log {
     pub(super) fn create(dir: &Path, partitions: u32, preallocated_bytes: u64) -> io::Result<Log> {
-        let mut limit = getrlimit(Resource::Nofile);
-        limit.current = limit.maximum;
-        setrlimit(Resource::Nofile, limit)?;
         let mut files = Vec::new();
         for partition in 0..partitions {
             let file = std::fs::File::create(dir.join(partition.to_string()))?;
