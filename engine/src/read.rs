@@ -232,12 +232,16 @@ impl Store {
 
     /// Ends a job whose bytes came from disk, and reads on for a sequential reader.
     fn answer_and_read_ahead(&mut self, now: Now, job: &Job, answer: Answer, out: &mut Outbox) {
-        let budget = (self.cfg.memory_bytes / 64) as usize;
+        let budget = (self.cfg.memory_bytes / 24) as usize;
         let ahead = &mut self.reads.ahead;
         let goes_on = match (&job.want, &answer) {
             (_, Answer::Bytes(read)) if read.batches.is_empty() => None,
             (Want::Bytes(request), Answer::Bytes(read)) => ahead
-                .served(job.log, request.offset..read.next)
+                .served(
+                    job.log,
+                    request.offset..read.next,
+                    budget / read.batches[0].len().max(READ_AHEAD as usize),
+                )
                 .then_some(request),
             (Want::Ahead(request), Answer::Bytes(read)) => ahead
                 .keep(
@@ -251,7 +255,7 @@ impl Store {
         };
         self.answer(now, job, answer, out);
         if let Some(request) = goes_on.filter(|request| request.max_bytes.min(MAX_READ as usize) <= budget)
-            && !self.io.is_queued(job.class)
+            && !(self.io.is_contended() && self.io.is_queued(job.class))
             && self.log(job.log).is_some_and(|log| log.state == LogState::Open)
             && let Some(offset) = self.reads.ahead.wanted(job.log)
             && self.reads.ahead_at(job.log, offset).is_none()

@@ -537,16 +537,23 @@ impl Shard {
         if outside && !released && self.feeds.must_wait(now) {
             return self.feeds.enter(session, slot, State::Held);
         }
-        let Some(room) = feed.room(part, outside) else {
+        // Beside producers, catch-up moves in small pieces: their records queue behind it on this link and at the follower.
+        let piece = self
+            .store
+            .background_bytes()
+            .filter(|_| outside)
+            .unwrap_or(usize::MAX);
+        let room = feed
+            .room(part, outside)
+            .filter(|_| feed.weight.outside < piece / 2);
+        let Some(room) = room.map(|room| room.min(piece)) else {
             return self.feeds.enter(session, slot, State::Crowded);
         };
         // Only what it may bring takes room from the others: *a thousand partitions get a record each, and an answer has room for eight; for each
         // eight the follower writes its journal.*
         let max_bytes = room.min(self.expected_bytes(part.partition, part.next, limit));
         let max_bytes = match outside {
-            true => max_bytes
-                .min(self.feeds.throttle.portion())
-                .min(self.store.background_bytes().unwrap_or(usize::MAX)),
+            true => max_bytes.min(self.feeds.throttle.portion()),
             false => max_bytes,
         };
         let read = FeedRead {

@@ -691,6 +691,8 @@ fn store_config(config: &Config, shard: ShardId) -> StoreConfig {
     store.journal_file_bytes = (bytes / files / JOURNAL_STEP * JOURNAL_STEP).max(JOURNAL_STEP);
     store.checkpoint_bytes = store.checkpoint_bytes.min(bytes / 4);
     if let Some(bytes) = config.memory_bytes {
+        // Code, receive buffers and requests in flight count too.
+        let bytes = bytes - (bytes / 4).min(64 << 20);
         store.memory_bytes = bytes;
         store.dirty_bytes = bytes / 8 * 3;
     }

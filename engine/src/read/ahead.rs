@@ -8,8 +8,8 @@ use crate::log::LogNo;
 use crate::types::Offset;
 
 /// With more readers than this, the device is busy without read-ahead.
-const MAX_STREAMS: usize = 8;
-/// Reads that a stream is ahead of its reader.
+const MAX_STREAMS: usize = 64;
+/// Reads that a lone stream is ahead of its reader; with more streams it is one each.
 const DEPTH: usize = 3;
 
 /// Checked batches that nobody has asked for yet.
@@ -38,8 +38,8 @@ impl ReadAhead {
         self.window(log, offset).map(|window| &window.bytes)
     }
 
-    /// Notes what a reader got; whether it continues an earlier read.
-    pub(super) fn served(&mut self, log: LogNo, offsets: Range<Offset>) -> bool {
+    /// Notes what a reader got; whether it continues one of the last `streams` reads.
+    pub(super) fn served(&mut self, log: LogNo, offsets: Range<Offset>, streams: usize) -> bool {
         self.windows
             .retain(|window| (window.log, window.offsets.end) != (log, offsets.end));
         let known = self
@@ -47,7 +47,7 @@ impl ReadAhead {
             .iter()
             .position(|stream| *stream == (log, offsets.start));
         known.and_then(|at| self.streams.remove(at));
-        self.streams.truncate(MAX_STREAMS - 1);
+        self.streams.truncate(streams.clamp(1, MAX_STREAMS) - 1);
         self.streams.push_front((log, offsets.end));
         known.is_some()
     }
@@ -59,7 +59,7 @@ impl ReadAhead {
         chain
             .enumerate()
             .last()
-            .filter(|(ready, _)| *ready < DEPTH)
+            .filter(|(ready, _)| *ready == 0 || self.windows.len() < DEPTH)
             .map(|(_, end)| end)
     }
 
@@ -73,7 +73,7 @@ impl ReadAhead {
     ) -> bool {
         self.windows.push_back(Window { log, offsets, bytes });
         let count = self.windows.len();
-        while self.windows.len() > MAX_STREAMS * DEPTH
+        while self.windows.len() > MAX_STREAMS + DEPTH
             || self
                 .windows
                 .iter()

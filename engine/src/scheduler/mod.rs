@@ -4,6 +4,7 @@
 //! part in durability.
 
 mod device;
+mod duty;
 mod job;
 #[cfg(test)]
 mod tests;
@@ -12,6 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 pub use device::DeviceQueue;
 use device::Ticket;
+use duty::DutyCycle;
 use job::Job;
 
 use crate::io::{Completion, DiskOp, OpId};
@@ -87,6 +89,7 @@ pub(crate) struct Pace {
 #[derive(Debug)]
 pub(crate) struct IoScheduler {
     device: DeviceQueue,
+    duty: DutyCycle,
     now: u64,
     classes: [Class; WEIGHTS.len()],
     virtual_time: f64,
@@ -107,6 +110,7 @@ impl IoScheduler {
     pub(crate) fn new() -> IoScheduler {
         IoScheduler {
             device: DeviceQueue::default(),
+            duty: DutyCycle::default(),
             now: 0,
             classes: WEIGHTS.map(|weight| Class {
                 weight,
@@ -255,11 +259,13 @@ impl IoScheduler {
     /// From when a class may start an operation; `None` until a journal write completes.
     fn opens_at(&self, class: usize) -> Option<u64> {
         let state = &self.classes[class];
+        let pauses = class != IoClass::WriteBack as usize && self.is_contended();
+        let pause = self.duty.paused_until(self.now).filter(|_| pauses);
         match self.journal.values().next() {
             Some((_, since)) if state.credit <= 0.0 => {
                 (class != IoClass::Scrub as usize).then_some(since + OVERDUE_NS)
             }
-            _ => Some(state.rests_until),
+            _ => Some(state.rests_until.max(pause.unwrap_or(0))),
         }
     }
 
@@ -335,8 +341,12 @@ impl IoScheduler {
         let Some(mut flight) = self.flights.remove(&op) else {
             return Some(completion);
         };
-        if flight.job.class == IoClass::Deletion && self.is_contended() {
-            self.pace_deletion(now.saturating_sub(flight.since), flight.is_shrink);
+        let took = now.saturating_sub(flight.since);
+        match flight.job.class {
+            _ if !self.is_contended() => {}
+            IoClass::Deletion => self.pace_deletion(took, flight.is_shrink),
+            IoClass::WriteBack => {}
+            _ => self.duty.observe(now, took),
         }
         let result = flight.job.absorb(completion.result);
         if result.is_none() {

@@ -1,0 +1,68 @@
+//! Backs background work off when the device is throttled.
+//!
+//! Cloud volumes and virtual machines have quotas, and stop everything until the next period once one is used up. A short
+//! queue does not help then; only less work does.
+
+/// Background work runs at the start of each period. All shards have the same clock, so they pause together.
+const PERIOD_NS: u64 = 10_000_000;
+const LEAST_SHARE: f64 = 0.6;
+/// An operation is a stall when it takes this long, and several times longer than usual.
+const STALL_NS: u64 = 3_000_000;
+const STALL_FACTOR: u64 = 8;
+/// The usual period of quotas: a stall is the part of it that was too much.
+const QUOTA_NS: u64 = 100_000_000;
+const MARGIN: f64 = 0.02;
+const RECOVERY_PER_NS: f64 = 0.01 / 1e9;
+
+#[derive(Debug, Default)]
+pub(super) struct DutyCycle {
+    /// The part of each period that was a pause at `changed_at`.
+    pause: f64,
+    changed_at: u64,
+    usual_ns: u64,
+}
+
+impl DutyCycle {
+    fn pause(&self, now: u64) -> f64 {
+        (self.pause - now.saturating_sub(self.changed_at) as f64 * RECOVERY_PER_NS).max(0.0)
+    }
+
+    /// Takes the duration of a background read on a contended device.
+    pub(super) fn observe(&mut self, now: u64, took: u64) {
+        let stall = STALL_NS.max(STALL_FACTOR * self.usual_ns);
+        self.usual_ns = (31 * self.usual_ns + took.min(stall)) / 32;
+        if took > stall && now >= self.changed_at + QUOTA_NS / 2 {
+            self.pause = (self.pause(now) + took as f64 / QUOTA_NS as f64 + MARGIN).min(1.0 - LEAST_SHARE);
+            self.changed_at = now;
+        }
+    }
+
+    /// The end of the pause, during one.
+    pub(super) fn paused_until(&self, now: u64) -> Option<u64> {
+        let left = PERIOD_NS - now % PERIOD_NS;
+        ((left as f64) < self.pause(now) * PERIOD_NS as f64).then_some(now + left)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stalls_cause_bounded_pauses_that_wear_off() {
+        const SECOND: u64 = 1_000_000_000;
+        let percent = |duty: &DutyCycle, from| {
+            (0..100)
+                .filter(|n| duty.paused_until(from + n * PERIOD_NS / 100 + 1).is_some())
+                .count()
+        };
+        let mut duty = DutyCycle::default();
+        duty.observe(SECOND, 400_000);
+        assert_eq!(percent(&duty, SECOND), 0);
+        duty.observe(SECOND, 20_000_000);
+        assert!((20..25).contains(&percent(&duty, SECOND)));
+        duty.observe(2 * SECOND, SECOND);
+        assert!((35..=40).contains(&percent(&duty, 2 * SECOND)));
+        assert_eq!(percent(&duty, 60 * SECOND), 0);
+    }
+}
