@@ -101,11 +101,24 @@ class AioKafka(suite.Client):
     def read(self, topic, starts):
         return self.wait(self.read_all(topic, starts))
 
-    async def read_all(self, topic, starts):
+    def follow(self, topic, starts):
+        """Without asking for the ends: a leader that was frozen may report one below the start, which read waits to see refused."""
+
+        async def poll():
+            self.seek(topic, starts)
+            return await self.consumer.getmany(timeout_ms=1000)
+
+        return {at.partition: [as_found(one) for one in records] for at, records in self.wait(poll()).items()}
+
+    def seek(self, topic, starts):
         partitions = {TopicPartition(topic, partition): offset for partition, offset in starts.items()}
         self.consumer.assign(list(partitions))
         for partition, offset in partitions.items():
             self.consumer.seek(partition, offset)
+        return partitions
+
+    async def read_all(self, topic, starts):
+        partitions = self.seek(topic, starts)
         ends = await self.consumer.end_offsets(partitions)
         found = {partition: [] for partition in starts}
         # An offset beyond the end is asked for as well, as only the broker can refuse it. Others may write on meanwhile.

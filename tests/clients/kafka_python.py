@@ -5,6 +5,7 @@ import time
 
 from kafka import KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import ConfigResource, KafkaAdminClient, OffsetSpec
+from kafka.errors import KafkaTimeoutError
 
 import suite
 from suite import Found, Record
@@ -85,13 +86,21 @@ class KafkaPython(suite.Client):
         self.consumer.assign(partitions)
         for partition, offset in partitions.items():
             self.consumer.seek(partition, offset)
-        ends = self.consumer.end_offsets(partitions)
+        ends = self.ends(partitions)
         found = {partition: [] for partition in starts}
         # An offset beyond the end is asked for as well, as only the broker can refuse it. Others may write on meanwhile.
         while any(partitions[at] > end or self.consumer.position(at) < end for at, end in ends.items()):
             for partition, records in self.consumer.poll(1000).items():
                 found[partition.partition] += map(as_found, records)
         return found
+
+    def ends(self, partitions):
+        """Refreshes the metadata between tries; see follow. The time limit of the check ends it."""
+        while True:
+            try:
+                return self.consumer.end_offsets(partitions, timeout_ms=5000)
+            except KafkaTimeoutError:
+                self.consumer.topics()
 
     def follow(self, topic, starts):
         """Without asking for the ends: when a leader has changed, it asks the old one for 30 s and never who leads (3.0.12)."""

@@ -37,15 +37,16 @@ const KEPT = 150
 const CODECS = ['None', 'GZIP', 'Snappy', 'LZ4', 'ZSTD']
 
 const brokers = options.bootstrap.split(',')
-const kafka = new Kafka({ brokers, logLevel: logLevel.NOTHING, retry: { initialRetryTime: 50, retries: 8 } })
+// The default of one second is too short for a loaded machine, and not every call here is retried.
+const connection = { brokers, connectionTimeout: 30000, authenticationTimeout: 30000 }
+const kafka = new Kafka({ ...connection, logLevel: logLevel.NOTHING, retry: { initialRetryTime: 50, retries: 8 } })
 const admin = kafka.admin()
 // Only this way round does an error come at once.
 const strict = kafka.admin({ retry: { retries: 0 } })
 const cluster = new Cluster({
-  brokers,
+  ...connection,
   logger: kafka.logger(),
   socketFactory: socketFactory(),
-  connectionTimeout: 5000,
   metadataMaxAge: 300000,
 })
 const producers = new Map()
@@ -405,13 +406,23 @@ async function load() {
   return { sent, followed }
 }
 
+/** Reads a whole partition. The cluster object does not look for a new leader by itself, as a consumer would. */
+async function readFromLeader(topic, partition) {
+  for (;;) {
+    try {
+      return await read(topic, partition, 0)
+    } catch (error) {
+      if (typeOf(error) !== 'NOT_LEADER_FOR_PARTITION') throw error
+      await sleep(50)
+      await cluster.refreshMetadata()
+    }
+  }
+}
+
 async function checkLoad({ sent }) {
-  await cluster.connect()
-  await cluster.addTargetTopic(name('load'))
-  await cluster.refreshMetadata()
   const expected = loaded(sent)
   for (let partition = 0; partition < LOAD_PARTITIONS; partition++) {
-    const found = await read(name('load'), partition, 0)
+    const found = await readFromLeader(name('load'), partition)
     equal(found.map(({ offset, value }) => [offset, String(value)]), expected, `partition ${partition}`)
   }
   console.log(`# kafkajs: ${sent * LOAD_PARTITIONS} records`)

@@ -26,7 +26,7 @@ failed=0
 exec 3>&1 # what `check` does not catch
 
 kc() {
-    timeout 150 kcat -b "$bootstrap" -m 10 "$@"
+    timeout 150 kcat -b "$bootstrap" -m 60 "$@"
 }
 
 # produce TOPIC [OPTION]...: lines `key:value` from the input to partition 0; nothing behind or before the colon is null.
@@ -104,6 +104,7 @@ holds() {
 }
 
 acks() {
+    eventually appears acks
     produce acks -X acks=0 <<<a:0
     # Nobody says when this is there.
     eventually holds acks "0|a|1|0|"
@@ -216,7 +217,7 @@ load_kept() {
 
 # follow: one consumer, which reads on while leaders change. It does not end.
 follow() {
-    exec kcat -b "$bootstrap" -C -t "$prefix-load" -p 0 -o beginning -q -u -X fetch.wait.max.ms=50 -f "$brief" \
+    exec kcat -b "$bootstrap" -m 60 -C -t "$prefix-load" -p 0 -o beginning -q -u -X fetch.wait.max.ms=50 -f "$brief" \
         "${steadfast[@]}" >"$followed" 2>"$followed.err"
 }
 

@@ -18,6 +18,7 @@ OFFSET_OUT_OF_RANGE = 1
 UNKNOWN_TOPIC_OR_PARTITION = 3
 MESSAGE_TOO_LARGE = 10
 INVALID_TOPIC = 17
+LEADER_NOT_AVAILABLE = 5
 NOT_LEADER = 6
 TOPIC_ALREADY_EXISTS = 36
 INVALID_PARTITIONS = 37
@@ -379,10 +380,12 @@ class Everything:
         """A topic of the same name begins anew."""
         topic = self.topic("deleted")
         self.create(topic)
-        self.client.write(topic, 0, samples(nothing=b""))
         self.client.delete(topic)
         eventually(lambda: topic in self.client.topics(), False, "whether it is listed")
         self.create(topic)
+        self.client.write(topic, 0, samples(nothing=b""))
+        self.recreate(topic)
+        eventually(lambda: self.reborn_end(topic), 0, "the end of the new topic")
         records = samples(nothing=b"")
         equal(self.client.write(topic, 0, records), [0, 1, 2, 3, 4], "offsets")
         equal(self.client.read(topic, {0: 0})[0], numbered(records), "what was read")
@@ -405,12 +408,7 @@ class Everything:
         thread.start()
         try:
             eventually(lambda: self.client.offset(topic, 0, "latest") > 100, True, "whether it writes")
-            self.client.delete(topic)
-            try:
-                self.create(topic)
-            except Exception as error:
-                if self.client.code(error) != TOPIC_ALREADY_EXISTS:  # who writes to it may have made it
-                    raise
+            self.recreate(topic)
             eventually(lambda: self.reborn_end(topic) > 100, True, "whether it goes on")
         finally:
             over.set()
@@ -419,14 +417,23 @@ class Everything:
         numbers = [int(one.record.value) for one in self.client.read(topic, {0: 0})[0]]
         equal(numbers, list(range(numbers[0], sent[0])), "what was read")
 
+    def recreate(self, topic):
+        """A producer that has written to the topic may create it first, with any refresh of its metadata."""
+        self.client.delete(topic)
+        try:
+            self.create(topic)
+        except Exception as error:
+            if self.client.code(error) != TOPIC_ALREADY_EXISTS:
+                raise
+
     def reborn_end(self, topic):
         """Where the writer made the topic, nobody waited until it is served."""
         try:
             return self.client.offset(topic, 0, "latest")
         except Exception as error:
-            if self.client.code(error) != NOT_LEADER:
+            if self.client.code(error) not in (UNKNOWN_TOPIC_OR_PARTITION, LEADER_NOT_AVAILABLE, NOT_LEADER):
                 raise
-            return 0
+            return -1
 
     def wrong_calls(self):
         refused, client = self.report.refused, self.client
@@ -513,6 +520,7 @@ class Load:
         self.topic = f"{prefix}-{client.name}-load"
         self.until = until
         self.sent = self.done = 0
+        self.counting = threading.Lock()
         self.offsets = {}
         self.errors = []
         self.kept = {}
@@ -535,7 +543,7 @@ class Load:
             time.sleep(0.005)  # steady, so that brokers are killed amid it and not after
         sender.close()
         equal(number >= 100, True, "whether there was time for 100 numbers")
-        equal(self.done, self.sent, "the number of answers")
+        eventually(lambda: self.done, self.sent, "the number of answers")
         if self.errors:
             raise Mismatch(f"all {self.sent} should be taken, but {len(self.errors)} were not: {self.errors[0]}")
 
@@ -545,8 +553,9 @@ class Load:
                 self.errors.append(error)
             else:
                 self.offsets[partition, number] = offset
-            # Only one thread of a client calls this.
-            self.done += 1
+            # kafka-python calls this in the writing thread too, when the response has come before the callback is set.
+            with self.counting:
+                self.done += 1
 
         return done
 

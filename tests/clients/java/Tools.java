@@ -48,6 +48,8 @@ final class Tools {
     void all() {
         report.check("kafka-topics", this::topics);
         report.check("kafka-console-producer", () -> ask(ConsoleProducer::main, "a:one\nb:two\n:three\n", "--topic", topic,
+                // By default it drops the records after four tries of 1.5 s.
+                "--request-timeout-ms", "30000",
                 "--reader-property", "parse.key=true", "--reader-property", "key.separator=:"));
         report.check("kafka-console-consumer", this::consume);
         report.check("kafka-get-offsets", () -> {
@@ -103,7 +105,7 @@ final class Tools {
 
     /** Reads all segments below a directory of logs, as a clean stop leaves them. */
     void dump(File logs) {
-        report.check("kafka-dump-log", 60, () -> {
+        report.check("kafka-dump-log", () -> {
             List<String> files = new ArrayList<>();
             // What was deleted is on its way out, and no longer read by anybody.
             for (File partition : logs.listFiles(file -> file.isDirectory() && !file.getName().endsWith("-delete"))) {
