@@ -259,6 +259,10 @@ figures! {
     @private
     Gauge groups "Consumer groups that this broker coordinates.";
     Counter group_errors "Group requests that the coordinator refused, rebalances in progress included.";
+    Counter authorization_denials "Items of requests that the authorizer denied.";
+    Counter authentication_failures "Failed SASL logins.";
+    Counter tls_handshakes "Completed TLS handshakes on the Kafka and native ports.";
+    Counter tls_failures "Connections to those ports that were closed by a TLS error.";
     Counter connections_drained "Connections whose peer closed them while requests were still to be processed.";
 }
 

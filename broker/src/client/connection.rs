@@ -6,19 +6,18 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
-use std::net::{SocketAddr, ToSocketAddrs};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::BufMut;
 use ringfence_engine::types::ShardId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::io::{ReadHalf, WriteHalf};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::AbortHandle;
 
-use super::{Bytes, ClientConfig, ClientError};
+use super::channel::{Channel, Stream};
+use super::{Bytes, ClientConfig, ClientError, Credentials};
 use crate::native::{
     Acks, Api, ClusterId, Frame, Header, HelloAnswer, HelloRequest, Request, Response, Role,
 };
@@ -57,6 +56,17 @@ struct Link {
     ended: RefCell<Option<ClientError>>,
 }
 
+pub(crate) fn client_hello(shard: Option<ShardId>, software: &str) -> HelloRequest {
+    HelloRequest {
+        role: Role::Client,
+        cluster: ClusterId::default(),
+        node: None,
+        generation: 0,
+        shard,
+        software: software.to_owned(),
+    }
+}
+
 impl Connection {
     /// Connects to `address`, says Hello, and asks to be served by `shard`.
     pub async fn open(
@@ -64,28 +74,32 @@ impl Connection {
         shard: Option<ShardId>,
         config: &ClientConfig,
     ) -> Result<Connection, ClientError> {
-        let hello = HelloRequest {
-            role: Role::Client,
-            cluster: ClusterId::default(),
-            node: None,
-            generation: 0,
-            shard,
-            software: config.software.clone(),
-        };
-        Connection::greet(address, hello, config).await
+        Connection::open_with(
+            address,
+            client_hello(shard, &config.software),
+            config,
+            &Credentials::process_default(),
+        )
+        .await
     }
 
-    /// Connects to `address` and says `hello`.
-    pub(crate) async fn greet(
+    /// Connects to `address` with `credentials`, and says `hello`.
+    pub async fn open_with(
         address: &str,
         hello: HelloRequest,
         config: &ClientConfig,
+        credentials: &Credentials,
     ) -> Result<Connection, ClientError> {
         let failed = |cause: String| ClientError::Connect {
             address: address.to_owned(),
             cause,
         };
-        match tokio::time::timeout(config.connect_timeout, Self::establish(address, hello, config)).await {
+        match tokio::time::timeout(
+            config.connect_timeout,
+            Self::establish(address, hello, config, credentials),
+        )
+        .await
+        {
             Ok(Err(ClientError::Disconnected { cause, .. })) => Err(failed(cause)),
             Ok(result) => result,
             Err(_) => Err(failed(format!("no response within {:?}", config.connect_timeout))),
@@ -96,13 +110,9 @@ impl Connection {
         address: &str,
         hello: HelloRequest,
         config: &ClientConfig,
+        credentials: &Credentials,
     ) -> Result<Connection, ClientError> {
-        let stream = dial(address).await?;
-        // Small requests leave at once; batching is done here, not by the kernel.
-        stream.set_nodelay(true).map_err(|error| ClientError::Connect {
-            address: address.to_owned(),
-            cause: error.to_string(),
-        })?;
+        let (channel, hello) = Channel::open(address, hello, config.max_frame, credentials).await?;
         let link = Rc::new(Link {
             address: address.to_owned(),
             tasks: RefCell::default(),
@@ -110,23 +120,15 @@ impl Connection {
             outgoing: RefCell::default(),
             written: Notify::new(),
             waiting: RefCell::default(),
-            next_correlation: Cell::new(1),
+            next_correlation: Cell::new(2),
             quiet_since: Cell::new(Instant::now()),
             ended: RefCell::default(),
         });
-        // From here on the guard closes the socket when this future is dropped, so that both tasks end.
-        let mut connection = Connection {
-            hello: HelloAnswer::nobody(),
-            link,
-        };
-        let (reader, writer) = stream.into_split();
+        let connection = Connection { hello, link };
+        let (reader, writer) = tokio::io::split(channel.into_stream());
         let reads = tokio::task::spawn_local(read_loop(Rc::clone(&connection.link), reader));
         let writes = tokio::task::spawn_local(write_loop(Rc::clone(&connection.link), writer));
         *connection.link.tasks.borrow_mut() = vec![reads.abort_handle(), writes.abort_handle()];
-        match connection.request(&Request::Hello(hello)).await? {
-            Response::Hello(answer) => connection.hello = answer,
-            other => return Err(connection.unexpected(&other)),
-        }
         Ok(connection)
     }
 
@@ -291,33 +293,7 @@ impl Link {
     }
 }
 
-async fn dial(address: &str) -> Result<TcpStream, ClientError> {
-    let resolve = |cause: String| ClientError::Resolve {
-        address: address.to_owned(),
-        cause,
-    };
-    // Blocks this thread while the resolver works; literal addresses and hosts-file names return at once.
-    let targets: Vec<SocketAddr> = address
-        .to_socket_addrs()
-        .map_err(|error| resolve(error.to_string()))?
-        .collect();
-    let mut cause = None;
-    for target in targets {
-        match TcpStream::connect(target).await {
-            Ok(stream) => return Ok(stream),
-            Err(error) => cause = Some(error),
-        }
-    }
-    Err(match cause {
-        Some(error) => ClientError::Connect {
-            address: address.to_owned(),
-            cause: error.to_string(),
-        },
-        None => resolve("the name has no address".to_owned()),
-    })
-}
-
-async fn write_loop(link: Rc<Link>, mut socket: OwnedWriteHalf) {
+async fn write_loop(link: Rc<Link>, mut socket: WriteHalf<Box<dyn Stream>>) {
     let mut spare = Vec::new();
     loop {
         let mut ready = std::mem::replace(&mut *link.outgoing.borrow_mut(), spare);
@@ -326,7 +302,7 @@ async fn write_loop(link: Rc<Link>, mut socket: OwnedWriteHalf) {
             link.written.notified().await;
             continue;
         }
-        if let Err(error) = socket.write_all(&ready).await {
+        if let Err(error) = socket.write_all(&ready).await.and(socket.flush().await) {
             link.end(error.to_string());
             return;
         }
@@ -337,7 +313,7 @@ async fn write_loop(link: Rc<Link>, mut socket: OwnedWriteHalf) {
     }
 }
 
-async fn read_loop(link: Rc<Link>, mut socket: OwnedReadHalf) {
+async fn read_loop(link: Rc<Link>, mut socket: ReadHalf<Box<dyn Stream>>) {
     let error = match read_frames(&link, &mut socket).await {
         Ok(()) => link.disconnected("the broker closed it".to_owned()),
         Err(error) => error,
@@ -347,7 +323,7 @@ async fn read_loop(link: Rc<Link>, mut socket: OwnedReadHalf) {
 
 /// Reads frames until the peer closes. Small ones are cut out of a shared chunk, the rest of a large one is read
 /// straight into memory of its own.
-async fn read_frames(link: &Link, socket: &mut OwnedReadHalf) -> Result<(), ClientError> {
+async fn read_frames(link: &Link, socket: &mut ReadHalf<Box<dyn Stream>>) -> Result<(), ClientError> {
     let mut chunk = Vec::with_capacity(READ_CHUNK);
     while read_some(link, socket, &mut chunk, READ_CHUNK).await? > 0 {
         let mut at = 0;
@@ -379,7 +355,7 @@ async fn read_frames(link: &Link, socket: &mut OwnedReadHalf) -> Result<(), Clie
 /// Appends what has come to `buf`, which grows to `most` bytes; returns the count, 0 at the end.
 async fn read_some(
     link: &Link,
-    socket: &mut OwnedReadHalf,
+    socket: &mut ReadHalf<Box<dyn Stream>>,
     buf: &mut Vec<u8>,
     most: usize,
 ) -> Result<usize, ClientError> {

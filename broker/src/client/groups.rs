@@ -1,10 +1,10 @@
 //! Consumer groups for the command line and the lag metrics. Only Kafka's protocol has them.
 
-mod transport;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use super::ClientError;
+use super::transport::Transport;
 use crate::config::HostPort;
 use crate::error::WireError;
 use crate::group::GroupError;
@@ -23,7 +23,6 @@ use crate::kafka::offsets::{ListOffsetsRequest, ListOffsetsResponse, PartitionTi
 use crate::kafka::wire::Field;
 use crate::kafka::{self, RequestHeader};
 use crate::native::TIMESTAMP_LATEST;
-use transport::Transport;
 
 /// How long a coordinator that moves or loads is waited for.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -37,12 +36,8 @@ type Result<T> = std::result::Result<T, GroupClientError>;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum GroupClientError {
-    #[error(
-        "the Kafka listener {address} does not respond: {source}; check the broker and advertised.listeners"
-    )]
-    Unreachable { address: String, source: std::io::Error },
-    #[error("no broker has a Kafka listener, which groups need; start them without `--kafka off`")]
-    NoListener,
+    #[error(transparent)]
+    Connection(#[from] ClientError),
     #[error("{message}")]
     Refused { code: i16, message: String },
 }
@@ -58,7 +53,7 @@ impl GroupClientError {
             GroupError::NOT_AVAILABLE,
             GroupError::NOT_COORDINATOR,
         ];
-        matches!(self, GroupClientError::Unreachable { .. })
+        matches!(self, GroupClientError::Connection(error) if error.retriable())
             || passing.into_iter().any(|error| self.is(error))
     }
 }
@@ -123,25 +118,21 @@ pub(crate) struct Member {
     pub(crate) partitions: Vec<TopicPartition>,
 }
 
-#[derive(Debug)]
 pub(crate) struct GroupClient {
     brokers: Vec<String>,
     transport: Transport,
 }
 
 impl GroupClient {
-    /// `brokers` are addresses of Kafka listeners.
-    pub(crate) fn new(brokers: Vec<String>) -> GroupClient {
-        GroupClient {
-            brokers,
-            transport: Transport::default(),
-        }
+    /// `brokers` are native addresses.
+    pub(crate) fn new(brokers: Vec<String>, transport: Transport) -> GroupClient {
+        GroupClient { brokers, transport }
     }
 
     async fn call_any<T: Field>(&mut self, header: RequestHeader, body: &dyn Field) -> Result<T> {
-        let address = self.brokers.first().ok_or(GroupClientError::NoListener)?;
+        let address = self.brokers.first().ok_or(ClientError::NoBootstrap)?;
         let result = self.transport.call(address, header, body).await;
-        result.inspect_err(|_| self.brokers.rotate_left(1))
+        Ok(result.inspect_err(|_| self.brokers.rotate_left(1))?)
     }
 
     async fn call_coordinator<T: Field>(

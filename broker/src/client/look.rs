@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ringfence_engine::types::PartitionId;
 
-use super::{Bytes, Client, ClientConfig, ClientError, Connection};
+use super::{Bytes, Client, ClientError, Connection};
 use crate::native::{ClusterInfo, MetadataAnswer, NodeId, PartitionStanding, Request, Response};
 
 /// One look at a cluster.
@@ -103,7 +103,8 @@ impl Client {
     pub async fn look(&self, patience: Duration) -> Result<Look, ClientError> {
         let mut addresses: BTreeSet<String> = self.config().bootstrap.iter().cloned().collect();
         addresses.extend(self.topology().addresses());
-        let ask = |address: String| tokio::task::spawn_local(ask(address, self.config().clone(), patience));
+        let ask =
+            |address: String| tokio::task::spawn_local(ask(self.open(&address, None), address, patience));
         let asked: Vec<_> = addresses.into_iter().map(ask).collect();
         let (mut answers, mut connections) = (BTreeMap::new(), HashMap::new());
         let mut failed = ClientError::NoBootstrap;
@@ -134,12 +135,12 @@ impl Client {
 }
 
 async fn ask(
+    opening: impl Future<Output = Result<Connection, ClientError>>,
     address: String,
-    config: ClientConfig,
     patience: Duration,
 ) -> Result<(Connection, ClusterInfo), ClientError> {
     let answer = async {
-        let connection = Connection::open(&address, None, &config).await?;
+        let connection = opening.await?;
         let request: Request<Bytes> = Request::ClusterInfo;
         match connection.request(&request).await? {
             Response::ClusterInfo(info) => Ok((connection, info)),

@@ -12,10 +12,13 @@
 
 mod admin;
 mod bytes;
+pub(crate) mod channel;
 mod connection;
 mod consumer;
+mod credentials;
 mod error;
 pub(crate) mod groups;
+mod login;
 mod look;
 mod lookups;
 mod partitioner;
@@ -23,6 +26,7 @@ mod producer;
 #[cfg(test)]
 mod tests;
 mod topology;
+pub(crate) mod transport;
 mod watch;
 mod wrong_port;
 
@@ -34,12 +38,16 @@ use std::time::{Duration, Instant};
 use ringfence_engine::types::{PartitionId, ShardId};
 use tokio::sync::mpsc;
 
+use crate::error::WireError;
 use crate::native::{LeaderNow, MetadataRequest, NodeId, Request, Response, Scope};
 
 pub use admin::NewTopic;
 pub use bytes::Bytes;
 pub use connection::Connection;
+pub(crate) use connection::client_hello;
 pub use consumer::{Consumer, ConsumerConfig, Fetched, StartAt};
+pub(crate) use credentials::LocalDialer;
+pub use credentials::{Credentials, CredentialsError};
 pub use error::ClientError;
 pub use look::Look;
 pub(crate) use lookups::Lookups;
@@ -83,7 +91,8 @@ impl ClientConfig {
 }
 
 /// Connects to the first address that answers. One that is frozen or cut off holds the others up for [`HEAD_START`] only.
-async fn first_connection(addresses: Vec<String>, config: &ClientConfig) -> Result<Connection, ClientError> {
+async fn first_connection(addresses: Vec<String>, client: &Client) -> Result<Connection, ClientError> {
+    let config = client.config();
     let (sender, mut receiver) = mpsc::unbounded_channel();
     let mut addresses = addresses.into_iter().peekable();
     let mut open = 0;
@@ -91,11 +100,11 @@ async fn first_connection(addresses: Vec<String>, config: &ClientConfig) -> Resu
     loop {
         match addresses.next() {
             Some(address) => {
-                let (sender, config) = (sender.clone(), config.clone());
+                let (sender, opening) = (sender.clone(), client.open(&address, None));
                 open += 1;
                 tokio::task::spawn_local(async move {
                     // Who comes late is not needed any more.
-                    let _ = sender.send(Connection::open(&address, None, &config).await);
+                    let _ = sender.send(opening.await);
                 });
             }
             None if open == 0 => return Err(failed),
@@ -129,6 +138,7 @@ pub struct Client {
 }
 
 struct Inner {
+    credentials: Credentials,
     config: ClientConfig,
     topology: RefCell<Topology>,
     /// Any live connection, for questions that every broker answers.
@@ -148,8 +158,14 @@ impl Client {
     /// Connects to the first bootstrap address that answers. Fails at once when none does: a wrong address shall
     /// not look like a slow broker.
     pub async fn connect(config: ClientConfig) -> Result<Client, ClientError> {
+        Client::connect_with(config, Credentials::process_default()).await
+    }
+
+    /// The same with TLS or SASL.
+    pub async fn connect_with(config: ClientConfig, credentials: Credentials) -> Result<Client, ClientError> {
         let client = Client {
             inner: Rc::new(Inner {
+                credentials,
                 config,
                 topology: RefCell::default(),
                 any: RefCell::default(),
@@ -168,6 +184,32 @@ impl Client {
         client.retry(deadline, || client.refresh_topology(0, &[])).await?;
         tokio::task::spawn_local(watch::watch(Rc::downgrade(&client.inner)));
         Ok(client)
+    }
+
+    fn open(
+        &self,
+        address: &str,
+        shard: Option<ShardId>,
+    ) -> impl Future<Output = Result<Connection, ClientError>> + use<> {
+        let (address, config, credentials) = (
+            address.to_owned(),
+            self.config().clone(),
+            self.inner.credentials.clone(),
+        );
+        async move {
+            Connection::open_with(
+                &address,
+                client_hello(shard, &config.software),
+                &config,
+                &credentials,
+            )
+            .await
+        }
+    }
+
+    /// For Kafka requests to the brokers' native ports.
+    pub(crate) fn transport(&self) -> transport::Transport {
+        transport::Transport::new(self.inner.credentials.clone())
     }
 
     /// Settings of this client.
@@ -199,7 +241,7 @@ impl Client {
         addresses.extend(self.inner.topology.borrow().addresses());
         let first = self.inner.left.get() % addresses.len().max(1);
         addresses.rotate_left(first);
-        let connection = Rc::new(first_connection(addresses, &self.inner.config).await?);
+        let connection = Rc::new(first_connection(addresses, self).await?);
         *self.inner.any.borrow_mut() = Some(Rc::clone(&connection));
         Ok(connection)
     }
@@ -225,7 +267,7 @@ impl Client {
         }
         let address = self.inner.topology.borrow().address(node);
         let address = address.ok_or(ClientError::UnknownNode(node))?;
-        let connection = Rc::new(Connection::open(&address, Some(shard), &self.inner.config).await?);
+        let connection = Rc::new(self.open(&address, Some(shard)).await?);
         let mut shards = self.inner.shards.borrow_mut();
         shards.insert((node, shard), Rc::clone(&connection));
         Ok(connection)
@@ -282,6 +324,14 @@ impl Client {
         let (connection, answer) = self.ask_any(&request).await?;
         match answer {
             Response::Metadata(answer) => {
+                if let Some(denied) = answer.topics.iter().find(|topic| {
+                    topic.error == Some(WireError::TopicAuthorizationFailed) && more.contains(&topic.name)
+                }) {
+                    return Err(ClientError::refused(
+                        WireError::TopicAuthorizationFailed,
+                        &format!("not authorized for topic '{}'; see `ringfence acls`", denied.name),
+                    ));
+                }
                 let news = self.inner.topology.borrow_mut().learn(answer);
                 if is_doubt && !news {
                     // Something is wrong with what was known, and this broker knows no better. *A leader that is cut off from its cluster

@@ -68,7 +68,7 @@ impl Client {
         });
         for address in others {
             let asked = async {
-                let connection = Connection::open(&address, None, &self.inner.config).await?;
+                let connection = self.open(&address, None).await?;
                 connection.request(&request).await
             };
             if let Ok(Ok(Response::Metadata(answer))) = tokio::time::timeout(SILENCE, asked).await {

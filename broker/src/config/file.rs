@@ -74,6 +74,12 @@ mod tests {
                 "listeners=PLAINTEXT://:1\nlistener.security.protocol.map=PLAINTEXT:SSL",
                 "SSL",
             ),
+            ("listener.security.protocol.map=NATIV:SSL", "spelling"),
+            ("listeners=SASL_PLAINTEXT://:1", "SASL_SSL"),
+            (
+                "metadata.store=etcd://localhost\nauthorizer.class.name=StandardAuthorizer",
+                "needs TLS",
+            ),
             ("process.roles=controller", "etcd"),
             ("broker.rack = \"a\"", "not valid TOML"),
         ] {

@@ -9,8 +9,6 @@ const SECURITY: &[&str] = &[
     "listener.name.",
     "authorizer.",
     "principal.builder.",
-    "super.users",
-    "allow.everyone.",
     "connections.max.reauth",
     "create.topic.policy",
     "alter.config.policy",
@@ -29,23 +27,15 @@ pub(super) fn canonical(key: &str) -> &str {
 /// Whether this is a setting of Kafka that can be ignored. The error says why it must not be.
 pub(super) fn is_ignorable(key: &str, value: &str) -> Result<bool, String> {
     let refusal = match key {
-        "security.inter.broker.protocol" if value == "PLAINTEXT" => return Ok(true),
+        "sasl.mechanism.inter.broker.protocol" | "ssl.endpoint.identification.algorithm" => return Ok(true),
         "log.cleanup.policy" if value != "delete" => {
             "only delete is supported, and would remove records that you expect to keep"
-        }
-        "listener.security.protocol.map"
-            if value
-                .split(',')
-                .filter_map(|entry| entry.trim().split_once(':'))
-                .any(|(name, protocol)| name != protocol && protocol != "PLAINTEXT") =>
-        {
-            "SSL and SASL are not supported"
         }
         "process.roles" if !value.contains("broker") => {
             "there are no dedicated controllers; run etcd on this host instead"
         }
         _ if SECURITY.iter().any(|prefix| key.starts_with(prefix)) => {
-            "this security setting is not supported; remove it to run without it"
+            "this security setting is not supported; remove it, or see `ringfence serve --help` for those that are"
         }
         _ => {
             let mut known = include_str!("kafka_keys.txt").lines();

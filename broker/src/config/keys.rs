@@ -1,12 +1,12 @@
 //! The table of a node's settings: name, meaning, how its text is read.
 
-use std::collections::BTreeSet;
-use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use super::{Cores, Draft, HostPort, MetadataChoice, topic};
+use super::listeners::{set_advertised, set_listeners};
+use super::{Cores, Draft, MetadataChoice, security, topic};
 use crate::metadata::etcd::CompactionMode;
+use crate::security::sasl::Mechanism;
 
 /// One setting of a node.
 #[derive(Debug)]
@@ -35,10 +35,52 @@ keys! {
         |_, v| directory(v).map(drop);
     "shard.cores", "Cores that run a shard each: a count (4) or a list (0,2-5 or 3-3). Default: as many as the CPU quota and the memory limit allow.",
         |d, v| put(&mut d.config.cores, cores(v)?);
-    "listeners", "Listen addresses, as comma-separated NAME://HOST:PORT with the names NATIVE, KAFKA (or PLAINTEXT), ADMIN and CONTROLLER. KAFKA://off disables the Kafka listener.",
+    "listeners", "Listen addresses, as comma-separated NAME://HOST:PORT with the names NATIVE, KAFKA (or PLAINTEXT), ADMIN and CONTROLLER. KAFKA://off disables the Kafka listener; other names are further Kafka listeners.",
         set_listeners;
-    "advertised.listeners", "Addresses given to clients and other brokers, in the same form, for NATIVE, KAFKA and CONTROLLER. Default: the listen addresses.",
+    "advertised.listeners", "Addresses given to clients and other brokers, in the same form, for all listeners but ADMIN. Default: the listen addresses.",
         set_advertised;
+    "listener.security.protocol.map", "Protocol of each listener, as comma-separated NAME:PROTOCOL with PLAINTEXT (the default), SSL, SASL_SSL or SASL_PLAINTEXT.",
+        |_, v| security::protocol_map(v).map(drop);
+    "plaintext.allowed.listeners", "TLS listeners that also take unauthenticated plaintext, while a cluster moves to TLS.",
+        |_, v| non_empty(v);
+    "security.inter.broker.protocol", "How this broker connects to the others: PLAINTEXT or SSL. Default: SSL if the NATIVE listener has it.",
+        |_, v| security::one_of(v, &["PLAINTEXT", "SSL"]);
+    "ssl.keystore.type", "Only PEM is supported.",
+        |_, v| security::pem_only(v);
+    "ssl.keystore.location", "PEM file with the certificate chain and its unencrypted key.",
+        |_, v| non_empty(v);
+    "ssl.certificate.location", "PEM file with the certificate chain, instead of the keystore.",
+        |_, v| non_empty(v);
+    "ssl.key.location", "PEM file with the key of that certificate.",
+        |_, v| non_empty(v);
+    "ssl.truststore.type", "Only PEM is supported.",
+        |_, v| security::pem_only(v);
+    "ssl.truststore.location", "PEM file with the CAs of clients and other brokers.",
+        |_, v| non_empty(v);
+    "ssl.crl.location", "PEM file with revocation lists for the certificates of clients and other brokers.",
+        |_, v| non_empty(v);
+    "ssl.client.auth", "Whether SSL listeners ask for a client certificate: none, requested or required.",
+        |_, v| security::one_of(v, &["none", "requested", "required"]);
+    "ssl.enabled.protocols", "TLS versions.",
+        |_, v| security::list(v).try_for_each(|name| security::one_of(name, &["TLSv1.2", "TLSv1.3"]));
+    "sasl.enabled.mechanisms", "Mechanisms of SASL listeners.",
+        |_, v| security::list(v).try_for_each(|name| Mechanism::named(name).map(drop));
+    "sasl.bootstrap.username", "A user that is created at startup if there is none. List it in super.users.",
+        |_, v| non_empty(v);
+    "sasl.bootstrap.password", "Its password. Set it in the file or the environment, not on the command line.",
+        |_, v| non_empty(v);
+    "authorizer.class.name", "StandardAuthorizer enforces ACLs.",
+        |_, v| security::authorizer(v);
+    "super.users", "Principals that are allowed everything, as User:NAME, separated by semicolons.",
+        |_, v| security::principals(v);
+    "allow.everyone.if.no.acl.found", "Whether a resource without any ACL is open to all.",
+        |_, v| truth(v).map(drop);
+    "max.connections.per.ip", "Maximum connections from one address. Default: half of max.connections, except from 127.0.0.1 and ::1.",
+        |_, v| number(v, 0, i32::MAX as u64).map(drop);
+    "max.connections.per.ip.overrides", "Other maxima, as comma-separated IP:COUNT.",
+        |_, v| security::address_limits(v).map(drop);
+    "max.handshakes.per.ip", "TLS handshakes, and password checks, of one address that may wait for a worker thread; further connections are closed.",
+        |_, v| number(v, 1, i32::MAX as u64).map(drop);
     "metadata.store", "Metadata store: embedded for a single node, or etcd://HOST:PORT[,HOST:PORT][/PREFIX] for a cluster.",
         |d, v| put(&mut d.config.metadata, metadata(v)?);
     "etcd.username", "User name for etcd.",
@@ -167,7 +209,7 @@ keys! {
         |d, v| put(&mut d.config.limits.max_request_bytes, number(v, 4096, 1 << 30)? as usize);
     "connections.max.idle.ms", "Time after which an idle connection is closed.",
         |d, v| put(&mut d.config.limits.idle_ms, number(v, 1, i64::MAX as u64)?);
-    "handshake.timeout.ms", "Time that a native connection has to send Hello.",
+    "handshake.timeout.ms", "Time that a connection has for TLS, the native Hello and its login.",
         |d, v| put(&mut d.config.limits.handshake_ms, number(v, 1, i64::MAX as u64)?);
     "max.in.flight.requests.per.connection", "Maximum requests in flight per connection.",
         |d, v| put(&mut d.config.limits.max_in_flight, number(v, 1, 100_000)? as usize);
@@ -228,6 +270,12 @@ impl super::Config {
     }
 }
 
+fn non_empty(text: &str) -> Result<(), String> {
+    (!text.is_empty())
+        .then_some(())
+        .ok_or_else(|| "expected a value; leave the setting out instead".to_owned())
+}
+
 fn directory(text: &str) -> Result<PathBuf, String> {
     if text.is_empty() || text.contains(',') {
         return Err("expected one directory; several are not supported".to_owned());
@@ -276,96 +324,4 @@ fn cores(text: &str) -> Result<Cores, String> {
         n if n != sorted.len() => Err("a core is named twice".to_owned()),
         _ => Ok(Cores::List(list)),
     }
-}
-
-fn named_addresses(text: &str) -> Result<Vec<(String, &str)>, String> {
-    text.split(',')
-        .map(str::trim)
-        .filter(|part| !part.is_empty())
-        .map(|part| {
-            let (name, address) = part
-                .split_once("://")
-                .ok_or_else(|| format!("'{part}' is not NAME://HOST:PORT"))?;
-            Ok((
-                if name.eq_ignore_ascii_case("PLAINTEXT") {
-                    "KAFKA".to_owned()
-                } else {
-                    name.to_ascii_uppercase()
-                },
-                address,
-            ))
-        })
-        .collect()
-}
-
-/// An address to listen on. No host means all interfaces, as in Kafka; of a name's addresses IPv4 is preferred.
-fn socket_address(text: &str) -> Result<SocketAddr, String> {
-    let complete = match text.split_once(':') {
-        Some(("", port)) => format!("0.0.0.0:{port}"),
-        Some(("localhost", port)) => format!("127.0.0.1:{port}"),
-        _ => text.to_owned(),
-    };
-    let found = complete
-        .to_socket_addrs()
-        .ok()
-        .and_then(|all| all.min_by_key(SocketAddr::is_ipv6));
-    found.ok_or_else(|| format!("'{text}' is not HOST:PORT with an IP address or a name that resolves"))
-}
-
-fn set_listeners(draft: &mut Draft, text: &str) -> Result<(), String> {
-    let listeners = named_addresses(text)?;
-    let mut seen = BTreeSet::new();
-    if let Some((twice, _)) = listeners.iter().find(|(name, _)| !seen.insert(name.clone())) {
-        return Err(format!("there can be one {twice} listener, not several"));
-    }
-    for (name, address) in listeners {
-        if name == "KAFKA" && address == "off" {
-            draft.config.kafka = None;
-            continue;
-        }
-        let address = socket_address(address)?;
-        match name.as_str() {
-            "KAFKA" => draft.config.kafka = Some(address),
-            "NATIVE" => draft.config.native = address,
-            "ADMIN" => draft.config.admin = address,
-            "CONTROLLER" => draft.config.cluster.control = address,
-            _ => {
-                return Err(format!(
-                    "listener '{name}' is unknown; NATIVE, KAFKA, ADMIN and CONTROLLER are served"
-                ));
-            }
-        }
-    }
-    Ok(())
-}
-
-fn set_advertised(draft: &mut Draft, text: &str) -> Result<(), String> {
-    for (name, address) in named_addresses(text)? {
-        let address = host_port(address)?;
-        match name.as_str() {
-            "NATIVE" => draft.config.advertised_native = Some(address),
-            "KAFKA" => draft.config.advertised_kafka = Some(address),
-            "CONTROLLER" => draft.config.cluster.advertised_control = Some(address),
-            _ => {
-                return Err(format!(
-                    "listener '{name}' is unknown; NATIVE, KAFKA and CONTROLLER can be advertised"
-                ));
-            }
-        }
-    }
-    Ok(())
-}
-
-fn host_port(text: &str) -> Result<HostPort, String> {
-    let wrong = || format!("'{text}' is not HOST:PORT");
-    let (host, port) = text.rsplit_once(':').ok_or_else(wrong)?;
-    let port = port.parse().ok().filter(|port| *port != 0).ok_or_else(wrong)?;
-    let host = host.trim_start_matches('[').trim_end_matches(']');
-    if host.is_empty() || host.len() > 255 {
-        return Err(wrong());
-    }
-    Ok(HostPort {
-        host: host.to_owned(),
-        port,
-    })
 }

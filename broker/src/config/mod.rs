@@ -9,7 +9,9 @@ pub(crate) mod file;
 mod foreign;
 mod inert;
 mod keys;
+pub(crate) mod listeners;
 pub(crate) mod produce;
+pub(crate) mod security;
 mod topic;
 pub mod units;
 
@@ -103,9 +105,14 @@ impl Layer {
     /// # Errors
     /// [`ConfigError::Syntax`] when the text is not TOML.
     pub fn from_toml(text: &str) -> Result<Layer, ConfigError> {
-        let table: toml::Table = text
-            .parse()
-            .map_err(|error: toml::de::Error| ConfigError::Syntax(error.to_string()))?;
+        let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
+            // Without the line's text, which may hold a password.
+            let line = text[..error.span().map_or(0, |span| span.start)]
+                .matches('\n')
+                .count()
+                + 1;
+            ConfigError::Syntax(format!("line {line}: {}", error.message()))
+        })?;
         let mut entries = Vec::new();
         flatten("", &table, &mut entries);
         Ok(Layer {
@@ -358,6 +365,7 @@ impl Config {
 pub struct Draft {
     data_dir: Option<PathBuf>,
     config: Config,
+    named: listeners::Named,
     /// For the address in `metadata.store`.
     etcd_user: EtcdUser,
     /// Files of `etcd.ssl.*`: authorities, own certificate, its key.
@@ -369,6 +377,7 @@ impl Default for Draft {
         let local = |port| SocketAddr::from(([127, 0, 0, 1], port));
         Draft {
             data_dir: None,
+            named: listeners::Named::default(),
             config: Config {
                 node_id: 1,
                 data_dir: PathBuf::new(),
@@ -437,7 +446,9 @@ impl Default for Draft {
 impl Draft {
     /// False for a setting of Kafka that has no effect here.
     fn apply(&mut self, name: &str, value: &str, from: Source) -> Result<bool, ConfigError> {
-        let Some(key) = KEYS.iter().find(|key| key.name == foreign::canonical(name)) else {
+        let stored = foreign::canonical(name);
+        let base = security::split_override(stored).map_or(stored, |(_, key)| key);
+        let Some(key) = KEYS.iter().find(|key| key.name == base) else {
             return match foreign::is_ignorable(name, value.trim()) {
                 Ok(true) => Ok(false),
                 Ok(false) => Err(ConfigError::UnknownKey {
@@ -458,7 +469,7 @@ impl Draft {
         };
         let value = units::normalize(key.name, value.trim()).map_err(bad_value)?;
         (key.set)(self, &value).map_err(bad_value)?;
-        self.config.given.insert(key.name.to_owned(), value);
+        self.config.given.insert(stored.to_owned(), value);
         Ok(true)
     }
 
@@ -473,6 +484,10 @@ impl Draft {
             etcd.user = Some(self.etcd_user).filter(|user| !user.name.is_empty());
             etcd.tls = tls;
         }
+        self.named
+            .finish(&mut config)
+            .and_then(|()| config.check_security())
+            .map_err(ConfigError::Contradiction)?;
         check_addresses(&config)?;
         let limits = &config.limits;
         if limits.max_connection_bytes < limits.max_request_bytes {

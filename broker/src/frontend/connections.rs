@@ -124,7 +124,7 @@ impl Connections {
             shards: node.shards,
             max_frame: self.max_frame,
             max_in_flight: self.max_in_flight,
-            apis: ApiVersions::ours(),
+            apis: [ApiVersions::ours(), vec![crate::native::envelope::API]].concat(),
             software: SOFTWARE.to_owned(),
         });
         let frame = response.encode(call.api, call.correlation).into_pieces();
@@ -173,20 +173,27 @@ impl Connections {
         }
     }
 
-    pub(super) fn adopted(&mut self, cx: &mut Context<'_>, listener: &mut Listener, conn: ConnId, tag: u64) {
+    /// Returns the peer, and the bytes that followed its Hello.
+    pub(super) fn adopted(
+        &mut self,
+        cx: &mut Context<'_>,
+        listener: &mut Listener,
+        conn: ConnId,
+        tag: u64,
+    ) -> Option<(SocketAddr, Vec<u8>)> {
         let Some(arrival) = self.arriving.remove(tag) else {
-            return cx.out.net.push(NetOp::Close { conn, abort: true });
+            cx.out.net.push(NetOp::Close { conn, abort: true });
+            return None;
         };
-        if let Some(seq) = listener.adopted(cx.now, conn, arrival.peer, &mut cx.out.net) {
-            let call = NativeCall {
-                conn,
-                seq,
-                api: Api::Hello,
-                correlation: arrival.correlation,
-            };
-            self.welcome(cx, listener, call, &arrival.hello);
-            listener.received(cx.now, conn, &arrival.rest, &mut cx.out.net);
-        }
+        let seq = listener.adopted(cx.now, conn, arrival.peer, &mut cx.out.net)?;
+        let call = NativeCall {
+            conn,
+            seq,
+            api: Api::Hello,
+            correlation: arrival.correlation,
+        };
+        self.welcome(cx, listener, call, &arrival.hello);
+        Some((arrival.peer, arrival.rest))
     }
 
     /// The replica session that ends with the connection.

@@ -119,3 +119,29 @@ pub(super) fn errors(response: &Response<BufSlice>) -> Vec<WireError> {
         _ => Vec::new(),
     }
 }
+
+/// Puts errors at the places of items that were taken out of the request, given in ascending order.
+pub(super) fn insert_failed(response: &mut Response<BufSlice>, failed: Vec<(usize, PartitionId, WireError)>) {
+    fn insert<T>(
+        parts: &mut Vec<T>,
+        failed: Vec<(usize, PartitionId, WireError)>,
+        make: fn(PartitionId, WireError) -> T,
+    ) {
+        let mut served = std::mem::take(parts).into_iter();
+        for (index, partition, error) in failed {
+            parts.extend(served.by_ref().take(index - parts.len()));
+            parts.push(make(partition, error));
+        }
+        parts.extend(served);
+    }
+    match response {
+        _ if failed.is_empty() => {}
+        Response::Produce(produced) => insert(&mut produced.partitions, failed, not_produced),
+        Response::Fetch(fetched) => insert(&mut fetched.partitions, failed, FetchedPartition::failed),
+        Response::EpochEnd(parts) => insert(parts, failed, no_epoch_end),
+        Response::ListOffsets(parts) => insert(parts, failed, no_offset),
+        Response::DeleteRecords(parts) => insert(parts, failed, RecordsDeleted::failed),
+        Response::DescribeProducers(parts) => insert(parts, failed, PartitionProducers::failed),
+        _ => {}
+    }
+}

@@ -7,10 +7,13 @@ mod connections;
 pub(crate) mod fetch_plan;
 mod gather;
 mod kafka;
+mod login;
 pub(crate) mod native;
+mod native_access;
 mod offsets_topic;
 mod operation;
 mod router;
+mod sessions;
 #[cfg(test)]
 mod tests;
 
@@ -27,22 +30,30 @@ use crate::config::Limits;
 use crate::error::WireError;
 use crate::event::{CallRef, Handover, Outbox, Work, WorkDone};
 use crate::group::{GroupResult, LogOperation, LogResult, Term};
+use crate::listener::Seq;
 use crate::listener::{ConnectionQuota, Incoming, Listener, Protocol};
 use crate::message::Message;
+use crate::message::{SecurityCall, SecurityEvent};
 use crate::metadata::cache::{MetadataCache, NodeInfo};
 use crate::native::{Ack, Acks, Api, FetchRequest, FetchedPartition, Frame, Refusal, Request, Response};
+use crate::native::{FLAG_ANSWER, Role, envelope};
 use crate::replica::leader::Asker as Replica;
+use crate::security::{Access, Authorizer, LogBudget};
 use crate::stats::ShardStats;
 use crate::table::Table;
 use connections::Connections;
 pub(crate) use connections::SOFTWARE;
 use kafka::KafkaApis;
 use native::Dispatch;
+use native_access::{DENIED, Screen};
 use operation::{NativeCall, Operation, OperationResult, ReplyTo};
 use router::Router;
+use sessions::Sessions;
+use std::collections::BTreeMap;
 
 /// Number of the Kafka listener at a shard's reactor: the native one is there before it.
 pub const KAFKA_LISTENER: u16 = 1;
+pub(crate) const NATIVE_LISTENER: u16 = 0;
 
 pub(crate) struct Context<'a> {
     pub(crate) now: Now,
@@ -76,6 +87,12 @@ pub(crate) struct Frontend {
     limits: Limits,
     listener: Listener,
     connections: Connections,
+    sessions: Sessions,
+    authorizer: Option<Arc<Authorizer>>,
+    /// Of native requests in work.
+    screens: BTreeMap<(ConnId, Seq), Screen>,
+    security_calls: Vec<SecurityCall>,
+    failure_log: LogBudget,
     router: Router,
     kafka: KafkaApis,
     follower_fetches: Table<NativeCall>,
@@ -90,6 +107,11 @@ impl Frontend {
             limits: limits.clone(),
             listener: Listener::new(limits.clone(), node.shards, Arc::clone(stats)),
             connections: Connections::new(id, limits, Arc::clone(stats)),
+            sessions: Sessions::new(&node.settings),
+            authorizer: Authorizer::new(&node.settings, Arc::clone(stats)),
+            screens: BTreeMap::new(),
+            security_calls: Vec::new(),
+            failure_log: LogBudget::default(),
             router: Router::new(id, node.shards, limits.clone(), Arc::clone(stats)),
             kafka: KafkaApis::new(id, node, limits),
             follower_fetches: Table::default(),
@@ -157,12 +179,14 @@ impl Frontend {
         let (now, net) = (cx.now, &mut cx.out.net);
         match event {
             NetEvent::Accepted { conn, listener, peer } => {
-                let protocol = if listener == KAFKA_LISTENER {
+                let protocol = if listener >= KAFKA_LISTENER {
                     Protocol::Kafka
                 } else {
                     Protocol::Native
                 };
                 self.listener.accepted(now, conn, peer, protocol, net);
+                self.sessions.open(conn, listener, peer);
+                self.review_login(now, conn);
             }
             // The end of input. Brokers repeat their requests on a new connection; a client's are finished.
             NetEvent::Received { conn, data: [] } if self.connections.broker(conn).is_some() => {
@@ -179,15 +203,107 @@ impl Frontend {
                 self.actions
                     .extend(self.connections.closed(conn).map(Action::FollowerGone));
                 self.kafka.sessions().close(conn);
+                self.sessions.close(conn);
                 if self.listener.closed(now, conn, net) {
                     self.end_waits(Some(conn), cx.out);
                 }
             }
             NetEvent::Released { conn, socket } => {
+                self.sessions.close(conn);
                 self.connections.released(cx, &mut self.listener, conn, socket);
             }
-            NetEvent::Adopted { conn, tag } => self.connections.adopted(cx, &mut self.listener, conn, tag),
+            NetEvent::Adopted { conn, tag } => {
+                if let Some((peer, rest)) = self.connections.adopted(cx, &mut self.listener, conn, tag) {
+                    self.sessions.open(conn, NATIVE_LISTENER, peer);
+                    self.review_login(now, conn);
+                    self.listener.received(now, conn, &rest, &mut cx.out.net);
+                }
+            }
         }
+    }
+
+    fn review_login(&mut self, now: Now, conn: ConnId) {
+        self.listener
+            .set_authenticated(now, conn, self.sessions.caller(conn).is_some());
+    }
+
+    pub(crate) fn take_security_calls(&mut self) -> Vec<SecurityCall> {
+        std::mem::take(&mut self.security_calls)
+    }
+
+    pub(crate) fn on_security(&mut self, cx: &mut Context<'_>, event: SecurityEvent) {
+        match event {
+            SecurityEvent::State(state) => self
+                .authorizer
+                .iter_mut()
+                .for_each(|authorizer| authorizer.update(&state)),
+            SecurityEvent::Identified {
+                conn,
+                listener,
+                peer,
+                identity,
+            } => {
+                self.sessions.identify(conn, listener, peer, identity);
+                self.review_login(cx.now, conn);
+            }
+            SecurityEvent::Checked {
+                conn,
+                seq,
+                header,
+                user,
+            } => {
+                let step = login::checked(&mut self.sessions, conn, header, user);
+                self.on_login_step(cx, conn, seq, step);
+            }
+            SecurityEvent::AdminDone { conn, seq, response } => self.respond_kafka(cx, conn, seq, response),
+        }
+    }
+
+    fn on_login_step(&mut self, cx: &mut Context<'_>, conn: ConnId, seq: Seq, step: login::Step) {
+        let Some(peer) = self.listener.peer(conn) else {
+            return;
+        };
+        match step {
+            login::Step::Respond(frame) => {
+                self.review_login(cx.now, conn);
+                self.respond_kafka(cx, conn, seq, frame);
+            }
+            login::Step::Check(header, check) => self.security_calls.push(SecurityCall::Check {
+                conn,
+                seq,
+                address: peer.ip(),
+                header,
+                check,
+            }),
+            login::Step::Fail(frame, cause) => {
+                self.stats.private().authentication_failures.add(1);
+                if self.failure_log.take(cx.now.mono) {
+                    tracing::warn!(%peer, ?cause, "authentication failed (this message is rate-limited)");
+                }
+                self.sessions.close(conn);
+                self.respond_kafka(cx, conn, seq, frame);
+                self.listener.close(conn, false, &mut cx.out.net);
+            }
+        }
+    }
+
+    /// `None` until the peer is authenticated.
+    fn access(&self, now: Now, conn: ConnId) -> Option<Access> {
+        Some(Access::new(
+            self.authorizer.as_ref(),
+            self.sessions.caller(conn)?,
+            now.mono,
+        ))
+    }
+
+    /// On the native port it goes into an envelope, with its correlation id.
+    fn respond_kafka(&mut self, cx: &mut Context<'_>, conn: ConnId, seq: Seq, mut frame: Vec<BufSlice>) {
+        if self.listener.protocol(conn) == Some(Protocol::Native)
+            && let Some(id) = frame.first().and_then(|head| head.get(4..)?.first_chunk())
+        {
+            frame = envelope::wrap(FLAG_ANSWER, u32::from_be_bytes(*id).into(), frame);
+        }
+        self.listener.answer(cx.now, conn, seq, frame, &mut cx.out.net);
     }
 
     pub(crate) fn adopt(&mut self, handover: Handover, out: &mut Outbox) {
@@ -264,9 +380,8 @@ impl Frontend {
     fn on_kafka_output(&mut self, cx: &mut Context<'_>, output: kafka::Output) {
         match output {
             kafka::Output::Submit(operation, reply_to) => self.submit(cx, operation, reply_to),
-            kafka::Output::Respond(conn, seq, frame) => {
-                self.listener.answer(cx.now, conn, seq, frame, &mut cx.out.net);
-            }
+            kafka::Output::Respond(conn, seq, frame) => self.respond_kafka(cx, conn, seq, frame),
+            kafka::Output::Security(call) => self.security_calls.push(SecurityCall::Admin(*call)),
             kafka::Output::Close(conn) => self.listener.close(conn, false, &mut cx.out.net),
             kafka::Output::Hurry(conn) => self.router.hurry_fetches(Some(conn), cx.out),
             kafka::Output::Send(shard, message) => self.actions.push_back(Action::Send(shard, message)),
@@ -277,15 +392,32 @@ impl Frontend {
         let Incoming {
             conn, seq, protocol, ..
         } = incoming;
+        if cx.metadata.security().is_none()
+            && !self.sessions.caller(conn).is_some_and(|caller| caller.is_broker)
+        {
+            // Any response would be a wrong and final denial. The client tries another broker.
+            return self.listener.close(conn, true, &mut cx.out.net);
+        }
         let error = match protocol {
-            Protocol::Kafka => match self.kafka.on_frame(cx, &incoming, self.listener.peer(conn)) {
-                Ok(memory) => {
-                    self.stats.kafka_requests.add(1);
-                    return self.listener.charge(conn, seq, memory);
-                }
+            Protocol::Kafka => match self.on_kafka_frame(cx, &incoming) {
+                Ok(()) => return,
                 Err(error) => error.to_string(),
             },
             Protocol::Native => match Frame::open(incoming.frame, self.limits.max_request_bytes) {
+                Ok(frame)
+                    if incoming.greeted
+                        && envelope::is_envelope(&frame.header)
+                        && frame.tail().len() >= crate::kafka::LENGTH =>
+                {
+                    return self.on_frame(
+                        cx,
+                        Incoming {
+                            frame: frame.tail(),
+                            protocol: Protocol::Kafka,
+                            ..incoming
+                        },
+                    );
+                }
                 Ok(frame) => {
                     // An unknown API is refused as a Hello; the client finds it by its correlation.
                     let api = Api::from_number(frame.header.api).unwrap_or(Api::Hello);
@@ -306,6 +438,23 @@ impl Frontend {
             .close(conn, protocol == Protocol::Native, &mut cx.out.net);
     }
 
+    fn on_kafka_frame(
+        &mut self,
+        cx: &mut Context<'_>,
+        incoming: &Incoming,
+    ) -> Result<(), crate::kafka::OpenError> {
+        let Incoming { conn, seq, .. } = *incoming;
+        if let Some(access) = self.access(cx.now, conn) {
+            let memory = self.kafka.on_frame(cx, incoming, access)?;
+            self.listener.charge(conn, seq, memory);
+        } else if let Some(state) = cx.metadata.security() {
+            let step = login::on_frame(&mut self.sessions, state, conn, &incoming.frame);
+            self.on_login_step(cx, conn, seq, step);
+        }
+        self.stats.kafka_requests.add(1);
+        Ok(())
+    }
+
     fn on_native_frame(
         &mut self,
         cx: &mut Context<'_>,
@@ -315,6 +464,14 @@ impl Frontend {
     ) {
         let request = native::open_request(frame).inspect(|request| self.stats.request(request.api()));
         let taken = request.and_then(|request| match (request, greeted) {
+            (Request::Hello(hello), false)
+                if hello.role == Role::Broker
+                    && hello
+                        .node
+                        .is_some_and(|node| !self.sessions.may_act_as_broker(call.conn, node.0)) =>
+            {
+                Err(Refusal::because(DENIED, crate::security::UNPROVEN_BROKER))
+            }
             (Request::Hello(hello), false) => self.connections.hello(cx, &mut self.listener, call, hello),
             (_, false) => Err(Refusal::of(WireError::HelloRequired)),
             (_, true) if self.is_stopping => Err(Refusal::of(WireError::ShuttingDown)),
@@ -332,20 +489,30 @@ impl Frontend {
         &mut self,
         cx: &mut Context<'_>,
         call: NativeCall,
-        request: Request<BufSlice>,
+        mut request: Request<BufSlice>,
     ) -> Result<(), Refusal> {
         let NativeCall { conn, seq, .. } = call;
+        let access = self
+            .access(cx.now, conn)
+            .ok_or_else(|| Refusal::because(DENIED, login::LOGIN_REQUIRED))?;
+        if let Request::Metadata(request) = &mut request {
+            native::name_once(request);
+        }
+        if access.is_enforced() && !access.caller().is_broker {
+            self.screens
+                .insert((conn, seq), Screen::request(access, cx.metadata, &mut request)?);
+        }
         match native::dispatch(cx.metadata, self.connections.broker(conn), request)? {
             Dispatch::Respond(response) => self.respond(cx, call, response),
             Dispatch::Submit(Operation::Produce(request)) if request.acks == Acks::None => {
+                let refused = self
+                    .screens
+                    .remove(&(conn, seq))
+                    .and_then(|screen| screen.first_error());
                 self.submit(
                     cx,
                     Operation::Produce(request),
-                    ReplyTo::Unacknowledged {
-                        conn,
-                        seq,
-                        refused: None,
-                    },
+                    ReplyTo::Unacknowledged { conn, seq, refused },
                 );
             }
             Dispatch::Submit(operation) => self.submit(cx, operation, ReplyTo::Native(call)),
@@ -364,8 +531,8 @@ impl Frontend {
     }
 
     /// Free memory is shared with others: one fetch takes a quarter at most.
-    fn limit_bytes(&self, wanted: u32) -> u32 {
-        let room = (self.listener.free_bytes() / 4).max(1);
+    fn limit_bytes(&self, conn: Option<ConnId>, wanted: u32) -> u32 {
+        let room = (self.listener.free_bytes_for(conn) / 4).max(1);
         (wanted as usize).min(self.limits.max_fetch_bytes).min(room) as u32
     }
 
@@ -377,11 +544,18 @@ impl Frontend {
             self.limits.max_fetch_wait_ms
         };
         request.max_wait_ms = u64::from(request.max_wait_ms).min(max_wait_ms) as u32;
-        request.max_bytes = self.limit_bytes(request.max_bytes);
+        request.max_bytes = self.limit_bytes(conn, request.max_bytes);
     }
 
     /// Every operation of a client passes here.
     fn submit(&mut self, cx: &mut Context<'_>, mut operation: Operation, reply_to: ReplyTo) {
+        if let Operation::Admin(request) = &operation
+            && let Request::DeleteTopic(topic) = &**request
+            && let Some(caller) = reply_to.conn().and_then(|conn| self.sessions.caller(conn))
+            && cx.metadata.named(&topic.name).is_some()
+        {
+            tracing::info!(principal = ?caller.principal, address = %caller.address, topic = topic.name, "topic deletion requested");
+        }
         match self.admit(&mut operation, reply_to) {
             Ok(()) => self.router.submit(cx, operation, reply_to),
             Err(refusal) => self.complete(cx, reply_to, OperationResult::Common(Response::Refused(refusal))),
@@ -395,7 +569,7 @@ impl Frontend {
             _ if self.is_stopping => return Err(Refusal::of(WireError::ShuttingDown)),
             Operation::Admin(request) => offsets_topic::admit(request)?,
             Operation::Fetch(request) => self.limit_fetch(reply_to.conn(), request),
-            Operation::Lend(part) => part.max_bytes = self.limit_bytes(part.max_bytes),
+            Operation::Lend(part) => part.max_bytes = self.limit_bytes(None, part.max_bytes),
             _ => {}
         }
         Ok(())
@@ -437,7 +611,10 @@ impl Frontend {
         }
     }
 
-    fn respond(&mut self, cx: &mut Context<'_>, call: NativeCall, response: Response<BufSlice>) {
+    fn respond(&mut self, cx: &mut Context<'_>, call: NativeCall, mut response: Response<BufSlice>) {
+        if let Some(screen) = self.screens.remove(&(call.conn, call.seq)) {
+            screen.response(&mut response);
+        }
         self.count_errors(&response);
         let frame = response.encode(call.api, call.correlation).into_pieces();
         self.listener

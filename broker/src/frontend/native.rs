@@ -83,6 +83,16 @@ fn invalid(message: &str) -> Refusal {
     Refusal::because(WireError::InvalidRequest, message)
 }
 
+/// A small request must not have a huge response.
+pub(super) fn name_once(request: &mut MetadataRequest) {
+    let (mut names, mut ids) = (
+        std::collections::BTreeSet::new(),
+        std::collections::BTreeSet::new(),
+    );
+    request.names.retain(|name| names.insert(name.clone()));
+    request.ids.retain(|id| ids.insert(*id));
+}
+
 fn metadata(cache: &MetadataCache, request: &MetadataRequest) -> MetadataAnswer {
     let topics = match request.scope {
         Scope::All => {
@@ -227,7 +237,7 @@ fn topic_info(topic: &Topic, cache: &MetadataCache) -> TopicInfo {
     }
 }
 
-fn unknown(error: WireError) -> TopicInfo {
+pub(super) fn unknown(error: WireError) -> TopicInfo {
     TopicInfo {
         error: Some(error),
         name: String::new(),

@@ -98,6 +98,8 @@ errors! {
     INVALID_SESSION_TIMEOUT = 26 "the session timeout is outside group.min.session.timeout.ms and group.max.session.timeout.ms";
     REBALANCE_IN_PROGRESS = 27 "the group is rebalancing; rejoin";
     COMMIT_TOO_LARGE = 28 "the commit exceeds max.message.bytes of __consumer_offsets; commit fewer partitions at once";
+    TOPIC_DENIED = 29 "not authorized for a topic; see `ringfence acls`";
+    GROUP_DENIED = 30 "not authorized for the group; see `ringfence acls`";
     INVALID_REQUEST = 42 "the request is not valid";
     NON_EMPTY_GROUP = 68 "the group has members; stop its consumers first";
     GROUP_NOT_FOUND = 69 "the group does not exist; `ringfence groups list` shows those that do";

@@ -8,6 +8,10 @@ use super::groups::{
     HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest, ListGroupsRequest, OffsetCommitRequest,
     OffsetDeleteRequest, OffsetFetchRequest, SyncGroupRequest,
 };
+use super::security::{
+    AclFilter, AlterUsersRequest, CreateAclsRequest, DeleteAclsRequest, DescribeQuotasRequest,
+    DescribeUsersRequest, SaslAuthenticateRequest, SaslHandshakeRequest,
+};
 #[cfg(test)]
 use super::tests;
 use super::topic_partitions::DescribeTopicPartitionsRequest;
@@ -23,8 +27,16 @@ apis! {
     SyncGroup(SyncGroupRequest) = 14, 0..=5, flexible 4;
     DescribeGroups(DescribeGroupsRequest) = 15, 0..=6, flexible 5;
     ListGroups(ListGroupsRequest) = 16, 0..=5, flexible 3;
+    SaslHandshake(SaslHandshakeRequest) = 17, 0..=1, flexible 2;
+    DescribeAcls(AclFilter) = 29, 1..=3, flexible 2;
+    CreateAcls(CreateAclsRequest) = 30, 1..=3, flexible 2;
+    DeleteAcls(DeleteAclsRequest) = 31, 1..=3, flexible 2;
+    SaslAuthenticate(SaslAuthenticateRequest) = 36, 0..=2, flexible 2;
     DeleteGroups(DeleteGroupsRequest) = 42, 0..=3, flexible 2;
     OffsetDelete(OffsetDeleteRequest) = 47, 0..=0, flexible 1;
+    DescribeClientQuotas(DescribeQuotasRequest) = 48, 0..=1, flexible 1;
+    DescribeUserScramCredentials(DescribeUsersRequest) = 50, 0..=0, flexible 0;
+    AlterUserScramCredentials(AlterUsersRequest) = 51, 0..=0, flexible 0;
     ConsumerGroupHeartbeat(ConsumerHeartbeatRequest) = 68, 0..=1, flexible 0;
     ConsumerGroupDescribe(ConsumerDescribeRequest) = 69, 0..=1, flexible 0;
     DescribeTopicPartitions(DescribeTopicPartitionsRequest) = 75, 0..=0, flexible 0;

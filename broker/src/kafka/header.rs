@@ -5,7 +5,7 @@ use ringfence_engine::io::buf::BufSlice;
 use super::wire::{DecodeError, Field, Reader, Shape, Writer};
 use super::{Api, Header, LENGTH};
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct RequestHeader {
     pub(crate) key: i16,
     pub(crate) shape: Shape,

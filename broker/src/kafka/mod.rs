@@ -13,6 +13,7 @@ pub mod metadata;
 pub mod offsets;
 pub mod records;
 pub mod replicas;
+pub(crate) mod security;
 #[cfg(test)]
 pub(crate) mod tests;
 pub(crate) mod topic_partitions;

@@ -307,13 +307,35 @@ fn every_answer_has_kafkas_layout() {
 }
 
 #[test]
-fn group_messages_have_kafkas_layout() {
+fn extended_messages_have_kafkas_layout() {
     use extended::Api::*;
     use groups::*;
     use topic_partitions::*;
     fn compare<Ours: Field + Sample, Theirs: Encodable + Decodable + Message>(api: extended::Api) {
         compare_versions::<Ours, Theirs>(api.versions(), |version| api.shape(version));
     }
+    compare::<security::SaslHandshakeRequest, theirs::SaslHandshakeRequest>(SaslHandshake);
+    compare::<security::SaslHandshakeResponse, theirs::SaslHandshakeResponse>(SaslHandshake);
+    compare::<security::SaslAuthenticateRequest, theirs::SaslAuthenticateRequest>(SaslAuthenticate);
+    compare::<security::SaslAuthenticateResponse, theirs::SaslAuthenticateResponse>(SaslAuthenticate);
+    compare::<security::AclFilter, theirs::DescribeAclsRequest>(DescribeAcls);
+    compare::<security::DescribeAclsResponse, theirs::DescribeAclsResponse>(DescribeAcls);
+    compare::<security::CreateAclsRequest, theirs::CreateAclsRequest>(CreateAcls);
+    compare::<security::CreateAclsResponse, theirs::CreateAclsResponse>(CreateAcls);
+    compare::<security::DeleteAclsRequest, theirs::DeleteAclsRequest>(DeleteAcls);
+    compare::<security::DeleteAclsResponse, theirs::DeleteAclsResponse>(DeleteAcls);
+    compare::<security::DescribeUsersRequest, theirs::DescribeUserScramCredentialsRequest>(
+        DescribeUserScramCredentials,
+    );
+    compare::<security::DescribeUsersResponse, theirs::DescribeUserScramCredentialsResponse>(
+        DescribeUserScramCredentials,
+    );
+    compare::<security::AlterUsersRequest, theirs::AlterUserScramCredentialsRequest>(
+        AlterUserScramCredentials,
+    );
+    compare::<security::AlterUsersResponse, theirs::AlterUserScramCredentialsResponse>(
+        AlterUserScramCredentials,
+    );
     compare::<OffsetCommitRequest, theirs::OffsetCommitRequest>(OffsetCommit);
     compare::<OffsetCommitResponse, theirs::OffsetCommitResponse>(OffsetCommit);
     compare::<OffsetFetchRequest, theirs::OffsetFetchRequest>(OffsetFetch);

@@ -11,6 +11,7 @@
 //!
 //! When a peer stops sending, every complete request that arrived is still processed; then the connection closes.
 
+pub(crate) mod address;
 pub(crate) mod assembler;
 mod quota;
 #[cfg(test)]
@@ -27,6 +28,7 @@ use ringfence_engine::types::Now;
 use crate::config::Limits;
 use crate::native::{FrameError, HELLO_MAX_FRAME};
 use crate::stats::ShardStats;
+use address::{PerAddress, Share};
 pub use assembler::Protocol;
 use assembler::{Assembler, Step};
 pub(crate) use quota::ConnectionQuota;
@@ -44,6 +46,12 @@ const MOST_MISSES: usize = 16;
 
 /// Milliseconds without another log line after one about a malformed request.
 const SILENCE_MS: u64 = 10_000;
+
+/// Largest request before the login.
+const LOGIN_MAX_FRAME: usize = 16 << 10;
+
+/// A peer that takes nothing of its responses for this long is disconnected.
+const UNREAD_NS: u64 = 60_000_000_000;
 
 /// Place of a request in the order of its connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -87,7 +95,11 @@ struct Conn {
     /// Requests handed out and not answered, and frames not handed out.
     in_flight: usize,
     /// Bytes reserved for requests, held by answers, and in the backlog.
-    held: usize,
+    held: Share,
+    /// Set until TLS and SASL are complete.
+    login_deadline: Option<u64>,
+    /// Bytes handed to the network and not sent, and since when none has left.
+    unsent: (usize, u64),
     paused: bool,
     starved: bool,
     /// It is another broker's: requests of clients wait for its own.
@@ -122,7 +134,25 @@ impl Conn {
             .saturating_add(limits.idle_ms.saturating_mul(1_000_000));
         match self.stage {
             Stage::Greeting { deadline } => deadline,
-            _ => self.frame_deadline.unwrap_or(idle),
+            _ => self.frame_deadline.unwrap_or(idle).min(self.hard_deadline()),
+        }
+    }
+
+    /// Applies even while requests are in work.
+    fn hard_deadline(&self) -> u64 {
+        let unread = (self.unsent.0 > 0).then(|| self.unsent.1 + UNREAD_NS);
+        self.login_deadline
+            .into_iter()
+            .chain(unread)
+            .min()
+            .unwrap_or(u64::MAX)
+    }
+
+    /// What its address may still take of the shard's budget.
+    fn address_room(&self, limits: &Limits) -> usize {
+        match self.is_broker || address::is_localhost(self.peer.ip()) {
+            true => usize::MAX,
+            false => (limits.max_shard_bytes / 2).saturating_sub(self.held.total()),
         }
     }
 }
@@ -156,6 +186,7 @@ pub struct Left {
 pub struct Listener {
     limits: Limits,
     quota: ConnectionQuota,
+    addresses: PerAddress,
     conns: HashMap<ConnId, Conn>,
     /// Connections with whole frames to hand out.
     runnable: VecDeque<ConnId>,
@@ -196,6 +227,7 @@ impl Listener {
         Listener {
             limits,
             quota: ConnectionQuota::new(max_connections),
+            addresses: PerAddress::default(),
             conns: HashMap::new(),
             runnable: VecDeque::new(),
             large: Vec::new(),
@@ -235,12 +267,34 @@ impl Listener {
         self.limits.max_shard_bytes.saturating_sub(self.held)
     }
 
+    /// Of those, what a connection's address may take.
+    pub(crate) fn free_bytes_for(&self, id: Option<ConnId>) -> usize {
+        let conn = id.and_then(|id| self.conns.get(&id));
+        conn.map_or(usize::MAX, |conn| conn.address_room(&self.limits))
+            .min(self.free_bytes())
+    }
+
+    /// Until its peer is authenticated, a connection has a deadline and one small request at a time.
+    pub(crate) fn set_authenticated(&mut self, now: Now, id: ConnId, is_authenticated: bool) {
+        if let Some(conn) = self.conns.get_mut(&id) {
+            conn.login_deadline = (!is_authenticated).then(|| {
+                conn.login_deadline
+                    .unwrap_or(now.after_ms(self.limits.handshake_ms))
+            });
+            self.arm(id);
+        }
+    }
+
+    pub(crate) fn protocol(&self, id: ConnId) -> Option<Protocol> {
+        self.conns.get(&id).map(|conn| conn.assembler.protocol())
+    }
+
     /// Whether any answer is owed or not sent yet.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         self.conns
             .values()
-            .all(|conn| conn.slots.is_empty() && conn.held == 0)
+            .all(|conn| conn.slots.is_empty() && conn.held.own() == 0)
     }
 
     /// The other end of a connection.
@@ -305,7 +359,9 @@ impl Listener {
             slots: VecDeque::new(),
             first: 0,
             in_flight: 0,
-            held: 0,
+            held: self.addresses.share(peer.ip()),
+            login_deadline: None,
+            unsent: (0, 0),
             paused: false,
             starved: false,
             is_broker: false,
@@ -450,24 +506,34 @@ impl Listener {
             };
             let max = match conn.stage {
                 Stage::Greeting { .. } => HELLO_MAX_FRAME,
+                _ if conn.login_deadline.is_some() => LOGIN_MAX_FRAME,
                 _ => limits.max_request_bytes,
             };
             // Before Hello one frame is taken; what follows may belong to another shard.
             let most = match conn.stage {
                 Stage::Greeting { .. } => 1,
+                _ if conn.login_deadline.is_some() => 1,
                 _ => max_in_flight(&limits, conn.is_broker),
             };
             // A first frame is small and must get through however busy the shard is.
             let greeting = matches!(conn.stage, Stage::Greeting { .. });
             let mut waits = false;
+            let address_room = if free == usize::MAX {
+                free
+            } else {
+                conn.address_room(&limits)
+            };
             let step = if conn.in_flight >= most {
                 Step::Blocked
             } else {
                 conn.assembler.feed(&mut data, max, |len| {
-                    let has_own = len <= limits.max_connection_bytes.saturating_sub(conn.held);
+                    let has_own = len <= limits.max_connection_bytes.saturating_sub(conn.held.own());
                     // Requests of clients wait for acknowledgements of followers, however much they hold.
                     let is_awaited = conn.is_broker && len <= LARGE_FRAME;
-                    let has_room = is_awaited || (!crowded && fits(len, free, limits.max_shard_bytes));
+                    // One request may be larger than the share.
+                    let is_over_share = len.min(limits.max_shard_bytes / 4) > address_room;
+                    let has_room =
+                        is_awaited || (!crowded && !is_over_share && fits(len, free, limits.max_shard_bytes));
                     waits = has_own && !has_room;
                     greeting || (has_own && has_room)
                 })
@@ -616,7 +682,8 @@ impl Listener {
         let Slot::Waiting { reserved } = *slot else { return };
         *slot = with;
         conn.in_flight -= 1;
-        conn.held = conn.held - reserved + bytes;
+        conn.held += bytes;
+        conn.held -= reserved;
         conn.busy = conn.busy - reserved + bytes;
         conn.last_activity = now.mono;
         let mut ready = Vec::new();
@@ -627,6 +694,14 @@ impl Listener {
             }
         }
         if !ready.is_empty() {
+            let (before, since) = conn.unsent;
+            conn.unsent = (
+                before + ready.iter().map(|piece| piece.len()).sum::<usize>(),
+                if before == 0 { now.mono } else { since },
+            );
+            if conn.armed > conn.hard_deadline() {
+                self.arm(id);
+            }
             net.push(NetOp::Send {
                 conn: id,
                 bufs: ready,
@@ -644,7 +719,8 @@ impl Listener {
         let Some(conn) = self.conns.get_mut(&id) else {
             return;
         };
-        let freed = bytes.min(conn.held);
+        let freed = bytes.min(conn.held.own());
+        conn.unsent = (conn.unsent.0.saturating_sub(bytes), now.mono);
         conn.held -= freed;
         conn.busy = conn.busy.saturating_sub(freed);
         conn.last_activity = now.mono;
@@ -778,10 +854,10 @@ impl Listener {
 
     /// The connection is gone; true when requests of it may still be in work.
     pub fn closed(&mut self, now: Now, id: ConnId, net: &mut Vec<NetOp>) -> bool {
-        let gone = self.forget(id);
+        let is_in_work = self.forget(id).is_some_and(|conn| conn.in_flight > 0);
         // What it held may be all that others wait for.
         self.feed_starved(now, net);
-        gone.is_some_and(|conn| conn.in_flight > 0)
+        is_in_work
     }
 
     fn forget(&mut self, id: ConnId) -> Option<Conn> {
@@ -791,7 +867,7 @@ impl Listener {
             self.stats.paused_connections.sub(1);
         }
         self.kept -= conn.assembler.backlog_len();
-        self.release(conn.held);
+        self.release(conn.held.own());
         self.count(self.in_flight - conn.in_flight);
         self.stats.connections.set(self.conns.len() as u64);
         Some(conn)
@@ -819,7 +895,7 @@ impl Listener {
             };
             let busy = conn.in_flight > 0 && conn.frame_deadline.is_none() && conn.stage == Stage::Open;
             let deadline = conn.deadline(&self.limits);
-            let expired = deadline <= now.mono && !busy;
+            let expired = deadline <= now.mono && (!busy || conn.hard_deadline() <= now.mono);
             let idle = self.limits.idle_ms.max(1);
             conn.armed = if deadline <= now.mono {
                 now.after_ms(idle)

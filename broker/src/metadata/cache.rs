@@ -8,7 +8,10 @@ use ringfence_engine::types::{PartitionId, TopicId};
 use super::catalog::Topic;
 use super::records::PartitionRecord;
 use crate::config::HostPort;
+use crate::config::listeners::shard_listener_names;
+use crate::config::security::needs_state;
 use crate::native::{BrokerInfo, ClusterId, NodeId};
+use crate::security::SecurityState;
 use crate::space::DiskSpace;
 use crate::table::Map;
 
@@ -44,6 +47,10 @@ pub struct NodeInfo {
 #[derive(Debug)]
 pub(crate) struct MetadataCache {
     node: NodeInfo,
+    /// Of a shard's listeners, by index.
+    listener_names: Vec<String>,
+    /// `None` while a node that needs them waits for its users and ACLs.
+    security: Option<Arc<SecurityState>>,
     by_id: Map<TopicId, Arc<Topic>>,
     by_name: Map<String, TopicId>,
     topics_version: u64,
@@ -60,6 +67,8 @@ impl MetadataCache {
     pub(crate) fn new(node: NodeInfo) -> MetadataCache {
         MetadataCache {
             controller: node.node,
+            listener_names: shard_listener_names(&node.settings),
+            security: (!needs_state(&node.settings)).then(Arc::default),
             node,
             by_id: Map::default(),
             by_name: Map::default(),
@@ -69,6 +78,30 @@ impl MetadataCache {
             #[cfg(test)]
             looked_up: std::cell::Cell::default(),
             throttle: 0,
+        }
+    }
+
+    pub(crate) fn security(&self) -> Option<&SecurityState> {
+        self.security.as_deref()
+    }
+
+    pub(crate) fn set_security(&mut self, state: Arc<SecurityState>) {
+        self.security = Some(state);
+    }
+
+    /// Where the clients of one of this shard's listeners reach a broker.
+    pub(crate) fn endpoint<'a>(&'a self, broker: &'a BrokerInfo, listener: u16) -> Option<(&'a str, u16)> {
+        match usize::from(listener) {
+            0 => Some((&broker.host, broker.port)),
+            1 => (broker.kafka_port != 0).then_some((&broker.kafka_host, broker.kafka_port)),
+            index => {
+                let (host, port) = self
+                    .security()?
+                    .listeners(broker.node.0)?
+                    .addresses
+                    .get(self.listener_names.get(index)?)?;
+                Some((host, *port))
+            }
         }
     }
 

@@ -79,6 +79,7 @@ impl ApiVersions {
     }
 }
 
+#[cfg(test)]
 impl HelloAnswer {
     /// Stands in until the other end has said who it is.
     pub(crate) fn nobody() -> HelloAnswer {

@@ -10,6 +10,7 @@ pub mod wire;
 mod admin;
 mod cluster;
 mod damage;
+pub(crate) mod envelope;
 mod fault;
 mod fetch;
 mod hello;

@@ -45,6 +45,7 @@ use crate::group::{self, GroupConfig, GroupCoordinator, Term};
 use crate::listener::ConnectionQuota;
 pub use crate::message::Envelope;
 use crate::message::{Message, Seen};
+use crate::message::{SecurityCall, SecurityEvent};
 use crate::metadata::cache::MetadataCache;
 pub use crate::metadata::cache::NodeInfo;
 use crate::replica::strangers::Strangers;
@@ -306,6 +307,10 @@ impl Shard {
         std::mem::take(&mut self.envelopes)
     }
 
+    pub(crate) fn take_security_calls(&mut self) -> Vec<SecurityCall> {
+        self.frontend.take_security_calls()
+    }
+
     /// To be called once per loop turn, after all its events: lets the store issue what it collected.
     pub fn turn_end(&mut self, now: Now, out: &mut Outbox) {
         self.drive_coordinator(now, out);
@@ -395,6 +400,12 @@ impl Shard {
                     Some(_) => self.groups.handle(now, &self.metadata, ticket, *call),
                     None => self.groups.refuse(ticket),
                 }
+            }
+            Message::Security(event) => {
+                if let SecurityEvent::State(state) = &*event {
+                    self.metadata.set_security(Arc::clone(state));
+                }
+                self.with_frontend(now, out, |frontend, cx| frontend.on_security(cx, *event));
             }
             Message::GroupDone(call, result) => self.frontend.group_done(call, result),
             Message::Watch(watcher, partitions) => self.watches.watch(watcher, partitions),

@@ -3,6 +3,7 @@
 //! Metrics are read from the shards' [`ShardStats`] without stopping them.
 
 mod group_lag;
+mod guard;
 mod metadata;
 mod server;
 
@@ -29,6 +30,7 @@ use crate::native::Api;
 use crate::space::DiskSpace;
 use crate::stats::{BOUNDS, CutCause, Figure, FollowerLag, Histogram, Kind, METRICS, Metric, ShardStats};
 use group_lag::GroupLags;
+pub(super) use guard::Guard;
 use metadata::MetadataHealth;
 pub(super) use metadata::{Blocker, Blockers};
 pub(super) use server::serve;
@@ -159,12 +161,17 @@ impl Health {
             .collect()
     }
 
+    pub(super) fn with_collector(mut self, collector: impl Collector) -> Health {
+        self.registry.register_collector(Box::new(collector));
+        self
+    }
+
     pub(super) fn measure_group_lag(
         &self,
-        kafka: std::net::SocketAddr,
+        client: impl Fn() -> crate::client::groups::GroupClient + Send + 'static,
         interval: Duration,
     ) -> std::io::Result<()> {
-        self.group_lags.start(kafka, interval, self.stats.clone())
+        self.group_lags.start(client, interval, self.stats.clone())
     }
 
     fn readiness(&self) -> (u16, String) {

@@ -7,3 +7,4 @@ pub mod http;
 mod layout;
 pub mod runtime;
 mod sizing;
+mod tls;

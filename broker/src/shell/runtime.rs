@@ -5,6 +5,9 @@
 //! fails before that ends the start with a message; whatever breaks a shard later ends the whole process with its
 //! own exit status: never half alive.
 
+mod driver;
+
+use driver::{ShardSetup, run_shard};
 use std::any::Any;
 use std::collections::VecDeque;
 use std::io;
@@ -22,32 +25,35 @@ use ringfence_engine::io::Disk;
 use ringfence_engine::io::buf::limit_memory;
 use ringfence_engine::io::mailbox::{Endpoint, Full, mesh};
 use ringfence_engine::io::probe::{self, Finding, Needs, Verdict, raise_descriptor_limit};
-use ringfence_engine::io::uring::{Injector, IoEvent, Reactor, RingConfig, RingError, now};
+use ringfence_engine::io::uring::{Reactor, RingConfig, RingError, now};
 use ringfence_engine::meta::{JournalSet, NodeMeta};
 use ringfence_engine::recovery::{RecoverError, RecoveryReport, open_moved_set};
 use ringfence_engine::scheduler::DeviceQueue;
-use ringfence_engine::store::Store;
 use ringfence_engine::types::ShardId;
 use thiserror::Error;
 use tokio::sync::oneshot;
 
 use super::control::entry::found_or_join;
-use super::control::faults::{FaultOrder, RuleCount, carry_out, numbered};
+use super::control::faults::{FaultOrder, RuleCount, numbered};
 use super::control::{self, Membership, random_id};
 use super::datadir::{DataDir, DataDirError};
 use super::layout::{self, Journals, LayoutError, Ownership};
 use super::sizing::{JournalDisk, Machine, Sizes, default_shards, journal_for};
+use super::tls::Gateway;
+use crate::config::listeners::KafkaListener;
 use crate::config::produce::set_producer_limits;
 use crate::config::{Config, Cores, HostPort, MetadataChoice, is_loopback};
 use crate::controller;
-use crate::event::{Event, Mail, News, Outbox, Peer};
+use crate::event::Mail;
 use crate::fault::{self, Plan};
 use crate::listener::ConnectionQuota;
+use crate::message::AdminCall;
 use crate::metadata::MetadataError;
 use crate::metadata::catalog::{Boot, Catalog, Start, TopicLimits, boot, cluster_id};
 use crate::metadata::embedded::Embedded;
 use crate::native::{ClusterId, DiskId, NodeId};
-use crate::shard::{NodeInfo, Shard};
+use crate::security::state::ListenersRecord;
+use crate::shard::NodeInfo;
 use crate::stats::ShardStats;
 
 /// How often an address in use is tried again.
@@ -151,6 +157,10 @@ pub(super) enum Post {
         address: SocketAddr,
         result: io::Result<()>,
     },
+    /// To control: a request about users or ACLs.
+    Security(Box<AdminCall>),
+    /// To a shard: a connection from this process itself.
+    Local(ringfence_engine::io::Socket),
     /// To a shard: accept nothing more.
     StopListening,
     /// To a shard's driver: change the disk's faults.
@@ -206,6 +216,7 @@ enum ThreadNews {
 /// # Errors
 /// Why it did not start, or what broke it; see [`ServeError::exit_status`].
 pub fn serve(config: &Config, faults: Option<Plan>) -> Result<(), ServeError> {
+    let gateway = open_gateway(config)?;
     let data = DataDir::open(&config.data_dir)?;
     let descriptors = raise_descriptor_limit().map_err(|source| ServeError::Io {
         what: "raising the limit of open files",
@@ -228,7 +239,13 @@ pub fn serve(config: &Config, faults: Option<Plan>) -> Result<(), ServeError> {
     let (catalog, boot, disk) = open_metadata(&data, config)?;
     let membership = membership(&data, config, &catalog, (disk, &boot))?;
     let set = open_journals(&data, config, shards, &journals, sizes)?;
-    let node = node_info(config, native, kafka, shards, &boot);
+    let node = node_info(
+        config,
+        native,
+        kafka.first().map(|listener| listener.address),
+        shards,
+        &boot,
+    );
     let mut endpoints = mesh(usize::from(shards) + 1, MAILBOX).map_err(|source| ServeError::Io {
         what: "creating the mailboxes",
         source,
@@ -246,7 +263,11 @@ pub fn serve(config: &Config, faults: Option<Plan>) -> Result<(), ServeError> {
         default_partitions: config.num_partitions,
         endpoint: endpoints.pop().expect("the mesh has one corner more than shards"),
         stats: stats.clone(),
-        listeners: [Some(native), kafka].into_iter().flatten().collect(),
+        listeners: std::iter::once(native)
+            .chain(kafka.iter().map(|listener| listener.address))
+            .collect(),
+        advertised: further_listeners(config, &kafka),
+        gateway: Arc::clone(&gateway),
         admin,
         membership,
         faults: faults.clone(),
@@ -266,6 +287,7 @@ pub fn serve(config: &Config, faults: Option<Plan>) -> Result<(), ServeError> {
         let setup = ShardSetup {
             connections: connections.clone(),
             device: device.clone(),
+            gateway: Arc::clone(&gateway),
             id,
             cores,
             ring: ring.clone(),
@@ -321,6 +343,29 @@ fn supervise(
         }
     }
     Ok(())
+}
+
+fn open_gateway(config: &Config) -> Result<Arc<Gateway>, ServeError> {
+    if let Some(warning) = config.plaintext_warning() {
+        tracing::warn!("{warning}; see listener.security.protocol.map");
+    }
+    Gateway::new(config)
+        .map(Arc::new)
+        .map_err(|error| ServeError::Io {
+            what: "TLS",
+            source: io::Error::other(error),
+        })
+}
+
+fn further_listeners(config: &Config, kafka: &[KafkaListener]) -> ListenersRecord {
+    let addresses = kafka.iter().skip(1).map(|listener| {
+        let HostPort { host, port } = advertised(listener.advertised.as_ref(), listener.address);
+        (listener.name.clone(), (host, port))
+    });
+    ListenersRecord {
+        node: config.node_id,
+        addresses: addresses.collect(),
+    }
 }
 
 fn bad_layout(error: LayoutError) -> ServeError {
@@ -438,7 +483,7 @@ fn pick_cores(wanted: &Cores, machine: Machine) -> Result<Vec<Vec<usize>>, Serve
 /// Addresses of shards, known to be free, and the admin listener.
 struct Bound {
     native: SocketAddr,
-    kafka: Option<SocketAddr>,
+    kafka: Vec<KafkaListener>,
     admin: TcpListener,
 }
 
@@ -447,20 +492,18 @@ struct Bound {
 /// A process that was just killed keeps its listeners until the kernel has ended its ring, which waits for a slow disk.
 fn bind(config: &Config) -> Result<Bound, ServeError> {
     let admin = listen(config.admin)?;
-    // Both are held until both have a port, so that they never get the same one.
-    let (native, kafka) = (listen(config.native)?, config.kafka.map(listen).transpose()?);
-    let own = |listener: &TcpListener, address| {
-        let own = listener.local_addr();
-        own.map_err(|source| ServeError::Listen { address, source })
-    };
-    Ok(Bound {
-        native: own(&native, config.native)?,
-        kafka: match (&kafka, config.kafka) {
-            (Some(listener), Some(address)) => Some(own(listener, address)?),
-            _ => None,
-        },
-        admin,
-    })
+    // All are held until each has a port, so that no two get the same one.
+    let (mut native, mut kafka, mut held) = (config.native, config.kafka_listeners(), Vec::new());
+    for address in std::iter::once(&mut native).chain(kafka.iter_mut().map(|listener| &mut listener.address))
+    {
+        let socket = listen(*address)?;
+        *address = socket.local_addr().map_err(|source| ServeError::Listen {
+            address: *address,
+            source,
+        })?;
+        held.push(socket);
+    }
+    Ok(Bound { native, kafka, admin })
 }
 
 /// Listens as soon as the address is free.
@@ -742,21 +785,6 @@ fn panic_text(panic: &(dyn Any + Send)) -> &str {
         .unwrap_or("no message")
 }
 
-struct ShardSetup {
-    connections: ConnectionQuota,
-    device: DeviceQueue,
-    id: ShardId,
-    /// Where its thread may run.
-    cores: Vec<usize>,
-    ring: RingConfig,
-    store: StoreConfig,
-    node: NodeInfo,
-    limits: crate::config::Limits,
-    endpoint: Endpoint<Post>,
-    stats: Arc<ShardStats>,
-    faults: Option<Plan>,
-}
-
 fn announce_faults(plan: &Plan) {
     let (seed, rules) = (plan.seed, plan.faults.len());
     tracing::warn!(
@@ -766,183 +794,5 @@ fn announce_faults(plan: &Plan) {
     );
     for (number, planned) in numbered(&plan.faults).iter() {
         tracing::warn!(rule = number, fault = %fault::sentence(&planned.rule), "fault rule loaded at startup");
-    }
-}
-
-/// The injector of a shard with the rules of the start.
-fn injector(shard: ShardId, plan: &Plan) -> Injector {
-    let mut injector = Injector::new(shard.0, plan.seed);
-    let order = FaultOrder::Add {
-        seed: None,
-        faults: numbered(&plan.faults),
-    };
-    carry_out(&mut injector, shard, &order);
-    injector
-}
-
-/// A shard's thread.
-fn run_shard(setup: ShardSetup, news: &Sender<ThreadNews>) -> Result<(), ServeError> {
-    let id = setup.id;
-    affinity::set_thread_affinity(&setup.cores).map_err(|error| ServeError::Cores(error.to_string()))?;
-    let mut reactor = Reactor::new(&setup.ring).map_err(|source| ServeError::Ring { shard: id, source })?;
-    reactor.attach(&setup.endpoint);
-    reactor.report_eof();
-    if let Some(plan) = &setup.faults {
-        reactor.inject(injector(id, plan));
-    }
-    let (mut store, report) = Store::recover(&mut reactor, setup.store, now())
-        .map_err(|source| ServeError::Recover { shard: id, source })?;
-    store.check_files();
-    store.share_device(setup.device);
-    let shards = usize::from(setup.node.shards);
-    let mut driver = Driver {
-        shard: Shard::new(id, setup.node, setup.limits, store, Arc::clone(&setup.stats)),
-        id,
-        stats: setup.stats,
-        faults_told: 0,
-        reactor,
-        outgoing: Outgoing::new(shards + 1),
-        endpoint: setup.endpoint,
-        control: shards,
-        out: Outbox::default(),
-    };
-    driver.shard.share_connection_quota(setup.connections);
-    driver.tell_faults();
-    let suspects = driver.shard.suspects();
-    if !suspects.is_empty() {
-        let mail = Mail::News(News::Suspect(suspects));
-        driver.out.mail.push((Peer::Control, mail));
-    }
-    if news.send(ThreadNews::Recovered(id, report)).is_err() {
-        return Ok(());
-    }
-    let result = driver.run();
-    driver.endpoint_send_end();
-    result.map_err(|error| Fatal::Ring(format!("shard {id}: {error}")).into())
-}
-
-/// Drives one shard: its ring, its mailbox, its machine.
-struct Driver {
-    shard: Shard,
-    id: ShardId,
-    stats: Arc<ShardStats>,
-    /// Faults that had fired when the figures were last published.
-    faults_told: u64,
-    reactor: Reactor,
-    endpoint: Endpoint<Post>,
-    outgoing: Outgoing,
-    /// The control thread's corner of the mesh.
-    control: usize,
-    out: Outbox,
-}
-
-impl Driver {
-    fn run(&mut self) -> Result<(), RingError> {
-        while !self.shard.is_stopped() {
-            let mut mail = false;
-            let (shard, out) = (&mut self.shard, &mut self.out);
-            let mut wake = shard.next_wake();
-            if self.outgoing.is_waiting() {
-                let retry = now().mono.saturating_add(RETRY);
-                wake = Some(wake.map_or(retry, |wake| wake.min(retry)));
-            }
-            self.reactor.turn(wake, &mut |event| match event {
-                IoEvent::Disk(completion) => shard.step(now(), Event::Disk(completion), out),
-                IoEvent::Net(event) => shard.step(now(), Event::Net(event), out),
-                IoEvent::Mail => mail = true,
-            })?;
-            if mail {
-                self.read_mail();
-            }
-            let now = now();
-            if self.shard.next_wake().is_some_and(|due| due <= now.mono) {
-                self.shard.step(now, Event::Tick, &mut self.out);
-            }
-            self.shard.turn_end(now, &mut self.out);
-            self.flush();
-            self.stats.publish_ring(&self.reactor.stats());
-            if let Some(injector) = self.reactor.injector()
-                && injector.total() != self.faults_told
-            {
-                self.tell_faults();
-            }
-        }
-        Ok(())
-    }
-
-    /// Publishes what faults have done.
-    fn tell_faults(&mut self) {
-        if let Some(injector) = self.reactor.injector() {
-            self.faults_told = injector.total();
-            self.stats.publish_faults(injector);
-        }
-    }
-
-    /// Carries an order of the fault desk out. Without an injector there is nothing to do; the desk sends none then.
-    fn change_faults(&mut self, token: u64, order: &FaultOrder) {
-        let id = self.id;
-        let counts = self
-            .reactor
-            .injector()
-            .map_or_else(Vec::new, |injector| carry_out(injector, id, order));
-        self.tell_faults();
-        let post = Post::FaultCounts { token, counts };
-        self.outgoing.send(&mut self.endpoint, self.control, post);
-    }
-
-    fn read_mail(&mut self) {
-        let mut posts = Vec::new();
-        self.endpoint.drain(|from, post| posts.push((from, post)));
-        for (from, post) in posts {
-            let from = match from == self.control {
-                true => Peer::Control,
-                false => Peer::Shard(ShardId(from as u16)),
-            };
-            match post {
-                Post::Mail(mail) => self.shard.step(now(), Event::Mail { from, mail }, &mut self.out),
-                Post::Envelope(envelope) => self.shard.deliver(now(), envelope, &mut self.out),
-                Post::Listen(address) => {
-                    let result = self.reactor.listen(address).map(drop);
-                    let post = Post::Listening { address, result };
-                    self.outgoing.send(&mut self.endpoint, self.control, post);
-                }
-                Post::StopListening => self.reactor.stop_listening(),
-                Post::Fault { token, order } => self.change_faults(token, &order),
-                Post::Listening { .. } | Post::FaultCounts { .. } | Post::Ended => {}
-            }
-        }
-    }
-
-    /// Hands everything the machine decided to the ring and the mailboxes.
-    fn flush(&mut self) {
-        for (op, disk_op) in self.out.disk.ops.drain(..) {
-            self.reactor.submit_disk(op, disk_op);
-        }
-        for op in self.out.net.drain(..) {
-            self.reactor.submit_net(op);
-        }
-        self.outgoing.flush(&mut self.endpoint);
-        for (to, envelope) in self.shard.take_envelopes() {
-            self.outgoing
-                .send(&mut self.endpoint, to.0.into(), Post::Envelope(envelope));
-        }
-        for (peer, mail) in self.out.mail.drain(..) {
-            let to = match peer {
-                Peer::Shard(shard) => usize::from(shard.0),
-                Peer::Control => self.control,
-            };
-            self.outgoing.send(&mut self.endpoint, to, Post::Mail(mail));
-        }
-    }
-
-    /// Tells control that this thread ends, after everything else.
-    fn endpoint_send_end(&mut self) {
-        self.outgoing.send(&mut self.endpoint, self.control, Post::Ended);
-        while self.outgoing.is_waiting() {
-            thread::yield_now();
-            self.outgoing.flush(&mut self.endpoint);
-        }
-        // The wake rides on the ring's next submission.
-        let _ = self.reactor.turn(Some(0), &mut |_| {});
     }
 }

@@ -10,6 +10,7 @@ use super::topics::{check_name, once};
 use crate::config::describe::{Described, Describer, ValueType, topic_value_type};
 use crate::config::{TopicConfig, TopicSettings};
 use crate::error::WireError;
+use crate::frontend::native_access::{DENIED, require_cluster, require_topic};
 use crate::kafka::topics::{
     AlterConfigsRequest, AlterConfigsResponse, DescribeConfigsRequest, DescribeConfigsResponse,
     IncrementalAlterConfigsRequest, ResourceAltered, ResourceDescribed, ResourceWanted, SettingChange,
@@ -17,6 +18,7 @@ use crate::kafka::topics::{
 };
 use crate::metadata::catalog::{Topic, check_replicas};
 use crate::native::{AlterTopic, Refusal, Request, Setting, ThrottleRequest};
+use crate::security::{AclOperation, CLUSTER_AUTHORIZATION_FAILED};
 
 /// Kinds of resources.
 const TOPIC: i8 = 2;
@@ -41,7 +43,24 @@ const READ_AT_START: &str = "broker settings are read at startup: change the con
 /// One change of settings, or why there cannot be one; `None` is one that changes nothing.
 type Change = Result<Option<Request<BufSlice>>, Refusal>;
 
+/// Each kind of resource has its own code for a denial.
+fn code_for(kind: i8, error: i16) -> i16 {
+    if kind == BROKER && error == DENIED.code() {
+        CLUSTER_AUTHORIZATION_FAILED
+    } else {
+        error
+    }
+}
+
 impl Handler<'_> {
+    fn authorize(&self, operation: AclOperation, kind: i8, name: &str) -> Result<(), Refusal> {
+        match kind {
+            TOPIC => require_topic(&self.access, operation, name),
+            BROKER => require_cluster(&self.access, operation),
+            other => Err(unsupported(other)),
+        }
+    }
+
     pub(super) fn describe_configs(&self, mut request: DescribeConfigsRequest) -> Plan {
         // Each is told once: a small request must not have a huge answer.
         let mut seen = BTreeSet::new();
@@ -49,7 +68,9 @@ impl Handler<'_> {
             .resources
             .retain(|wanted| seen.insert((wanted.kind, wanted.name.clone())));
         let resources = request.resources.iter().map(|wanted| {
-            let described = self.settings(wanted);
+            let described = self
+                .authorize(AclOperation::DescribeConfigs, wanted.kind, &wanted.name)
+                .and_then(|()| self.settings(wanted));
             let (error, message) = described.as_ref().err().map_or((0, None), told);
             let keys = wanted.keys.as_deref().unwrap_or_default();
             let settings = described
@@ -59,7 +80,7 @@ impl Handler<'_> {
                 .map(|setting| to_wire(setting, wanted.kind, &request))
                 .collect();
             ResourceDescribed {
-                error,
+                error: code_for(wanted.kind, error),
                 message,
                 kind: wanted.kind,
                 name: wanted.name.clone(),
@@ -174,7 +195,9 @@ impl Handler<'_> {
             let resource = (kind, name);
             let change = match twice.contains(&resource) {
                 true => Err(Refusal::because(WireError::InvalidRequest, RESOURCE_TWICE)),
-                false => change,
+                false => self
+                    .authorize(AclOperation::AlterConfigs, kind, &resource.1)
+                    .and(change),
             };
             wishes.push(change.and_then(|change| match change {
                 Some(Request::AlterTopic(change)) if validate_only => {
@@ -187,7 +210,7 @@ impl Handler<'_> {
         let respond = move |_: &Handler<'_>, outcomes: Vec<_>| {
             let resources = resources.into_iter().zip(outcomes);
             let resources = resources.map(|((kind, name), Outcome { error, message, .. })| ResourceAltered {
-                error,
+                error: code_for(kind, error),
                 message,
                 kind,
                 name,

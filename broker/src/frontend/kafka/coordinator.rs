@@ -5,6 +5,7 @@ use super::plan::{Plan, finish};
 use crate::frontend::operation::Operation;
 use crate::group::{GroupConfig, GroupError, topic};
 use crate::kafka::metadata::{BrokerKnown, Coordinator, FindCoordinatorRequest, FindCoordinatorResponse};
+use crate::security::{AclOperation, ResourceType};
 
 const GROUP: i8 = 0;
 const TRANSACTION: i8 = 1;
@@ -22,7 +23,18 @@ const NO_TRANSACTIONS: GroupError = GroupError {
 
 impl Handler<'_> {
     pub(super) fn find_coordinator(&self, request: FindCoordinatorRequest, config: &GroupConfig) -> Plan {
-        if request.kind == GROUP && self.metadata.named(topic::NAME).is_none() {
+        let keys = if self.version < BATCHED {
+            std::slice::from_ref(&request.key)
+        } else {
+            &request.keys
+        };
+        if request.kind == GROUP
+            && self.metadata.named(topic::NAME).is_none()
+            && keys.iter().any(|key| {
+                self.access
+                    .allows(AclOperation::Describe, ResourceType::Group, key)
+            })
+        {
             let respond = finish(|handler, created| {
                 Box::new(handler.coordinators(request, outcome(created.first()).message))
             });
@@ -70,6 +82,17 @@ impl Handler<'_> {
         let found = keys
             .into_iter()
             .map(|key| match leader(&key).filter(|_| request.kind == GROUP) {
+                _ if request.kind == GROUP
+                    && !self
+                        .access
+                        .check(AclOperation::Describe, ResourceType::Group, &key) =>
+                {
+                    Coordinator {
+                        key,
+                        error: GroupError::GROUP_DENIED.code,
+                        ..Coordinator::default()
+                    }
+                }
                 Some(broker) => Coordinator {
                     key,
                     node: broker.node,

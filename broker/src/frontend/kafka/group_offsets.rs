@@ -8,6 +8,7 @@ use super::offsets::name_once;
 use super::plan::Plan;
 use super::topics::once;
 use crate::error::WireError;
+use crate::frontend::native_access::DENIED;
 use crate::group::{GroupError, GroupRequest, GroupResponse, GroupResult};
 use crate::kafka::groups::{
     CommitTopic, CommittedGroup, CommittedPartition, CommittedTopic, OffsetCommitRequest,
@@ -15,6 +16,7 @@ use crate::kafka::groups::{
     OffsetFetchResponse, PartitionError, TopicErrors, TopicPartitions,
 };
 use crate::metadata::catalog::Topic;
+use crate::security::{Access, AclOperation, ResourceType};
 
 /// From this version of OffsetCommit and OffsetFetch on topics are named by id.
 const BY_TOPIC_ID: i16 = 10;
@@ -59,7 +61,16 @@ impl GroupHandler<'_> {
                 .named(name)
                 .ok_or(WireError::UnknownTopicOrPartition),
         };
-        topic.map(|topic| &**topic)
+        let name = if self.version >= BY_TOPIC_ID {
+            &topic?.name
+        } else {
+            name
+        };
+        if self.access.topic(AclOperation::Read, name) {
+            topic.map(|topic| &**topic)
+        } else {
+            Err(DENIED)
+        }
     }
 
     pub(super) fn commit(&self, mut request: OffsetCommitRequest) -> Plan {
@@ -68,6 +79,12 @@ impl GroupHandler<'_> {
             .iter_mut()
             .map(|topic| self.screen_commit(topic))
             .collect();
+        if let Err(error) = self.authorize(AclOperation::Read, &request.group) {
+            topics
+                .iter_mut()
+                .flat_map(|topic| &mut topic.partitions)
+                .for_each(|part| part.error = error.code);
+        }
         if !topics.iter().flat_map(|topic| &topic.partitions).any(exists) {
             return Plan::respond(OffsetCommitResponse {
                 throttle_ms: 0,
@@ -131,16 +148,30 @@ impl GroupHandler<'_> {
         once(&mut groups, |group| group.group.clone());
         let kept: Vec<_> = groups
             .iter_mut()
-            .map(|group| (group.group.clone(), self.screen_fetch(group)))
+            .map(|group| {
+                (
+                    group.group.clone(),
+                    self.screen_fetch(group),
+                    group.topics.is_none(),
+                )
+            })
             .collect();
         let calls = groups
             .into_iter()
             .map(|group| self.call(group.group.clone(), GroupRequest::FetchOffsets(group)));
+        let access = self.access.clone();
         call_all(calls, move |results| {
             let groups = kept
                 .into_iter()
                 .zip(results)
-                .map(|((group, kept), result)| fetched(version, group, kept, result));
+                .map(|((group, kept, lists_all), result)| {
+                    fetched(
+                        version,
+                        group,
+                        kept,
+                        result.map(|found| hide_denied(&access, lists_all, found)),
+                    )
+                });
             let mut groups: Vec<CommittedGroup> = groups.collect();
             let single = groups.pop_if(|_| version < BATCHED).unwrap_or_default();
             OffsetFetchResponse {
@@ -176,7 +207,7 @@ impl GroupHandler<'_> {
         }
     }
 
-    pub(super) fn delete_offsets(&self, request: OffsetDeleteRequest) -> Plan {
+    pub(super) fn delete_offsets(&self, mut request: OffsetDeleteRequest) -> Plan {
         let topics = request.topics.iter().map(|topic| {
             let known = self.topic(&topic.name, topic.id);
             let partitions = topic
@@ -191,6 +222,13 @@ impl GroupHandler<'_> {
             }
         });
         let mut topics: Vec<TopicErrors> = topics.collect();
+        for topic in request.topics.iter_mut().filter(|topic| {
+            !self
+                .access
+                .allows(AclOperation::Read, ResourceType::Topic, &topic.name)
+        }) {
+            topic.partitions.clear();
+        }
         call_one(
             self.call_named(request.group, GroupRequest::DeleteOffsets(request.topics)),
             |result| {
@@ -232,4 +270,22 @@ fn fetched(version: i16, group: String, kept: Vec<TopicPartitions>, result: Grou
         _ => Vec::new(),
     };
     CommittedGroup { group, topics, error }
+}
+
+/// Topics that the caller may not describe are left out of a listing, and are errors where they were named.
+fn hide_denied(access: &Access, lists_all: bool, mut response: GroupResponse) -> GroupResponse {
+    if let GroupResponse::Offsets(topics) = &mut response {
+        topics.retain(|topic| !lists_all || access.sees(&topic.name));
+        let denied = topics
+            .iter_mut()
+            .filter(|topic| !access.topic(AclOperation::Describe, &topic.name));
+        for part in denied.flat_map(|topic| &mut topic.partitions) {
+            *part = CommittedPartition {
+                index: part.index,
+                error: DENIED.code(),
+                ..CommittedPartition::default()
+            };
+        }
+    }
+    response
 }

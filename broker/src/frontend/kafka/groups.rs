@@ -1,6 +1,5 @@
 //! Group membership and administration: each request becomes one call per group to its coordinator.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use ringfence_engine::types::PartitionId;
@@ -9,6 +8,7 @@ use super::handler::Handler;
 use super::plan::Plan;
 use super::topics::once;
 use crate::frontend::operation::{Operation, OperationResult};
+use crate::frontend::sessions::ILLEGAL_SASL_STATE;
 use crate::group::{
     self, Client, GroupCall, GroupConfig, GroupError, GroupRequest, GroupResponse, GroupResult, topic,
 };
@@ -22,11 +22,12 @@ use crate::kafka::groups::{
     ListGroupsResponse, SyncGroupRequest, SyncGroupResponse,
 };
 use crate::kafka::metadata::OPERATIONS_UNKNOWN;
+use crate::kafka::security::{SaslAuthenticateResponse, SaslHandshakeResponse};
 use crate::kafka::wire::Field;
 use crate::metadata::cache::MetadataCache;
+use crate::security::admin::AdminRequest;
+use crate::security::{Access, AclOperation, ResourceType};
 
-/// Without access control everybody may read, delete, describe and configure a group.
-const GROUP_OPERATIONS: i32 = 0b1101_0100_1000;
 /// Groups that one request may name.
 const MAX_GROUPS: usize = 20_000;
 const TOO_MANY_GROUPS: GroupError = GroupError::INVALID_REQUEST.because("name at most 20000 groups at once");
@@ -42,6 +43,7 @@ pub(super) struct GroupHandler<'a> {
     pub(super) metadata: &'a MetadataCache,
     pub(super) config: &'a GroupConfig,
     pub(super) version: i16,
+    pub(super) access: Access,
     client: Arc<Client>,
 }
 
@@ -83,15 +85,24 @@ pub(super) fn call_one<T: Field + 'static>(
     })
 }
 
+fn required(request: &GroupRequest) -> AclOperation {
+    use GroupRequest::*;
+    match request {
+        Join(_) | Sync(_) | Heartbeat(_) | Leave(_) | ConsumerHeartbeat(_) | Commit(_) => AclOperation::Read,
+        FetchOffsets(_) | Describe | DescribeConsumer | List => AclOperation::Describe,
+        DeleteOffsets(_) | Delete => AclOperation::Delete,
+    }
+}
+
 impl<'a> GroupHandler<'a> {
     pub(super) fn new(
         metadata: &'a MetadataCache,
         config: &'a GroupConfig,
         header: &RequestHeader,
-        peer: Option<SocketAddr>,
+        access: Access,
     ) -> Self {
         let version = header.shape.version;
-        let host = peer.map_or_else(String::new, |peer| format!("/{}", peer.ip()));
+        let host = format!("/{}", access.caller().address);
         let client = Arc::new(Client {
             id: header.client.clone().unwrap_or_default(),
             host,
@@ -101,6 +112,7 @@ impl<'a> GroupHandler<'a> {
             metadata,
             config,
             version,
+            access,
             client,
         }
     }
@@ -108,6 +120,7 @@ impl<'a> GroupHandler<'a> {
     pub(super) fn handler(&self) -> Handler<'a> {
         Handler {
             metadata: self.metadata,
+            access: self.access.clone(),
             version: self.version,
         }
     }
@@ -116,6 +129,25 @@ impl<'a> GroupHandler<'a> {
         match request {
             // It would say that topics do not exist. The client asks another broker.
             _ if self.metadata.is_joining() => Plan::Close,
+            Request::SaslHandshake(_) => Plan::respond(SaslHandshakeResponse {
+                error: ILLEGAL_SASL_STATE,
+                mechanisms: Vec::new(),
+            }),
+            Request::SaslAuthenticate(_) => Plan::respond(SaslAuthenticateResponse {
+                error: ILLEGAL_SASL_STATE,
+                message: Some("this connection needs no SASL login".to_owned()),
+                ..SaslAuthenticateResponse::default()
+            }),
+            Request::DescribeAcls(filter) => Plan::Security(AdminRequest::DescribeAcls(filter)),
+            Request::CreateAcls(request) => Plan::Security(AdminRequest::CreateAcls(request)),
+            Request::DeleteAcls(request) => Plan::Security(AdminRequest::DeleteAcls(request)),
+            Request::DescribeUserScramCredentials(request) => {
+                Plan::Security(AdminRequest::DescribeUsers(request))
+            }
+            Request::AlterUserScramCredentials(request) => Plan::Security(AdminRequest::AlterUsers(request)),
+            Request::DescribeClientQuotas(request) => {
+                Plan::respond(crate::security::admin::describe_quotas(&self.access, &request))
+            }
             Request::OffsetCommit(request) => self.commit(request),
             Request::OffsetFetch(request) => self.fetch_offsets(request),
             Request::OffsetDelete(request) => self.delete_offsets(request),
@@ -135,6 +167,7 @@ impl<'a> GroupHandler<'a> {
     }
 
     pub(super) fn call(&self, group: String, request: GroupRequest) -> Call {
+        self.authorize(required(&request), &group)?;
         let offsets = self
             .metadata
             .named(topic::NAME)
@@ -144,8 +177,28 @@ impl<'a> GroupHandler<'a> {
 
     /// The same where the empty group id, which old clients commit under, is not allowed.
     pub(super) fn call_named(&self, group: String, request: GroupRequest) -> Call {
-        GroupError::INVALID_GROUP_ID.unless(!group.is_empty())?;
+        if group.is_empty() {
+            return self
+                .authorize(required(&request), &group)
+                .and(Err(GroupError::INVALID_GROUP_ID));
+        }
         self.call(group, request)
+    }
+
+    pub(super) fn authorize(&self, operation: AclOperation, group: &str) -> Result<(), GroupError> {
+        GroupError::GROUP_DENIED.unless(self.access.check(operation, ResourceType::Group, group))
+    }
+
+    /// The authorized operations of a group, if they were asked for.
+    fn operations(&self, is_wanted: bool) -> impl Fn(&str) -> i32 + use<> {
+        let access = self.access.clone();
+        move |group| {
+            if is_wanted {
+                access.operations(ResourceType::Group, group)
+            } else {
+                OPERATIONS_UNKNOWN
+            }
+        }
     }
 
     fn operation(&self, partition: PartitionId, group: String, request: GroupRequest) -> Operation {
@@ -235,33 +288,56 @@ impl<'a> GroupHandler<'a> {
     }
 
     fn consumer_heartbeat(&self, request: ConsumerHeartbeatRequest) -> Plan {
-        let call = group::validate_consumer_heartbeat(&request, self.version).and_then(|()| {
+        let failed = |result: GroupResult| ConsumerHeartbeatResponse {
+            error: code(&result),
+            message: message(&result),
+            ..ConsumerHeartbeatResponse::default()
+        };
+        let call = self.authorize(AclOperation::Read, &request.group).and_then(|()| {
+            GroupError::TOPIC_DENIED.unless(
+                request
+                    .topics
+                    .iter()
+                    .flatten()
+                    .all(|topic| self.access.topic(AclOperation::Describe, topic)),
+            )?;
+            group::validate_consumer_heartbeat(&request, self.version)?;
             self.call(
                 request.group.clone(),
                 GroupRequest::ConsumerHeartbeat(Box::new(request)),
             )
         });
-        call_one(call, |result| match result {
-            Ok(GroupResponse::ConsumerHeartbeat(response)) => response,
-            other => ConsumerHeartbeatResponse {
-                error: code(&other),
-                message: message(&other),
-                ..ConsumerHeartbeatResponse::default()
-            },
-        })
+        let finish = move |handler: &Handler<'_>, mut results: Vec<OperationResult>| match results
+            .remove(0)
+            .into_group()
+        {
+            Ok(GroupResponse::ConsumerHeartbeat(mut response)) => {
+                // A regular expression may match topics that this member cannot see.
+                if let Some(assignment) = &mut response.assignment.0 {
+                    assignment.topics.retain(|topic| {
+                        handler
+                            .metadata
+                            .topic(topic.id)
+                            .is_none_or(|topic| handler.access.sees(&topic.name))
+                    });
+                }
+                Box::new(response) as _
+            }
+            other => Box::new(failed(other)) as _,
+        };
+        call.map_or_else(
+            |error| Plan::respond(failed(Err(error))),
+            |operation| Plan::submit(operation, Box::new(finish)),
+        )
     }
 
     fn describe(&self, request: DescribeGroupsRequest) -> Plan {
-        let operations = if request.operations {
-            GROUP_OPERATIONS
-        } else {
-            OPERATIONS_UNKNOWN
-        };
+        let operations = self.operations(request.operations);
         let reports_missing = self.version >= REPORTS_MISSING;
-        let item = move |group, result| match result {
+        let item = move |group: String, result| match result {
             Ok(GroupResponse::Described(described)) => DescribedGroup {
+                operations: operations(&group),
                 group,
-                operations,
                 ..described
             },
             other => {
@@ -273,7 +349,7 @@ impl<'a> GroupHandler<'a> {
                 };
                 match is_missing && !reports_missing {
                     true => DescribedGroup {
-                        operations,
+                        operations: operations(&unknown.group),
                         ..unknown
                     },
                     false => DescribedGroup {
@@ -292,15 +368,27 @@ impl<'a> GroupHandler<'a> {
     }
 
     fn describe_consumer_groups(&self, request: ConsumerDescribeRequest) -> Plan {
-        let operations = if request.operations {
-            GROUP_OPERATIONS
-        } else {
-            OPERATIONS_UNKNOWN
+        let access = self.access.clone();
+        let sees_topics = move |group: &DescribedConsumerGroup| {
+            group
+                .members
+                .iter()
+                .flat_map(|member| member.assignment.topics.iter().chain(&member.target.topics))
+                .all(|topic| access.sees(&topic.name))
         };
-        let item = move |group, result| match result {
+        let operations = self.operations(request.operations);
+        let item = move |group: String, result| match result {
+            Ok(GroupResponse::DescribedConsumer(described)) if !sees_topics(&described) => {
+                DescribedConsumerGroup {
+                    group,
+                    error: GroupError::TOPIC_DENIED.code,
+                    message: message(&Err(GroupError::TOPIC_DENIED)),
+                    ..DescribedConsumerGroup::default()
+                }
+            }
             Ok(GroupResponse::DescribedConsumer(described)) => DescribedConsumerGroup {
+                operations: operations(&group),
                 group,
-                operations,
                 ..described
             },
             other => DescribedConsumerGroup {
@@ -336,6 +424,12 @@ impl<'a> GroupHandler<'a> {
 
     /// The groups of every partition that this broker leads.
     fn list(&self, request: ListGroupsRequest) -> Plan {
+        let (access, sees_all) = (
+            self.access.clone(),
+            self.access.allows_cluster(AclOperation::Describe),
+        );
+        let sees =
+            move |group: &str| sees_all || access.allows(AclOperation::Describe, ResourceType::Group, group);
         let me = Some(self.metadata.node().node.0);
         let led = self.metadata.named(topic::NAME).into_iter().flat_map(|offsets| {
             let led = (0..)
@@ -362,11 +456,9 @@ impl<'a> GroupHandler<'a> {
                             ..ListGroupsResponse::default()
                         };
                     };
-                    response.groups.extend(
-                        groups
-                            .into_iter()
-                            .filter(|group| states(&group.state) && types(&group.group_type)),
-                    );
+                    response.groups.extend(groups.into_iter().filter(|group| {
+                        states(&group.state) && types(&group.group_type) && sees(&group.group)
+                    }));
                 }
                 response
             },

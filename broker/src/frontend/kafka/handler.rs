@@ -7,14 +7,17 @@ use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 use super::fetch_session::FINAL_EPOCH;
 use super::plan::Plan;
 use crate::error::WireError;
+use crate::frontend::native_access::DENIED;
 use crate::group::GroupConfig;
 use crate::kafka::{Addressee, Request as Kafka};
 use crate::metadata::cache::MetadataCache;
 use crate::metadata::catalog::Topic;
 use crate::native::{Refusal, Request, Response, TopicCreated};
+use crate::security::{Access, AclOperation};
 
 pub(super) struct Handler<'a> {
     pub(super) metadata: &'a MetadataCache,
+    pub(super) access: Access,
     /// The API version of the request.
     pub(super) version: i16,
 }
@@ -77,6 +80,26 @@ impl Handler<'_> {
         topic.map(|topic| &**topic).ok_or(unknown)
     }
 
+    /// A name that is denied says nothing about whether the topic exists.
+    pub(super) fn authorized_topic(
+        &self,
+        operation: AclOperation,
+        name: &str,
+        id: TopicId,
+    ) -> Result<&Topic, WireError> {
+        let topic = self.resolve_topic(name, id);
+        let name = if id == TopicId::default() {
+            name
+        } else {
+            &topic?.name
+        };
+        if self.access.topic(operation, name) {
+            topic
+        } else {
+            Err(DENIED)
+        }
+    }
+
     /// Whether a client speaks of an epoch that a partition led here never had: it read another one of the same name, which is gone.
     pub(super) fn is_unheard_of(
         &self,
@@ -96,6 +119,7 @@ impl Handler<'_> {
     /// Sorts the partitions of a request out: `wish` makes the internal question of those that are known here, unless all are `refused`.
     pub(super) fn places<T, Q>(
         &self,
+        operation: AclOperation,
         refused: Option<WireError>,
         topics: impl Iterator<Item = (String, TopicId, Vec<T>)>,
         index: impl Fn(&T) -> i32,
@@ -103,7 +127,7 @@ impl Handler<'_> {
     ) -> (Vec<Places>, Vec<Q>) {
         let mut questions = Vec::new();
         let places = topics.map(|(name, id, partitions)| {
-            let topic = refused.map_or_else(|| self.resolve_topic(&name, id), Err);
+            let topic = refused.map_or_else(|| self.authorized_topic(operation, &name, id), Err);
             let partitions = partitions.into_iter().map(|part| {
                 let index = index(&part);
                 let asked = topic.and_then(|topic| partition(topic, index)).and_then(|at| {

@@ -10,6 +10,7 @@ use super::topics::check_name;
 use crate::config::check_topic_name;
 use crate::error::WireError;
 use crate::frontend::native::broker_info;
+use crate::frontend::native_access::DENIED;
 use crate::kafka::metadata::{
     ApiVersionsResponse, BrokerDescribed, BrokerKnown, DescribeClusterRequest, DescribeClusterResponse,
     MetadataRequest, MetadataResponse, OPERATIONS_UNKNOWN, PartitionKnown, TopicKnown, TopicNamed,
@@ -18,10 +19,7 @@ use crate::kafka::{self, Addressee};
 use crate::metadata::catalog::Topic;
 use crate::metadata::records::PartitionRecord;
 use crate::native::{BrokerInfo, CreateTopic, Request};
-
-/// Without access control everybody may do everything: these bits stand for it, of a topic and of the cluster.
-pub(super) const TOPIC_OPERATIONS: i32 = 0b1101_1111_1000;
-const CLUSTER_OPERATIONS: i32 = 0b1_1111_1010_0000;
+use crate::security::{AclOperation, ResourceType};
 
 /// Topics that one request makes, at most.
 const MOST_MADE: usize = 100;
@@ -59,25 +57,27 @@ impl Handler<'_> {
             true => own.iter().collect(),
             false => self.metadata.brokers().values().collect(),
         };
-        let known = |broker: &BrokerInfo| BrokerKnown {
-            node: or_minus_1(Some(broker.node.0)),
-            host: broker.kafka_host.clone(),
-            port: broker.kafka_port.into(),
-            rack: (!broker.rack.is_empty()).then(|| broker.rack.clone()),
+        let known = |broker: &BrokerInfo| {
+            let (host, port) = self.metadata.endpoint(broker, self.access.caller().listener)?;
+            Some(BrokerKnown {
+                node: or_minus_1(Some(broker.node.0)),
+                host: host.to_owned(),
+                port: port.into(),
+                rack: (!broker.rack.is_empty()).then(|| broker.rack.clone()),
+            })
         };
-        let serving = brokers.into_iter().filter(|broker| broker.kafka_port != 0);
-        serving.map(known).collect()
+        brokers.into_iter().filter_map(known).collect()
     }
 
     /// A node, if clients can dial it. No answer names another as leader or controller: some clients then try in vain for ever.
     pub(super) fn reachable(&self, node: u32) -> Option<u32> {
         let serves = match self.metadata.brokers().is_empty() {
-            true => node == self.metadata.node().node.0 && self.metadata.node().kafka.is_some(),
-            false => self
-                .metadata
-                .brokers()
-                .get(&node)
-                .is_some_and(|broker| broker.kafka_port != 0),
+            true => node == self.metadata.node().node.0,
+            false => self.metadata.brokers().get(&node).is_some_and(|broker| {
+                self.metadata
+                    .endpoint(broker, self.access.caller().listener)
+                    .is_some()
+            }),
         };
         serves.then_some(node)
     }
@@ -96,6 +96,9 @@ impl Handler<'_> {
             true => self.missing(request.topics.as_deref().unwrap_or_default()),
             false => Vec::new(),
         };
+        let (missing, denied): (Vec<String>, Vec<String>) = missing
+            .into_iter()
+            .partition(|name| self.access.sees(name) && self.access.may_create(name));
         let create = |name: &String| {
             Request::CreateTopic(CreateTopic {
                 name: name.clone(),
@@ -124,7 +127,10 @@ impl Handler<'_> {
                     },
                 )
             });
-            let refused: Vec<(String, i16)> = refused.collect();
+            let mut refused: Vec<(String, i16)> = refused
+                .chain(denied.into_iter().map(|name| (name, DENIED.code())))
+                .collect();
+            refused.sort_unstable();
             Box::new(handler.metadata_response(&request, all, &refused)) as _
         });
         Plan::admin(requests, respond)
@@ -150,14 +156,13 @@ impl Handler<'_> {
         all: bool,
         refused: &[(String, i16)],
     ) -> MetadataResponse {
-        let operations = |asked: bool, all: i32| if asked { all } else { OPERATIONS_UNKNOWN };
-        let topic_operations = operations(request.topic_operations, TOPIC_OPERATIONS);
         let mut topics = match all {
             true => {
                 let mut topics: Vec<&Topic> = self.metadata.topics().map(|topic| &**topic).collect();
                 topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));
                 topics
                     .into_iter()
+                    .filter(|topic| self.access.sees(&topic.name))
                     .map(|topic| self.describe_topic(topic))
                     .collect()
             }
@@ -168,16 +173,25 @@ impl Handler<'_> {
                     .collect::<Vec<_>>()
             }
         };
-        topics
+        for topic in topics
             .iter_mut()
-            .for_each(|topic| topic.operations = topic_operations);
+            .filter(|topic| request.topic_operations && topic.error != DENIED.code())
+        {
+            topic.operations = self
+                .access
+                .operations(ResourceType::Topic, topic.name.as_deref().unwrap_or_default());
+        }
         MetadataResponse {
             throttle_ms: 0,
             brokers: self.brokers(),
             cluster: Some(self.metadata.node().cluster.to_string()),
             controller: or_minus_1(self.reachable(self.metadata.controller().0)),
             topics,
-            cluster_operations: operations(request.cluster_operations, CLUSTER_OPERATIONS),
+            cluster_operations: if request.cluster_operations {
+                self.access.cluster_operations()
+            } else {
+                OPERATIONS_UNKNOWN
+            },
             error: 0,
         }
     }
@@ -189,6 +203,18 @@ impl Handler<'_> {
             Some(name) => self.metadata.named(name),
             None => self.metadata.topic(named.id),
         };
+        if found
+            .map(|topic| &topic.name)
+            .or(name.as_ref())
+            .is_some_and(|name| !self.access.topic(AclOperation::Describe, name))
+        {
+            return TopicKnown {
+                error: DENIED.code(),
+                name,
+                id: named.id,
+                ..TopicKnown::default()
+            };
+        }
         if let Some(topic) = found {
             return self.describe_topic(topic);
         }
@@ -268,7 +294,7 @@ impl Handler<'_> {
             controller: or_minus_1(self.reachable(self.metadata.controller().0)),
             brokers: brokers.collect(),
             operations: match request.operations {
-                true => CLUSTER_OPERATIONS,
+                true => self.access.cluster_operations(),
                 false => OPERATIONS_UNKNOWN,
             },
             ..DescribeClusterResponse::default()

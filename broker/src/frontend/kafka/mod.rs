@@ -16,7 +16,6 @@ mod topics;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
-use std::net::SocketAddr;
 
 use ringfence_engine::io::ConnId;
 use ringfence_engine::io::buf::BufSlice;
@@ -29,9 +28,11 @@ use crate::error::WireError;
 use crate::group::GroupConfig;
 use crate::kafka::{self, OpenError, Opened, RequestHeader};
 use crate::listener::{Incoming, Seq};
+use crate::message::AdminCall;
 use crate::message::Message;
 use crate::metadata::cache::NodeInfo;
 use crate::native::{Refusal, Response};
+use crate::security::Access;
 use crate::table::Table;
 use fetch_session::FetchSessions;
 use groups::GroupHandler;
@@ -49,6 +50,7 @@ pub(super) enum Output {
     Submit(Operation, ReplyTo),
     Respond(ConnId, Seq, Vec<BufSlice>),
     Close(ConnId),
+    Security(Box<AdminCall>),
     /// The connection's fetches shall stop waiting.
     Hurry(ConnId),
     Send(ShardId, Message),
@@ -60,12 +62,14 @@ struct Origin {
     conn: ConnId,
     seq: Seq,
     header: RequestHeader,
+    access: Access,
 }
 
 impl Origin {
     fn handler<'a>(&self, cx: &Context<'a>) -> Handler<'a> {
         Handler {
             metadata: cx.metadata,
+            access: self.access.clone(),
             version: self.header.shape.version,
         }
     }
@@ -126,7 +130,7 @@ impl KafkaApis {
         &mut self,
         cx: &Context<'_>,
         incoming: &Incoming,
-        peer: Option<SocketAddr>,
+        access: Access,
     ) -> Result<usize, OpenError> {
         let Incoming {
             conn, seq, ref frame, ..
@@ -137,6 +141,7 @@ impl KafkaApis {
                     conn,
                     seq,
                     header: header.into(),
+                    access,
                 };
                 let plan = origin.handler(cx).plan(frame, request, &self.groups);
                 (origin, plan, items)
@@ -147,8 +152,18 @@ impl KafkaApis {
             }
             Err(OpenError::Api(_)) => {
                 let (header, request, items) = kafka::extended::open(frame)?;
-                let plan = GroupHandler::new(cx.metadata, &self.groups, &header, peer).plan(request);
-                (Origin { conn, seq, header }, plan, items)
+                let plan =
+                    GroupHandler::new(cx.metadata, &self.groups, &header, access.clone()).plan(request);
+                (
+                    Origin {
+                        conn,
+                        seq,
+                        header,
+                        access,
+                    },
+                    plan,
+                    items,
+                )
             }
             Err(error) => return Err(error),
         };
@@ -159,6 +174,16 @@ impl KafkaApis {
     fn run(&mut self, cx: &Context<'_>, origin: Origin, plan: Plan) {
         let Origin { conn, seq, .. } = origin;
         match plan {
+            Plan::Security(request) => self.outputs.push_back(match request.authorize(&origin.access) {
+                Ok(()) => Output::Security(Box::new(AdminCall {
+                    conn,
+                    seq,
+                    principal: origin.access.caller().principal.clone(),
+                    header: origin.header,
+                    request,
+                })),
+                Err(failure) => origin.respond(&*request.refuse(failure)),
+            }),
             Plan::Close => self.outputs.push_back(Output::Close(conn)),
             Plan::Unacknowledged(operation, refused) => {
                 self.outputs.push_back(Output::Submit(

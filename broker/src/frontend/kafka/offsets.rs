@@ -8,6 +8,7 @@ use super::handler::{Found, Handler, at_least_0, code, epoch_or_minus_1, known, 
 use super::plan::{Plan, finish};
 use super::topics::check_name;
 use crate::error::WireError;
+use crate::frontend::native_access::DENIED;
 use crate::frontend::operation::Operation;
 use crate::kafka::offsets::{
     DeleteRecordsRequest, DeleteRecordsResponse, DescribeProducersRequest, DescribeProducersResponse,
@@ -19,6 +20,7 @@ use crate::native::{
     EpochEnd, EpochQuestion, OffsetFound, OffsetQuestion, PartitionProducers as Known, RecordsCut,
     RecordsDeleted, Response, TIMESTAMP_EARLIEST, TIMESTAMP_LATEST, TIMESTAMP_NEWEST,
 };
+use crate::security::{AclOperation, CLUSTER_AUTHORIZATION_FAILED};
 
 /// Earliest and latest offset of what is not in tiered storage: there is none, so the first is the earliest and the second none.
 const EARLIEST_LOCAL: i64 = -4;
@@ -81,6 +83,7 @@ impl Handler<'_> {
         let topics = topics.map(|topic| (topic.name, TopicId::default(), topic.partitions));
         // Some clients leave the replica id at 0 or -2. All get a consumer's view.
         let (places, questions) = self.places(
+            AclOperation::Describe,
             None,
             topics,
             |part| part.index,
@@ -115,7 +118,10 @@ impl Handler<'_> {
             let topic = |name: String, _, mut partitions: Vec<PartitionOffset>| {
                 let errors = refused.get(&name);
                 for part in &mut partitions {
-                    if let Some(error) = errors.and_then(|errors| *errors.get(&part.index)?) {
+                    if let Some(error) = errors
+                        .and_then(|errors| *errors.get(&part.index)?)
+                        .filter(|_| part.error != DENIED.code())
+                    {
                         *part = PartitionOffset {
                             index: part.index,
                             error: error.code(),
@@ -141,6 +147,7 @@ impl Handler<'_> {
         let topics = topics.map(|topic| (topic.name, TopicId::default(), topic.partitions));
         let mut unheard_of = BTreeSet::new();
         let (places, questions) = self.places(
+            AclOperation::Describe,
             None,
             topics,
             |part| part.index,
@@ -190,6 +197,7 @@ impl Handler<'_> {
         let topics = request.topics.into_iter();
         let topics = topics.map(|topic| (topic.name, TopicId::default(), topic.partitions));
         let (places, cuts) = self.places(
+            AclOperation::Delete,
             None,
             topics,
             |part| part.index,
@@ -231,8 +239,13 @@ impl Handler<'_> {
         name_once(named, |index| *index);
         let topics = request.topics.into_iter();
         let topics = topics.map(|topic| (topic.name, TopicId::default(), topic.partitions));
-        let (mut places, partitions) =
-            self.places(None, topics, |index| *index, |partition, _| Ok(partition));
+        let (mut places, partitions) = self.places(
+            AclOperation::Read,
+            None,
+            topics,
+            |index| *index,
+            |partition, _| Ok(partition),
+        );
         for topic in places.iter_mut().filter(|topic| check_name(&topic.name).is_err()) {
             topic
                 .partitions
@@ -270,6 +283,12 @@ impl Handler<'_> {
     }
 
     pub(super) fn init_producer(&self, request: &InitProducerIdRequest) -> Plan {
+        if !self.access.may_get_producer_id() {
+            return Plan::respond(InitProducerIdResponse {
+                error: CLUSTER_AUTHORIZATION_FAILED,
+                ..InitProducerIdResponse::default()
+            });
+        }
         let is_incomplete = (request.producer_id == -1) != (request.producer_epoch == -1);
         // There are no transactions yet, so that error is final too.
         if is_incomplete || request.transactional_id.is_some() {

@@ -22,6 +22,8 @@ pub(super) enum Plan {
     Delay(u64, Finish),
     /// A fetch that opens, uses or closes a session.
     SessionFetch(FetchRequest),
+    /// About users or ACLs.
+    Security(crate::security::admin::AdminRequest),
     Close,
 }
 

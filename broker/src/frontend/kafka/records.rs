@@ -23,6 +23,7 @@ use crate::native::{
     Acks, FetchPartition, FetchRequest as Fetch, FetchedPartition, Isolation, ProduceBatch,
     ProduceRequest as Produce, ProducedPartition, Response,
 };
+use crate::security::AclOperation;
 
 /// The first version whose records are batches of magic 2.
 const FIRST_WITH_BATCHES: i16 = 3;
@@ -85,6 +86,9 @@ impl Leaders {
     }
 
     fn endpoints(&self, handler: &Handler<'_>) -> Option<Vec<Endpoint>> {
+        if self.0.is_empty() {
+            return None;
+        }
         let brokers = handler.brokers().into_iter();
         let named = brokers.filter(|broker| known(broker.node, |node| self.0.contains(&node)) == Some(true));
         let endpoints: Vec<Endpoint> = named
@@ -116,6 +120,7 @@ impl Handler<'_> {
         let knows_zstd = self.version >= FIRST_WITH_ZSTD;
         let topics = request.topics.into_iter();
         let (places, batches) = self.places(
+            AclOperation::Write,
             refused,
             topics.map(|topic| (topic.name, topic.id, topic.partitions)),
             |part| part.index,
@@ -178,6 +183,7 @@ impl Handler<'_> {
         let replica = request.replica_state.map_or(request.replica, |state| state.node);
         let topics = request.topics.into_iter();
         let (places, wanted) = self.places(
+            AclOperation::Read,
             refuse_replica(replica),
             topics.map(|topic| (topic.name, topic.id, topic.partitions)),
             |part| part.index,

@@ -20,6 +20,7 @@ use crate::metadata::records::PartitionRecord;
 use crate::native::{
     ClusterInfo, ElectRequest, ElectionKind, Move, NodeId, ReassignRequest, Refusal, Request, Response,
 };
+use crate::security::{AclOperation, CLUSTER_AUTHORIZATION_FAILED};
 
 /// A broker has one data directory.
 const LOG_DIR_NOT_FOUND: i16 = 57;
@@ -49,8 +50,31 @@ fn record(topic: Option<&Topic>, index: i32) -> Result<&PartitionRecord, Refusal
     record.ok_or_else(|| Refusal::of(WireError::UnknownTopicOrPartition))
 }
 
+fn denied(index: i32) -> PartitionResult {
+    PartitionResult {
+        index,
+        error: CLUSTER_AUTHORIZATION_FAILED,
+        message: None,
+    }
+}
+
 impl Handler<'_> {
     pub(super) fn elect(&self, request: ElectLeadersRequest) -> Plan {
+        if !self.access.cluster(AclOperation::Alter) {
+            return Plan::respond(ElectLeadersResponse {
+                error: CLUSTER_AUTHORIZATION_FAILED,
+                topics: request
+                    .topics
+                    .into_iter()
+                    .flatten()
+                    .map(|topic| TopicElected {
+                        name: topic.name,
+                        partitions: topic.partitions.into_iter().map(denied).collect(),
+                    })
+                    .collect(),
+                ..ElectLeadersResponse::default()
+            });
+        }
         let timeout_ms = request.timeout_ms;
         let kind = match request.kind {
             UNCLEAN => ElectionKind::Unclean,
@@ -124,6 +148,20 @@ impl Handler<'_> {
     }
 
     pub(super) fn reassign(&self, request: AlterReassignmentsRequest) -> Plan {
+        if !self.access.cluster(AclOperation::Alter) {
+            return Plan::respond(AlterReassignmentsResponse {
+                error: CLUSTER_AUTHORIZATION_FAILED,
+                topics: request
+                    .topics
+                    .into_iter()
+                    .map(|topic| TopicMoved {
+                        name: topic.name,
+                        partitions: topic.partitions.iter().map(|part| denied(part.index)).collect(),
+                    })
+                    .collect(),
+                ..AlterReassignmentsResponse::default()
+            });
+        }
         let timeout_ms = request.timeout_ms;
         let other_factor = request.other_factor;
         let (mut requests, mut pending): (Vec<Request<BufSlice>>, Vec<_>) = (Vec::new(), Vec::new());
@@ -222,6 +260,12 @@ impl Handler<'_> {
     }
 
     pub(super) fn reassignments(&self, request: &ListReassignmentsRequest) -> Plan {
+        if !self.access.cluster(AclOperation::Describe) {
+            return Plan::respond(ListReassignmentsResponse {
+                error: CLUSTER_AUTHORIZATION_FAILED,
+                ..ListReassignmentsResponse::default()
+            });
+        }
         let wanted = request.topics.as_deref().map(pairs);
         let is_wanted = |topic: &Topic, index: i32| {
             let wanted = wanted.as_ref();
@@ -256,7 +300,9 @@ impl Handler<'_> {
 
     /// Kafka's reassignment tool names the directories that it was told, to have things as they were.
     pub(super) fn alter_log_dirs(&self, request: AlterLogDirsRequest) -> Plan {
+        let is_allowed = self.access.cluster(AclOperation::Alter);
         let error = |path: &str, topic: Option<&Topic>, index: i32| match record(topic, index) {
+            _ if !is_allowed => CLUSTER_AUTHORIZATION_FAILED,
             _ if path != self.metadata.node().data_dir => LOG_DIR_NOT_FOUND,
             Ok(record) if record.replicas.contains(&self.metadata.node().node.0) => 0,
             Ok(_) => REPLICA_NOT_AVAILABLE,
@@ -283,6 +329,12 @@ impl Handler<'_> {
     }
 
     pub(super) fn log_dirs(&self, request: LogDirsRequest) -> Plan {
+        if !self.access.cluster(AclOperation::Describe) {
+            return Plan::respond(LogDirsResponse {
+                error: CLUSTER_AUTHORIZATION_FAILED,
+                ..LogDirsResponse::default()
+            });
+        }
         let respond = finish(move |handler: &Handler<'_>, answers| {
             let info = only(answers, |answer| match answer {
                 Response::ClusterInfo(info) => Some(info),

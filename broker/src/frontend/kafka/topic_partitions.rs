@@ -6,9 +6,9 @@ use std::ops::Range;
 use ringfence_engine::types::PartitionId;
 
 use super::handler::Handler;
-use super::metadata::TOPIC_OPERATIONS;
 use super::topics::check_name;
 use crate::error::WireError;
+use crate::frontend::native_access::DENIED;
 use crate::group;
 use crate::kafka::topic_partitions::{
     Cursor, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse, DescribedPartition,
@@ -16,6 +16,7 @@ use crate::kafka::topic_partitions::{
 };
 use crate::kafka::wire::Nullable;
 use crate::metadata::catalog::Topic;
+use crate::security::{AclOperation, ResourceType};
 
 /// The partitions of one page; Kafka's default.
 const MAX_PARTITIONS: i32 = 2_000;
@@ -46,11 +47,20 @@ impl Handler<'_> {
             return response;
         }
         if names.is_empty() {
-            names.extend(self.metadata.topics().map(|topic| &*topic.name));
+            names.extend(
+                self.metadata
+                    .topics()
+                    .map(|topic| &*topic.name)
+                    .filter(|name| self.access.sees(name)),
+            );
         }
         let cursor = request.cursor.0.clone().unwrap_or_default();
         let mut room = request.max_partitions.clamp(1, MAX_PARTITIONS);
-        for name in names.split_off(&*cursor.topic) {
+        let (allowed, denied): (Vec<_>, Vec<_>) = names
+            .split_off(&*cursor.topic)
+            .into_iter()
+            .partition(|name| self.access.topic(AclOperation::Describe, name));
+        for name in allowed {
             let resume_at = |partition| {
                 Nullable(Some(Cursor {
                     topic: name.to_owned(),
@@ -65,7 +75,7 @@ impl Handler<'_> {
                 let error =
                     check_name(name).map_or(WireError::InvalidTopic, |()| WireError::UnknownTopicOrPartition);
                 response.topics.push(DescribedTopic {
-                    operations: TOPIC_OPERATIONS,
+                    operations: self.access.operations(ResourceType::Topic, name),
                     ..failed(name, error)
                 });
                 continue;
@@ -86,6 +96,9 @@ impl Handler<'_> {
                 break;
             }
         }
+        response
+            .topics
+            .extend(denied.into_iter().map(|name| failed(name, DENIED)));
         response
     }
 
@@ -117,7 +130,7 @@ impl Handler<'_> {
             id: topic.id,
             internal: topic.name == group::topic::NAME,
             partitions: partitions.collect(),
-            operations: TOPIC_OPERATIONS,
+            operations: self.access.operations(ResourceType::Topic, &topic.name),
         }
     }
 }

@@ -10,6 +10,7 @@ use super::plan::Plan;
 use crate::config::describe::{Described, Describer};
 use crate::config::{TopicNameError, check_topic_name};
 use crate::error::WireError;
+use crate::frontend::native_access::{denial, require_delete, require_topic};
 use crate::kafka::topics::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreateTopicsRequest, CreateTopicsResponse,
     DeleteTopicsRequest, DeleteTopicsResponse, SettingMade, TopicDeleted, TopicGrown, TopicMade, TopicToGrow,
@@ -17,6 +18,7 @@ use crate::kafka::topics::{
 };
 use crate::metadata::catalog::TopicError;
 use crate::native::{AddPartitions, CreateTopic, DeleteTopic, NodeId, Refusal, Request, Setting};
+use crate::security::{AclOperation, ResourceType};
 
 const TWICE: &str = "the topic is named twice in this request";
 const NAME_AND_ID: &str = "a topic needs either its name or its id";
@@ -61,6 +63,9 @@ impl Handler<'_> {
             .iter()
             .map(|topic| match twice.contains(&topic.name) {
                 true => Err(Refusal::because(WireError::InvalidRequest, TWICE)),
+                false if !self.access.may_create(&topic.name) => {
+                    Err(denial(&self.access, AclOperation::Create, "the topic"))
+                }
                 false => to_make(topic, validate_only),
             });
         let wishes = wishes.collect();
@@ -92,6 +97,12 @@ impl Handler<'_> {
             message,
             made: shape,
         } = outcome;
+        let id = shape.as_ref().map_or(TopicId::default(), |shape| shape.id);
+        let is_hidden = shape.is_some()
+            && !self
+                .access
+                .allows(AclOperation::DescribeConfigs, ResourceType::Topic, &asked.name);
+        let shape = shape.filter(|_| !is_hidden);
         let describer = Describer::new(&self.metadata.node().settings);
         let settings = shape.as_ref().map(|shape| match self.metadata.topic(shape.id) {
             Some(topic) => describer.topic(&topic.config, &topic.settings),
@@ -104,7 +115,7 @@ impl Handler<'_> {
             }
         });
         TopicMade {
-            id: shape.as_ref().map_or(TopicId::default(), |shape| shape.id),
+            id,
             error,
             message,
             partitions: shape.as_ref().map_or(-1, |shape| shape.partitions.cast_signed()),
@@ -140,7 +151,13 @@ impl Handler<'_> {
                 Some(name) => self.metadata.named(name),
                 None => self.metadata.topic(id),
             };
-            match topic.filter(|_| !twice.contains(&(name.clone(), id))) {
+            let may_delete = |name| {
+                self.access.allows_cluster(AclOperation::Delete)
+                    || self
+                        .access
+                        .allows(AclOperation::Delete, ResourceType::Topic, name)
+            };
+            match topic.filter(|topic| may_delete(&topic.name) && !twice.contains(&(name.clone(), id))) {
                 Some(topic) => (Some(topic.name.clone()), topic.id),
                 None => (name, id),
             }
@@ -166,6 +183,7 @@ impl Handler<'_> {
     }
 
     fn to_delete(&self, name: Option<&str>, id: TopicId) -> Wish {
+        require_delete(&self.access, self.metadata, name.unwrap_or_default(), id)?;
         let name = match name {
             Some(name) if check_topic_name(name).is_err() => {
                 return Err(Refusal::of(WireError::UnknownTopicOrPartition));
@@ -208,6 +226,7 @@ impl Handler<'_> {
     }
 
     fn to_grow(&self, topic: &TopicToGrow, validate_only: bool) -> Wish {
+        require_topic(&self.access, AclOperation::Alter, &topic.name)?;
         let present = self
             .metadata
             .named(&topic.name)

@@ -137,6 +137,14 @@ impl Etcd {
         refusal(&answer, &guards, leadership)
     }
 
+    /// The records whose keys start with `prefix`, under keys without it.
+    pub(crate) fn below(&self, prefix: &str) -> Etcd {
+        Etcd {
+            members: Arc::clone(&self.members),
+            prefix: self.key(prefix).into(),
+        }
+    }
+
     async fn transact(&self, request: Txn) -> Result<TxnResponse, MetadataError> {
         let call = |mut client: etcd_client::Client| {
             let request = request.clone();

@@ -7,8 +7,10 @@ use ringfence_engine::io::probe::{self, Finding, Needs, Verdict};
 use serde_json::{Value, json};
 
 use super::output::{self, CliError, line};
+use crate::config::{Config, Layer};
 use crate::shell::layout;
 use crate::shell::sizing::{Machine, default_shards};
+use crate::shell::tls::Certificates;
 
 /// Files and connections that a broker of ordinary size has open.
 const DESCRIPTORS: u64 = 65_536;
@@ -27,6 +29,9 @@ pub(super) struct Doctor {
     /// Also check a directory that the journal is to move to; it must exist
     #[arg(long, value_name = "DIR")]
     journal_dir: Option<PathBuf>,
+    /// Also check the listeners and certificates of this broker configuration
+    #[arg(long, value_name = "FILE", env = "RINGFENCE_CONFIG")]
+    config: Option<PathBuf>,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -47,6 +52,10 @@ impl Doctor {
         let mut findings = probe::examine_for_shards(&self.data_dir, needs, default_shards(machine));
         findings.push(resources(machine));
         findings.extend(self.examine_layout());
+        findings.extend(
+            self.examine_security()
+                .unwrap_or_else(|error| Some(finding("configuration", Verdict::Fail, error.to_string()))),
+        );
         if self.json {
             output::json(&findings.iter().map(object).collect::<Vec<_>>())?;
         } else {
@@ -58,6 +67,36 @@ impl Doctor {
                 "a broker cannot run on this host as it is; the failed checks above say what to change",
             )),
         }
+    }
+
+    fn examine_security(&self) -> Result<Option<Finding>, Box<dyn std::error::Error>> {
+        let mut layers = super::serve::file_and_environment(self.config.as_deref())?;
+        layers.push(Layer::flags(vec![("log.dirs".to_owned(), ".".to_owned())]));
+        let config = Config::from_layers(&layers)?;
+        let (verdict, found, fix) = match config.plaintext_warning() {
+            _ if Certificates::load(&config)?.has_expired() => (
+                Verdict::Fail,
+                "a certificate has expired".to_owned(),
+                "replace it",
+            ),
+            Some(warning) => (
+                Verdict::Warn,
+                warning,
+                "use SSL or SASL_SSL in listener.security.protocol.map",
+            ),
+            None if self.config.is_none() => return Ok(None),
+            None => (
+                Verdict::Ok,
+                "no plaintext listener is open to other hosts".to_owned(),
+                "",
+            ),
+        };
+        Ok(Some(Finding {
+            name: "security",
+            verdict,
+            found,
+            fix: fix.to_owned(),
+        }))
     }
 
     /// The links and mounts in the data directory, and each further file system.

@@ -9,7 +9,7 @@ use super::Remote;
 use super::consume::choose_partitions;
 use super::output::{self, CliError, Table, or_dash};
 use crate::client::Client;
-use crate::client::groups::{GroupClient, GroupClientError, Positions, TopicPartition, address, lag};
+use crate::client::groups::{GroupClient, GroupClientError, Positions, TopicPartition, lag};
 use crate::group::GroupError;
 use crate::native::{TIMESTAMP_EARLIEST, TIMESTAMP_LATEST};
 
@@ -102,18 +102,12 @@ impl From<GroupClientError> for CliError {
     }
 }
 
-pub(super) async fn connect(client: &Client) -> Result<GroupClient, CliError> {
-    let brokers = client.cluster_info().await?.brokers;
-    let serving = brokers.iter().filter(|broker| broker.kafka_port != 0);
-    Ok(GroupClient::new(
-        serving
-            .map(|broker| address(&broker.kafka_host, broker.kafka_port.into()))
-            .collect(),
-    ))
+pub(super) fn connect(client: &Client) -> GroupClient {
+    GroupClient::new(client.topology().addresses(), client.transport())
 }
 
 /// Clients choose these names: they must not drive the terminal.
-fn printable(text: &str) -> String {
+pub(super) fn printable(text: &str) -> String {
     text.chars()
         .map(|c| {
             if c.is_control() {
@@ -134,7 +128,7 @@ impl Groups {
             }
         };
         let client = remote.connect().await?;
-        let groups = &mut connect(&client).await?;
+        let groups = &mut connect(&client);
         match &self.action {
             Action::List(_) => list(groups, remote.json).await,
             Action::Describe(named) => describe(groups, &named.group, remote.json).await,

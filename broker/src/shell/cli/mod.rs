@@ -3,6 +3,7 @@
 //! The contract for scripts: results on stdout, everything else on stderr; exit status 0 done, 1 failed with a message that
 //! names the cause and the next step, 2 wrong usage. A reader that goes away (broken pipe) ends a command quietly.
 
+mod acls;
 mod cluster;
 mod completions;
 mod consume;
@@ -24,16 +25,19 @@ mod serve;
 #[cfg(test)]
 mod tests;
 mod topics;
+mod users;
 
 use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 
-use crate::client::{Client, ClientConfig, ClientError};
+use crate::client::{Client, ClientConfig, ClientError, Credentials};
 use crate::config::units;
 use crate::executor;
 use crate::fault::Plan;
+use crate::kafka::RequestHeader;
+use crate::kafka::wire::Field;
 use output::CliError;
 
 /// Exit status for wrong usage; clap uses the same.
@@ -64,6 +68,8 @@ enum Command {
     Produce(produce::Produce),
     Consume(consume::Consume),
     Groups(groups::Groups),
+    Users(users::Users),
+    Acls(acls::Acls),
     Cluster(cluster::Cluster),
     Elect(elect::Elect),
     Reassign(reassign::Reassign),
@@ -88,6 +94,9 @@ struct Remote {
         env = "RINGFENCE_BOOTSTRAP"
     )]
     bootstrap: String,
+    /// Kafka client properties with the settings for TLS and SASL
+    #[arg(long, value_name = "FILE", env = "RINGFENCE_COMMAND_CONFIG", value_parser = |path: &str| Credentials::from_file(path.as_ref()))]
+    command_config: Option<Credentials>,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -95,7 +104,30 @@ struct Remote {
 
 impl Remote {
     async fn connect(&self) -> Result<Client, ClientError> {
-        Client::connect(ClientConfig::new(&self.bootstrap)).await
+        Client::connect_with(
+            ClientConfig::new(&self.bootstrap),
+            self.command_config.clone().unwrap_or_default(),
+        )
+        .await
+    }
+
+    /// Kafka requests to any broker, on one connection: a request may change the password that it was opened with.
+    async fn call_each<T: Field>(
+        &self,
+        header: RequestHeader,
+        bodies: &[impl Field],
+    ) -> Result<Vec<T>, ClientError> {
+        let client = self.connect().await?;
+        let (connection, mut transport, mut responses) =
+            (client.any_connection().await?, client.transport(), Vec::new());
+        for body in bodies {
+            responses.push(transport.call(connection.address(), header.clone(), body).await?);
+        }
+        Ok(responses)
+    }
+
+    async fn call<T: Field>(&self, header: RequestHeader, body: impl Field) -> Result<T, ClientError> {
+        Ok(self.call_each(header, &[body]).await?.remove(0))
     }
 }
 
@@ -141,6 +173,8 @@ fn run(command: Command) -> Result<(), CliError> {
         Command::Produce(produce) => on_runtime(produce.run()),
         Command::Consume(consume) => on_runtime(consume.run()),
         Command::Groups(groups) => on_runtime(groups.run()),
+        Command::Users(users) => on_runtime(users.run()),
+        Command::Acls(acls) => on_runtime(acls.run()),
         Command::Cluster(cluster) => on_runtime(cluster.run()),
         Command::Elect(elect) => on_runtime(elect.run()),
         Command::Reassign(reassign) => on_runtime(reassign.run()),

@@ -21,6 +21,16 @@ pub(super) enum CliError {
 }
 
 impl CliError {
+    /// Fails unless the code of a Kafka response is 0.
+    pub(super) fn check(code: i16, message: Option<&String>) -> Result<(), CliError> {
+        match code {
+            0 => Ok(()),
+            _ => Err(CliError::Failed(
+                message.cloned().unwrap_or_else(|| format!("Kafka error {code}")),
+            )),
+        }
+    }
+
     pub(super) fn failed(message: impl Into<String>) -> CliError {
         CliError::Failed(message.into())
     }

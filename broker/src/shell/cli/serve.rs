@@ -126,13 +126,7 @@ impl Serve {
     }
 
     fn settings(self) -> Result<Config, ConfigError> {
-        let mut layers = Vec::new();
-        if let Some(path) = &self.config {
-            layers.push(read_file(path)?);
-        }
-        layers.push(Layer::from_env(std::env::vars_os().filter_map(
-            |(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)),
-        )));
+        let mut layers = file_and_environment(self.config.as_deref())?;
         layers.push(self.flags());
         Config::from_layers(&layers)
     }
@@ -173,6 +167,17 @@ impl Serve {
 fn joined<const N: usize>(addresses: [Option<String>; N]) -> Option<String> {
     let named: Vec<String> = addresses.into_iter().flatten().collect();
     (!named.is_empty()).then(|| named.join(","))
+}
+
+pub(super) fn file_and_environment(file: Option<&Path>) -> Result<Vec<Layer>, ConfigError> {
+    let mut layers = Vec::new();
+    if let Some(path) = file {
+        layers.push(read_file(path)?);
+    }
+    layers.push(Layer::from_env(std::env::vars_os().filter_map(
+        |(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)),
+    )));
+    Ok(layers)
 }
 
 fn read_file(path: &Path) -> Result<Layer, ConfigError> {

@@ -20,7 +20,9 @@ use tokio::sync::Notify;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use super::Asker;
+use super::seat::Holder;
 use super::seat::{Seat, Seats, is_refused};
+use crate::client::client_hello;
 use crate::client::{Bytes, ClientConfig, ClientError, Connection};
 use crate::config::HostPort;
 use crate::controller::HASTE_NS;
@@ -33,6 +35,8 @@ use crate::native::{
     BrokerInfo, ClusterId, DiskId, HelloRequest, IsrWanted, NodeId, PartitionsDropped, Refusal, ReplicaEnd,
     Request, Response, Role, SessionAnswer, SessionRequest, SuspectCopy,
 };
+use crate::shell::tls::Gateway;
+use std::sync::Arc;
 
 /// How long the controller may wait for a change; also how often it hears of this node.
 const WAIT_MS: u32 = 300;
@@ -98,6 +102,7 @@ struct Telling {
 
 /// Who joins, and where the others are.
 pub(super) struct Joining {
+    pub(super) gateway: Arc<Gateway>,
     pub(super) store: Etcd,
     pub(super) seats: Seats,
     pub(super) cluster: ClusterId,
@@ -118,6 +123,7 @@ pub(super) struct Joining {
 
 /// The node's part in its cluster.
 pub(super) struct Member {
+    gateway: Arc<Gateway>,
     happenings: UnboundedSender<Happening>,
     voice: Rc<Voice>,
     /// Who the controller is.
@@ -130,6 +136,7 @@ impl Member {
     /// Begins the session of a broker, which listens already.
     pub(super) fn join(joining: Joining, happenings: UnboundedSender<Happening>) -> Member {
         let member = Member {
+            gateway: Arc::clone(&joining.gateway),
             happenings: happenings.clone(),
             voice: Rc::default(),
             seats: joining.seats.clone(),
@@ -222,11 +229,11 @@ impl Member {
     /// Connects to another broker; the socket comes as [`Happening::Dialed`].
     pub(super) fn dial(&self, asker: ShardId, node: u32, shard: ShardId) {
         let address = self.brokers.get(&node).cloned();
+        let gateway = Arc::clone(&self.gateway);
         let happenings = self.happenings.clone();
         tokio::task::spawn_local(async move {
             let socket = match address {
-                // Names are resolved there too.
-                Some(address) => tokio::task::spawn_blocking(move || connect(&address)).await.ok(),
+                Some(address) => connect(&gateway, address, node).await,
                 None => None,
             };
             // Nobody listens any more when the thread is on its way down.
@@ -234,7 +241,7 @@ impl Member {
                 asker,
                 node,
                 shard,
-                socket: socket.flatten(),
+                socket,
             });
         });
     }
@@ -243,6 +250,7 @@ impl Member {
     /// slow one must keep neither another nor the session waiting.
     pub(super) fn forward(&self, asker: Asker, request: Request<BufSlice>) {
         let mut seats = self.seats.clone();
+        let gateway = Arc::clone(&self.gateway);
         let happenings = self.happenings.clone();
         tokio::task::spawn_local(async move {
             let seat = seats.borrow().clone();
@@ -252,7 +260,7 @@ impl Member {
                     let replaced = seats.wait_for(|now| now.as_ref() != Some(&seat));
                     tokio::select! {
                         biased;
-                        answer = ask_controller(&seat.holder.address, &request) => answer,
+                        answer = ask_controller(&gateway, &seat.holder, &request) => answer,
                         _ = replaced => Err(not_now("the controller has changed; retry")),
                     }
                 }
@@ -264,12 +272,22 @@ impl Member {
     }
 }
 
-async fn ask_controller(address: &str, request: &Request<Bytes>) -> Result<Response<Bytes>, ClientError> {
+async fn ask_controller(
+    gateway: &Gateway,
+    Holder { node, address, .. }: &Holder,
+    request: &Request<Bytes>,
+) -> Result<Response<Bytes>, ClientError> {
     let config = ClientConfig {
         connect_timeout: DIAL_TIMEOUT,
         ..ClientConfig::new(address)
     };
-    let connection = Connection::open(address, None, &config).await?;
+    let connection = Connection::open_with(
+        address,
+        client_hello(None, &config.software),
+        &config,
+        &gateway.credentials(Some(*node)),
+    )
+    .await?;
     let answer = tokio::time::timeout(PATIENCE, connection.request(request));
     answer.await.unwrap_or_else(|_| Err(silent(address, PATIENCE)))
 }
@@ -278,14 +296,19 @@ fn not_now(message: &str) -> ClientError {
     ClientError::refused(WireError::NotController, message)
 }
 
-fn connect(address: &str) -> Option<Socket> {
-    let targets = address.to_socket_addrs().ok()?;
-    let stream = targets
-        .into_iter()
-        .find_map(|target| TcpStream::connect_timeout(&target, DIAL_TIMEOUT).ok())?;
-    // Without it a small acknowledgement waits for the one before.
-    stream.set_nodelay(true).ok()?;
-    Some(stream.into())
+async fn connect(gateway: &Gateway, address: String, node: u32) -> Option<Socket> {
+    let name = address.clone();
+    // Names are resolved there too.
+    let dial = move || {
+        name.to_socket_addrs()
+            .ok()?
+            .find_map(|target| TcpStream::connect_timeout(&target, DIAL_TIMEOUT).ok())
+    };
+    let stream = tokio::task::spawn_blocking(dial).await.ok()??;
+    let secured = tokio::time::timeout(DIAL_TIMEOUT, gateway.secure_link(stream, &address, node))
+        .await
+        .ok()?;
+    secured.inspect_err(|error| gateway.report(&address, error)).ok()
 }
 
 /// Whether the controller answers a request of a client.
@@ -421,7 +444,7 @@ impl Session {
         }
         // A host that is gone takes no connection, and its successor waits for us.
         let greeted = tokio::select! {
-            greeted = self.greet(&holder.address) => greeted,
+            greeted = self.greet(&holder.address, holder.node) => greeted,
             () = replaced(self.joining.seats.clone(), seat) => Err(replaced_error()),
         };
         match greeted {
@@ -470,7 +493,7 @@ impl Session {
         }
     }
 
-    async fn greet(&self, address: &str) -> Result<Connection, ClientError> {
+    async fn greet(&self, address: &str, node: u32) -> Result<Connection, ClientError> {
         let config = ClientConfig {
             connect_timeout: DIAL_TIMEOUT,
             ..ClientConfig::new(address)
@@ -483,7 +506,18 @@ impl Session {
             shard: None,
             software: config.software.clone(),
         };
-        Connection::greet(address, hello, &config).await
+        let gateway = &self.joining.gateway;
+        Connection::open_with(address, hello, &config, &gateway.credentials(Some(node)))
+            .await
+            .inspect_err(|error| {
+                if let ClientError::Refused {
+                    error: WireError::TopicAuthorizationFailed,
+                    message,
+                } = error
+                {
+                    gateway.report(address, &std::io::Error::other(message.clone()));
+                }
+            })
     }
 
     /// Asks until something goes wrong, or somebody else is in office. *Its host is cut off, and who leads something has more and more to tell it:

@@ -12,6 +12,7 @@ mod office;
 mod port;
 mod reachability;
 mod seat;
+mod security;
 
 use std::cell::Cell;
 use std::fs::File;
@@ -35,17 +36,25 @@ use tokio::sync::{Notify, oneshot};
 use super::http::{self, Health};
 use super::layout;
 use super::runtime::{Outgoing, Post, ServeError};
+use super::tls::Gateway;
+use crate::client::LocalDialer;
+use crate::client::groups::GroupClient;
+use crate::client::transport::Transport;
 use crate::config::HostPort;
+use crate::config::security::needs_state;
 use crate::controller;
 use crate::error::WireError;
 use crate::event::{Mail, News, Order};
 use crate::executor;
 use crate::fault::Plan;
 use crate::frontend::native::broker_info;
+use crate::message::{AdminCall, SecurityEvent};
 use crate::metadata::catalog::Catalog;
 use crate::metadata::embedded::Embedded;
 use crate::metadata::etcd::{Etcd, EtcdConfig};
 use crate::native::{DiskId, InSync, IsrWanted, NodeId, Refusal, Response};
+use crate::security::admin::STORE_FAILED;
+use crate::security::state::ListenersRecord;
 use crate::shard::NodeInfo;
 use crate::stats::ShardStats;
 use desk::{Desk, Orders};
@@ -55,6 +64,8 @@ use monitor::Monitor;
 use office::{Horizon, Office};
 use port::Port;
 use seat::{Holder, own_loopback};
+use security::{SecurityService, Task};
+use tokio::sync::mpsc;
 
 /// How often mail that found a full mailbox is tried again.
 const RETRY: Duration = Duration::from_millis(1);
@@ -77,6 +88,8 @@ pub(super) struct Setup {
     pub(super) stats: Vec<Arc<ShardStats>>,
     /// Where shards shall listen: for native clients, then for those of Kafka, if at all.
     pub(super) listeners: Vec<SocketAddr>,
+    pub(super) advertised: ListenersRecord,
+    pub(super) gateway: Arc<Gateway>,
     /// Bound already.
     pub(super) admin: std::net::TcpListener,
     /// The cluster that the node belongs to; `None` when it is its own.
@@ -155,7 +168,28 @@ async fn watch_space(node: NodeInfo) {
     }
 }
 
+type SecurityCall = (ShardId, Box<AdminCall>);
+
+/// Connects other threads to shard 0.
+fn local_dialer(tasks: UnboundedSender<Task>) -> LocalDialer {
+    Arc::new(move || {
+        let (own, other) = std::os::unix::net::UnixStream::pair()?;
+        own.set_nonblocking(true)?;
+        tasks
+            .send(Task::Connect(other.into()))
+            .map_err(|_| std::io::ErrorKind::BrokenPipe)?;
+        Ok(own)
+    })
+}
+
 struct Control {
+    gateway: Arc<Gateway>,
+    guard: Rc<http::Guard>,
+    /// Until the metadata store is there.
+    security: Option<(SecurityService, mpsc::Receiver<SecurityCall>)>,
+    security_calls: mpsc::Sender<SecurityCall>,
+    /// Clients cannot be served before users and ACLs are loaded.
+    awaits_security: bool,
     desk: Desk<Embedded>,
     faults: FaultDesk,
     membership: Option<Membership>,
@@ -183,25 +217,44 @@ impl Control {
         let io = |what: &'static str| move |source| ServeError::Io { what, source };
         let mut terminate = signal(SignalKind::terminate()).map_err(io("waiting for SIGTERM"))?;
         let mut interrupt = signal(SignalKind::interrupt()).map_err(io("waiting for SIGINT"))?;
-        let health = Rc::new(Health::new(setup.stats, Arc::clone(&setup.node.space)));
+        let certificates = &setup.gateway.certificates;
+        tokio::task::spawn_local(Arc::clone(certificates).keep_fresh());
+        let health = Rc::new(
+            Health::new(setup.stats, Arc::clone(&setup.node.space)).with_collector(Arc::clone(certificates)),
+        );
+        let guard = Rc::new(http::Guard::new(&setup.node.settings, Arc::clone(&setup.gateway)));
+        let (to_loop, mut tasks) = unbounded_channel();
+        let (security_calls, calls) = mpsc::channel(security::MAX_WAITING_CALLS);
         let admin = setup
             .admin
             .local_addr()
             .map_err(io("asking for the admin address"))?;
         let listener = listen(setup.admin)?;
-        tokio::task::spawn_local(http::serve(listener, Rc::clone(&health)));
+        tokio::task::spawn_local(http::serve(listener, Rc::clone(&health), Rc::clone(&guard)));
         tokio::task::spawn_local(watch_space(setup.node.clone()));
         let interval = Duration::from_millis(crate::config::number_or_default(
             &setup.node.settings,
             "group.lag.interval.ms",
         ));
-        if let Some(kafka) = setup
-            .listeners
-            .get(usize::from(crate::shard::KAFKA_LISTENER))
-            .filter(|_| !interval.is_zero())
-        {
+        if !interval.is_zero() {
+            let own = HostPort {
+                host: setup.node.host.clone(),
+                port: setup.node.port,
+            }
+            .to_string();
+            let (gateway, dialer) = (Arc::clone(&setup.gateway), local_dialer(to_loop.clone()));
+            let client = move || {
+                GroupClient::new(
+                    vec![own.clone()],
+                    Transport::new(
+                        gateway
+                            .credentials(None)
+                            .with_local(own.clone(), Arc::clone(&dialer)),
+                    ),
+                )
+            };
             health
-                .measure_group_lag(*kafka, interval)
+                .measure_group_lag(client, interval)
                 .map_err(io("starting a thread"))?;
         }
         let rung = watch_bell(&setup.endpoint).map_err(io("watching the mailbox"))?;
@@ -211,6 +264,14 @@ impl Control {
         }
         let shards = setup.node.shards;
         let mut control = Control {
+            gateway: setup.gateway,
+            guard,
+            security: Some((
+                SecurityService::new(to_loop, Arc::clone(&setup.node.settings), setup.advertised),
+                calls,
+            )),
+            security_calls,
+            awaits_security: needs_state(&setup.node.settings),
             desk: Desk::new(
                 setup.catalog,
                 setup.node.clone(),
@@ -236,6 +297,9 @@ impl Control {
         let mut orders = Orders::new();
         control.desk.start(&mut orders)?;
         control.send(orders);
+        if !control.is_in_cluster() {
+            control.start_security(None);
+        }
         let mut recovery = tokio::time::interval(RECOVER_EVERY);
         recovery.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         while control.alive > 0 {
@@ -245,6 +309,7 @@ impl Control {
                 tokio::select! {
                     () = rung.notified() => {}
                     Some(happening) = control.happenings.1.recv() => control.on_happening(happening)?,
+                    Some(task) = tasks.recv() => control.on_task(task),
                     _ = terminate.recv() => control.stop("SIGTERM"),
                     _ = interrupt.recv() => control.stop("SIGINT"),
                     _ = recovery.tick(), if store_failed => control.desk.store_mut().recover(),
@@ -253,6 +318,9 @@ impl Control {
                 }
             }
             control.endpoint.end_wait();
+            while let Ok(task) = tasks.try_recv() {
+                control.on_task(task);
+            }
             control.turn()?;
         }
         control.desk.shut_down();
@@ -297,14 +365,30 @@ impl Control {
                 }
                 Post::Listening { address, result } => self.on_listening(address, result)?,
                 Post::Ended => self.alive -= 1,
+                Post::Security(call) => {
+                    if let Err(refused) = self.security_calls.try_send((shard, call)) {
+                        let (_, call) = refused.into_inner();
+                        self.on_task(Task::Respond(
+                            shard,
+                            security::response(&call, &*call.request.refuse(STORE_FAILED)),
+                        ));
+                    }
+                }
                 Post::Mail(mail) => {
                     tracing::error!(?mail, "the control thread received a message meant for a shard");
                 }
-                Post::Envelope(_) | Post::Listen(_) | Post::StopListening | Post::Fault { .. } => {}
+                Post::Envelope(_)
+                | Post::Local(_)
+                | Post::Listen(_)
+                | Post::StopListening
+                | Post::Fault { .. } => {}
             }
         }
         self.send(orders);
-        if self.phase == Phase::Opening && self.desk.is_serving() {
+        if self.phase == Phase::Opening
+            && self.desk.is_serving()
+            && (self.is_in_cluster() || !self.awaits_security)
+        {
             self.phase = Phase::Listening(usize::from(self.node.shards) * self.listeners.len());
             if self.membership.is_some() {
                 let word = |shard| (ShardId(shard), Order::InSession { until: 0 });
@@ -317,7 +401,7 @@ impl Control {
                 }
             }
         }
-        if self.phase == Phase::Joining && self.desk.has_joined() {
+        if self.phase == Phase::Joining && self.desk.has_joined() && !self.awaits_security {
             self.announce();
             self.phase = Phase::Ready;
         }
@@ -334,6 +418,33 @@ impl Control {
         }
         self.outgoing.flush(&mut self.endpoint);
         Ok(())
+    }
+
+    fn start_security(&mut self, etcd: Option<Etcd>) {
+        if let Some((service, calls)) = self.security.take() {
+            tokio::task::spawn_local(service.run(etcd, calls));
+        }
+    }
+
+    fn on_task(&mut self, task: Task) {
+        match task {
+            Task::Publish(state) => {
+                self.awaits_security = false;
+                self.guard.update(&state);
+                (0..self.node.shards).for_each(|shard| {
+                    self.on_task(Task::Respond(
+                        ShardId(shard),
+                        SecurityEvent::State(Arc::clone(&state)),
+                    ));
+                });
+            }
+            Task::Respond(shard, event) => {
+                self.outgoing
+                    .send(&mut self.endpoint, shard.0.into(), Post::Envelope(event.into()));
+            }
+            Task::WithStore(work) => work(self.desk.store_mut()),
+            Task::Connect(socket) => self.outgoing.send(&mut self.endpoint, 0, Post::Local(socket)),
+        }
     }
 
     fn send(&mut self, orders: Orders) {
@@ -395,9 +506,11 @@ impl Control {
         let Some(membership) = self.membership.take() else {
             return Ok(());
         };
+        self.start_security(Some(store.clone()));
         let seats = seat::follow(&store);
         let desk = port::Desk::default();
         let port = Port {
+            gateway: Arc::clone(&self.gateway),
             node: self.node.clone(),
             seats: seats.clone(),
             desk: Rc::clone(&desk),
@@ -430,6 +543,7 @@ impl Control {
         };
         tokio::task::spawn_local(office.stand());
         let joining = Joining {
+            gateway: Arc::clone(&self.gateway),
             store,
             seats,
             cluster: self.node.cluster,

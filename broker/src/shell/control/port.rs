@@ -10,17 +10,23 @@ use std::time::Duration;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::ShardId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::io::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
 
 use super::seat::Seats;
+use crate::client::channel::Stream;
+use crate::config::listeners::CONTROLLER;
+use crate::config::security::Policy;
 use crate::error::WireError;
+use crate::listener::address::PerAddress;
 use crate::native::{
     ApiVersions, DecodeError, Encoded, Frame, HELLO_MAX_FRAME, Header, HelloAnswer, HelloRequest, Refusal,
     Request, Response, Role,
 };
+use crate::security::{Identity, UNPROVEN_BROKER};
 use crate::shard::NodeInfo;
+use crate::shell::tls::Gateway;
 
 /// Connections served at once; more are closed.
 const MAX_CONNECTIONS: usize = 1_000;
@@ -50,6 +56,7 @@ pub(super) type Desk = Rc<RefCell<Option<mpsc::UnboundedSender<Heard>>>>;
 
 /// What connections need to know.
 pub(super) struct Port {
+    pub(super) gateway: std::sync::Arc<Gateway>,
     pub(super) node: NodeInfo,
     pub(super) seats: Seats,
     pub(super) desk: Desk,
@@ -57,13 +64,17 @@ pub(super) struct Port {
 
 /// Accepts connections for as long as the thread lives.
 pub(super) async fn serve(listener: TcpListener, port: Port) {
-    let port = Rc::new(port);
+    let (port, addresses) = (Rc::new(port), PerAddress::default());
     loop {
         match listener.accept().await {
-            Ok((stream, _)) if Rc::strong_count(&port) <= MAX_CONNECTIONS => {
+            Ok((stream, peer)) if Rc::strong_count(&port) <= MAX_CONNECTIONS => {
+                let Some(permit) = addresses.admit_remote(peer.ip(), MAX_CONNECTIONS / 2) else {
+                    continue;
+                };
                 let port = Rc::clone(&port);
                 tokio::task::spawn_local(async move {
-                    if let Err(cause) = port.talk(stream).await {
+                    let _permit = permit;
+                    if let Err(cause) = port.talk(stream, peer).await {
                         tracing::debug!(cause, "a connection of the control port ended");
                     }
                 });
@@ -78,10 +89,20 @@ pub(super) async fn serve(listener: TcpListener, port: Port) {
 }
 
 impl Port {
-    async fn talk(&self, stream: TcpStream) -> Result<(), String> {
+    async fn talk(&self, stream: TcpStream, peer: std::net::SocketAddr) -> Result<(), String> {
         let text = |error: std::io::Error| error.to_string();
         stream.set_nodelay(true).map_err(text)?;
-        let (reader, mut writer) = stream.into_split();
+        let policy = Policy::of(&self.node.settings, CONTROLLER);
+        let accepted = tokio::time::timeout(
+            HELLO_TIMEOUT,
+            self.gateway
+                .accept(&policy, stream, peer, &crate::tls::NOT_TLS_ALERT),
+        )
+        .await;
+        let (stream, identity) = accepted
+            .map_err(|_| "no TLS handshake".to_owned())?
+            .map_err(text)?;
+        let (reader, mut writer) = tokio::io::split(stream);
         let mut incoming = Incoming::new(reader);
         let first = tokio::time::timeout(HELLO_TIMEOUT, incoming.frame()).await;
         let Some(frame) = first.map_err(|_| "no Hello".to_owned())?? else {
@@ -90,7 +111,7 @@ impl Port {
         let Request::Hello(hello) = decode(&frame)? else {
             return Err("the first request is not Hello".to_owned());
         };
-        let response = self.greet(&hello);
+        let response = self.greet(&hello, &identity);
         let refused = matches!(response, Response::Refused(_));
         write(&mut writer, encode(response, &frame.header)).await?;
         if refused {
@@ -110,7 +131,16 @@ impl Port {
         ended
     }
 
-    fn greet(&self, hello: &HelloRequest) -> Response<BufSlice> {
+    fn greet(&self, hello: &HelloRequest, identity: &Identity) -> Response<BufSlice> {
+        let is_proven = identity
+            .broker
+            .is_some_and(|proven| hello.node.is_none_or(|claimed| claimed.0 == proven));
+        if identity.is_encrypted && !is_proven {
+            return Response::Refused(Refusal::because(
+                WireError::TopicAuthorizationFailed,
+                UNPROVEN_BROKER,
+            ));
+        }
         if hello.cluster.0 != [0; 16] && hello.cluster != self.node.cluster {
             return Response::Refused(Refusal::of(WireError::InconsistentClusterId));
         }
@@ -206,7 +236,7 @@ struct Pending {
     instead: Refusal,
 }
 
-async fn answer_in_order(mut writer: OwnedWriteHalf, mut pending: mpsc::Receiver<Pending>) {
+async fn answer_in_order(mut writer: WriteHalf<Box<dyn Stream>>, mut pending: mpsc::Receiver<Pending>) {
     while let Some(next) = pending.recv().await {
         let response = next.receiver.await.unwrap_or(Response::Refused(next.instead));
         if let Err(error) = write(&mut writer, encode(response, &next.header)).await {
@@ -228,21 +258,24 @@ fn encode(response: Response<BufSlice>, header: &Header) -> Encoded<BufSlice> {
     response.encode(api, header.correlation)
 }
 
-async fn write(writer: &mut OwnedWriteHalf, answer: Encoded<BufSlice>) -> Result<(), String> {
-    let written = writer.write_all(&answer.into_vec()).await;
+async fn write(writer: &mut WriteHalf<Box<dyn Stream>>, answer: Encoded<BufSlice>) -> Result<(), String> {
+    let written = writer
+        .write_all(&answer.into_vec())
+        .await
+        .and(writer.flush().await);
     written.map_err(|error| error.to_string())
 }
 
 /// Cuts what comes into frames.
 struct Incoming {
-    reader: OwnedReadHalf,
+    reader: ReadHalf<Box<dyn Stream>>,
     bytes: Vec<u8>,
     /// Largest frame that is taken.
     limit: usize,
 }
 
 impl Incoming {
-    fn new(reader: OwnedReadHalf) -> Incoming {
+    fn new(reader: ReadHalf<Box<dyn Stream>>) -> Incoming {
         Incoming {
             reader,
             bytes: Vec::new(),
@@ -369,7 +402,12 @@ mod tests {
             let desk = Desk::default();
             tokio::task::spawn_local(serve(
                 TcpListener::from_std(listener).unwrap(),
-                Port { node, seats, desk },
+                Port {
+                    gateway: std::sync::Arc::default(),
+                    node,
+                    seats,
+                    desk,
+                },
             ));
             let connection = Connection::open(&address, None, &ClientConfig::new(&address))
                 .await

@@ -2,7 +2,6 @@
 //!
 //! Log ends are with other brokers, so a thread measures as a client would, and a scrape shows its last result.
 
-use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use std::{fmt, io, thread};
@@ -20,10 +19,10 @@ use crate::stats::ShardStats;
 pub(super) struct GroupLags(Arc<Mutex<Vec<GroupLag>>>);
 
 impl GroupLags {
-    /// Measures through the broker's own Kafka listener until the process ends.
+    /// Measures until the process ends.
     pub(super) fn start(
         &self,
-        kafka: SocketAddr,
+        client: impl Fn() -> GroupClient + Send + 'static,
         interval: Duration,
         stats: Vec<Arc<ShardStats>>,
     ) -> io::Result<()> {
@@ -32,7 +31,7 @@ impl GroupLags {
             thread::sleep(interval);
             let has_groups = stats.iter().any(|shard| shard.private().groups.get() > 0);
             let measured = if has_groups {
-                measure(kafka)
+                measure(client())
             } else {
                 Ok(Vec::new())
             };
@@ -47,10 +46,10 @@ impl GroupLags {
     }
 }
 
-fn measure(kafka: SocketAddr) -> io::Result<Vec<GroupLag>> {
+fn measure(mut client: GroupClient) -> io::Result<Vec<GroupLag>> {
     // The thread inherits the control thread's priority, with which it would hold up a shard.
     let _ = rustix::process::setpriority_process(None, 0);
-    executor::run(async { GroupClient::new(vec![kafka.to_string()]).lags().await })?.map_err(io::Error::other)
+    executor::run(async move { client.lags().await })?.map_err(io::Error::other)
 }
 
 impl Collector for GroupLags {

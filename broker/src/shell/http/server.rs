@@ -3,7 +3,6 @@
 use std::cell::Cell;
 use std::convert::Infallible;
 use std::fs::File;
-use std::future::ready;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -15,10 +14,15 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 
+use super::Guard;
 use super::{Health, TEXT};
+use crate::listener::address::PerAddress;
+use crate::security::{AclOperation, Identity};
+use std::net::{IpAddr, SocketAddr};
 
 /// Connections served at once; more are closed.
 const MAX_CONNECTIONS: usize = 64;
+const MAX_PER_ADDRESS: usize = 16;
 /// Longest request head.
 const MAX_REQUEST: usize = 8 << 10;
 /// Time for a whole exchange.
@@ -30,18 +34,19 @@ fn spare() -> Option<File> {
 }
 
 /// Serves pages until the runtime ends.
-pub(in crate::shell) async fn serve(listener: TcpListener, health: Rc<Health>) {
+pub(in crate::shell) async fn serve(listener: TcpListener, health: Rc<Health>, guard: Rc<Guard>) {
+    let addresses = PerAddress::default();
     let open = Rc::new(Cell::new(0usize));
     let mut kept = spare();
     loop {
-        let stream = match listener.accept().await {
-            Ok((stream, _)) if kept.is_none() => {
+        let (stream, peer) = match listener.accept().await {
+            Ok((stream, peer)) if kept.is_none() => {
                 // One at a time: there is only the one descriptor.
-                exchange(stream, &health).await;
+                connection(stream, peer, &health, &guard).await;
                 kept = spare();
                 continue;
             }
-            Ok((stream, _)) => stream,
+            Ok(accepted) => accepted,
             Err(error) if kept.take().is_some() => {
                 tracing::warn!(%error, "admin listener: accept failed; using the spare file descriptor");
                 continue;
@@ -52,21 +57,44 @@ pub(in crate::shell) async fn serve(listener: TcpListener, health: Rc<Health>) {
                 continue;
             }
         };
-        if open.get() >= MAX_CONNECTIONS {
+        let permit = addresses.admit_remote(peer.ip(), MAX_PER_ADDRESS);
+        if permit.is_none() || open.get() >= MAX_CONNECTIONS {
             continue;
         }
         open.set(open.get() + 1);
-        let (health, open) = (Rc::clone(&health), Rc::clone(&open));
+        let (guard, health, open) = (Rc::clone(&guard), Rc::clone(&health), Rc::clone(&open));
         tokio::task::spawn_local(async move {
-            exchange(stream, &health).await;
+            connection(stream, peer, &health, &guard).await;
+            drop(permit);
             open.set(open.get() - 1);
         });
     }
 }
 
+async fn connection(socket: tokio::net::TcpStream, peer: SocketAddr, health: &Health, guard: &Guard) {
+    if let Ok(Ok((stream, identity))) = tokio::time::timeout(TIMEOUT, guard.accept(socket, peer)).await {
+        exchange(stream, health, guard, (peer.ip(), &identity)).await;
+    }
+}
+
 /// One request and its response.
-async fn exchange(stream: impl AsyncRead + AsyncWrite + Unpin, health: &Health) {
-    let service = service_fn(|request| ready(Ok::<_, Infallible>(respond(&request, health))));
+async fn exchange(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    health: &Health,
+    guard: &Guard,
+    (address, identity): (IpAddr, &Identity),
+) {
+    let service = service_fn(|request: Request<_>| async move {
+        let denial = match request.uri().path() {
+            "/livez" | "/readyz" => None,
+            _ => match guard.access(address, identity, request.headers()).await {
+                None => Some((401, "this page needs a valid user name and password\n")),
+                Some(access) => (!access.cluster(AclOperation::Describe))
+                    .then_some((403, "not authorized: this page needs DESCRIBE on the cluster\n")),
+            },
+        };
+        Ok::<_, Infallible>(respond(&request, health, denial))
+    });
     let connection = http1::Builder::new()
         .keep_alive(false)
         .half_close(true)
@@ -80,9 +108,12 @@ async fn exchange(stream: impl AsyncRead + AsyncWrite + Unpin, health: &Health) 
 }
 
 /// The response to GET; for HEAD, hyper leaves out the body.
-fn respond<B>(request: &Request<B>, health: &Health) -> Response<String> {
+fn respond<B>(request: &Request<B>, health: &Health, denial: Option<(u16, &str)>) -> Response<String> {
     let (status, content_type, body) = match *request.method() {
-        Method::GET | Method::HEAD => health.page(request.uri().path()),
+        Method::GET | Method::HEAD => denial.map_or_else(
+            || health.page(request.uri().path()),
+            |(status, text)| (status, TEXT, text.to_owned()),
+        ),
         _ => (405, TEXT, "only GET and HEAD are served\n".to_owned()),
     };
     let headers = [
@@ -93,6 +124,12 @@ fn respond<B>(request: &Request<B>, health: &Health) -> Response<String> {
     let mut response = Response::new(body);
     *response.status_mut() = StatusCode::from_u16(status).expect("pages use standard status codes");
     response.headers_mut().extend(headers);
+    if status == 401 {
+        response.headers_mut().insert(
+            hyper::header::WWW_AUTHENTICATE,
+            HeaderValue::from_static("Basic realm=\"ringfence\", charset=\"UTF-8\""),
+        );
+    }
     response
 }
 
@@ -115,7 +152,13 @@ mod tests {
             let (mut client, server) = tokio::io::duplex(1 << 20);
             client.write_all(request.as_bytes()).await.unwrap();
             client.shutdown().await.unwrap();
-            exchange(server, &health).await;
+            exchange(
+                server,
+                &health,
+                &Guard::new(&[].into(), Arc::default()),
+                ([127, 0, 0, 1].into(), &Identity::default()),
+            )
+            .await;
             client.read_to_string(&mut response).await.unwrap();
         })
         .unwrap();

@@ -46,7 +46,7 @@ impl<'a> Member<'a> {
             owned: Some(Vec::new()),
             ..ConsumerHeartbeatRequest::default()
         };
-        let groups = groups::connect(client).await?;
+        let groups = groups::connect(client);
         Ok(Member {
             client,
             groups,

@@ -1,0 +1,202 @@
+//! Opens a native connection: TCP, TLS, Hello and SASL. Until it is handed on, it carries one request at a time.
+
+use std::io;
+use std::net::{SocketAddr, ToSocketAddrs};
+
+use ringfence_engine::io::buf::BufSlice;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpStream, UnixStream};
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+
+use super::credentials::server_name;
+use super::login::{LoginExchange, rejected};
+use super::{Bytes, ClientError, Credentials};
+use crate::error::WireError;
+use crate::native::{Api, Frame, Header, HelloAnswer, HelloRequest, Request, Response, envelope};
+use crate::{kafka, tls};
+
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin> Stream for T {}
+
+pub(super) struct Channel {
+    address: String,
+    max_frame: usize,
+    stream: Box<dyn Stream>,
+}
+
+/// Failures of TLS and SASL are final, and have the code of a denial.
+fn failed(address: &str, error: &io::Error) -> ClientError {
+    let cause = match (tls::explain(error), error.kind()) {
+        (Some(cause), _) => cause,
+        (None, io::ErrorKind::PermissionDenied) => error.to_string(),
+        (None, io::ErrorKind::UnexpectedEof) => {
+            return ClientError::Disconnected {
+                address: address.to_owned(),
+                cause: "the broker closed it".to_owned(),
+            };
+        }
+        (None, _) => {
+            return ClientError::Disconnected {
+                address: address.to_owned(),
+                cause: error.to_string(),
+            };
+        }
+    };
+    ClientError::refused(
+        WireError::TopicAuthorizationFailed,
+        &format!("cannot authenticate with {address}: {cause}"),
+    )
+}
+
+async fn dial(address: &str) -> Result<TcpStream, ClientError> {
+    let resolve = |cause: String| ClientError::Resolve {
+        address: address.to_owned(),
+        cause,
+    };
+    // Blocks this thread while the resolver works; literal addresses and hosts-file names return at once.
+    let targets: Vec<SocketAddr> = address
+        .to_socket_addrs()
+        .map_err(|error| resolve(error.to_string()))?
+        .collect();
+    let mut cause = None;
+    for target in targets {
+        match TcpStream::connect(target).await {
+            Ok(stream) => return Ok(stream),
+            Err(error) => cause = Some(error),
+        }
+    }
+    Err(match cause {
+        Some(error) => ClientError::Connect {
+            address: address.to_owned(),
+            cause: error.to_string(),
+        },
+        None => resolve("the name has no address".to_owned()),
+    })
+}
+
+/// The handshake of a client; without TLS the socket comes back.
+pub(crate) async fn secure(
+    socket: TcpStream,
+    address: &str,
+    credentials: &Credentials,
+) -> io::Result<Result<TlsStream<TcpStream>, TcpStream>> {
+    // Small requests leave at once; batching is done here, not by the kernel.
+    socket.set_nodelay(true)?;
+    let Some(config) = credentials.tls.clone() else {
+        return Ok(Err(socket));
+    };
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    let stream = TlsConnector::from(config)
+        .connect(server_name(host)?, socket)
+        .await?;
+    let proven = tls::peer_identity(stream.get_ref().1)
+        .ok()
+        .and_then(|identity| identity.broker);
+    match credentials.expects_broker {
+        Some(wanted) if proven.is_none() || (wanted.is_some() && wanted != proven) => Err(rejected(
+            "its certificate does not have that broker's urn:ringfence:broker:ID",
+        )),
+        _ => Ok(Ok(stream)),
+    }
+}
+
+impl Channel {
+    pub(super) async fn open(
+        address: &str,
+        hello: HelloRequest,
+        max_frame: usize,
+        credentials: &Credentials,
+    ) -> Result<(Channel, HelloAnswer), ClientError> {
+        let failed = |error| failed(address, &error);
+        let stream: Box<dyn Stream> = match &credentials.local {
+            Some((own, dialer)) if own == address => {
+                Box::new(dialer().and_then(UnixStream::from_std).map_err(failed)?)
+            }
+            _ => match secure(dial(address).await?, address, credentials)
+                .await
+                .map_err(failed)?
+            {
+                Ok(encrypted) => Box::new(encrypted),
+                Err(plain) => Box::new(plain),
+            },
+        };
+        let mut channel = Channel {
+            address: address.to_owned(),
+            max_frame,
+            stream,
+        };
+        let frame = channel
+            .exchange(&Request::<Bytes>::Hello(hello).encode(1).into_vec())
+            .await?;
+        let hello = match Response::decode(Api::Hello, &frame)
+            .map_err(|error| ClientError::layout(address, &error))?
+        {
+            Response::Hello(hello) if frame.header.correlation == 1 => hello,
+            Response::Refused(refusal) => return Err(refusal.into()),
+            _ => return Err(channel.unexpected("the response does not match the request")),
+        };
+        if let Some(mut exchange) = credentials.login.as_ref().map(LoginExchange::new) {
+            let mut response = BufSlice::empty();
+            while let Some(request) = exchange.next_request(&response).map_err(failed)? {
+                response = channel.kafka(request).await?;
+            }
+        }
+        Ok((channel, hello))
+    }
+
+    pub(super) fn into_stream(self) -> Box<dyn Stream> {
+        self.stream
+    }
+
+    fn unexpected(&self, cause: &str) -> ClientError {
+        ClientError::Protocol {
+            address: self.address.clone(),
+            cause: cause.to_owned(),
+        }
+    }
+
+    /// A Kafka request and its response.
+    pub(super) async fn kafka(&mut self, request: Vec<BufSlice>) -> Result<BufSlice, ClientError> {
+        let pieces = envelope::wrap(0, 0, request);
+        let frame = self
+            .exchange(&pieces.iter().map(|piece| &piece[..]).collect::<Vec<_>>().concat())
+            .await?;
+        match envelope::is_envelope(&frame.header) && frame.tail().len() >= kafka::LENGTH {
+            true => Ok(BufSlice::copy_of(&frame.tail())),
+            false => Err(self.unexpected("the broker is too old for groups, users and ACLs")),
+        }
+    }
+
+    async fn exchange(&mut self, request: &[u8]) -> Result<Frame<Bytes>, ClientError> {
+        let failed = |error| failed(&self.address, &error);
+        let framing = |error| ClientError::framing(&self.address, &error);
+        let sent = self
+            .stream
+            .write_all(request)
+            .await
+            .and(self.stream.flush().await);
+        // Also after a failed write: an alert may say why.
+        let mut start = [0; 4];
+        self.stream
+            .read_exact(&mut start)
+            .await
+            .and(sent)
+            .map_err(failed)?;
+        if tls::NOT_TLS_ALERT.starts_with(&start) && request.get(5) == Some(&Api::Hello.number()) {
+            return Err(failed(rejected(format!(
+                "{} (--command-config)",
+                tls::PLAINTEXT_ON_TLS
+            ))));
+        }
+        Header::peek(&start, self.max_frame).map_err(framing)?;
+        let mut frame = start.to_vec();
+        frame.resize(start.len() + u32::from_le_bytes(start) as usize, 0);
+        self.stream
+            .read_exact(&mut frame[start.len()..])
+            .await
+            .map_err(failed)?;
+        Frame::open(Bytes::from(frame), self.max_frame).map_err(framing)
+    }
+}

@@ -1,0 +1,91 @@
+//! A client's SASL login as a sequence of Kafka requests. Sans-IO.
+
+use std::io;
+
+use ringfence_engine::io::buf::BufSlice;
+
+use crate::kafka::extended::Api;
+use crate::kafka::security::{
+    SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
+};
+use crate::kafka::wire::{Blob, Field};
+use crate::security::sasl::{Client, Login};
+
+pub(super) struct LoginExchange<'a> {
+    login: &'a Login,
+    client: Client,
+    sent: Option<Api>,
+}
+
+/// An error that a retry will not fix.
+pub(super) fn rejected(message: impl ToString) -> io::Error {
+    io::Error::new(io::ErrorKind::PermissionDenied, message.to_string())
+}
+
+fn decode<T: Field>(api: Api, frame: &[u8]) -> io::Result<T> {
+    Ok(api
+        .header(1)
+        .read_response(&BufSlice::copy_of(frame))
+        .map_err(io::Error::other)?
+        .1)
+}
+
+impl<'a> LoginExchange<'a> {
+    pub(super) fn new(login: &'a Login) -> Self {
+        LoginExchange {
+            login,
+            client: Client::Start,
+            sent: None,
+        }
+    }
+
+    /// Takes the response to the last request; `None` when the login is complete.
+    pub(super) fn next_request(&mut self, response: &[u8]) -> io::Result<Option<Vec<BufSlice>>> {
+        let mechanism = self.login.mechanism.name().to_owned();
+        let token = match self.sent {
+            None => {
+                return Ok(Some(
+                    self.request(Api::SaslHandshake, &SaslHandshakeRequest { mechanism }),
+                ));
+            }
+            Some(api @ Api::SaslHandshake) => match decode(api, response)? {
+                SaslHandshakeResponse { error: 0, .. } => Vec::new(),
+                refused if refused.mechanisms.is_empty() => {
+                    return Err(rejected(
+                        "this connection needs no SASL login; check security.protocol",
+                    ));
+                }
+                refused => {
+                    return Err(rejected(format!(
+                        "{mechanism} is not enabled; set sasl.mechanism to {}",
+                        refused.mechanisms.join(" or ")
+                    )));
+                }
+            },
+            Some(api) => match decode(api, response)? {
+                SaslAuthenticateResponse { error: 0, token, .. } => token.0,
+                refused => {
+                    return Err(rejected(format!(
+                        "{} (user {}, {mechanism})",
+                        refused.message.unwrap_or_default(),
+                        self.login.user
+                    )));
+                }
+            },
+        };
+        let token = self.client.step(self.login, &token).map_err(rejected)?;
+        Ok(token.map(|token| {
+            self.request(
+                Api::SaslAuthenticate,
+                &SaslAuthenticateRequest {
+                    token: Blob(token.into()),
+                },
+            )
+        }))
+    }
+
+    fn request(&mut self, api: Api, body: &dyn Field) -> Vec<BufSlice> {
+        self.sent = Some(api);
+        api.header(1).request(body)
+    }
+}

@@ -1,0 +1,77 @@
+//! Kafka requests to brokers' native ports, one at a time, on connections that are kept.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use super::channel::Channel;
+use super::{ClientError, Credentials, client_hello};
+use crate::kafka::RequestHeader;
+use crate::kafka::wire::Field;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_RESPONSE_BYTES: usize = 256 << 20;
+const CLIENT_ID: &str = "ringfence";
+
+pub(crate) struct Transport {
+    credentials: Credentials,
+    idle: HashMap<String, Channel>,
+}
+
+impl Transport {
+    pub(crate) fn new(credentials: Credentials) -> Transport {
+        Transport {
+            credentials,
+            idle: HashMap::new(),
+        }
+    }
+
+    pub(crate) async fn call<T: Field>(
+        &mut self,
+        address: &str,
+        header: RequestHeader,
+        body: &dyn Field,
+    ) -> Result<T, ClientError> {
+        let header = RequestHeader {
+            client: Some(CLIENT_ID.to_owned()),
+            ..header
+        };
+        let result = tokio::time::timeout(TIMEOUT, self.exchange(address, &header, body)).await;
+        result.unwrap_or_else(|_| {
+            Err(ClientError::Disconnected {
+                address: address.to_owned(),
+                cause: format!("no response within {TIMEOUT:?}"),
+            })
+        })
+    }
+
+    /// A connection is kept only after a complete exchange.
+    async fn exchange<T: Field>(
+        &mut self,
+        address: &str,
+        header: &RequestHeader,
+        body: &dyn Field,
+    ) -> Result<T, ClientError> {
+        let mut channel = match self.idle.remove(address) {
+            Some(channel) => channel,
+            None => {
+                Channel::open(
+                    address,
+                    client_hello(None, CLIENT_ID),
+                    MAX_RESPONSE_BYTES,
+                    &self.credentials,
+                )
+                .await?
+                .0
+            }
+        };
+        let frame = channel.kafka(header.request(body)).await?;
+        let (_, response) = header
+            .read_response(&frame)
+            .map_err(|error| ClientError::Protocol {
+                address: address.to_owned(),
+                cause: error.to_string(),
+            })?;
+        self.idle.insert(address.to_owned(), channel);
+        Ok(response)
+    }
+}

@@ -1,0 +1,79 @@
+//! What each client address holds, so that one cannot take all of something.
+
+use std::collections::HashMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::ops::{AddAssign, SubAssign};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// All local clients have one of these addresses, so no default limit applies to them.
+pub(crate) fn is_localhost(address: IpAddr) -> bool {
+    address.to_canonical() == Ipv4Addr::LOCALHOST || address == Ipv6Addr::LOCALHOST
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct PerAddress(Mutex<HashMap<IpAddr, Arc<AtomicUsize>>>);
+
+impl PerAddress {
+    pub(super) fn share(&self, address: IpAddr) -> Share {
+        let mut totals = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if totals.len() == totals.capacity() {
+            totals.retain(|_, total| Arc::strong_count(total) > 1);
+            let live = totals.len();
+            totals.reserve(live);
+        }
+        Share {
+            own: 0,
+            total: Arc::clone(totals.entry(address.to_canonical()).or_default()),
+        }
+    }
+
+    /// Counts one more, unless the address has `most` already.
+    pub(crate) fn admit(&self, address: IpAddr, most: usize) -> Option<Share> {
+        let mut share = self.share(address);
+        share += 1;
+        (share.total() <= most).then_some(share)
+    }
+
+    /// The same for a fixed limit, from which this host is exempt.
+    pub(crate) fn admit_remote(&self, address: IpAddr, most: usize) -> Option<Share> {
+        self.admit(address, if is_localhost(address) { usize::MAX } else { most })
+    }
+}
+
+/// One connection's part of its address's total, given back when dropped.
+#[derive(Debug)]
+pub(crate) struct Share {
+    own: usize,
+    total: Arc<AtomicUsize>,
+}
+
+impl Share {
+    pub(super) fn own(&self) -> usize {
+        self.own
+    }
+
+    pub(super) fn total(&self) -> usize {
+        self.total.load(Relaxed)
+    }
+}
+
+impl AddAssign<usize> for Share {
+    fn add_assign(&mut self, amount: usize) {
+        self.own += amount;
+        self.total.fetch_add(amount, Relaxed);
+    }
+}
+
+impl SubAssign<usize> for Share {
+    fn sub_assign(&mut self, amount: usize) {
+        self.own -= amount;
+        self.total.fetch_sub(amount, Relaxed);
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        self.total.fetch_sub(self.own, Relaxed);
+    }
+}

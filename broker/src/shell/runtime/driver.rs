@@ -1,0 +1,259 @@
+//! A shard's thread: recovers its store, then drives the core with its ring and mailbox.
+
+use super::{Outgoing, Post, RETRY, ServeError, ThreadNews};
+use crate::event::{Event, Mail, News, Outbox, Peer};
+use crate::fault::Plan;
+use crate::listener::ConnectionQuota;
+use crate::message::{SecurityCall, SecurityEvent};
+use crate::shard::{NodeInfo, Shard};
+use crate::shell::control::faults::{FaultOrder, carry_out, numbered};
+use crate::shell::tls::{Gateway, Input, TlsLayer};
+use crate::stats::ShardStats;
+use ringfence_engine::config::StoreConfig;
+use ringfence_engine::error::Fatal;
+use ringfence_engine::io::Disk;
+use ringfence_engine::io::mailbox::Endpoint;
+use ringfence_engine::io::uring::{Injector, IoEvent, Reactor, RingConfig, RingError, now};
+use ringfence_engine::scheduler::DeviceQueue;
+use ringfence_engine::store::Store;
+use ringfence_engine::types::ShardId;
+use std::sync::Arc;
+use std::sync::mpsc::Sender;
+use std::thread;
+
+pub(super) struct ShardSetup {
+    pub(super) connections: ConnectionQuota,
+    pub(super) device: DeviceQueue,
+    pub(super) gateway: Arc<Gateway>,
+    pub(super) id: ShardId,
+    /// Where its thread may run.
+    pub(super) cores: Vec<usize>,
+    pub(super) ring: RingConfig,
+    pub(super) store: StoreConfig,
+    pub(super) node: NodeInfo,
+    pub(super) limits: crate::config::Limits,
+    pub(super) endpoint: Endpoint<Post>,
+    pub(super) stats: Arc<ShardStats>,
+    pub(super) faults: Option<Plan>,
+}
+
+/// The injector of a shard with the rules of the start.
+fn injector(shard: ShardId, plan: &Plan) -> Injector {
+    let mut injector = Injector::new(shard.0, plan.seed);
+    let order = FaultOrder::Add {
+        seed: None,
+        faults: numbered(&plan.faults),
+    };
+    carry_out(&mut injector, shard, &order);
+    injector
+}
+
+/// A shard's thread.
+pub(super) fn run_shard(setup: ShardSetup, news: &Sender<ThreadNews>) -> Result<(), ServeError> {
+    let id = setup.id;
+    affinity::set_thread_affinity(&setup.cores).map_err(|error| ServeError::Cores(error.to_string()))?;
+    let mut reactor = Reactor::new(&setup.ring).map_err(|source| ServeError::Ring { shard: id, source })?;
+    reactor.attach(&setup.endpoint);
+    reactor.report_eof();
+    if let Some(plan) = &setup.faults {
+        reactor.inject(injector(id, plan));
+    }
+    let (mut store, report) = Store::recover(&mut reactor, setup.store, now())
+        .map_err(|source| ServeError::Recover { shard: id, source })?;
+    store.check_files();
+    store.share_device(setup.device);
+    let shards = usize::from(setup.node.shards);
+    let mut driver = Driver {
+        tls: TlsLayer::new(
+            setup.gateway,
+            &setup.node.settings,
+            setup.endpoint.waker(),
+            Arc::clone(&setup.stats),
+        ),
+        shard: Shard::new(id, setup.node, setup.limits, store, Arc::clone(&setup.stats)),
+        id,
+        stats: setup.stats,
+        faults_told: 0,
+        reactor,
+        outgoing: Outgoing::new(shards + 1),
+        endpoint: setup.endpoint,
+        control: shards,
+        out: Outbox::default(),
+    };
+    driver.shard.share_connection_quota(setup.connections);
+    driver.tell_faults();
+    let suspects = driver.shard.suspects();
+    if !suspects.is_empty() {
+        let mail = Mail::News(News::Suspect(suspects));
+        driver.out.mail.push((Peer::Control, mail));
+    }
+    if news.send(ThreadNews::Recovered(id, report)).is_err() {
+        return Ok(());
+    }
+    let result = driver.run();
+    driver.endpoint_send_end();
+    result.map_err(|error| Fatal::Ring(format!("shard {id}: {error}")).into())
+}
+
+/// Drives one shard: its ring, its mailbox, its machine.
+struct Driver {
+    tls: TlsLayer,
+    shard: Shard,
+    id: ShardId,
+    stats: Arc<ShardStats>,
+    /// Faults that had fired when the figures were last published.
+    faults_told: u64,
+    reactor: Reactor,
+    endpoint: Endpoint<Post>,
+    outgoing: Outgoing,
+    /// The control thread's corner of the mesh.
+    control: usize,
+    out: Outbox,
+}
+
+fn feed(shard: &mut Shard, input: Input<'_>, out: &mut Outbox) {
+    match input {
+        Input::Net(event) => shard.step(now(), Event::Net(event), out),
+        Input::Security(event) => shard.deliver(now(), event.into(), out),
+    }
+}
+
+impl Driver {
+    fn run(&mut self) -> Result<(), RingError> {
+        while !self.shard.is_stopped() {
+            let mut mail = false;
+            let (shard, out) = (&mut self.shard, &mut self.out);
+            let mut wake = if self.tls.is_busy() {
+                Some(0)
+            } else {
+                shard.next_wake()
+            };
+            if self.outgoing.is_waiting() {
+                let retry = now().mono.saturating_add(RETRY);
+                wake = Some(wake.map_or(retry, |wake| wake.min(retry)));
+            }
+            self.reactor.turn(wake, &mut |event| match event {
+                IoEvent::Disk(completion) => shard.step(now(), Event::Disk(completion), out),
+                IoEvent::Net(event) => self.tls.on_event(event, &mut |input| feed(shard, input, out)),
+                IoEvent::Mail => mail = true,
+            })?;
+            if mail {
+                self.tls.poll(&mut |input| feed(shard, input, out));
+                self.read_mail();
+            }
+            let now = now();
+            if self.shard.next_wake().is_some_and(|due| due <= now.mono) {
+                self.shard.step(now, Event::Tick, &mut self.out);
+            }
+            self.shard.turn_end(now, &mut self.out);
+            self.flush();
+            self.stats.publish_ring(&self.reactor.stats());
+            if let Some(injector) = self.reactor.injector()
+                && injector.total() != self.faults_told
+            {
+                self.tell_faults();
+            }
+        }
+        Ok(())
+    }
+
+    /// Publishes what faults have done.
+    fn tell_faults(&mut self) {
+        if let Some(injector) = self.reactor.injector() {
+            self.faults_told = injector.total();
+            self.stats.publish_faults(injector);
+        }
+    }
+
+    /// Carries an order of the fault desk out. Without an injector there is nothing to do; the desk sends none then.
+    fn change_faults(&mut self, token: u64, order: &FaultOrder) {
+        let id = self.id;
+        let counts = self
+            .reactor
+            .injector()
+            .map_or_else(Vec::new, |injector| carry_out(injector, id, order));
+        self.tell_faults();
+        let post = Post::FaultCounts { token, counts };
+        self.outgoing.send(&mut self.endpoint, self.control, post);
+    }
+
+    fn read_mail(&mut self) {
+        let mut posts = Vec::new();
+        self.endpoint.drain(|from, post| posts.push((from, post)));
+        for (from, post) in posts {
+            let from = match from == self.control {
+                true => Peer::Control,
+                false => Peer::Shard(ShardId(from as u16)),
+            };
+            match post {
+                Post::Mail(mail) => self.shard.step(now(), Event::Mail { from, mail }, &mut self.out),
+                Post::Envelope(envelope) => self.shard.deliver(now(), envelope, &mut self.out),
+                Post::Listen(address) => {
+                    let result = self.reactor.listen(address).map(drop);
+                    let post = Post::Listening { address, result };
+                    self.outgoing.send(&mut self.endpoint, self.control, post);
+                }
+                Post::StopListening => self.reactor.stop_listening(),
+                Post::Fault { token, order } => self.change_faults(token, &order),
+                Post::Local(socket) => self.tls.adopt_local(socket),
+                Post::Security(_) | Post::Listening { .. } | Post::FaultCounts { .. } | Post::Ended => {}
+            }
+        }
+    }
+
+    /// Hands everything the machine decided to the ring and the mailboxes.
+    fn flush(&mut self) {
+        for (op, disk_op) in self.out.disk.ops.drain(..) {
+            self.reactor.submit_disk(op, disk_op);
+        }
+        for call in self.shard.take_security_calls() {
+            match call {
+                SecurityCall::Check {
+                    conn,
+                    seq,
+                    address,
+                    header,
+                    check,
+                } => self
+                    .tls
+                    .check_password(conn, address, move || SecurityEvent::Checked {
+                        conn,
+                        seq,
+                        header,
+                        user: check.run(),
+                    }),
+                SecurityCall::Admin(call) => {
+                    self.outgoing
+                        .send(&mut self.endpoint, self.control, Post::Security(Box::new(call)));
+                }
+            }
+        }
+        self.out.net.drain(..).for_each(|op| self.tls.submit(op));
+        for op in self.tls.flush() {
+            self.reactor.submit_net(op);
+        }
+        self.outgoing.flush(&mut self.endpoint);
+        for (to, envelope) in self.shard.take_envelopes() {
+            self.outgoing
+                .send(&mut self.endpoint, to.0.into(), Post::Envelope(envelope));
+        }
+        for (peer, mail) in self.out.mail.drain(..) {
+            let to = match peer {
+                Peer::Shard(shard) => usize::from(shard.0),
+                Peer::Control => self.control,
+            };
+            self.outgoing.send(&mut self.endpoint, to, Post::Mail(mail));
+        }
+    }
+
+    /// Tells control that this thread ends, after everything else.
+    fn endpoint_send_end(&mut self) {
+        self.outgoing.send(&mut self.endpoint, self.control, Post::Ended);
+        while self.outgoing.is_waiting() {
+            thread::yield_now();
+            self.outgoing.flush(&mut self.endpoint);
+        }
+        // The wake rides on the ring's next submission.
+        let _ = self.reactor.turn(Some(0), &mut |_| {});
+    }
+}
