@@ -284,7 +284,8 @@ impl Store {
         } = waiting;
         let (token, partition) = (request.token, request.partition);
         let len = request.batch.len() as u64;
-        let is_its_turn = request.is_awaited || self.io.admits_copy() || self.commit.is_idle();
+        let is_its_turn =
+            request.is_awaited || (self.io.admits_copy() && (!self.io.is_gentle() || self.extents.is_idle()));
         let room = is_its_turn && self.has_room(len) && !self.is_straight_way_full(request.batch.len());
         let early = self.cfg.has(Canary::DuplicateBeforeDurable);
         let Some(log) = self.log_mut(no) else {
@@ -407,6 +408,7 @@ impl Store {
         };
         let segment_base = segment.base;
         log.record_append(&header, now.wall_ms);
+        log.is_catching_up = !request.is_awaited;
 
         let next = header.next_offset();
         let batch = PlacedBatch {

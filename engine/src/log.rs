@@ -84,6 +84,8 @@ pub struct Log {
     pub high_watermark: Offset,
     pub durable_end: Offset,
     pub segments: VecDeque<Segment>,
+    /// Nobody waited for its last batch, so nobody is about to read it.
+    pub(crate) is_catching_up: bool,
     pub(crate) append_times: AppendTimes,
     pub listing: Listing,
     /// Recovery let segments go whose files may still be there under their own names; a listing sets them aside.
@@ -181,6 +183,7 @@ impl Log {
             high_watermark: Offset(0),
             durable_end: Offset(0),
             segments: VecDeque::from([Segment::empty(id, Offset(0))]),
+            is_catching_up: false,
             append_times: AppendTimes::default(),
             listing: Listing::Known,
             leftovers: false,

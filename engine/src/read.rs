@@ -348,6 +348,7 @@ impl Store {
         want: Want,
         out: &mut Outbox,
     ) {
+        self.io.set_time(now.mono);
         let no = self.find_no(partition);
         let refused = match no {
             None => Some(ReadError::UnknownPartition(partition)),

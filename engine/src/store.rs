@@ -502,6 +502,16 @@ impl Store {
     /// Hands an operation to the scheduler; its completion continues with `pending`.
     pub(crate) fn schedule(&mut self, class: IoClass, pending: Pending, op: DiskOp, out: &mut Outbox) {
         self.io.submit(class, self.ops.id(pending), op, &mut out.ops);
+        if class == IoClass::Read {
+            self.dispatch_early(out);
+        }
+    }
+
+    /// Reads wait for the end of the turn only when a journal write is to go first.
+    fn dispatch_early(&mut self, out: &mut Outbox) {
+        if !self.io.is_contended() || self.commit.is_idle() {
+            self.io.dispatch(&mut out.ops);
+        }
     }
 
     /// Schedules background I/O together with the other stores that have a clone of `device`.
@@ -694,7 +704,7 @@ impl Store {
     /// Takes in the end of an operation.
     pub fn handle(&mut self, now: Now, completion: Completion, out: &mut Outbox) {
         let Some(completion) = self.io.complete(now.mono, completion) else {
-            return;
+            return self.dispatch_early(out);
         };
         let Some(pending) = self.ops.pending.remove(&completion.op) else {
             return;
@@ -773,6 +783,7 @@ impl Store {
         if let Some(no) = owner {
             self.something_ended(now, no, out);
         }
+        self.dispatch_early(out);
     }
 
     /// The log on whose files an operation works; effects of the journal find theirs by themselves.
@@ -964,6 +975,7 @@ impl Store {
                 .filter(|_| self.fenced.is_none() && !self.is_stopping()),
             self.stall_due(),
             self.io.next_wake(),
+            self.io.copies_resume_at(),
             self.stop.next_wake(),
             self.write_back_due(),
         ];

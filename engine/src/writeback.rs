@@ -279,7 +279,7 @@ impl Store {
     /// The bytes of a segment that are in its file reach further than `before`.
     pub(crate) fn written_moved(&mut self, no: LogNo, base: Offset, before: Pos, out: &mut Outbox) {
         let Some(log) = self.log_mut(no) else { return };
-        let fenced = log.fenced.is_some();
+        let (fenced, is_cold) = (log.fenced.is_some(), log.is_catching_up);
         let Some(segment) = log.segment_mut(base) else {
             return;
         };
@@ -287,7 +287,10 @@ impl Store {
         if !fenced {
             self.write_back.dirty = self.write_back.dirty.saturating_sub(written.0 - before.0);
         }
-        self.write_back.cache.push_back((no, base, written));
+        match is_cold {
+            true => self.evict_run(no, base, written),
+            false => self.write_back.cache.push_back((no, base, written)),
+        }
         self.segment_written(no, base, out);
     }
 

@@ -109,7 +109,7 @@ const BROKER_KEYS: &[(&str, ValueType, Option<&str>)] = &[
     ("group.consumer.session.timeout.ms", Int, Some("45000")),
     ("group.consumer.heartbeat.interval.ms", Int, Some("5000")),
     ("group.lag.interval.ms", Int, Some("10000")),
-    ("log.io.queue.bytes", Int, Some("524288")),
+    ("log.io.queue.bytes", Int, Some("786432")),
     ("group.max.size", Int, Some("10000")),
     ("offset.metadata.max.bytes", Int, Some("4096")),
     ("offsets.partition.max.groups", Int, Some("10000")),

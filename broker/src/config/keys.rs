@@ -117,7 +117,7 @@ keys! {
         |d, v| put(&mut d.config.burst_bytes, Some(number(v, 0, 1 << 40)?));
     "log.extent.bytes", "Under sustained load, batches of at least this size are written directly to their segments.",
         |d, v| put(&mut d.config.extent_bytes, number(v, 0, 1 << 30)? as usize);
-    "log.io.queue.bytes", "Background I/O of all shards that may be at the device ahead of a journal write. Set it to what the device reads in 0.3 ms.",
+    "log.io.queue.bytes", "Background I/O of all shards that may be at the device ahead of a journal write. Set it to what the device reads in half a millisecond.",
         |_, v| number(v, 64 << 10, 1 << 30).map(drop);
     "log.linger.us", "How long a journal write may wait for more batches, in microseconds.",
         |d, v| put(&mut d.config.linger_us, number(v, 0, 1_000_000)?);

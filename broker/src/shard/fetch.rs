@@ -397,6 +397,7 @@ impl Shard {
             _ if heals => WireError::StorageError,
             error => WireError::from(&error),
         });
+        let end = self.store.view(partition).map(|view| view.high_watermark);
         let Some(Task::Fetch(task)) = self.tasks.get_mut(key) else {
             return;
         };
@@ -416,6 +417,16 @@ impl Shard {
                 if !part.rest {
                     part.got += bytes;
                     part.next = read.next;
+                    // The next batch would probably be read from disk only to be found too large.
+                    let batch = read
+                        .batches
+                        .first()
+                        .and_then(|bytes| ringfence_engine::batch::peek(bytes))
+                        .map_or(0, |header| header.size);
+                    part.rest = bytes >= LEAST_READ
+                        && Some(read.next) < end
+                        && part.max_bytes.saturating_sub(part.got) < batch.max(part.max_bytes / 16);
+                    task.hurry |= part.rest;
                     part.records.extend(read.batches);
                     task.got += bytes;
                     self.fetch_bytes += bytes;

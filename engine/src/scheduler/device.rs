@@ -26,7 +26,7 @@ pub(super) struct Ticket {
 
 impl Default for DeviceQueue {
     fn default() -> DeviceQueue {
-        DeviceQueue::new(512 << 10)
+        DeviceQueue::new(768 << 10)
     }
 }
 

@@ -4,8 +4,8 @@
 //! queue does not help then; only less work does.
 
 /// Background work runs at the start of each period. All shards have the same clock, so they pause together.
-const PERIOD_NS: u64 = 10_000_000;
-const LEAST_SHARE: f64 = 0.6;
+const PERIOD_NS: u64 = 20_000_000;
+const LEAST_SHARE: f64 = 0.65;
 /// An operation is a stall when it takes this long, and several times longer than usual.
 const STALL_NS: u64 = 3_000_000;
 const STALL_FACTOR: u64 = 8;
@@ -62,7 +62,7 @@ mod tests {
         duty.observe(SECOND, 20_000_000);
         assert!((20..25).contains(&percent(&duty, SECOND)));
         duty.observe(2 * SECOND, SECOND);
-        assert!((35..=40).contains(&percent(&duty, 2 * SECOND)));
+        assert!((30..=35).contains(&percent(&duty, 2 * SECOND)));
         assert_eq!(percent(&duty, 60 * SECOND), 0);
     }
 }

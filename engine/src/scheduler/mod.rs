@@ -16,7 +16,7 @@ use device::Ticket;
 use duty::DutyCycle;
 use job::Job;
 
-use crate::io::{Completion, DiskOp, OpId};
+use crate::io::{Completion, DiskOp, Done, OpId};
 use crate::limits::BLOCK;
 
 /// The device counts as contended for about this long after an append that somebody waits for.
@@ -29,15 +29,17 @@ const OVERDUE_NS: u64 = 50_000_000;
 const POLL_NS: u64 = 100_000;
 /// A producer that was just acknowledged may send more within this time.
 const QUIET_NS: u64 = 100_000;
+/// Reads give way to the journal for this long; beside one that stays busy, only the limit holds them back.
+const GIVE_WAY_NS: u64 = 1_000_000;
 /// What the smallest operation, and a sync, cost the device, in bytes.
 const MIN_COST: u64 = 16 << 10;
 const SYNC_COST: u64 = 64 << 10;
 const MAX_WRITE: u64 = 1 << 20;
 const MAX_CREDIT: f64 = (2 << 20) as f64;
 /// Bytes by which a deleted file shrinks at a time.
-const SHRINK_RANGE: (u64, u64) = (256 << 10, 32 << 20);
+const SHRINK_RANGE: (u64, u64) = (128 << 10, 32 << 20);
 /// How long a step of shrinking should keep a contended device.
-const SHRINK_NS: u64 = 500_000;
+const SHRINK_NS: u64 = 250_000;
 
 /// Whose work a disk operation is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -99,8 +101,13 @@ pub(crate) struct IoScheduler {
     /// Journal writes in flight: bytes, and since when.
     journal: BTreeMap<OpId, (u64, u64)>,
     journal_done_at: u64,
-    /// Bytes of catch-up that entered the journal since its last write completed.
+    /// Since when the journal has been busy without a gap.
+    busy_since: u64,
+    /// Bytes of catch-up that are accepted and not durable, and the journal writes that follow them.
     copied: u64,
+    copies_in_flight: BTreeMap<OpId, u64>,
+    /// Producers put little into the last journal write: they gain more from an idle device than from a fair share.
+    is_light: bool,
     shrink_bytes: u64,
     /// Bytes appended during the last few steps of deletion.
     appended: u64,
@@ -121,7 +128,10 @@ impl IoScheduler {
             flights: BTreeMap::new(),
             journal: BTreeMap::new(),
             journal_done_at: 0,
+            busy_since: 0,
             copied: 0,
+            copies_in_flight: BTreeMap::new(),
+            is_light: true,
             appended: 0,
             shrink_bytes: SHRINK_RANGE.0,
         }
@@ -144,6 +154,10 @@ impl IoScheduler {
         }
     }
 
+    pub(crate) fn set_time(&mut self, now: u64) {
+        self.now = now;
+    }
+
     /// An append was accepted.
     pub(crate) fn note_append(&mut self, now: u64, bytes: u64, is_awaited: bool) {
         self.appended += if self.is_deleting() { bytes } else { 0 };
@@ -157,7 +171,30 @@ impl IoScheduler {
 
     /// Whether a replica that catches up may put another batch into the journal, ahead of producers.
     pub(crate) fn admits_copy(&self) -> bool {
-        !self.is_contended() || self.copied < self.piece()
+        match (self.is_contended(), self.is_light) {
+            (false, _) => true,
+            (true, false) => self.copied < self.piece(),
+            (true, true) => self.copied < self.piece() / 2 && self.copies_resume_at().is_none(),
+        }
+    }
+
+    /// The end of a rest that holds such batches back.
+    pub(crate) fn copies_resume_at(&self) -> Option<u64> {
+        Some(self.classes[IoClass::CatchUp as usize].rests_until).filter(|until| *until > self.now)
+    }
+
+    /// Whether background writes should go one at a time, with rests between them.
+    pub(crate) fn is_gentle(&self) -> bool {
+        self.is_light && self.is_contended()
+    }
+
+    /// Leaves the device alone for a multiple of the time that the class just had it.
+    fn rest(&mut self, class: IoClass, took: u64) {
+        // Catch-up also costs the network and the CPU of two brokers.
+        let factor = if class == IoClass::CatchUp { 8 } else { 3 };
+        if self.is_gentle() {
+            self.classes[class as usize].rests_until = self.now + (factor * took).min(OVERDUE_NS);
+        }
     }
 
     pub(crate) fn is_contended(&self) -> bool {
@@ -174,7 +211,7 @@ impl IoScheduler {
         ((self.device.limit() as f64 * urgency * urgency) as u64).max(2 * journal)
     }
 
-    /// The largest background operation: two fit the limit, so that the device has the next one at hand.
+    /// The largest background operation: at least two fit the limit, so that the device has the next one at hand.
     pub(crate) fn piece(&self) -> u64 {
         (1 << (self.limit() / 2).ilog2()).max(BLOCK as u64)
     }
@@ -252,7 +289,12 @@ impl IoScheduler {
         if let DiskOp::Write { bufs, .. } = op {
             let bytes = bufs.iter().map(|buf| buf.len() as u64).sum();
             tracing::trace!(op = id.0, bytes, ahead = ?self.flights.values().map(|flight| flight.job.class).collect::<Vec<_>>(), "journal write");
+            if self.journal.is_empty() && self.now >= self.journal_done_at + QUIET_NS {
+                self.busy_since = self.now;
+            }
             self.journal.insert(id, (bytes, self.now));
+            let copied = self.copied - self.copies_in_flight.values().sum::<u64>();
+            self.copies_in_flight.extend((copied > 0).then_some((id, copied)));
         }
     }
 
@@ -261,11 +303,15 @@ impl IoScheduler {
         let state = &self.classes[class];
         let pauses = class != IoClass::WriteBack as usize && self.is_contended();
         let pause = self.duty.paused_until(self.now).filter(|_| pauses);
+        let rested = state.rests_until.max(pause.unwrap_or(0));
         match self.journal.values().next() {
+            Some(_) if class == IoClass::Read as usize || class == IoClass::CatchUp as usize => {
+                Some(rested.max(self.busy_since + GIVE_WAY_NS))
+            }
             Some((_, since)) if state.credit <= 0.0 => {
                 (class != IoClass::Scrub as usize).then_some(since + OVERDUE_NS)
             }
-            _ => Some(state.rests_until.max(pause.unwrap_or(0))),
+            _ => Some(rested),
         }
     }
 
@@ -336,6 +382,12 @@ impl IoScheduler {
                 micros = now.saturating_sub(since) / 1000,
                 "journal write completed"
             );
+            let copied = self.copies_in_flight.remove(&op).unwrap_or(0);
+            self.is_light = bytes.saturating_sub(copied) < SYNC_COST;
+            if copied > 0 {
+                self.rest(IoClass::CatchUp, now.saturating_sub(since));
+            }
+            self.copied -= copied;
             self.earn(bytes + SYNC_COST);
         }
         let Some(mut flight) = self.flights.remove(&op) else {
@@ -346,6 +398,9 @@ impl IoScheduler {
             _ if !self.is_contended() => {}
             IoClass::Deletion => self.pace_deletion(took, flight.is_shrink),
             IoClass::WriteBack => {}
+            IoClass::CatchUp if !matches!(completion.result, Ok(Done::Read(_))) => {
+                self.rest(IoClass::CatchUp, took)
+            }
             _ => self.duty.observe(now, took),
         }
         let result = flight.job.absorb(completion.result);
@@ -358,16 +413,16 @@ impl IoScheduler {
     }
 
     fn earn(&mut self, journal_cost: u64) {
-        (self.journal_done_at, self.copied) = (self.now, 0);
+        self.journal_done_at = self.now;
         for class in &mut self.classes {
             let earned = journal_cost as f64 * class.weight;
             class.credit = (class.credit + earned).min((2.0 * earned).min(MAX_CREDIT));
         }
     }
 
-    /// Deletion has the device for a third of the time, in steps that a journal write can wait for.
+    /// Deletion goes in steps that a journal write can wait for.
     fn pace_deletion(&mut self, took: u64, is_shrink: bool) {
-        self.classes[IoClass::Deletion as usize].rests_until = self.now + (2 * took).min(OVERDUE_NS);
+        self.rest(IoClass::Deletion, took);
         if is_shrink {
             self.appended /= 2;
             let next = if took > SHRINK_NS {

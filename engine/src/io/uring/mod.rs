@@ -366,7 +366,7 @@ impl Reactor {
     ) -> Result<(), RingError> {
         self.send_wakes();
         self.net.end_lull(&mut self.ring);
-        self.net.start_sends(&mut self.ring, self.turn_bytes / 2 + 1);
+        self.net.start_sends(&mut self.ring, self.turn_bytes.div_ceil(2));
         let mut wait = self.patience(wait_until);
         let mut mail = std::mem::take(&mut self.mail_kept);
         if mail {

@@ -27,7 +27,7 @@ use crate::io::{ConnId, NetEvent, NetOp, Socket};
 const MAX_SLICES: usize = 256;
 
 /// A send takes slices until it has this many bytes, so that `Sent` keeps coming while much is queued.
-const SEND_BYTES: usize = 512 << 10;
+const SEND_BYTES: usize = 256 << 10;
 
 /// Sends of at most this size, such as acknowledgements, never wait for larger ones.
 const SMALL_SEND: usize = 16 << 10;
