@@ -75,8 +75,13 @@ is_open() {
     (exec 3<>"/dev/tcp/$1/$2") 2>/dev/null
 }
 
-# ask HOST PORT PAGE: the answer to an HTTP request; nothing when nobody answers.
+# ask HOST PORT PAGE [CA]: the answer to an HTTP request, over TLS if a CA file is given; nothing when nobody answers.
 ask() {
+    if [[ -n ${4:-} ]]; then
+        printf 'GET %s HTTP/1.0\r\nHost: %s\r\n\r\n' "$3" "$1" |
+            timeout 5 openssl s_client -quiet -verify_return_error -CAfile "$4" -connect "$1:$2" 2>/dev/null || true
+        return
+    fi
     (
         exec 3<>"/dev/tcp/$1/$2"
         printf 'GET %s HTTP/1.0\r\nHost: %s\r\n\r\n' "$3" "$1" >&3
