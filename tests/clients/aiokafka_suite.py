@@ -9,6 +9,7 @@ from aiokafka.admin import AIOKafkaAdminClient, NewPartitions, NewTopic, Records
 from aiokafka.admin.config_resource import ConfigResource
 from aiokafka.errors import for_code
 
+import security
 import suite
 from suite import Found, Record
 
@@ -24,7 +25,7 @@ class AioKafka(suite.Client):
         self.wait(self.start())
 
     async def start(self):
-        common = {"bootstrap_servers": self.bootstrap}
+        common = {"bootstrap_servers": self.bootstrap, **security.keywords()}
         self.admin = AIOKafkaAdminClient(**common)
         await self.admin.start()
         # Questions about offsets wait behind the fetch on the same connection.
@@ -94,6 +95,7 @@ class AioKafka(suite.Client):
                 acks=acks,
                 max_request_size=8 << 20,
                 linger_ms=5,
+                **security.keywords(),
             )
             await self.producers[kind].start()
         return self.producers[kind]
@@ -155,7 +157,7 @@ class Sender:
     async def write(self, bootstrap):
         # Its batches expire with this timeout, whatever they wait for.
         options = {"enable_idempotence": True, "acks": "all", "linger_ms": 5, "request_timeout_ms": 300_000}
-        async with AIOKafkaProducer(bootstrap_servers=bootstrap, **options) as producer:
+        async with AIOKafkaProducer(bootstrap_servers=bootstrap, **options, **security.keywords()) as producer:
             # One after the other: of two that wait for room, the second may come first.
             while message := await self.values.get():
                 partition, value, done = message

@@ -4,6 +4,7 @@ from confluent_kafka import TIMESTAMP_LOG_APPEND_TIME, Consumer, KafkaError, Kaf
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, ConfigSource
 from confluent_kafka.admin import NewPartitions, NewTopic, OffsetSpec
 
+import security
 import suite
 from suite import Found, Record
 
@@ -15,7 +16,7 @@ class Confluent(suite.Client):
 
     def __init__(self, bootstrap):
         super().__init__(bootstrap)
-        self.common = {"bootstrap.servers": bootstrap, "log_level": 0}
+        self.common = {"bootstrap.servers": bootstrap, "log_level": 0, **security.librdkafka()}
         self.admin = AdminClient(self.common)
         self.producers = {}
         self.consumer = Consumer(

@@ -7,6 +7,7 @@ from kafka import KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import ConfigResource, KafkaAdminClient, OffsetSpec
 from kafka.errors import KafkaTimeoutError
 
+import security
 import suite
 from suite import Found, Record
 
@@ -19,7 +20,7 @@ class KafkaPython(suite.Client):
 
     def __init__(self, bootstrap):
         super().__init__(bootstrap)
-        self.common = {"bootstrap_servers": bootstrap.split(",")}
+        self.common = {"bootstrap_servers": bootstrap.split(","), **security.keywords()}
         self.admin = KafkaAdminClient(**self.common)
         self.consumer = KafkaConsumer(**self.common, auto_offset_reset="none", group_id=None)
         self.producers = {}

@@ -3,7 +3,7 @@
 // Its consumers cannot assign partitions, so most records are read through the cluster object that they are made of.
 
 const { randomBytes } = require('crypto')
-const { existsSync } = require('fs')
+const { existsSync, readFileSync } = require('fs')
 const { isDeepStrictEqual, parseArgs } = require('util')
 const { CompressionCodecs, CompressionTypes, ConfigResourceTypes, Kafka, logLevel } = require('kafkajs')
 const Cluster = require('kafkajs/src/cluster')
@@ -38,7 +38,7 @@ const CODECS = ['None', 'GZIP', 'Snappy', 'LZ4', 'ZSTD']
 
 const brokers = options.bootstrap.split(',')
 // The default of one second is too short for a loaded machine, and not every call here is retried.
-const connection = { brokers, connectionTimeout: 30000, authenticationTimeout: 30000 }
+const connection = { brokers, connectionTimeout: 30000, authenticationTimeout: 30000, ...security(process.env.SUITE_CONF) }
 const kafka = new Kafka({ ...connection, logLevel: logLevel.NOTHING, retry: { initialRetryTime: 50, retries: 8 } })
 const admin = kafka.admin()
 // Only this way round does an error come at once.
@@ -54,6 +54,16 @@ let failed = false
 
 const name = topic => `${options.prefix}-kafkajs-${topic}`
 const sleep = milliseconds => new Promise(resolve => setTimeout(resolve, milliseconds))
+
+/** TLS and SASL from a file of librdkafka settings; nothing without one. */
+function security(path) {
+  if (!path) return {}
+  const settings = Object.fromEntries(readFileSync(path, 'utf8').split('\n').map(line => line.split(/=(.*)/)))
+  return {
+    ssl: { ca: readFileSync(settings['ssl.ca.location']) },
+    sasl: { mechanism: settings['sasl.mechanism'], username: settings['sasl.username'], password: settings['sasl.password'] },
+  }
+}
 
 /** Prints a line for what `run` does, in limited time. */
 async function check(title, run, seconds = CHECK_SECONDS) {

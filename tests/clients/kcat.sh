@@ -20,6 +20,7 @@ while (($# > 0)); do
     esac
     shift 2
 done
+[[ -z ${SUITE_CONF:-} ]] || export KCAT_CONFIG=$SUITE_CONF
 kept=300
 brief='%o|%k|%s\n'
 failed=0

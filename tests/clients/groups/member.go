@@ -13,13 +13,19 @@ import (
 
 	"github.com/IBM/sarama"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/sasl/scram"
 )
 
 const session, heartbeat = 6 * time.Second, time.Second
 
 func runFranz(ctx context.Context, brokers []string, topic string) error {
-	client, err := kgo.NewClient(kgo.SeedBrokers(brokers...), kgo.ConsumerGroup("franz-go"), kgo.ConsumeTopics(topic),
-		kgo.SessionTimeout(session), kgo.HeartbeatInterval(heartbeat))
+	options := []kgo.Opt{kgo.SeedBrokers(brokers...), kgo.ConsumerGroup("franz-go"), kgo.ConsumeTopics(topic),
+		kgo.SessionTimeout(session), kgo.HeartbeatInterval(heartbeat)}
+	if login := loadCredentials("SCRAM-SHA-512"); login != nil {
+		auth := scram.Auth{User: login.user, Pass: login.password}
+		options = append(options, kgo.DialTLSConfig(login.tls), kgo.SASL(auth.AsSha512Mechanism()))
+	}
+	client, err := kgo.NewClient(options...)
 	if err != nil {
 		return err
 	}
@@ -50,6 +56,10 @@ func runSarama(ctx context.Context, brokers []string, topic string) error {
 	config.Consumer.Offsets.Initial = sarama.OffsetOldest
 	config.Consumer.Group.Session.Timeout = session
 	config.Consumer.Group.Heartbeat.Interval = heartbeat
+	if login := loadCredentials("PLAIN"); login != nil {
+		config.Net.TLS.Enable, config.Net.TLS.Config = true, login.tls
+		config.Net.SASL.Enable, config.Net.SASL.User, config.Net.SASL.Password = true, login.user, login.password
+	}
 	group, err := sarama.NewConsumerGroup(brokers, "sarama", config)
 	if err != nil {
 		return err

@@ -88,7 +88,7 @@ public final class Suite {
     private Suite(String bootstrap, String prefix) {
         this.bootstrap = bootstrap;
         this.prefix = prefix + "-java";
-        this.admin = Admin.create(Map.of("bootstrap.servers", bootstrap));
+        this.admin = Admin.create(Security.with(Map.of("bootstrap.servers", bootstrap)));
         this.consumer = consumer(Map.of("fetch.max.wait.ms", 50));
     }
 
@@ -178,13 +178,13 @@ public final class Suite {
     }
 
     private KafkaProducer<byte[], byte[]> producer(Map<String, Object> settings) {
-        Map<String, Object> all = new HashMap<>(Map.of("bootstrap.servers", bootstrap, "max.request.size", 9 << 20));
+        Map<String, Object> all = Security.with(Map.of("bootstrap.servers", bootstrap, "max.request.size", 9 << 20));
         all.putAll(settings);
         return new KafkaProducer<>(all, new ByteArraySerializer(), new ByteArraySerializer());
     }
 
     private KafkaConsumer<byte[], byte[]> consumer(Map<String, Object> settings) {
-        Map<String, Object> all = new HashMap<>(Map.of("bootstrap.servers", bootstrap, "auto.offset.reset", "none"));
+        Map<String, Object> all = Security.with(Map.of("bootstrap.servers", bootstrap, "auto.offset.reset", "none"));
         all.putAll(settings);
         return new KafkaConsumer<>(all, new ByteArrayDeserializer(), new ByteArrayDeserializer());
     }

@@ -62,10 +62,13 @@ final class Tools {
                     true, "whether it is shown");
         });
         report.check("kafka-producer-perf-test", () -> {
-            String said = run(ProducerPerformance::main, "", "--producer-props", "bootstrap.servers=" + bootstrap, "--topic", topic,
+            String said = ask(ProducerPerformance::main, "", "--topic", topic,
                     "--num-records", "5000", "--record-size", "500", "--throughput", "-1");
             has(said, "5000 records sent");
         });
+        if (Security.FILE != null) {
+            new AccessTools(report, this, bootstrap, topic).all();
+        }
     }
 
     private void topics() throws Exception {
@@ -98,8 +101,8 @@ final class Tools {
     }
 
     /** What a tool prints that takes the brokers as most do. */
-    private String ask(Main tool, String input, String... arguments) throws Exception {
-        Stream<String> brokers = Stream.of("--bootstrap-server", bootstrap);
+    String ask(Main tool, String input, String... arguments) throws Exception {
+        Stream<String> brokers = Stream.concat(Stream.of("--bootstrap-server", bootstrap), Security.options());
         return run(tool, input, Stream.concat(brokers, Stream.of(arguments)).toArray(String[]::new));
     }
 
@@ -127,7 +130,7 @@ final class Tools {
         });
     }
 
-    private static void has(String said, String words) throws Report.Mismatch {
+    static void has(String said, String words) throws Report.Mismatch {
         if (!said.contains(words)) {
             throw new Report.Mismatch("'" + words + "' should be in: " + said.substring(0, Math.min(500, said.length())));
         }
