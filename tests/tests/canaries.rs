@@ -28,14 +28,15 @@ fn hunt(canary: Canary) -> Hunt {
         Canary::FreedBelowNewer => (Script::RottenSnapshot, &[], &[]),
         Canary::SmallGrain => (Script::LargeBlocks, POWER, &[]),
         Canary::TruncateWithoutPrefix => (Script::Truncate, POWER, &[]),
-        Canary::DuplicateBeforeDurable => (Script::Retry, POWER, &[]),
+        Canary::DuplicateBeforeDurable | Canary::ProducersOutliveCut => (Script::Retry, POWER, &[]),
         Canary::DropByName => (Script::Drop, POWER, &[]),
         Canary::NoMark => (Script::RottenFrame, POWER, &[]),
         Canary::NoDirectorySync => (Script::Append, POWER, &[]),
         Canary::TrustedCache => (Script::Append, KILL, &[]),
         Canary::CheckpointBeforeFlush | Canary::UnnumberedSnapshot => (Script::Snapshots, POWER, &[]),
         Canary::ExtentBeforeWritten | Canary::ExtentWithoutName => (Script::Extents, POWER, &[]),
-        Canary::ProducersOutliveCut | Canary::CutIgnoresCheckpoint => (Script::Truncate, POWER, &[]),
+
+        Canary::CutIgnoresCheckpoint => (Script::SlowJournal, &[], &[]),
         Canary::DisplacedLeftOut => (Script::NoPlace, &[], &[]),
     };
     Hunt {
@@ -100,29 +101,13 @@ fn caught(canary: Canary) -> Option<String> {
 #[test]
 fn every_canary_is_caught() {
     let mut missed = Vec::new();
-    // A cut beneath producers that go on is the cluster simulator's (`cluster_canaries.rs`); the other one has a test of its own.
-    let elsewhere = [Canary::ProducersOutliveCut, Canary::CutIgnoresCheckpoint];
-    let here = |canary: &Canary| !elsewhere.contains(canary);
-    for canary in Canary::ALL.into_iter().filter(here) {
+    for canary in Canary::ALL {
         match caught(canary) {
             Some(how) => println!("{how}"),
             None => missed.push(canary),
         }
     }
     assert!(missed.is_empty(), "nothing noticed {missed:?}");
-}
-
-/// It takes a journal that is slower than a whole checkpoint, which no script has: this is the seed that found it.
-#[test]
-fn a_cut_that_ignores_a_checkpoint_is_caught() {
-    let plan = Plan::random(30118, "calm".parse().expect("a profile"), 150);
-    passes(&plan);
-    let broken = Plan {
-        canary: Some(Canary::CutIgnoresCheckpoint),
-        ..plan
-    };
-    let violation = run(&broken).expect_err("the bug is noticed");
-    println!("{}: {violation:.160}", Canary::CutIgnoresCheckpoint);
 }
 
 /// What the simulator says of `script` with the bug; it passes without.

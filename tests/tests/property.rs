@@ -234,3 +234,8 @@ fn a_crash_at_boundaries_of_the_producer_limit() {
 fn a_crash_at_boundaries_of_retention_by_write_time() {
     crash_everywhere(Script::Ageing, 3);
 }
+
+#[test]
+fn a_crash_at_boundaries_of_a_truncation_during_a_checkpoint() {
+    crash_everywhere(Script::SlowJournal, 7);
+}

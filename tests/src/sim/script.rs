@@ -61,11 +61,13 @@ pub enum Script {
     ProducerLimit,
     /// Retention of a record without a timestamp, across a restart.
     Ageing,
+    /// A truncation during a checkpoint, which completes while the journal is stalled.
+    SlowJournal,
 }
 
 impl Script {
     /// All of them.
-    pub const ALL: [Script; 19] = [
+    pub const ALL: [Script; 20] = [
         Script::Append,
         Script::Roll,
         Script::Truncate,
@@ -85,6 +87,7 @@ impl Script {
         Script::NoPlace,
         Script::ProducerLimit,
         Script::Ageing,
+        Script::SlowJournal,
     ];
 
     /// The faults whose contract holds.
@@ -123,6 +126,7 @@ impl Script {
             Script::NoPlace => no_place(runner),
             Script::ProducerLimit => producer_limit(runner),
             Script::Ageing => ageing(runner),
+            Script::SlowJournal => slow_journal(runner),
         }
     }
 }
@@ -181,6 +185,36 @@ fn truncate(runner: &mut Runner) -> Result<(), Violation> {
     }
     runner.drain()?;
     runner.pass_time(100_000_000)
+}
+
+/// The truncation never becomes durable, so a snapshot must not rely on the records that it kept from being written back.
+fn slow_journal(runner: &mut Runner) -> Result<(), Violation> {
+    const STALL_NS: u64 = 400_000_000;
+    let mut logs = Vec::new();
+    for name in ["a", "b", "c", "d", "e", "f"] {
+        logs.push(runner.create_as(name, settings())?);
+    }
+    let other = runner.create_as("other", settings())?;
+    runner.append_values(other, &[bytes(50, 0)], -1)?;
+    runner.drain()?;
+    runner.checkpoint()?;
+    for (round, size) in [100, 12_000].into_iter().enumerate() {
+        for log in &logs {
+            runner.append_values(*log, &[bytes(size, round)], -1)?;
+        }
+        runner.drain()?;
+    }
+    runner.begin_checkpoint()?;
+    for round in 0..2 {
+        runner.stall_journal(When::Nth(0), STALL_NS)?;
+        runner.append_values(other, &[bytes(50, round)], -1)?;
+        runner.end_turn()?;
+    }
+    for log in logs {
+        runner.truncate_to(log, runner.end_of(log).min(1))?;
+    }
+    runner.pass_time(STALL_NS / 4)?;
+    runner.restart(Crash::Power, false)
 }
 
 fn retain(runner: &mut Runner) -> Result<(), Violation> {
@@ -250,7 +284,8 @@ fn retry(runner: &mut Runner) -> Result<(), Violation> {
         runner.retry_newest(a)?;
         runner.drain()?;
     }
-    Ok(())
+    runner.retry_truncated(a)?;
+    runner.drain()
 }
 
 /// The first producer stays quiet while others fill the table; its retry is a duplicate, also after a truncation.
@@ -512,6 +547,7 @@ impl fmt::Display for Script {
             Script::NoPlace => "no-place",
             Script::ProducerLimit => "producer-limit",
             Script::Ageing => "ageing",
+            Script::SlowJournal => "slow-journal",
         })
     }
 }

@@ -285,6 +285,22 @@ impl Runner {
         }
     }
 
+    /// Truncates the newest batch and sends it again: it is no duplicate.
+    pub(in crate::sim) fn retry_truncated(&mut self, id: PartitionId) -> Result<(), Violation> {
+        let Some(batch) = self
+            .partitions
+            .get(&id)
+            .and_then(|p| p.state.batches.last().cloned())
+        else {
+            return Ok(());
+        };
+        self.truncate_to(id, batch.base)?;
+        self.drain()?;
+        // A crash may have undone the truncation.
+        let original = (self.end_of(id) > batch.base).then_some((batch.base, batch.end));
+        self.resend(id, &batch, original)
+    }
+
     /// Sends the oldest batch of a partition again.
     pub(in crate::sim) fn retry_oldest(&mut self, id: PartitionId) -> Result<(), Violation> {
         let oldest = self
@@ -295,6 +311,16 @@ impl Runner {
     }
 
     fn send_again(&mut self, id: PartitionId, batch: &Batch) -> Result<(), Violation> {
+        self.resend(id, batch, Some((batch.base, batch.end)))
+    }
+
+    /// `original` is where the log has the batch.
+    fn resend(
+        &mut self,
+        id: PartitionId,
+        batch: &Batch,
+        original: Option<(u64, u64)>,
+    ) -> Result<(), Violation> {
         let epoch = self.partitions.get(&id).map_or(0, |p| p.state.epoch());
         // As the producer sent it: without offset and epoch.
         let mut bytes = batch.bytes.to_vec();
@@ -304,7 +330,6 @@ impl Runner {
         let time = batch::i64_at(&bytes, at::BASE_TIMESTAMP);
         batch::put(&mut bytes, at::MAX_TIMESTAMP, &time.to_be_bytes());
         batch::seal(&mut bytes);
-        let original = Some((batch.base, batch.end));
         self.send(id, epoch, bytes, batch.time, batch.sequence, original)?;
         self.called()
     }
