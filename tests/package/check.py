@@ -47,7 +47,7 @@ def round_trip(name, program, config, work, env):
         ports = [f"--{listener}=127.0.0.1:0" for listener in ("native", "kafka", "admin", "control")]
         command = [program, "serve", "--config", config, "--data-dir", state / "data", "--cores=1", "--journal-bytes=64MiB"]
         env = env | {"NOTIFY_SOCKET": str(state / "notify")}
-        broker = subprocess.Popen(command + ports, env=env, cwd=work, preexec_fn=confine, stdout=subprocess.PIPE, text=True, **USER)
+        broker = subprocess.Popen(command + ports, env=env, cwd=work, preexec_fn=confine, stdout=subprocess.PIPE, text=True, **USER)  # noqa: PLW1509 (no threads)
         try:
             check(f"{name}: notifies readiness", b"READY=1" in systemd.recv(100))
             address = broker.stdout.readline().split("native ")[1].split(",")[0]

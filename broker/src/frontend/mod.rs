@@ -298,10 +298,11 @@ impl Frontend {
 
     /// On the native port it goes into an envelope, with its correlation id.
     fn respond_kafka(&mut self, cx: &mut Context<'_>, conn: ConnId, seq: Seq, mut frame: Vec<BufSlice>) {
-        if self.listener.protocol(conn) == Some(Protocol::Native)
-            && let Some(id) = frame.first().and_then(|head| head.get(4..)?.first_chunk())
-        {
-            frame = envelope::wrap(FLAG_ANSWER, u32::from_be_bytes(*id).into(), frame);
+        if self.listener.protocol(conn) == Some(Protocol::Native) {
+            // The correlation id follows the length, in whichever piece.
+            let id = frame.iter().flat_map(|piece| piece.iter()).skip(4).take(4);
+            let id = id.fold(0, |id, byte| id << 8 | u64::from(*byte));
+            frame = envelope::wrap(FLAG_ANSWER, id, frame);
         }
         self.listener.answer(cx.now, conn, seq, frame, &mut cx.out.net);
     }

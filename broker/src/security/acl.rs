@@ -121,7 +121,10 @@ impl TryFrom<AclBinding> for Acl {
                 "the cluster resource is named kafka-cluster",
             ),
             (principal.contains(':'), "a principal has the form User:NAME"),
-            (!host.contains('/'), "a host is one IP address or *, not a range"),
+            (
+                !host.contains('/') || host.parse::<ipnet::IpNet>().is_ok(),
+                "a range of hosts has the form 192.0.2.0/24",
+            ),
             (
                 [&name, &principal, &host]
                     .iter()

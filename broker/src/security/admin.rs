@@ -254,23 +254,21 @@ fn alter_users(state: Given<'_>, request: &AlterUsersRequest, writes: &mut Vec<W
         .upsertions
         .iter()
         .map(|item| (&item.name, (item.mechanism, Some(item))));
-    let users = by_user(deletions.chain(upsertions))
-        .into_iter()
-        .map(|(name, change)| {
-            let (error, message) = status(&state.and_then(|state| {
-                push(
-                    state,
-                    writes,
-                    alter_user(state, name, change?)?,
-                    !state.users().contains_key(name),
-                )
-            }));
-            AlteredUser {
-                name: name.clone(),
-                error,
-                message,
-            }
-        });
+    let changes = deletions.chain(upsertions);
+    let first: BTreeMap<_, _> = changes.clone().rev().collect();
+    let users = by_user(changes).into_iter().map(|(name, change)| {
+        let (error, message) = status(&state.and_then(|state| {
+            // As in Kafka, a fault of the first item takes precedence over the repetition.
+            let write = alter_user(state, name, first[name])?;
+            change?;
+            push(state, writes, write, !state.users().contains_key(name))
+        }));
+        AlteredUser {
+            name: name.clone(),
+            error,
+            message,
+        }
+    });
     AlterUsersResponse {
         throttle_ms: 0,
         users: users.collect(),

@@ -22,6 +22,17 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
+    /// `host` is the wildcard, an address or a CIDR range.
+    fn is_at(&self, host: &str) -> bool {
+        host == WILDCARD
+            || host
+                .parse::<IpAddr>()
+                .is_ok_and(|host| host.to_canonical() == self.address)
+            || host
+                .parse::<ipnet::IpNet>()
+                .is_ok_and(|range| range.contains(&self.address))
+    }
+
     pub(crate) fn principal_of(name: Option<&str>) -> String {
         format!("User:{}", name.unwrap_or("ANONYMOUS"))
     }
@@ -40,17 +51,11 @@ impl Rules {
     }
 
     fn deciding(&self, caller: &Caller, operation: AclOperation) -> impl Iterator<Item = &Arc<Acl>> {
-        let is_host = |host: &str| {
-            host == WILDCARD
-                || host
-                    .parse::<IpAddr>()
-                    .is_ok_and(|host| host.to_canonical() == caller.address)
-        };
         let own = [&*caller.principal, EVERYBODY]
             .into_iter()
             .filter_map(|principal| self.0.get(principal));
         own.flatten()
-            .filter(move |acl| acl.covers(operation) && is_host(&acl.host))
+            .filter(move |acl| acl.covers(operation) && caller.is_at(&acl.host))
     }
 }
 
@@ -167,6 +172,15 @@ impl Access {
             caller: Arc::clone(caller),
             now,
         }
+    }
+
+    /// For the items of a request that a right on the cluster covers.
+    pub(crate) fn unless_cluster_allows(&self, operation: AclOperation) -> Access {
+        let authorizer = self
+            .authorizer
+            .as_ref()
+            .filter(|_| !self.allows_cluster(operation));
+        Access::new(authorizer, &self.caller, self.now)
     }
 
     pub(crate) fn caller(&self) -> &Caller {

@@ -399,7 +399,7 @@ impl IoScheduler {
             IoClass::Deletion => self.pace_deletion(took, flight.is_shrink),
             IoClass::WriteBack => {}
             IoClass::CatchUp if !matches!(completion.result, Ok(Done::Read(_))) => {
-                self.rest(IoClass::CatchUp, took)
+                self.rest(IoClass::CatchUp, took);
             }
             _ => self.duty.observe(now, took),
         }

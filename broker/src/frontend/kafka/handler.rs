@@ -127,7 +127,10 @@ impl Handler<'_> {
     ) -> (Vec<Places>, Vec<Q>) {
         let mut questions = Vec::new();
         let places = topics.map(|(name, id, partitions)| {
-            let topic = refused.map_or_else(|| self.authorized_topic(operation, &name, id), Err);
+            let topic = match self.authorized_topic(operation, &name, id) {
+                Err(error) if error == DENIED => Err(error),
+                topic => refused.map_or(topic, Err),
+            };
             let partitions = partitions.into_iter().map(|part| {
                 let index = index(&part);
                 let asked = topic.and_then(|topic| partition(topic, index)).and_then(|at| {

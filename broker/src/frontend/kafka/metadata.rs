@@ -96,9 +96,10 @@ impl Handler<'_> {
             true => self.missing(request.topics.as_deref().unwrap_or_default()),
             false => Vec::new(),
         };
-        let (missing, denied): (Vec<String>, Vec<String>) = missing
+        let (mut missing, denied): (Vec<String>, Vec<String>) = missing
             .into_iter()
             .partition(|name| self.access.sees(name) && self.access.may_create(name));
+        missing.retain(|name| check_topic_name(name).is_ok());
         let create = |name: &String| {
             Request::CreateTopic(CreateTopic {
                 name: name.clone(),
@@ -136,13 +137,11 @@ impl Handler<'_> {
         Plan::admin(requests, respond)
     }
 
-    /// Names that no topic has and one could have.
+    /// Names that no topic has.
     fn missing(&self, topics: &[TopicNamed]) -> Vec<String> {
         let names = topics.iter().filter(|topic| topic.id == TopicId::default());
         let names = names.filter_map(|topic| topic.name.clone());
-        let mut missing: Vec<String> = names
-            .filter(|name| self.metadata.named(name).is_none() && check_topic_name(name).is_ok())
-            .collect();
+        let mut missing: Vec<String> = names.filter(|name| self.metadata.named(name).is_none()).collect();
         missing.sort_unstable();
         missing.dedup();
         missing.truncate(MOST_MADE);
@@ -221,7 +220,7 @@ impl Handler<'_> {
         let place = |name: &String| refused.binary_search_by(|(other, _)| other.cmp(name)).ok();
         let why = name.as_ref().and_then(place).map(|place| &refused[place]);
         let error = match &name {
-            Some(name) if check_name(name).is_err() => WireError::InvalidTopic.code(),
+            Some(name) if why.is_none() && check_name(name).is_err() => WireError::InvalidTopic.code(),
             Some(_) => why.map_or(WireError::UnknownTopicOrPartition.code(), |(_, error)| *error),
             None => WireError::UnknownTopicId.code(),
         };

@@ -146,7 +146,8 @@ impl Handler<'_> {
         let topics = request.topics.into_iter();
         let topics = topics.map(|topic| (topic.name, TopicId::default(), topic.partitions));
         let mut unheard_of = BTreeSet::new();
-        let (places, questions) = self.places(
+        let access = self.access.unless_cluster_allows(AclOperation::ClusterAction);
+        let (places, questions) = Handler { access, ..*self }.places(
             AclOperation::Describe,
             None,
             topics,

@@ -10,11 +10,11 @@ use super::plan::Plan;
 use crate::config::describe::{Described, Describer};
 use crate::config::{TopicNameError, check_topic_name};
 use crate::error::WireError;
-use crate::frontend::native_access::{denial, require_delete, require_topic};
+use crate::frontend::native_access::{DENIED, denial, require_delete, require_topic};
+use crate::kafka::security::{CreatedTopic, CreatedTopics};
 use crate::kafka::topics::{
-    CreatePartitionsRequest, CreatePartitionsResponse, CreateTopicsRequest, CreateTopicsResponse,
-    DeleteTopicsRequest, DeleteTopicsResponse, SettingMade, TopicDeleted, TopicGrown, TopicMade, TopicToGrow,
-    TopicToMake,
+    CreatePartitionsRequest, CreatePartitionsResponse, CreateTopicsRequest, DeleteTopicsRequest,
+    DeleteTopicsResponse, SettingMade, TopicDeleted, TopicGrown, TopicToGrow, TopicToMake,
 };
 use crate::metadata::catalog::TopicError;
 use crate::native::{AddPartitions, CreateTopic, DeleteTopic, NodeId, Refusal, Request, Setting};
@@ -82,7 +82,7 @@ impl Handler<'_> {
                 }
                 handler.created(topic, outcome, omits_settings)
             });
-            Box::new(CreateTopicsResponse {
+            Box::new(CreatedTopics {
                 throttle_ms: 0,
                 topics: topics.collect(),
             }) as _
@@ -91,7 +91,7 @@ impl Handler<'_> {
     }
 
     /// The result for one topic, with the settings that it has or would have.
-    fn created(&self, asked: TopicToMake, outcome: Outcome, omits_settings: bool) -> TopicMade {
+    fn created(&self, asked: TopicToMake, outcome: Outcome, omits_settings: bool) -> CreatedTopic {
         let Outcome {
             error,
             message,
@@ -114,7 +114,8 @@ impl Handler<'_> {
                 describer.topic(&config, &config.over(&describer.topic_defaults()))
             }
         });
-        TopicMade {
+        CreatedTopic {
+            settings_error: is_hidden.then(|| DENIED.code()),
             id,
             error,
             message,

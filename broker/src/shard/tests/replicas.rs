@@ -403,6 +403,8 @@ impl Nodes {
             let now = self.now();
             let own = self.at(node);
             let mut out = ringfence_engine::store::Outbox::default();
+            // The read may wait for a read-ahead of the one before.
+            out.ops.append(&mut own.out.disk.ops);
             own.shard.store.read(now, request, &mut out);
             let read = loop {
                 let is_it = |event: &StoreEvent| matches!(event, StoreEvent::Read { token: u64::MAX, .. });

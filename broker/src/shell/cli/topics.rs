@@ -236,16 +236,22 @@ impl Describe {
             None => describe_all(&client).await?,
         };
         // Who is missing, and what moves, is more than a description has.
-        let look = cluster::look(&client).await?;
+        let look = cluster::look_if_allowed(&client).await?;
         let mut described = Vec::with_capacity(topics.len());
         for topic in topics {
             let count = topic.partitions.len() as u32;
             let partitions: Vec<Named> = damage::partitions(&topic.name, topic.id, count).collect();
-            let found = damage::inspect(&client, Inspection::Tell, 0, &partitions).await?;
+            let (found, standings) = match &look {
+                Some(look) => (
+                    damage::inspect(&client, Inspection::Tell, 0, &partitions).await?,
+                    standings(look, &topic),
+                ),
+                None => Default::default(),
+            };
             described.push(Described {
-                standings: standings(&look, &topic),
                 topic,
                 found,
+                standings,
             });
         }
         if self.remote.json {

@@ -665,8 +665,10 @@ impl Control {
         let kafka = self.listeners.get(1);
         let kafka = kafka.map_or_else(|| "off".to_owned(), ToString::to_string);
         tracing::info!(%node, shards, %native, kafka, %admin, "ready");
+        let tls = self.gateway.certificates.server(crate::config::listeners::ADMIN);
+        let scheme = if tls.is_some() { "https" } else { "http" };
         println!(
-            "ringfence node {node} is ready: native {native}, kafka {kafka}, admin http://{admin}, {shards} shard(s)"
+            "ringfence node {node} is ready: native {native}, kafka {kafka}, admin {scheme}://{admin}, {shards} shard(s)"
         );
     }
 

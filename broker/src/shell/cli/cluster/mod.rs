@@ -183,6 +183,17 @@ pub(super) async fn look(client: &Client) -> Result<Look, CliError> {
     Ok(client.look(PATIENCE).await?)
 }
 
+/// As [`look`], but `None` without DESCRIBE on the cluster.
+pub(super) async fn look_if_allowed(client: &Client) -> Result<Option<Look>, CliError> {
+    match client.look(PATIENCE).await {
+        Err(error) if error.wire() == Some(crate::error::WireError::TopicAuthorizationFailed) => {
+            eprintln!("Reassignments and damage are not shown: {error}");
+            Ok(None)
+        }
+        look => Ok(Some(look?)),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
