@@ -116,7 +116,7 @@ impl Certificates {
             .map(Entry::loaded)
     }
 
-    pub(super) fn server(&self, listener: &str) -> Option<Arc<ServerConfig>> {
+    pub(in crate::shell) fn server(&self, listener: &str) -> Option<Arc<ServerConfig>> {
         Some(Arc::clone(&self.of(listener)?.server))
     }
 
