@@ -9,7 +9,9 @@ use serde_json::Value;
 const PROSE: [&str; 2] = ["ErrorMessage", "Documentation"];
 
 /// Fields that identify an element of a list, whose order the protocol leaves open. The first one that is set counts.
-const KEYS: [&str; 18] = [
+const KEYS: [&str; 21] = [
+    "User",
+    "Mechanism",
     "GroupId",
     "MemberId",
     "Position",
@@ -28,6 +30,17 @@ const KEYS: [&str; 18] = [
     "LogDir",
     "NodeId",
     "BrokerId",
+    "Principal",
+];
+
+/// Fields that identify an ACL or its pattern, together with the resource name.
+const QUALIFIERS: [&str; 6] = [
+    "ResourceType",
+    "PatternType",
+    "Principal",
+    "Host",
+    "Operation",
+    "PermissionType",
 ];
 
 /// One field that differs. A value that only one response has is null in the other.
@@ -88,10 +101,8 @@ fn flatten(path: String, value: &Value, leaves: &mut BTreeMap<String, Value>) {
                 let mut element = element.clone();
                 let key = KEYS.iter().find(|key| !element[key].is_null());
                 let key = key.map_or(position.into(), |key| element[key].take());
-                let kind = element
-                    .get("ResourceType")
-                    .map(|kind| format!("{kind}:"))
-                    .unwrap_or_default();
+                let qualifiers = QUALIFIERS.iter().filter_map(|field| element.get(field));
+                let kind: String = qualifiers.map(|value| value.to_string() + ":").collect();
                 flatten(
                     format!("{path}/{kind}{}", key.to_string().trim_matches('"')),
                     &element,

@@ -13,30 +13,64 @@ use crate::schema::Schemas;
 /// How long a broker may take to respond, or to apply a change.
 const PATIENCE: Duration = Duration::from_secs(90);
 
+/// The user whom the ACLs restrict. Kafka has the same in its `server.properties`.
+pub(crate) const USER: &str = "alice";
+pub(crate) const PASSWORD: &str = "alice-password";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Sender {
+    /// `User:ANONYMOUS` on the plaintext listener.
+    Superuser,
+    /// [`USER`] on the SASL listener.
+    Restricted,
+    /// A connection to the SASL listener that has yet to log in.
+    Newcomer,
+}
+
 #[derive(Debug, Clone)]
 pub(crate) struct Request {
     pub(crate) api: &'static str,
     pub(crate) version: i16,
     pub(crate) body: Value,
+    pub(crate) sender: Sender,
 }
 
 impl Request {
     pub(crate) fn new(api: &'static str, version: i16, body: Value) -> Request {
-        Request { api, version, body }
+        Request {
+            api,
+            version,
+            body,
+            sender: Sender::Superuser,
+        }
     }
+
+    pub(crate) fn sent_by(self, sender: Sender) -> Request {
+        Request { sender, ..self }
+    }
+}
+
+/// The body of a `SaslAuthenticate` request for PLAIN.
+pub(crate) fn plain_token(acts_as: &str, user: &str, password: &str) -> Value {
+    json!({"AuthBytes": format!("{acts_as}\0{user}\0{password}").as_bytes()})
 }
 
 impl fmt::Display for Request {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} v{} {}", self.api, self.version, self.body)
+        write!(
+            f,
+            "{:?}: {} v{} {}",
+            self.sender, self.api, self.version, self.body
+        )
     }
 }
 
 pub(crate) struct Connection<'a> {
     schemas: &'a Schemas,
-    address: SocketAddr,
+    pub(crate) address: SocketAddr,
     client: Client,
     correlation: i32,
+    is_logged_in: bool,
 }
 
 impl<'a> Connection<'a> {
@@ -52,12 +86,37 @@ impl<'a> Connection<'a> {
             address,
             client,
             correlation: 0,
+            is_logged_in: false,
         }
+    }
+
+    /// Logs in as [`USER`], now and after each reconnect.
+    pub(crate) fn logged_in(mut self) -> Connection<'a> {
+        for request in [
+            Request::new("SaslHandshake", 1, json!({"Mechanism": "PLAIN"})),
+            Request::new("SaslAuthenticate", 2, plain_token("", USER, PASSWORD)),
+        ] {
+            let response = self.call(&request);
+            assert!(
+                response["ErrorCode"] == 0,
+                "{} refuses the login: {response}",
+                self.address
+            );
+        }
+        self.is_logged_in = true;
+        self
+    }
+
+    /// A new connection to the same listener, not logged in.
+    pub(crate) fn another(&self) -> Connection<'a> {
+        Connection::open(self.schemas, self.address)
     }
 
     /// The response. A disconnect or a malformed response is a value too, so that it is compared like any other.
     pub(crate) fn call(&mut self, request: &Request) -> Value {
-        let Request { api, version, body } = request;
+        let Request {
+            api, version, body, ..
+        } = request;
         self.correlation += 1;
         let frame = self.schemas.encode(api, *version, self.correlation, body);
         let sent = self.client.stream().write_all(&frame);
@@ -79,7 +138,11 @@ impl<'a> Connection<'a> {
                     "{} does not respond to {request}",
                     self.address
                 );
-                *self = Connection::open(self.schemas, self.address);
+                *self = if self.is_logged_in {
+                    self.another().logged_in()
+                } else {
+                    self.another()
+                };
                 json!({"ErrorCode": "disconnected"})
             }
         }

@@ -6,7 +6,7 @@ use ringfence_broker::config::KEYS;
 use serde_json::{Value, json};
 
 use crate::compare::Difference;
-use crate::connection::Request;
+use crate::connection::{Request, Sender};
 use crate::json::{find, int};
 
 /// A request and both responses.
@@ -36,7 +36,7 @@ impl Intended {
 
 pub(crate) const INTENDED: &[Intended] = &[
     Intended {
-        reason: "APIs and feature flags of share and streams groups, transactions, security, quotas and KRaft are not served, so they are not advertised",
+        reason: "APIs and feature flags of share and streams groups, transactions, delegation tokens, quotas and KRaft are not served, so they are not advertised",
         evidence: Evidence::Matches(|e, d| e.request.api == "ApiVersions" && d.ringfence.is_null()),
     },
     Intended {
@@ -222,6 +222,43 @@ pub(crate) const INTENDED: &[Intended] = &[
         reason: "In a cluster min.insync.replicas is stored with the topic, so all brokers apply the same value",
         evidence: Evidence::Matches(|_, d| {
             d.path.contains("/min.insync.replicas/") && d.path.ends_with("Source") && d.ringfence == 1
+        }),
+    },
+    Intended {
+        reason: "Deleting a topic without DELETE fails in the same way whether or not the topic exists",
+        evidence: Evidence::Matches(|e, d| {
+            e.request.api == "DeleteTopics"
+                && e.request.sender == Sender::Restricted
+                && (d.kafka == 3 || d.kafka == 100)
+                && d.ringfence == 29
+        }),
+    },
+    Intended {
+        reason: "A change of settings is authorized before any validation; Kafka reports repeated keys and null values first",
+        evidence: Evidence::Matches(|e, d| {
+            e.request.api.ends_with("AlterConfigs")
+                && e.request.sender == Sender::Restricted
+                && d.kafka == 42
+                && d.ringfence == 29
+        }),
+    },
+    Intended {
+        reason: "A transactional id is refused whatever its ACLs say",
+        evidence: Evidence::Matches(|e, d| {
+            e.request.body["TransactionalId"].is_string()
+                && e.request.sender == Sender::Restricted
+                && (d.kafka == 53 || d.kafka == 42)
+                && (d.ringfence == 42 || d.ringfence == 31)
+        }),
+    },
+    Intended {
+        reason: "A member is not told of partitions that it may no longer describe; Kafka checks only when it subscribes",
+        evidence: Evidence::Matches(|e, d| {
+            e.request.api == "ConsumerGroupHeartbeat"
+                && e.request.sender == Sender::Restricted
+                && e.request.body["SubscribedTopicNames"].is_null()
+                && d.path.starts_with("/Assignment/TopicPartitions/")
+                && d.ringfence.is_null()
         }),
     },
 ];

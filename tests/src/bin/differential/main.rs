@@ -25,7 +25,7 @@ use ringfence_tests::etcd::Etcd;
 use ringfence_tests::process::{Setup, scratch, target_dir};
 use serde_json::json;
 
-use connection::{Connection, Request};
+use connection::{Connection, PASSWORD, Request, USER};
 use generate::Versions;
 use json::{int, items};
 use run::{Runner, Tally};
@@ -33,7 +33,7 @@ use schema::Schemas;
 use side::{Product, Side};
 
 /// Enough to reach every served version and every intended difference.
-const DEFAULT_SEEDS: u64 = 40;
+const DEFAULT_SEEDS: u64 = generate::SEED_CYCLE;
 
 /// Compares Ringfence with Apache Kafka.
 #[derive(Parser)]
@@ -41,6 +41,9 @@ struct Args {
     /// Address of a Kafka that `scripts/differential` started.
     #[arg(long)]
     kafka: SocketAddr,
+    /// Address of its SASL listener.
+    #[arg(long)]
+    kafka_sasl: SocketAddr,
     /// Directory with Kafka's message schemas.
     #[arg(long)]
     schemas: PathBuf,
@@ -67,13 +70,16 @@ fn main() -> ExitCode {
 // An overloaded machine must not cause an election.
 .config("broker.session.timeout.ms", "60000")
 .start();
+    let secured = with_authorizer(setup(&program, &scratch.path().join("secured"))).start();
     let ringfence = |seed: u64| match seed % 4 {
+        _ if generate::has_acls(seed) => Side::connect(Product::Standalone, &schemas, secured.setup.kafka)
+            .with_sasl(&schemas, sasl_address(&secured.setup)),
         3 => Side::connect(Product::Clustered, &schemas, clustered.setup.kafka),
         _ => Side::connect(Product::Standalone, &schemas, standalone.setup.kafka),
     };
-    let kafka = Side::connect(Product::Kafka, &schemas, args.kafka);
+    let kafka = Side::connect(Product::Kafka, &schemas, args.kafka).with_sasl(&schemas, args.kafka_sasl);
     let mut runner = Runner::new(kafka, ringfence(0), args.seed.is_some());
-    let versions = served_versions(&schemas, standalone.setup.kafka);
+    let versions = served_versions(&schemas, secured.setup.kafka);
     if args.seed.is_none() {
         runner.run_examples();
     }
@@ -95,6 +101,27 @@ fn setup(program: &Path, scratch: &Path) -> Setup {
         .config("group.initial.rebalance.delay.ms", "0")
         .config("group.consumer.session.timeout.ms", "600000")
         .config("log.journal.bytes", "67108864")
+}
+
+/// The host belongs to this process, and the harness assigns higher ports.
+fn sasl_address(setup: &Setup) -> SocketAddr {
+    SocketAddr::new(setup.kafka.ip(), 9_095)
+}
+
+fn with_authorizer(setup: Setup) -> Setup {
+    let listeners = format!("KAFKA://{},SASL://{}", setup.kafka, sasl_address(&setup));
+    let settings = [
+        ("listeners", &*listeners),
+        ("listener.security.protocol.map", "SASL:SASL_PLAINTEXT"),
+        ("sasl.enabled.mechanisms", "PLAIN"),
+        ("sasl.bootstrap.username", USER),
+        ("sasl.bootstrap.password", PASSWORD),
+        ("authorizer.class.name", "StandardAuthorizer"),
+        ("super.users", "User:ANONYMOUS"),
+    ];
+    settings.iter().fold(setup, |setup, (key, value)| {
+        setup.config(key, &format!("{value:?}"))
+    })
 }
 
 fn served_versions(schemas: &Schemas, ringfence: SocketAddr) -> Versions {

@@ -10,7 +10,7 @@ use crate::connection::Request;
 use crate::generate::{Generator, Versions};
 use crate::intended::{Evidence, Exchange, INTENDED};
 use crate::json::{find, int};
-use crate::side::{Side, may_change_metadata};
+use crate::side::{Side, may_change_metadata, security_audit};
 
 const STEPS: usize = 150;
 /// How long records that were produced with `acks=0` may take to become visible.
@@ -113,6 +113,9 @@ impl<'a> Runner<'a> {
             let (response, found) = self.compare(&request);
             generator.observe(&request, &response);
             self.report(&request, &found);
+            if let Some(query) = security_audit(&request) {
+                self.audit(&request, query, generator)?;
+            }
             if may_change_metadata(&request) {
                 self.audit(&request, Generator::all_metadata(), generator)?;
                 self.audit(&request, generator.all_configs(), generator)?;

@@ -5,7 +5,8 @@ use std::time::Instant;
 
 use serde_json::{Value, json};
 
-use crate::connection::{Connection, Request};
+use crate::connection::{Connection, Request, Sender};
+use crate::generate::any_acl;
 use crate::json::{edit_fields, find, int, items, text};
 use crate::schema::Schemas;
 use crate::symbols::Symbols;
@@ -30,6 +31,8 @@ pub(crate) enum Product {
 pub(crate) struct Side<'a> {
     product: Product,
     connection: Connection<'a>,
+    restricted: Option<Connection<'a>>,
+    newcomer: Option<Connection<'a>>,
     symbols: Symbols,
     /// The names of this run's topics begin with it.
     prefix: String,
@@ -43,11 +46,19 @@ impl<'a> Side<'a> {
         Side {
             product,
             connection: Connection::open(schemas, address),
+            restricted: None,
+            newcomer: None,
             symbols: Symbols::new(0),
             prefix: String::new(),
             marker: format!("marker-{}", std::process::id()),
             marks: 0,
         }
+    }
+
+    /// Adds the SASL listener of a broker that has the authorizer.
+    pub(crate) fn with_sasl(mut self, schemas: &'a Schemas, address: SocketAddr) -> Side<'a> {
+        self.restricted = Some(Connection::open(schemas, address).logged_in());
+        self
     }
 
     /// Starts a run whose topics begin with `prefix`.
@@ -74,10 +85,17 @@ impl<'a> Side<'a> {
             .learn("Port", "port", &metadata["Brokers"][0]["Port"]);
         self.symbols
             .learn("LogDir", "dir", &log_dirs["Results"][0]["LogDir"]);
+        if let Some(restricted) = &self.restricted {
+            self.symbols
+                .learn("Port", "sasl-port", &json!(restricted.address.port()));
+        }
     }
 
-    /// Deletes the topics of the run.
+    /// Deletes the topics and ACLs of the run.
     pub(crate) fn end(&mut self) {
+        if self.restricted.is_some() {
+            self.raw("DeleteAcls", 3, json!({"Filters": [any_acl()]}));
+        }
         let topics = self.topics();
         self.raw(
             "DeleteTopics",
@@ -106,6 +124,15 @@ impl<'a> Side<'a> {
         {
             groups.retain(|group| text(&group["GroupId"]).starts_with(&self.prefix));
         }
+        if request.api == "DescribeUserScramCredentials"
+            && items(&request.body["Users"]).is_empty()
+            && let Some(users) = response["Results"].as_array_mut()
+        {
+            users.retain(|user| text(&user["User"]).starts_with(&self.prefix));
+        }
+        if security_audit(&request).is_some() {
+            self.await_metadata();
+        }
         if may_change_metadata(&request) {
             self.await_metadata();
             for topic in items(&self.topics()) {
@@ -133,11 +160,23 @@ impl<'a> Side<'a> {
             }
             _ => &[COORDINATOR_LOAD_IN_PROGRESS],
         };
-        self.connection.poll(request, |response| {
+        self.connection_for(request).poll(request, |response| {
             find(response, "ErrorCode")
                 .into_iter()
                 .all(|code| !transient.contains(&int(code)))
         })
+    }
+
+    fn connection_for(&mut self, request: &Request) -> &mut Connection<'a> {
+        match (request.sender, &mut self.restricted) {
+            (Sender::Superuser, _) => &mut self.connection,
+            (Sender::Restricted, Some(restricted)) => restricted,
+            (Sender::Newcomer, Some(restricted)) if request.api == "SaslHandshake" => {
+                self.newcomer.insert(restricted.another())
+            }
+            (Sender::Newcomer, Some(_)) => self.newcomer.as_mut().expect("a handshake comes first"),
+            (_, None) => panic!("there is no SASL listener for {request}"),
+        }
     }
 
     /// A controller may respond before the broker has applied a metadata change. The broker applies changes in order, so once a later one is visible the
@@ -187,6 +226,19 @@ fn asks_for_all_topics(request: &Request) -> bool {
 
 fn creates_missing_topics(request: &Request) -> bool {
     request.api == "Metadata" && (request.version < 4 || request.body["AllowAutoTopicCreation"] == true)
+}
+
+/// The query for the ACLs or users that `request` may change.
+pub(crate) fn security_audit(request: &Request) -> Option<Request> {
+    match request.api {
+        "CreateAcls" | "DeleteAcls" => Some(Request::new("DescribeAcls", 3, any_acl())),
+        "AlterUserScramCredentials" => Some(Request::new(
+            "DescribeUserScramCredentials",
+            0,
+            json!({"Users": null}),
+        )),
+        _ => None,
+    }
 }
 
 pub(crate) fn may_change_metadata(request: &Request) -> bool {

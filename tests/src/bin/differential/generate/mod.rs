@@ -4,6 +4,7 @@ mod cluster;
 mod configs;
 mod groups;
 mod records;
+mod security;
 mod topics;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -15,6 +16,15 @@ use serde_json::{Value, json};
 use crate::connection::Request;
 use crate::json::{int, items, text};
 use crate::symbols::UNKNOWN_TOPIC_ID;
+
+pub(crate) use security::any_acl;
+
+/// Seeds repeat their subjects with this period: 32 are about topics and 8 about groups; then, under ACLs, 8 and 4.
+pub(crate) const SEED_CYCLE: u64 = 52;
+
+pub(crate) fn has_acls(seed: u64) -> bool {
+    seed % SEED_CYCLE >= 40
+}
 
 /// The served versions of each API.
 pub(crate) type Versions = BTreeMap<String, RangeInclusive<i16>>;
@@ -68,7 +78,8 @@ pub(crate) struct Generator {
     /// Each of Kafka's topic settings, with a value that it has reported.
     configs: BTreeMap<String, String>,
     planned: VecDeque<Request>,
-    generators: &'static [(&'static str, usize, Generate)],
+    generators: Vec<(&'static str, usize, Generate)>,
+    has_acls: bool,
     groups: groups::Groups,
 }
 
@@ -79,34 +90,52 @@ impl Generator {
             Request::new("CreateTopics", 7, json!({"Topics": [topic]})),
             Request::new("InitProducerId", 4, json!({"TransactionalId": null})),
         ];
-        Generator {
+        let mut generator = Generator {
             rng: Rng::new(seed),
             prefix,
             topics: BTreeMap::new(),
             producers: records::Producers::new(),
             configs: BTreeMap::new(),
             planned: planned.into(),
-            // Of 40 seeds in a row, the last 8 are about groups.
-            generators: if seed % 40 < 32 {
-                GENERATORS
-            } else {
-                groups::GENERATORS
+            generators: match seed % SEED_CYCLE {
+                0..32 | 40..48 => GENERATORS.to_vec(),
+                _ => groups::GENERATORS.to_vec(),
             },
+            has_acls: has_acls(seed),
             groups: groups::Groups::default(),
+        };
+        if generator.has_acls {
+            generator.add_security(seed);
         }
+        generator
+    }
+
+    fn add_security(&mut self, seed: u64) {
+        // Each API has its own access rule, so the weights are more even.
+        for (_, weight, _) in &mut self.generators {
+            *weight = (*weight).clamp(3, 8);
+        }
+        self.generators.extend(security::GENERATORS);
+        let acls = security::first_acls(self, seed);
+        self.planned.push_back(acls);
     }
 
     pub(crate) fn request(&mut self, versions: &Versions) -> Request {
         if let Some(request) = self.planned.pop_front() {
             return request;
         }
-        let weighted = self
+        let weighted: Vec<_> = self
             .generators
             .iter()
-            .flat_map(|row| std::iter::repeat_n(row, row.1));
-        let (api, _, generate) = *self.pick(&weighted.collect::<Vec<_>>());
+            .flat_map(|row| std::iter::repeat_n(*row, row.1))
+            .collect();
+        let (api, _, generate) = self.pick(&weighted);
         let version = self.pick(&versions[api].clone().collect::<Vec<_>>());
-        Request::new(api, version, generate(self, version))
+        let mut request = Request::new(api, version, generate(self, version));
+        if self.has_acls {
+            request.sender = security::sender(self, api);
+        }
+        request
     }
 
     /// Learns from Kafka's response to a generated request.
@@ -116,6 +145,10 @@ impl Generator {
             "Fetch" if self.one_in(4) => self
                 .planned
                 .extend(records::satisfied_long_poll(request, response)),
+            "SaslHandshake" if request.version > 0 && response["ErrorCode"] == 0 => {
+                let login = security::login(self);
+                self.planned.push_back(login);
+            }
             "CreateTopics" if self.configs.is_empty() => {
                 let configs = items(&response["Topics"][0]["Configs"]).iter();
                 self.configs = configs
