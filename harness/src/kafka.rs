@@ -23,6 +23,8 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request, StrBytes};
 
 use crate::process::PATIENCE;
+use crate::security::Identity;
+use crate::transport::Transport;
 
 /// The last Produce version that addresses topics by name.
 pub const PRODUCE_VERSION: i16 = 12;
@@ -38,7 +40,7 @@ const TIMEOUT_MS: i32 = 60_000;
 /// One connection to a broker's Kafka listener.
 #[derive(Debug)]
 pub struct Client {
-    stream: TcpStream,
+    stream: Transport,
     correlation: i32,
 }
 
@@ -48,9 +50,27 @@ impl Client {
     /// # Errors
     /// When nobody listens at `address`.
     pub fn connect(address: SocketAddr) -> io::Result<Client> {
-        let stream = TcpStream::connect_timeout(&address, PATIENCE)?;
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        Client::connect_as(address, &Identity::default())
+    }
+
+    /// Connects and logs in.
+    ///
+    /// # Errors
+    /// When nobody listens, or the handshake or the login fails.
+    pub fn connect_as(address: SocketAddr, identity: &Identity) -> io::Result<Client> {
+        Client::over(TcpStream::connect_timeout(&address, PATIENCE)?, identity)
+    }
+
+    /// Logs in on a connected socket.
+    ///
+    /// # Errors
+    /// When the handshake or the login fails.
+    pub fn over(socket: TcpStream, identity: &Identity) -> io::Result<Client> {
+        socket.set_nodelay(true)?;
+        socket.set_read_timeout(Some(PATIENCE))?;
+        let credentials = identity.credentials();
+        let mut stream = Transport::new(socket, &credentials)?;
+        credentials.log_in(&mut stream)?;
         Ok(Client {
             stream,
             correlation: 0,
@@ -60,7 +80,7 @@ impl Client {
     /// The socket, for raw bytes, a shutdown or another timeout.
     #[must_use]
     pub fn stream(&self) -> &TcpStream {
-        &self.stream
+        &self.stream.socket
     }
 
     /// Sends a request without waiting, and returns its correlation id.
@@ -92,6 +112,15 @@ impl Client {
         let mut frame = vec![0; u32::from_be_bytes(length) as usize];
         self.stream.read_exact(&mut frame)?;
         Ok(frame)
+    }
+
+    /// Sends a frame made by [`encode`], and reads the next one for [`decode`].
+    ///
+    /// # Errors
+    /// When the connection ends.
+    pub fn exchange(&mut self, frame: &[u8]) -> io::Result<Vec<u8>> {
+        self.stream.write_all(frame)?;
+        self.receive_frame()
     }
 
     /// Sends a request and waits for its response.

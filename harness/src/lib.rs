@@ -2,12 +2,18 @@
 
 #![forbid(unsafe_code)]
 
+pub mod acl;
 pub mod batch;
+pub mod certificates;
+mod envelope;
 pub mod etcd;
 pub mod faulty_dir;
+pub mod http;
 pub mod kafka;
 pub mod members;
 pub mod native;
 pub mod process;
 pub mod relay;
+pub mod security;
+pub mod transport;
 pub mod volume;

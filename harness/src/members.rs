@@ -21,7 +21,7 @@ use tempfile::TempDir;
 
 use crate::etcd::{Blocking, Etcd, UNSYNCED};
 use crate::native::{From, Native};
-use crate::process::{Broker, Setup, http_get, is_root, own_address, program, scratch, skip, wait_until};
+use crate::process::{Broker, Setup, is_root, own_address, program, scratch, skip, wait_until};
 
 /// Tells the test that it runs in a namespace of its own.
 const INNER: &str = "RINGFENCE_TEST_NAMESPACE";
@@ -181,7 +181,7 @@ impl Members {
     #[must_use]
     pub fn controller(&self) -> Option<u32> {
         let active = |broker: &Broker| {
-            let page = http_get(broker.setup.admin, "/metrics");
+            let page = broker.setup.page("/metrics");
             matches!(page, Ok((200, body)) if body.contains("ringfence_controller_active 1"))
         };
         let node = self.brokers.iter().position(active)?;
@@ -246,9 +246,9 @@ impl Members {
     }
 
     fn serves(&self, partition: PartitionId, node: u32) -> bool {
-        let address = self.brokers[node as usize - 1].setup.native;
-        let answer =
-            Native::connect(address, None).and_then(|mut native| native.fetch(From::offset(partition, 0)));
+        let setup = &self.brokers[node as usize - 1].setup;
+        let answer = Native::connect_as(setup.native, None, setup.identity())
+            .and_then(|mut native| native.fetch(From::offset(partition, 0)));
         answer.is_ok_and(|answer| matches!(answer.error, None | Some(WireError::OffsetOutOfRange)))
     }
 
@@ -284,8 +284,9 @@ impl Members {
     #[must_use]
     pub fn read(&self, partition: PartitionId) -> Vec<u8> {
         let leader = self.leader(partition).expect("somebody leads");
-        let address = self.brokers[leader as usize - 1].setup.native;
-        let mut native = Native::connect(address, None).expect("the leader takes connections");
+        let setup = &self.brokers[leader as usize - 1].setup;
+        let mut native =
+            Native::connect_as(setup.native, None, setup.identity()).expect("the leader takes connections");
         native.read_all(partition, 0)
     }
 

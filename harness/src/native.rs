@@ -15,6 +15,9 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{Offset, PartitionId, ShardId, TopicId};
 
 use crate::batch;
+use crate::envelope::Envelope;
+use crate::security::Identity;
+use crate::transport::Transport;
 
 /// Longest wait for one answer.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -22,7 +25,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 /// One connection after its Hello.
 #[derive(Debug)]
 pub struct Native {
-    stream: TcpStream,
+    stream: Transport,
     correlation: u64,
     /// What the broker said about itself.
     pub hello: HelloAnswer,
@@ -74,6 +77,14 @@ pub fn open(address: SocketAddr) -> io::Result<TcpStream> {
 /// # Errors
 /// When the connection ends first or the bytes are no frame.
 pub fn read_frame(stream: &mut TcpStream) -> io::Result<Frame<BufSlice>> {
+    next_frame(stream)
+}
+
+/// [`read_frame`] on any stream.
+///
+/// # Errors
+/// When the connection ends first or the bytes are no frame.
+pub fn next_frame(stream: &mut impl Read) -> io::Result<Frame<BufSlice>> {
     let mut bytes = vec![0; 4];
     stream.read_exact(&mut bytes)?;
     let length = u32::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]) as usize;
@@ -104,12 +115,30 @@ impl Native {
     /// # Errors
     /// When the broker does not answer it.
     pub fn connect(address: SocketAddr, shard: Option<u16>) -> io::Result<Native> {
-        let mut stream = open(address)?;
-        stream.write_all(&hello(shard).encode(0).into_vec())?;
-        let answer = decode(Api::Hello, &read_frame(&mut stream)?)?;
+        Native::connect_as(address, shard, &Identity::default())
+    }
+
+    /// Connects, says Hello and logs in.
+    ///
+    /// # Errors
+    /// When the broker refuses one of these.
+    pub fn connect_as(address: SocketAddr, shard: Option<u16>, identity: &Identity) -> io::Result<Native> {
+        Native::over(open(address)?, &hello(shard), identity)
+    }
+
+    /// The same on a connected socket, with any Hello.
+    ///
+    /// # Errors
+    /// When the broker refuses the handshake, the Hello or the login.
+    pub fn over(socket: TcpStream, hello: &Request<BufSlice>, identity: &Identity) -> io::Result<Native> {
+        let credentials = identity.credentials();
+        let mut stream = Transport::new(socket, &credentials)?;
+        stream.write_all(&hello.encode(0).into_vec())?;
+        let answer = decode(Api::Hello, &next_frame(&mut stream)?)?;
         let Response::Hello(hello) = answer else {
             return Err(io::Error::other(format!("Hello was answered with {answer:?}")));
         };
+        credentials.log_in(&mut Envelope::new(&mut stream))?;
         Ok(Native {
             stream,
             correlation: 1,
@@ -117,9 +146,17 @@ impl Native {
         })
     }
 
+    /// [`crate::kafka::Client::exchange`] in an envelope.
+    ///
+    /// # Errors
+    /// When the connection ends or the envelope is refused.
+    pub fn exchange_kafka(&mut self, frame: &[u8]) -> io::Result<Vec<u8>> {
+        Ok(crate::envelope::exchange(&mut self.stream, frame)?.split_off(4))
+    }
+
     /// The socket.
     pub fn stream(&mut self) -> &mut TcpStream {
-        &mut self.stream
+        &mut self.stream.socket
     }
 
     /// Sends a request without waiting; its correlation.
@@ -138,7 +175,7 @@ impl Native {
     /// # Errors
     /// When the connection ends or the answer is malformed.
     pub fn receive(&mut self, api: Api) -> io::Result<(u64, Response<BufSlice>)> {
-        let frame = read_frame(&mut self.stream)?;
+        let frame = next_frame(&mut self.stream)?;
         let correlation = frame.header.correlation;
         Ok((correlation, decode(api, &frame)?))
     }

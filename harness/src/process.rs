@@ -6,8 +6,8 @@
 
 use std::ffi::OsString;
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
+use std::io::{self, Write};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::OnceLock;
@@ -16,6 +16,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
+
+use crate::http;
+use crate::security::Identity;
 
 /// How long a broker may take to start or stop before the test fails.
 pub const PATIENCE: Duration = Duration::from_secs(300);
@@ -45,6 +48,10 @@ pub struct Setup {
     pub args: Vec<String>,
     /// Folder for the configuration file and the output.
     scratch: PathBuf,
+    /// How the harness connects.
+    identity: Identity,
+    /// More Kafka listeners, as `NAME://ADDRESS`.
+    listeners: Vec<String>,
 }
 
 impl Setup {
@@ -76,6 +83,8 @@ impl Setup {
             ],
             args: Vec::new(),
             scratch: scratch.to_path_buf(),
+            identity: Identity::default(),
+            listeners: Vec::new(),
         }
     }
 
@@ -85,6 +94,72 @@ impl Setup {
         self.config.retain(|(other, _)| other != key);
         self.config.push((key.into(), value.into()));
         self
+    }
+
+    /// The same for a value that is a string.
+    #[must_use]
+    pub fn text(self, key: &str, value: impl ToString) -> Setup {
+        self.config(key, &format!("{:?}", value.to_string()))
+    }
+
+    /// Removes a line of the configuration file.
+    #[must_use]
+    pub fn without(mut self, key: &str) -> Setup {
+        self.config.retain(|(other, _)| other != key);
+        self
+    }
+
+    /// The value of a line of the configuration file, without quotes.
+    #[must_use]
+    pub fn setting(&self, key: &str) -> Option<&str> {
+        let (_, value) = self.config.iter().find(|(other, _)| other == key)?;
+        Some(value.trim_matches('"'))
+    }
+
+    /// Adds a Kafka listener, and its protocol to the map.
+    #[must_use]
+    pub fn listener(mut self, name: &str, protocol: &str, address: SocketAddr) -> Setup {
+        const MAP: &str = "listener.security.protocol.map";
+        self.listeners.push(format!("{name}://{address}"));
+        let map = format!(
+            "{},{name}:{protocol}",
+            self.setting(MAP).unwrap_or("KAFKA:PLAINTEXT")
+        );
+        self.text(MAP, map)
+    }
+
+    /// Changes how the harness connects to the native and admin ports.
+    #[must_use]
+    pub fn connecting_as(mut self, identity: Identity) -> Setup {
+        self.identity = identity;
+        self
+    }
+
+    /// How the harness connects.
+    #[must_use]
+    pub fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    pub(crate) fn page(&self, path: &str) -> io::Result<(u16, String)> {
+        http::get(self.admin, path, &self.identity)
+    }
+
+    fn listener_args(&self) -> Vec<String> {
+        let Setup {
+            native,
+            admin,
+            kafka,
+            control,
+            ..
+        } = self;
+        let args = match self.listeners.join(",").as_str() {
+            "" => format!("--native {native} --admin {admin} --kafka {kafka} --control {control}"),
+            more => format!(
+                "--set listeners=NATIVE://{native},ADMIN://{admin},KAFKA://{kafka},CONTROLLER://{control},{more}"
+            ),
+        };
+        args.split(' ').map(str::to_owned).collect()
     }
 
     /// A journal and a memory so small that both are used up many times in a run; files of deletions go at once.
@@ -133,10 +208,7 @@ impl Setup {
         command.args(["--pdeathsig", "KILL"]);
         command.args(&self.wrapper).arg(&self.program).arg("serve");
         command.arg("--data-dir").arg(&self.data);
-        command.arg("--native").arg(self.native.to_string());
-        command.arg("--admin").arg(self.admin.to_string());
-        command.arg("--kafka").arg(self.kafka.to_string());
-        command.arg("--control").arg(self.control.to_string());
+        command.args(self.listener_args());
         command.arg("--cores").arg(&self.cores);
         command.arg("--config").arg(&config).args(&self.args);
         command
@@ -202,7 +274,7 @@ impl Broker {
     pub fn wait_ready(&mut self) {
         let deadline = Instant::now() + PATIENCE;
         loop {
-            if matches!(http_get(self.setup.admin, "/readyz"), Ok((200, _))) {
+            if matches!(self.setup.page("/readyz"), Ok((200, _))) {
                 return;
             }
             if let Ok(Some(status)) = self.child.try_wait() {
@@ -225,10 +297,9 @@ impl Broker {
     /// # Panics
     /// When the time is up.
     pub fn wait_fenced(&self) {
-        let admin = self.setup.admin;
         wait_until(
             "a readiness that tells of the fence",
-            || matches!(http_get(admin, "/readyz"), Ok((503, why)) if why.contains("fenced")),
+            || matches!(self.setup.page("/readyz"), Ok((503, why)) if why.contains("fenced")),
         );
     }
 
@@ -283,7 +354,7 @@ impl Broker {
     /// When it is not answered with 200.
     #[must_use]
     pub fn admin(&self, path: &str) -> String {
-        let page = || http_get(self.setup.admin, path);
+        let page = || self.setup.page(path);
         // The broker hangs up on who is slow to ask, as anybody is now and then on a busy machine.
         let (status, body) = page().or_else(|_| page()).expect("the admin page answers");
         assert_eq!(status, 200, "{path}: {body}");
@@ -327,9 +398,16 @@ impl Broker {
     /// Runs a `ringfence` command against this broker with `input` on its standard input.
     #[must_use]
     pub fn cli(&self, args: &[&str], input: &[u8]) -> CliOutput {
+        self.cli_as(&self.setup.identity, args, input)
+    }
+
+    /// The same as another client.
+    #[must_use]
+    pub fn cli_as(&self, identity: &Identity, args: &[&str], input: &[u8]) -> CliOutput {
         let address = self.setup.native.to_string();
         let mut all = args.to_vec();
         all.extend(["--bootstrap", &address]);
+        all.extend(identity.args());
         cli(&self.setup.program, &all, input)
     }
 }
@@ -358,6 +436,8 @@ pub struct CliOutput {
 #[must_use]
 pub fn cli(program: &Path, args: &[&str], input: &[u8]) -> CliOutput {
     let mut child = Command::new(program)
+        // The user's own credentials are for other brokers.
+        .env_remove("RINGFENCE_COMMAND_CONFIG")
         .args(args)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -415,17 +495,7 @@ pub fn wait_until(what: &str, condition: impl Fn() -> bool) {
 /// # Errors
 /// When nobody answers or the answer is not HTTP.
 pub fn http_get(address: SocketAddr, path: &str) -> io::Result<(u16, String)> {
-    let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(60))?;
-    stream.set_read_timeout(Some(Duration::from_secs(60)))?;
-    write!(
-        stream,
-        "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n"
-    )?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    let (head, body) = answer.split_once("\r\n\r\n").ok_or(io::ErrorKind::InvalidData)?;
-    let status = head.split(' ').nth(1).and_then(|code| code.parse().ok());
-    Ok((status.ok_or(io::ErrorKind::InvalidData)?, body.to_string()))
+    http::get(address, path, &Identity::default())
 }
 
 /// A temporary folder on the file system of the build, so that direct I/O works where the build's disk has it.
@@ -523,6 +593,12 @@ fn cargo_build() -> Command {
 pub fn own_address() -> IpAddr {
     let [_, a, b, c] = std::process::id().to_be_bytes();
     IpAddr::V4(Ipv4Addr::new(127, a.wrapping_add(1), b, c))
+}
+
+/// An address that nothing else of this process uses.
+#[must_use]
+pub fn free_address() -> SocketAddr {
+    SocketAddr::new(own_address(), next_port())
 }
 
 /// The first of four ports that nothing else of this process uses.

@@ -1,0 +1,48 @@
+//! A minimal client of the admin port.
+
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
+
+use crate::security::Identity;
+use crate::transport::Transport;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// One GET: status and body.
+///
+/// # Errors
+/// When the connection fails or the response is not HTTP.
+pub fn get(address: SocketAddr, path: &str, identity: &Identity) -> io::Result<(u16, String)> {
+    let socket = TcpStream::connect_timeout(&address, TIMEOUT)?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
+    socket.set_nodelay(true)?;
+    let mut stream = Transport::new(socket, &identity.credentials())?;
+    let mut request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n");
+    if let Some(basic) = &identity.basic {
+        request += &format!("Authorization: Basic {}\r\n", base64(basic.as_bytes()));
+    }
+    stream.write_all((request + "\r\n").as_bytes())?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    let (head, body) = response
+        .split_once("\r\n\r\n")
+        .ok_or(io::ErrorKind::InvalidData)?;
+    let status = head.split(' ').nth(1).and_then(|code| code.parse().ok());
+    Ok((status.ok_or(io::ErrorKind::InvalidData)?, body.to_string()))
+}
+
+/// The encoding of HTTP Basic credentials.
+#[must_use]
+pub fn base64(bytes: &[u8]) -> String {
+    const DIGITS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+    let mut text = String::new();
+    for chunk in bytes.chunks(3) {
+        let bits = (0..3).fold(0, |bits, at| {
+            bits << 8 | usize::from(*chunk.get(at).unwrap_or(&0))
+        });
+        text.extend((0..=chunk.len()).map(|at| char::from(DIGITS[bits >> (18 - 6 * at) & 63])));
+        text += &"=".repeat(3 - chunk.len());
+    }
+    text
+}
