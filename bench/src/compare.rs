@@ -4,10 +4,12 @@ mod chart;
 mod cluster;
 mod disturbance;
 mod files;
+mod handshakes;
 mod kafka;
 mod render;
 mod results;
 mod runner;
+mod security;
 mod targets;
 #[cfg(test)]
 mod tests;
@@ -73,6 +75,12 @@ pub struct CompareArgs {
     /// Render these results instead of measuring. Later files replace the rows that they repeat.
     #[arg(long, value_name = "JSON", num_args = 1..)]
     render: Vec<PathBuf>,
+    /// Measure the cost of TLS, ACLs and handshakes on one broker instead, and write security.json.
+    #[arg(long, conflicts_with_all = ["render", "replicas"])]
+    security: bool,
+    /// An earlier build of the broker, to compare plaintext with.
+    #[arg(long, value_name = "PATH", requires = "security")]
+    before: Option<PathBuf>,
 }
 
 /// Runs the command. A missed target is not an error.
@@ -81,6 +89,9 @@ pub struct CompareArgs {
 /// When a broker does not start, a run fails, or the results cannot be written.
 pub fn run(args: &CompareArgs) -> Outcome<()> {
     fs::create_dir_all(&args.out)?;
+    if args.security {
+        return security::run(args);
+    }
     let results = match args.render.is_empty() {
         true => measure(args)?,
         false => Results::read(&args.render)?,

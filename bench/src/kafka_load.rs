@@ -2,11 +2,13 @@
 
 pub(crate) mod admin;
 mod consumer;
+pub(crate) mod endpoint;
 pub(crate) mod measurement;
 mod messages;
 pub(crate) mod plan;
 mod poller;
 mod producer;
+mod socket;
 mod stream;
 pub(crate) mod sweep;
 
@@ -72,6 +74,14 @@ pub struct KafkaArgs {
     /// Measure saturation, then 10 % to 100 % of that rate, and report the knee.
     #[arg(long, conflicts_with_all = ["rate", "bytes"])]
     sweep: bool,
+}
+
+impl KafkaArgs {
+    /// Whether `--kafka` is given.
+    #[must_use]
+    pub fn is_selected(&self) -> bool {
+        self.kafka.is_some()
+    }
 }
 
 /// Runs `load`: over Kafka's protocol with `--kafka`, else over the native one.

@@ -2,10 +2,12 @@
 
 #![forbid(unsafe_code)]
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use ringfence_bench::{codecs, compare, disk, kafka_load, load, log, report, subject, torture};
+use ringfence_broker::client::Credentials;
 
 /// Measures the device, the engine and the broker, and prints them side by side
 #[derive(Debug, Parser)]
@@ -16,6 +18,9 @@ struct Cli {
     /// Core of a broker or engine under measurement; the load takes another
     #[arg(long, global = true, default_value_t = 0)]
     broker_core: usize,
+    /// Kafka client properties with TLS and SASL settings, for `torture` and `load --kafka`
+    #[arg(long, global = true, value_name = "FILE", env = "RINGFENCE_COMMAND_CONFIG")]
+    command_config: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -47,11 +52,28 @@ enum Command {
     Torture(Box<torture::TortureArgs>),
 }
 
-fn main() -> ExitCode {
-    let cli = Cli::parse();
+fn apply_credentials(cli: &Cli) -> subject::Outcome<()> {
+    let Some(path) = &cli.command_config else {
+        return Ok(());
+    };
+    match &cli.command {
+        Command::Torture(_) => {}
+        Command::Load { kafka, .. } if kafka.is_selected() => {}
+        Command::Load { args, .. } if args.bootstrap.is_some() => {
+            return Err("load --bootstrap is plaintext only; use load --kafka with --command-config".into());
+        }
+        // The other commands start their own brokers.
+        _ => return Ok(()),
+    }
+    Credentials::from_file(path)?.set_default();
+    Ok(())
+}
+
+fn run(cli: Cli) -> subject::Outcome<ExitCode> {
+    apply_credentials(&cli)?;
     subject::set_broker_core(cli.broker_core);
     let done = |()| ExitCode::SUCCESS;
-    let result = match cli.command {
+    match cli.command {
         Command::Disk(args) => disk::run(&args).map(done),
         Command::Log { args, versus: None } => log::run(&args).map(done),
         Command::Log {
@@ -63,8 +85,11 @@ fn main() -> ExitCode {
         Command::Load { args, kafka } => kafka_load::run(&args, &kafka).map(done),
         Command::Compare(args) => compare::run(&args).map(done),
         Command::Torture(args) => torture::run(&args),
-    };
-    match result {
+    }
+}
+
+fn main() -> ExitCode {
+    match run(Cli::parse()) {
         Ok(status) => status,
         Err(error) => {
             eprintln!("ringfence-bench: {error}");

@@ -8,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use ringfence_engine::types::{PartitionId, TopicId};
+use ringfence_harness::certificates::Authority;
 use ringfence_harness::members::{Members, in_namespace};
 use ringfence_harness::process::{scratch, wait_until};
 use ringfence_harness::relay::Relay;
@@ -69,6 +70,7 @@ impl Run {
                 "--marks",
                 &file("marks"),
             ])
+            .args(cluster.brokers[0].setup.identity().args())
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -159,6 +161,24 @@ fn killed_and_stopped_nodes_cost_no_record() {
         }
     });
     run.passes();
+}
+
+#[test]
+fn a_killed_leader_of_a_secure_cluster_costs_no_record() {
+    let ca = Authority::new("tests");
+    let Some(mut cluster) = Members::start("a_secure_cluster", 3, |setup| setup.secure(&ca)) else {
+        return;
+    };
+    let mut run = Run::start(&cluster);
+    let topic = wait_for_load(&cluster);
+    let first = PartitionId { topic, index: 0 };
+    let leader = cluster.leader(first).expect("somebody leads");
+    cluster.node(leader).kill();
+    cluster.wait_other_leader(first, leader);
+    cluster.restart(leader);
+    cluster.wait_in_sync(topic, PARTITIONS);
+    let report = run.passes();
+    assert!(report["acknowledged"].as_u64() > Some(0), "{report}");
 }
 
 #[test]

@@ -4,14 +4,17 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
+use ringfence_harness::certificates::Authority;
 use ringfence_harness::etcd::Etcd;
 use ringfence_harness::native::Native;
 use ringfence_harness::process::{Broker, Setup};
+use ringfence_harness::security::{ADMIN, Identity};
 use tempfile::TempDir;
 
 use super::kafka::Kafka;
 use super::{CompareArgs, files, usage};
 use crate::kafka_load::admin::{Admin, Topic, retry, temporary_name};
+use crate::kafka_load::endpoint::Endpoint;
 use crate::subject::{Outcome, program};
 
 pub(super) struct Cluster {
@@ -21,7 +24,7 @@ pub(super) struct Cluster {
     pub(super) memory_limit: Option<u64>,
     /// By purpose.
     topics: BTreeMap<String, Topic>,
-    ringfence: Vec<Broker>,
+    pub(super) ringfence: Vec<Broker>,
     kafka: Vec<Kafka>,
     etcd: Option<Etcd>,
     /// Last, so that it outlives the processes.
@@ -29,18 +32,33 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    pub(super) fn start(args: &CompareArgs, is_kafka: bool, size: i16) -> Outcome<Cluster> {
+    /// With `ca`, Kafka has TLS, and Ringfence has TLS, SASL and ACLs.
+    pub(super) fn start(
+        args: &CompareArgs,
+        is_kafka: bool,
+        size: i16,
+        ca: Option<&Authority>,
+    ) -> Outcome<Cluster> {
         let dir = tempfile::Builder::new()
             .prefix("ringfence-bench-")
             .tempdir_in(&args.data_dir)?;
         let program = args.ringfence.clone().map_or_else(program, Ok)?;
         if !program.is_file() {
-            return Err(format!("{} is not a file; check --ringfence", program.display()).into());
+            return Err(format!(
+                "{} is not a file; check --ringfence or --before",
+                program.display()
+            )
+            .into());
         }
         let setups = Vec::from_iter(
             (1..=size).map(|node| Setup::of(program.clone(), &dir.path().join(node.to_string()))),
         );
-        let admin = Admin(setups[0].kafka);
+        let identity = match ca {
+            Some(ca) if is_kafka => Identity::anonymous(ca),
+            Some(ca) => Identity::user(ca, ADMIN),
+            None => Identity::default(),
+        };
+        let admin = Admin(Endpoint::new(setups[0].kafka, identity.credentials()));
         let mut cluster = Cluster {
             admin,
             size,
@@ -52,24 +70,29 @@ impl Cluster {
             dir,
         };
         match is_kafka {
-            true => cluster.start_kafka(args, &setups)?,
-            false => cluster.start_ringfence(args, &setups)?,
+            true => cluster.start_kafka(args, &setups, ca)?,
+            false => cluster.start_ringfence(args, &setups, ca)?,
         }
         wait_for("all brokers to register", || {
-            Ok(admin.metadata(&[])?.brokers.len() == setups.len())
+            Ok(cluster.admin.metadata(&[])?.brokers.len() == setups.len())
         })?;
         Ok(cluster)
     }
 
-    fn start_kafka(&mut self, args: &CompareArgs, setups: &[Setup]) -> Outcome<()> {
+    fn start_kafka(&mut self, args: &CompareArgs, setups: &[Setup], ca: Option<&Authority>) -> Outcome<()> {
         for (node, setup) in (1..).zip(setups) {
             self.kafka
-                .push(Kafka::spawn(&args.kafka_lib, node, setup, setups[0].control)?);
+                .push(Kafka::spawn(&args.kafka_lib, node, setup, setups[0].control, ca)?);
         }
         self.kafka.iter_mut().try_for_each(Kafka::wait_ready)
     }
 
-    fn start_ringfence(&mut self, args: &CompareArgs, setups: &[Setup]) -> Outcome<()> {
+    fn start_ringfence(
+        &mut self,
+        args: &CompareArgs,
+        setups: &[Setup],
+        ca: Option<&Authority>,
+    ) -> Outcome<()> {
         if self.size > 1 {
             self.etcd =
                 Some(Etcd::start("compare").ok_or("a cluster needs etcd in PATH; use scripts/compare")?);
@@ -89,10 +112,17 @@ impl Cluster {
                 // Neither deletion nor scrub may use the device during Kafka's runs.
                 .config("file.delete.delay.ms", "100")
                 .config("log.scrub.bytes.per.second", "0");
+            let setup = match ca {
+                Some(ca) => setup.secure(ca),
+                None => setup,
+            };
             self.ringfence.push(setup.spawn()?);
         }
         self.ringfence.iter_mut().for_each(Broker::wait_ready);
-        let shards = Native::connect(setups[0].native, None)?.hello.shards;
+        let first = &self.ringfence[0].setup;
+        let shards = Native::connect_as(first.native, None, first.identity())?
+            .hello
+            .shards;
         self.memory_limit = Some(args.memory_bytes * u64::from(shards));
         Ok(())
     }

@@ -98,7 +98,7 @@ impl Disturbance {
     }
 
     /// Returns the seconds that a catch-up took.
-    pub(super) fn run(&self, admin: Admin) -> io::Result<Option<f64>> {
+    pub(super) fn run(&self, admin: &Admin) -> io::Result<Option<f64>> {
         let start = Instant::now();
         match self {
             Disturbance::None => Ok(None),
@@ -114,7 +114,7 @@ impl Disturbance {
             Disturbance::None => Ok(()),
             Disturbance::Deletion(topic) => wait_until_removed(cluster.dir(), topic),
             Disturbance::CatchUp(topic, replicas) => {
-                reassign(cluster.admin, topic, 1)?;
+                reassign(&cluster.admin, topic, 1)?;
                 (2..=*replicas)
                     .try_for_each(|node| wait_until_removed(&cluster.dir().join(node.to_string()), topic))
             }
@@ -135,7 +135,7 @@ fn on_first_broker() -> CreatableTopic {
 }
 
 /// Moves the topic to the first `replicas` brokers, and waits until they are its ISR.
-fn reassign(admin: Admin, topic: &Topic, replicas: i16) -> io::Result<()> {
+fn reassign(admin: &Admin, topic: &Topic, replicas: i16) -> io::Result<()> {
     let brokers = Vec::from_iter((1..=i32::from(replicas)).map(BrokerId));
     let partition = |index| {
         ReassignablePartition::default()

@@ -5,6 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use ringfence_harness::certificates::Authority;
 use ringfence_harness::process::Setup;
 
 use crate::kafka_load::admin::retry;
@@ -28,20 +29,29 @@ pub(super) struct Kafka {
 
 impl Kafka {
     /// Takes addresses and data directory from `setup`. The node that owns `controller` has both roles.
-    pub(super) fn spawn(lib: &Path, node: i32, setup: &Setup, controller: SocketAddr) -> Outcome<Kafka> {
+    pub(super) fn spawn(
+        lib: &Path,
+        node: i32,
+        setup: &Setup,
+        controller: SocketAddr,
+        ca: Option<&Authority>,
+    ) -> Outcome<Kafka> {
         fs::create_dir_all(&setup.data)?;
         let [config, log] = ["server.properties", "kafka.log"].map(|name| setup.data.with_file_name(name));
         let (address, data) = (setup.kafka, setup.data.display());
+        let (protocol, tls) = ca.map_or(("PLAINTEXT", String::new()), |ca| {
+            ("SSL", tls_settings(setup, ca))
+        });
         let roles = match setup.control == controller {
             true => format!(
-                "process.roles=broker,controller\nlisteners=PLAINTEXT://{address},CONTROLLER://{controller}"
+                "process.roles=broker,controller\nlisteners={protocol}://{address},CONTROLLER://{controller}"
             ),
-            false => format!("process.roles=broker\nlisteners=PLAINTEXT://{address}"),
+            false => format!("process.roles=broker\nlisteners={protocol}://{address}"),
         };
         fs::write(
             &config,
             format!(
-                "{SETTINGS}{roles}\nnode.id={node}\ncontroller.quorum.voters=1@{controller}\nlog.dirs={data}\n"
+                "{SETTINGS}{tls}{roles}\nnode.id={node}\ncontroller.quorum.voters=1@{controller}\nlog.dirs={data}\n"
             ),
         )?;
         output(
@@ -87,6 +97,15 @@ impl Drop for Kafka {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+fn tls_settings(setup: &Setup, ca: &Authority) -> String {
+    format!(
+        "inter.broker.listener.name=SSL\nssl.keystore.type=PEM\nssl.keystore.location={}\n\
+         ssl.truststore.type=PEM\nssl.truststore.location={}\n",
+        ca.keystore(&setup.subject()).display(),
+        ca.truststore().display()
+    )
 }
 
 pub(super) fn version(lib: &Path) -> Outcome<String> {

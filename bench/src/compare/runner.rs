@@ -40,7 +40,7 @@ impl<'a> Runner<'a> {
                 .iter()
                 .any(|system| (*system != System::Ringfence) == is_kafka)
             {
-                let mut cluster = Cluster::start(args, is_kafka, replicas)?;
+                let mut cluster = Cluster::start(args, is_kafka, replicas, None)?;
                 warm_up(&mut cluster, is_kafka, Duration::try_from_secs_f64(seconds)?)?;
                 clusters.insert(is_kafka, cluster);
             }
@@ -141,7 +141,7 @@ fn warm_up(cluster: &mut Cluster, is_kafka: bool, length: Duration) -> io::Resul
 }
 
 /// A first write to each partition creates its files and waits for its followers.
-fn topic(cluster: &mut Cluster, system: System, partitions: u32) -> io::Result<Topic> {
+pub(super) fn topic(cluster: &mut Cluster, system: System, partitions: u32) -> io::Result<Topic> {
     cluster.topic(&system.title(), |cluster, name| {
         let topic = cluster
             .admin
@@ -176,7 +176,7 @@ impl Trial<'_> {
             .transpose()?;
         let disturbance = Disturbance::prepare(cluster, workload, args)?;
         let plan = self.plan(topic.as_ref(), backlog.as_ref(), cluster.size)?;
-        let admin = cluster.admin;
+        let admin = &cluster.admin;
         let (measured, catch_up) = thread::scope(|scope| {
             let background = scope.spawn(|| {
                 thread::sleep(plan.warm_up);
@@ -233,7 +233,7 @@ impl Trial<'_> {
                 let records = (self.args.seconds * PERF_TEST_RECORDS_PER_SECOND).ceil() as u64;
                 run.load.produce = Some(kafka::perf_test(
                     &self.args.kafka_lib,
-                    cluster.admin.0,
+                    cluster.admin.0.address,
                     &topic.name,
                     records,
                 )?);

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use kafka_protocol::ResponseError;
@@ -14,18 +13,21 @@ use kafka_protocol::messages::{
     MetadataResponse,
 };
 use kafka_protocol::protocol::Request;
+use ringfence_broker::client::Credentials;
 use ringfence_harness::kafka::{LATEST, text, topic_name};
 
+use super::endpoint::Endpoint;
 use super::stream::{Stream, TIMEOUT};
 
+pub(crate) const TEMPORARY_PREFIX: &str = "load-";
 pub(crate) const TIMEOUT_MS: i32 = TIMEOUT.as_millis() as i32;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Topic {
     pub(crate) name: String,
     pub(crate) id: [u8; 16],
-    /// Partitions by the address of their leader.
-    pub(super) leaders: BTreeMap<SocketAddr, Vec<i32>>,
+    /// Partitions by their leader.
+    pub(super) leaders: Vec<(Endpoint, Vec<i32>)>,
 }
 
 impl Topic {
@@ -44,7 +46,7 @@ impl Topic {
             let request = ListOffsetsRequest::default()
                 .with_replica_id((-1).into())
                 .with_topics(vec![topic]);
-            let response = Stream::connect(*leader)?.call(4, &request)?;
+            let response = Stream::connect(leader)?.call(4, &request)?;
             for partition in response.topics.iter().flat_map(|topic| &topic.partitions) {
                 check("ListOffsets", partition.error_code)?;
                 offsets.insert(partition.partition_index, partition.offset);
@@ -54,21 +56,21 @@ impl Topic {
     }
 }
 
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Admin(pub(crate) SocketAddr);
+#[derive(Debug, Clone)]
+pub(crate) struct Admin(pub(crate) Endpoint);
 
 impl Admin {
     pub(super) fn new(address: &str) -> io::Result<Admin> {
-        resolve(address).map(Admin)
+        Endpoint::resolve(address, Credentials::process_default()).map(Admin)
     }
 
-    pub(crate) fn call<R: Request>(self, version: i16, request: &R) -> io::Result<R::Response> {
-        Stream::connect(self.0)?.call(version, request)
+    pub(crate) fn call<R: Request>(&self, version: i16, request: &R) -> io::Result<R::Response> {
+        Stream::connect(&self.0)?.call(version, request)
     }
 
     /// Creates the topic unless it exists, and waits until all its leaders serve it.
     pub(crate) fn create(
-        self,
+        &self,
         name: &str,
         partitions: u32,
         replicas: i16,
@@ -86,7 +88,7 @@ impl Admin {
 
     /// The same with any replica layout.
     pub(crate) fn create_as(
-        self,
+        &self,
         name: &str,
         layout: CreatableTopic,
         configs: &[(&str, &str)],
@@ -112,7 +114,7 @@ impl Admin {
         retry(|| self.existing(name))
     }
 
-    pub(crate) fn delete(self, name: &str) -> io::Result<()> {
+    pub(crate) fn delete(&self, name: &str) -> io::Result<()> {
         let request = DeleteTopicsRequest::default()
             .with_topic_names(vec![topic_name(name)])
             .with_timeout_ms(TIMEOUT_MS);
@@ -122,7 +124,7 @@ impl Admin {
             .try_for_each(|result| check("DeleteTopics", result.error_code))
     }
 
-    pub(crate) fn metadata(self, names: &[&str]) -> io::Result<MetadataResponse> {
+    pub(crate) fn metadata(&self, names: &[&str]) -> io::Result<MetadataResponse> {
         let topics = names
             .iter()
             .map(|name| MetadataRequestTopic::default().with_name(Some(topic_name(name))));
@@ -135,32 +137,29 @@ impl Admin {
     }
 
     /// Fails unless every partition has a leader that serves it.
-    pub(crate) fn existing(self, name: &str) -> io::Result<Topic> {
+    pub(crate) fn existing(&self, name: &str) -> io::Result<Topic> {
         let metadata = self.metadata(&[name])?;
         let no_leader = || io::Error::other(format!("topic '{name}' lacks a leader; check the brokers"));
         let mut brokers = BTreeMap::new();
         for broker in &metadata.brokers {
-            brokers.insert(
-                broker.node_id,
-                resolve((broker.host.as_str(), broker.port as u16))?,
-            );
+            let endpoint = Endpoint::resolve(
+                &format!("{}:{}", broker.host, broker.port),
+                self.0.credentials.clone(),
+            )?;
+            brokers.insert(broker.node_id, (endpoint, Vec::new()));
         }
         let found = metadata.topics.first().ok_or_else(no_leader)?;
         check(&format!("topic '{name}'"), found.error_code)?;
         found.partitions.first().ok_or_else(no_leader)?;
-        let mut topic = Topic {
+        for partition in &found.partitions {
+            let (_, led) = brokers.get_mut(&partition.leader_id).ok_or_else(no_leader)?;
+            led.push(partition.partition_index);
+        }
+        let topic = Topic {
             name: name.to_owned(),
             id: found.topic_id.into_bytes(),
-            leaders: BTreeMap::new(),
+            leaders: brokers.into_values().filter(|(_, led)| !led.is_empty()).collect(),
         };
-        for partition in &found.partitions {
-            let leader = brokers.get(&partition.leader_id).ok_or_else(no_leader)?;
-            topic
-                .leaders
-                .entry(*leader)
-                .or_default()
-                .push(partition.partition_index);
-        }
         topic.offsets(LATEST)?;
         Ok(topic)
     }
@@ -176,7 +175,7 @@ pub(super) fn producer_id(stream: &mut Stream) -> io::Result<(i64, i16)> {
 
 pub(crate) fn temporary_name() -> String {
     format!(
-        "load-{}-{}",
+        "{TEMPORARY_PREFIX}{}-{}",
         std::process::id(),
         UNIX_EPOCH.elapsed().unwrap_or_default().as_micros()
     )
@@ -198,13 +197,4 @@ pub(crate) fn retry<T>(mut attempt: impl FnMut() -> io::Result<T>) -> io::Result
             result => return result,
         }
     }
-}
-
-/// Prefers IPv4, since a broker that advertises `localhost` seldom listens on both.
-fn resolve(address: impl ToSocketAddrs + std::fmt::Debug) -> io::Result<SocketAddr> {
-    let found = address
-        .to_socket_addrs()
-        .ok()
-        .and_then(|all| all.min_by_key(SocketAddr::is_ipv6));
-    found.ok_or_else(|| io::Error::other(format!("cannot resolve {address:?}; expected HOST:PORT")))
 }

@@ -62,7 +62,7 @@ impl<'a> Consumers<'a> {
                 });
                 if !positions.is_empty() {
                     connections.push(Connection {
-                        stream: Stream::connect(*leader)?,
+                        stream: Stream::connect(leader)?,
                         positions,
                         fetches: 0,
                     });

@@ -58,7 +58,11 @@ pub(crate) struct Plan<'a> {
 
 impl Plan<'_> {
     pub(crate) fn run(&self) -> io::Result<Measurement> {
-        let _timers = PreciseTimers::enable();
+        self.connect()?()
+    }
+
+    /// Opens all connections, and returns the run itself.
+    pub(crate) fn connect(&self) -> io::Result<impl FnOnce() -> io::Result<Measurement>> {
         let followed = self.topic.filter(|_| self.consumers > 0);
         let sender = self
             .topic
@@ -74,6 +78,16 @@ impl Plan<'_> {
                 Consumers::connect(backlog.topic, backlog.readers, mode)
             })
             .transpose()?;
+        Ok(move || self.drive(sender, tail, readers))
+    }
+
+    fn drive(
+        &self,
+        sender: Option<Sender>,
+        tail: Option<Consumers<'_>>,
+        readers: Option<Consumers<'_>>,
+    ) -> io::Result<Measurement> {
+        let _timers = PreciseTimers::enable();
         let (window, done) = (self.window(), AtomicBool::new(false));
         thread::scope(|scope| {
             let [tail, readers] =

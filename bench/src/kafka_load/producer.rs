@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io;
-use std::net::SocketAddr;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
@@ -12,6 +11,7 @@ use kafka_protocol::messages::ApiVersionsRequest;
 use ringfence_harness::batch::Producer;
 
 use super::admin::{Topic, check, producer_id};
+use super::endpoint::Endpoint;
 use super::measurement::{Distribution, Produced};
 use super::messages::{Template, produced};
 use super::plan::{Producers, Timeline};
@@ -30,7 +30,7 @@ struct Connection {
 }
 
 impl Connection {
-    fn open(leader: SocketAddr, partitions: &[i32], turn: usize, idempotent: bool) -> io::Result<Connection> {
+    fn open(leader: &Endpoint, partitions: &[i32], turn: usize, idempotent: bool) -> io::Result<Connection> {
         let mut stream = Stream::connect(leader)?;
         // A round trip keeps many connections from overflowing the broker's accept queue.
         stream.call(0, &ApiVersionsRequest::default())?;
@@ -82,7 +82,7 @@ impl Sender {
                 .zip(topic.leaders.iter().cycle())
                 .map(|(index, (leader, partitions))| {
                     Connection::open(
-                        *leader,
+                        leader,
                         partitions,
                         index * partitions.len() / count,
                         options.idempotent,

@@ -1,8 +1,7 @@
 //! A framed, non-blocking connection. All socket I/O of the Kafka load goes through it.
 
 use std::collections::VecDeque;
-use std::io::{self, ErrorKind, IoSlice, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,14 +9,16 @@ use std::time::{Duration, Instant};
 use kafka_protocol::protocol::Request;
 use ringfence_harness::kafka::{decode, encode};
 
+use super::endpoint::Endpoint;
 use super::poller::Poller;
+use super::socket::Socket;
 
 /// The longest wait for a broker.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_RESPONSE_BYTES: usize = 256 << 20;
 
 pub(super) struct Stream {
-    socket: TcpStream,
+    socket: Socket,
     /// Requests as a head of their own and a shared payload.
     output: VecDeque<(Vec<u8>, Arc<[u8]>)>,
     /// Bytes of the first request that are already sent.
@@ -27,16 +28,9 @@ pub(super) struct Stream {
 }
 
 impl Stream {
-    pub(super) fn connect(address: SocketAddr) -> io::Result<Stream> {
-        let socket = TcpStream::connect_timeout(&address, TIMEOUT).map_err(|error| {
-            io::Error::other(format!(
-                "cannot connect to {address}: {error}; is the broker running?"
-            ))
-        })?;
-        socket.set_nodelay(true)?;
-        socket.set_nonblocking(true)?;
+    pub(super) fn connect(endpoint: &Endpoint) -> io::Result<Stream> {
         Ok(Stream {
-            socket,
+            socket: Socket::new(endpoint.connect()?)?,
             output: VecDeque::new(),
             sent: 0,
             input: vec![0; 4096],
@@ -50,18 +44,16 @@ impl Stream {
     }
 
     pub(super) fn has_output(&self) -> bool {
-        !self.output.is_empty()
+        !self.output.is_empty() || self.socket.has_output()
     }
 
     /// Writes what the socket accepts, one request per system call as Kafka's clients do.
     pub(super) fn flush(&mut self) -> io::Result<()> {
+        self.socket.flush()?;
         while let Some((head, payload)) = self.output.front() {
             let of_head = self.sent.min(head.len());
             let rest = [&head[of_head..], &payload[self.sent - of_head..]];
-            match self.socket.write_vectored(&rest.map(IoSlice::new)) {
-                Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-                written => self.sent += written?,
-            }
+            self.sent += self.socket.write(&mut rest.map(IoSlice::new))?;
             if self.sent < head.len() + payload.len() {
                 break;
             }
@@ -73,17 +65,13 @@ impl Stream {
 
     /// Reads once, and passes each complete response to `handle` without its length prefix.
     pub(super) fn receive(&mut self, mut handle: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
-        match self.socket.read(&mut self.input[self.filled..]) {
-            Ok(0) => return Err(io::Error::other("the broker closed the connection; see its log")),
-            Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
-            read => self.filled += read?,
-        }
+        self.filled = self.socket.read(&mut self.input, self.filled)?;
         let mut start = 0;
         while let Some((prefix, rest)) = self.input[start..self.filled].split_first_chunk() {
             let length = u32::from_be_bytes(*prefix) as usize;
             if length > MAX_RESPONSE_BYTES {
                 return Err(io::Error::other(
-                    "oversized response; is this a plaintext Kafka listener?",
+                    "oversized response; is this a Kafka listener? For TLS, pass --command-config",
                 ));
             }
             let Some(response) = rest.get(..length) else {

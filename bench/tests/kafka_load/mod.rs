@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use ringfence_harness::batch::{at, i64_at};
+use ringfence_harness::certificates::Authority;
 use ringfence_harness::kafka::Client;
 use ringfence_harness::process::{Broker, CliOutput, Setup, cli, scratch};
 use serde_json::Value;
@@ -79,4 +80,22 @@ fn rejected_batches_and_bad_options_fail_the_run() {
         );
     }
     assert_eq!(bench("load --keyed").code, 2);
+}
+
+#[test]
+fn a_secure_broker_is_loaded_with_credentials() {
+    let (dir, ca) = (scratch(), Authority::new("tests"));
+    let broker = Setup::new(dir.path()).small().secure(&ca).start();
+    let credentials = broker.setup.identity().args().join(" ");
+    let run = load(
+        &broker,
+        &format!("{credentials} --consumers 1 --window 64 --bytes 4MiB"),
+    );
+    assert_eq!(run["end_to_end"]["count"], run["produce"]["batches"]);
+    assert!(run["consume"]["bytes"].as_u64() >= Some(4 << 20), "{run}");
+    let native = bench(&format!("load --bootstrap {} {credentials}", broker.setup.native));
+    assert!(
+        native.code == 1 && native.stderr.contains("--kafka"),
+        "{native:?}"
+    );
 }
