@@ -19,6 +19,7 @@ mod kills;
 mod layout;
 mod leaderless;
 mod log_start;
+mod security;
 mod stale;
 mod topics;
 mod typed_input;
