@@ -157,6 +157,11 @@ impl ConsumerGroup {
         })
     }
 
+    pub(super) fn has_regex(&self, id: &str) -> bool {
+        let regex = self.members.get(id).and_then(|member| member.info.regex.as_ref());
+        regex.is_some_and(|regex| !regex.is_empty())
+    }
+
     /// The id under which the group knows the sender: another one when a static member returns.
     fn admit(
         &self,

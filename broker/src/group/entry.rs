@@ -354,9 +354,11 @@ impl Membership {
             *self = Membership::Consumer(ConsumerGroup::create(cx));
         }
         match self {
-            Membership::Consumer(group) => group
-                .heartbeat(cx, client, request)
-                .map(GroupResponse::ConsumerHeartbeat),
+            Membership::Consumer(group) => {
+                let response = group.heartbeat(cx, client, request)?;
+                let has_regex = response.member.as_ref().is_some_and(|id| group.has_regex(id));
+                Ok(GroupResponse::ConsumerHeartbeat { response, has_regex })
+            }
             Membership::Classic(_) => Err(NOT_CONSUMER),
         }
     }

@@ -54,7 +54,10 @@ pub(crate) enum GroupResponse {
     Join(JoinGroupResponse),
     Sync(SyncGroupResponse),
     Left(Vec<LeftMember>),
-    ConsumerHeartbeat(ConsumerHeartbeatResponse),
+    ConsumerHeartbeat {
+        response: ConsumerHeartbeatResponse,
+        has_regex: bool,
+    },
     Offsets(Vec<CommittedTopic>),
     /// For each topic of the request: whether its offsets stay because the group subscribes to it.
     Subscribed(Vec<bool>),

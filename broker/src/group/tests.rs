@@ -244,7 +244,7 @@ impl Rig {
             }]),
             ..Default::default()
         };
-        let GroupResponse::ConsumerHeartbeat(response) =
+        let GroupResponse::ConsumerHeartbeat { response, .. } =
             self.call("g", GroupRequest::ConsumerHeartbeat(Box::new(request)))?
         else {
             panic!()

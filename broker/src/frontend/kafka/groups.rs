@@ -311,9 +311,12 @@ impl<'a> GroupHandler<'a> {
             .remove(0)
             .into_group()
         {
-            Ok(GroupResponse::ConsumerHeartbeat(mut response)) => {
+            Ok(GroupResponse::ConsumerHeartbeat {
+                mut response,
+                has_regex,
+            }) => {
                 // A regular expression may match topics that this member cannot see.
-                if let Some(assignment) = &mut response.assignment.0 {
+                if has_regex && let Some(assignment) = &mut response.assignment.0 {
                     assignment.topics.retain(|topic| {
                         handler
                             .metadata

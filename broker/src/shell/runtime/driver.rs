@@ -11,7 +11,6 @@ use crate::shell::tls::{Gateway, Input, TlsLayer};
 use crate::stats::ShardStats;
 use ringfence_engine::config::StoreConfig;
 use ringfence_engine::error::Fatal;
-use ringfence_engine::io::Disk;
 use ringfence_engine::io::mailbox::Endpoint;
 use ringfence_engine::io::uring::{Injector, IoEvent, Reactor, RingConfig, RingError, now};
 use ringfence_engine::scheduler::DeviceQueue;

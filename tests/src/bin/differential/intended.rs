@@ -251,16 +251,6 @@ pub(crate) const INTENDED: &[Intended] = &[
                 && (d.ringfence == 42 || d.ringfence == 31)
         }),
     },
-    Intended {
-        reason: "A member is not told of partitions that it may no longer describe; Kafka checks only when it subscribes",
-        evidence: Evidence::Matches(|e, d| {
-            e.request.api == "ConsumerGroupHeartbeat"
-                && e.request.sender == Sender::Restricted
-                && e.request.body["SubscribedTopicNames"].is_null()
-                && d.path.starts_with("/Assignment/TopicPartitions/")
-                && d.ringfence.is_null()
-        }),
-    },
 ];
 
 fn validate(kind: i8, resource: &str, key: &str, value: &str) -> Request {
