@@ -298,7 +298,7 @@ impl Frontend {
 
     /// On the native port it goes into an envelope, with its correlation id.
     fn respond_kafka(&mut self, cx: &mut Context<'_>, conn: ConnId, seq: Seq, mut frame: Vec<BufSlice>) {
-        if self.listener.protocol(conn) == Some(Protocol::Native) {
+        if self.listener.protocol(conn) == Some(Protocol::Native) && !frame.is_empty() {
             // The correlation id follows the length, in whichever piece.
             let id = frame.iter().flat_map(|piece| piece.iter()).skip(4).take(4);
             let id = id.fold(0, |id, byte| id << 8 | u64::from(*byte));

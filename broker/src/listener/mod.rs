@@ -561,10 +561,14 @@ impl Listener {
                         conn.starved = true;
                         self.starved.push_back(id);
                     }
+                    let is_crowded_out = waits && conn.held.total() < limits.max_shard_bytes / 4;
                     let kept = data.len();
                     self.kept += kept;
                     self.hold(kept);
                     self.pause(id, net);
+                    if is_crowded_out {
+                        self.evict_hoarders(net);
+                    }
                     return;
                 }
                 Step::Garbage(error) => {
@@ -574,6 +578,28 @@ impl Listener {
             }
         }
         self.arm(id);
+    }
+
+    /// Bytes that arrive before a pause takes effect can carry an address past its share. When that blocks another address,
+    /// its connections with nothing in progress are closed.
+    fn evict_hoarders(&mut self, net: &mut Vec<NetOp>) {
+        let eighth = self.limits.max_shard_bytes / 8;
+        if self.kept < eighth {
+            return;
+        }
+        let hoards = |conn: &Conn| {
+            conn.stage == Stage::Open
+                && conn.in_flight == 0
+                && conn.address_room(&self.limits) == 0
+                && conn.held.total() > 5 * eighth
+        };
+        let waiting = self.starved.iter().copied();
+        let hoarders: Vec<ConnId> = waiting
+            .filter(|id| self.conns.get(id).is_some_and(hoards))
+            .collect();
+        for id in hoarders {
+            self.close(id, true, net);
+        }
     }
 
     fn refuse(&mut self, now: Now, id: ConnId, error: FrameError, net: &mut Vec<NetOp>) {
