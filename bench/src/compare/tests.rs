@@ -1,3 +1,5 @@
+//! Tests of the comparison and its reports.
+
 use super::results::Run;
 use super::*;
 

@@ -1,3 +1,5 @@
+//! Tests and fuzzing of SASL and the authorizer.
+
 use std::sync::{Arc, LazyLock};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -119,7 +121,7 @@ fn any_acl() -> impl Strategy<Value = Acl> {
         "[aä]{1,2}|\\*",
         LITERAL..=PREFIXED,
         "User:[uv*]",
-        "10\\.0\\.0\\.[12]|\\*",
+        "10\\.0\\.0\\.([12]|[02]/31)|\\*",
         2..9i8,
         DENY..=ALLOW,
     )
@@ -163,7 +165,7 @@ proptest! {
         authorizer.update(&Arc::new(state_of(acls.iter().map(|acl| write_acl(acl, true)))));
         let listed: Vec<_> = acls.iter().filter(|acl| acl.matches(&topic)).collect();
         for &operation in ResourceType::Topic.operations() {
-            let own = listed.iter().filter(|acl| acl.principal != "User:v" && acl.host != "10.0.0.2" && acl.covers(operation));
+            let own = listed.iter().filter(|acl| acl.principal != "User:v" && !acl.host.starts_with("10.0.0.2") && acl.covers(operation));
             let expected = own.map(|acl| acl.permission).min() == Some(ALLOW) || (open && listed.is_empty());
             prop_assert_eq!(Access::new(Some(&authorizer), &caller, 0).topic(operation, &topic), expected);
         }

@@ -1,3 +1,5 @@
+//! Tests of the embedded engine.
+
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 

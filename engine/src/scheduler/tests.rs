@@ -1,3 +1,5 @@
+//! Tests of the I/O scheduler.
+
 use super::*;
 use crate::io::buf::BufSlice;
 use crate::io::{Done, FileId};

@@ -120,9 +120,15 @@ fn garbage_on_the_kafka_port() {
         let _ = stream.write_all(input);
         let _ = stream.shutdown(Shutdown::Write);
         let mut answer = Vec::new();
-        // Reset or closed: there is no answer.
+        // Reset or closed; only a TLS client is told why.
         let _ = stream.read_to_end(&mut answer);
-        assert!(answer.is_empty(), "{:?} was answered", &input[..8]);
+        let expected = match input[0] {
+            0x16 => {
+                "this port is plaintext, but the client began a TLS handshake; check its security.protocol"
+            }
+            _ => "",
+        };
+        assert_eq!(String::from_utf8_lossy(&answer), expected, "{:?}", &input[..8]);
     }
     let grown = fixture.resident().saturating_sub(before);
     assert!(grown < 64 << 20, "memory grew by {grown} bytes");
