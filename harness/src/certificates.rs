@@ -105,5 +105,6 @@ impl Authority {
 }
 
 fn key() -> KeyPair {
-    KeyPair::generate().expect("a key")
+    // The usual curve; the default, P-384, costs many times as much.
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key")
 }

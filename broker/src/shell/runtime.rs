@@ -224,6 +224,7 @@ pub fn serve(config: &Config, faults: Option<Plan>) -> Result<(), ServeError> {
     })?;
     let machine = Machine::detect();
     let cores = pick_cores(&config.cores, machine)?;
+    gateway.avoid_cores(&cores.concat());
     let shards = cores.len() as u16;
     check_host(&data, config, shards)?;
     let _ownership = open_layout(&data, config)?;

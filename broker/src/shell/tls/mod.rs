@@ -70,6 +70,13 @@ impl Gateway {
         })
     }
 
+    /// Keeps the workers off the shards' cores, if the process has others.
+    pub(super) fn avoid_cores(&self, taken: &[usize]) {
+        for worker in [&self.handshakes, &self.turnstile, &self.passwords] {
+            worker.avoid_cores(taken);
+        }
+    }
+
     fn admit(&self, address: IpAddr) -> Option<Share> {
         let (overrides, chosen, default) = &self.limits;
         let most = overrides.get(&address.to_canonical()).copied().or(*chosen);

@@ -37,6 +37,8 @@ pub(in crate::shell) struct Worker {
     max_per_address: usize,
     /// Those of the process: the thread that starts it may be pinned to a shard's.
     cores: Vec<usize>,
+    /// Of those, the ones without a shard, if any.
+    spare_cores: std::sync::OnceLock<Vec<usize>>,
     shared: Arc<(Mutex<Queues>, Condvar)>,
 }
 
@@ -52,7 +54,15 @@ impl Worker {
             name,
             max_per_address,
             cores: affinity::get_thread_affinity().unwrap_or_default(),
-            shared: Arc::default(),
+            ..Worker::default()
+        }
+    }
+
+    pub(super) fn avoid_cores(&self, taken: &[usize]) {
+        let mut spare = self.cores.clone();
+        spare.retain(|core| !taken.contains(core));
+        if !spare.is_empty() {
+            self.spare_cores.get_or_init(|| spare);
         }
     }
 
@@ -63,7 +73,10 @@ impl Worker {
     ) -> io::Result<()> {
         let mut queues = self.shared.0.lock().unwrap_or_else(PoisonError::into_inner);
         if !queues.is_running {
-            let (shared, cores) = (Arc::clone(&self.shared), self.cores.clone());
+            let (shared, cores) = (
+                Arc::clone(&self.shared),
+                self.spare_cores.get().unwrap_or(&self.cores).clone(),
+            );
             thread::Builder::new()
                 .name(self.name.to_owned())
                 .spawn(move || run(&shared, &cores))?;
