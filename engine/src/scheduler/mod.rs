@@ -3,6 +3,7 @@
 //! Journal writes are never queued. The scheduler only delays and splits other operations, as a device might, so it has no
 //! part in durability.
 
+mod backoff;
 mod device;
 mod duty;
 mod job;
@@ -11,6 +12,7 @@ mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use backoff::Backoff;
 pub use device::DeviceQueue;
 use device::Ticket;
 use duty::DutyCycle;
@@ -34,6 +36,8 @@ const GIVE_WAY_NS: u64 = 1_000_000;
 /// What the smallest operation, and a sync, cost the device, in bytes.
 const MIN_COST: u64 = 16 << 10;
 const SYNC_COST: u64 = 64 << 10;
+/// Ends a rest of catch-up, which has to outpace producers.
+const MAX_PRODUCED_PER_REST: u64 = 32 << 10;
 const MAX_WRITE: u64 = 1 << 20;
 const MAX_CREDIT: f64 = (2 << 20) as f64;
 /// Bytes by which a deleted file shrinks at a time.
@@ -92,6 +96,9 @@ pub(crate) struct Pace {
 pub(crate) struct IoScheduler {
     device: DeviceQueue,
     duty: DutyCycle,
+    backoff: Backoff,
+    /// Bytes that producers have appended since catch-up began to rest.
+    produced: u64,
     now: u64,
     classes: [Class; WEIGHTS.len()],
     virtual_time: f64,
@@ -118,6 +125,8 @@ impl IoScheduler {
         IoScheduler {
             device: DeviceQueue::default(),
             duty: DutyCycle::default(),
+            backoff: Backoff::default(),
+            produced: 0,
             now: 0,
             classes: WEIGHTS.map(|weight| Class {
                 weight,
@@ -163,8 +172,14 @@ impl IoScheduler {
         self.appended += if self.is_deleting() { bytes } else { 0 };
         if !is_awaited {
             self.copied += bytes;
+            return;
+        }
+        self.produced += bytes;
+        if self.produced > MAX_PRODUCED_PER_REST {
+            self.classes[IoClass::CatchUp as usize].rests_until = 0;
+        }
         // Seldom written: every shard reads it.
-        } else if self.device.contended_until() < now + CONTENDED_NS / 2 {
+        if self.device.contended_until() < now + CONTENDED_NS / 2 {
             self.device.contend_until(now + CONTENDED_NS);
         }
     }
@@ -193,7 +208,11 @@ impl IoScheduler {
         // Catch-up also costs the network and the CPU of two brokers.
         let factor = if class == IoClass::CatchUp { 8 } else { 3 };
         if self.is_gentle() {
-            self.classes[class as usize].rests_until = self.now + (factor * took).min(OVERDUE_NS);
+            self.classes[class as usize].rests_until =
+                self.now + self.backoff.stretch(factor * took).min(OVERDUE_NS);
+            if class == IoClass::CatchUp {
+                self.produced = 0;
+            }
         }
     }
 
@@ -384,6 +403,9 @@ impl IoScheduler {
             );
             let copied = self.copies_in_flight.remove(&op).unwrap_or(0);
             self.is_light = bytes.saturating_sub(copied) < SYNC_COST;
+            if bytes < SYNC_COST {
+                self.backoff.observe(now.saturating_sub(since));
+            }
             if copied > 0 {
                 self.rest(IoClass::CatchUp, now.saturating_sub(since));
             }

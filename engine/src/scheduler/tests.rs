@@ -145,3 +145,14 @@ fn operations_that_hang_do_not_block_readers() {
     }
     assert!(rig.now <= OVERDUE_NS + POLL_NS);
 }
+
+#[test]
+fn catch_up_rests_only_while_it_outpaces_producers() {
+    let mut io = IoScheduler::new();
+    io.note_append(0, 1000, true);
+    io.rest(IoClass::CatchUp, 1_000_000);
+    io.note_append(0, MAX_PRODUCED_PER_REST, true);
+    assert!(!io.admits_copy());
+    io.note_append(0, 1, true);
+    assert!(io.admits_copy());
+}
