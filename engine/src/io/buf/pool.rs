@@ -206,6 +206,12 @@ fn give_shared(class: usize, chunks: impl Iterator<Item = Chunk>) {
             // SAFETY: a chunk above the carved sizes is a mapping of its own, of its class's capacity, and free.
             unsafe { unmap(chunk.0, capacity) };
         } else {
+            if capacity >= SMALLEST_HUGE {
+                // Otherwise the kernel fills the hole again, uncounted, to make a huge page.
+                let slab = chunk.0.as_ptr().map_addr(|address| address & !(SLAB - 1));
+                // SAFETY: the advice only selects pages, and changes no contents.
+                unsafe { libc::madvise(slab.cast(), SLAB, libc::MADV_NOHUGEPAGE) };
+            }
             // SAFETY: the chunk is free and whole pages of a private anonymous mapping: they will read as zeros.
             unsafe { libc::madvise(chunk.0.as_ptr().cast(), capacity, libc::MADV_DONTNEED) };
             bare.push((class, chunk));
