@@ -124,6 +124,8 @@ pub enum Mutant {
     FlushOneDevice,
     /// The embedded engine acknowledges an append when the store accepts it.
     EmbeddedAckBeforeSync,
+    /// A checkpoint does not wait for the deletions that wait for their turn, so a crash leaves their directories behind.
+    CheckpointAheadOfDrops,
 }
 
 #[cfg(any(test, feature = "canary"))]

@@ -7,6 +7,7 @@
 
 use std::collections::{HashMap, VecDeque};
 
+use crate::canary::Mutant;
 use crate::checkpoint::Phase;
 use crate::error::FenceReason;
 use crate::io::{DirEntry, DiskError, DiskOp, Done, FileClass, FileId, OpenHow};
@@ -19,6 +20,7 @@ use crate::types::{Now, Offset, PartitionId};
 
 /// After so long a rename that found the disk full is tried again.
 const RENAME_AGAIN_MS: u64 = 500;
+const DROPS_AT_ONCE: usize = 32;
 /// Ending of every name set aside.
 pub const DELETE_SUFFIX: &str = "-delete";
 
@@ -57,6 +59,9 @@ pub(crate) struct Removal {
     unique: u64,
     /// Partitions whose drop was accepted and whose directory is not set aside yet.
     pub(crate) dropping: Vec<LogNo>,
+    /// Durable drops that wait for their turn, and the directories that are being renamed.
+    due_drops: VecDeque<LogNo>,
+    directories: usize,
     /// Names that are being renamed, and the drops that are done with it: of a partition that is dropped again, more than one.
     pub(crate) under_way: HashMap<String, Vec<(u64, PartitionId)>>,
     /// Renames that found the disk full (a directory may need a block for the new name), with the time to try them again.
@@ -72,6 +77,16 @@ pub(crate) struct Removal {
 }
 
 impl Removal {
+    /// Whether another partition may release its memory and files now. A thousand at once keep the core for 50 ms.
+    pub(crate) fn admits_drop(&self, is_gentle: bool) -> bool {
+        self.directories < if is_gentle { 1 } else { DROPS_AT_ONCE }
+    }
+
+    /// The drop continues when the rename of another directory ends.
+    pub(crate) fn defer_drop(&mut self, no: LogNo) {
+        self.due_drops.push_back(no);
+    }
+
     /// Whether renames, and the next checkpoint with them, wait for space on the disk.
     pub(crate) fn is_full(&self) -> bool {
         !self.again.is_empty()
@@ -112,6 +127,7 @@ impl Store {
         self.removal.unique += 1;
         let to = format!("{path}.{}.{}{DELETE_SUFFIX}", self.cfg.term, self.removal.unique);
         self.removal.renaming += 1;
+        self.removal.directories += usize::from(is_dir);
         if let Some(log) = self.log_mut(no) {
             log.renaming += 1;
             log.relist |= log.listing == Listing::Pending;
@@ -161,6 +177,7 @@ impl Store {
     ) {
         let answers = self.removal.under_way.remove(from).unwrap_or_default();
         self.removal.renaming -= 1;
+        self.removal.directories -= usize::from(is_dir);
         if let Some(log) = self.log_mut(no) {
             log.renaming -= 1;
         }
@@ -184,6 +201,11 @@ impl Store {
                 result: Ok(()),
             });
         }
+        while self.removal.admits_drop(self.io.is_gentle())
+            && let Some(no) = self.removal.due_drops.pop_front()
+        {
+            self.drop_may_go_on(now, no, out);
+        }
     }
 
     /// Sets aside what recovery let go, before a checkpoint may forget the segments around it: between two live ones an
@@ -200,6 +222,9 @@ impl Store {
             pending
         });
         self.removal.leftovers = left;
+        if Mutant::CheckpointAheadOfDrops.is_on() && !self.removal.due_drops.is_empty() {
+            return false;
+        }
         // A drop that the snapshot holds takes effect on the files first: the next start will not replay it. One that is
         // in no frame yet may wait for the space that this checkpoint frees; it will be replayed.
         let issued = |no: &LogNo| {

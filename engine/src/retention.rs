@@ -334,6 +334,9 @@ impl Store {
         if !log.dropped || log.is_busy_on_disk() || self.small.is_writing_any(no) {
             return;
         }
+        if !self.removal.admits_drop(self.io.is_gentle()) {
+            return self.removal.defer_drop(no);
+        }
         let (partition, dir) = (log.id, log.dir());
         self.fail_reads(now, no, &ReadError::UnknownPartition(partition), out);
         if let Some(log) = self.log_mut(no)

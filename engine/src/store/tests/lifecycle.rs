@@ -226,6 +226,47 @@ fn a_dropped_partition_is_gone_after_a_crash_and_its_files_with_it() {
     }
 }
 
+/// Drops many partitions beside a light producer during a checkpoint, and crashes after `turns`. Returns how many directories outlive
+/// their partitions.
+fn leaked_by_mass_deletion(turns: usize, crash: Crash) -> usize {
+    let mut rig = Rig::new();
+    let ids: Vec<_> = (10..40).map(|index| PartitionId { index, ..P }).collect();
+    for id in &ids {
+        rig.store.create(*id, "topic", settings());
+        rig.call(|store, now, out| store.begin_epoch(now, 1, *id, LeaderEpoch(1), out));
+        rig.append_to(*id, &small(1));
+    }
+    rig.settle();
+    rig.checkpoint();
+    rig.append_durably(&small(1));
+    for id in &ids {
+        rig.call(|store, now, out| store.drop_partition(now, 60, *id, out));
+    }
+    rig.store.request_checkpoint();
+    for _ in 0..turns {
+        rig.turn();
+        assert!(rig.store.removal.renaming <= 1, "one at a time beside a producer");
+    }
+    let mut rig = rig.restart(crash);
+    rig.pass(3_000);
+    let left = directories(&rig.disk);
+    let is_leaked = |id: &&PartitionId| !rig.store.by_id.contains_key(id) && left.contains(&id.dir_name());
+    ids.iter().filter(is_leaked).count()
+}
+
+#[test]
+fn deletions_take_turns_and_no_crash_leaks_a_directory() {
+    let leaked = |crash| -> usize {
+        (0..100)
+            .step_by(7)
+            .map(|turns| leaked_by_mass_deletion(turns, crash))
+            .sum()
+    };
+    assert_eq!((leaked(Crash::Kill), leaked(Crash::Power)), (0, 0));
+    crate::canary::Mutant::set(Some(crate::canary::Mutant::CheckpointAheadOfDrops));
+    assert!(leaked(Crash::Kill) > 0, "the canary is caught");
+}
+
 /// Its first records were lost with the process, and its directory was not.
 #[test]
 fn a_directory_of_an_unknown_partition_goes_with_its_drop() {
