@@ -18,6 +18,9 @@ use crate::types::{Offset, PartitionId, Pos};
 const B: u64 = BLOCK as u64;
 /// Largest chunk of a tail.
 const MAX_CHUNK: usize = 1 << 20;
+/// Small batches stop at this size. Tails then reuse each other's chunks, whatever the number of partitions; memory that
+/// moves between sizes has to be faulted in again.
+const USUAL_CHUNK: usize = 64 << 10;
 
 #[derive(Debug)]
 struct Chunk {
@@ -108,7 +111,7 @@ impl Tail {
         );
         // A partition that has filled a chunk is busy: the next one is twice as large.
         let last = self.chunks.back().filter(|_| room_ahead);
-        let grown = last.map_or(BLOCK, |chunk| chunk.buf.capacity() * 2);
+        let grown = last.map_or(BLOCK, |chunk| USUAL_CHUNK.min(chunk.buf.capacity() * 2));
         let size = wanted.max(grown).min(MAX_CHUNK).next_power_of_two();
         self.push_chunk(Chunk {
             start,

@@ -128,11 +128,27 @@ fn shared() -> MutexGuard<'static, Shared> {
 
 impl Shared {
     fn take(&mut self, class: usize) -> Option<Chunk> {
-        self.free[class].pop_back().or_else(|| {
-            let chunk = self.bare[class].pop()?;
-            RESIDENT.fetch_add(capacity_of(class), Ordering::Relaxed);
-            Some(chunk)
-        })
+        self.free[class]
+            .pop_back()
+            .or_else(|| self.split_larger(class))
+            .or_else(|| {
+                let chunk = self.bare[class].pop()?;
+                RESIDENT.fetch_add(capacity_of(class), Ordering::Relaxed);
+                Some(chunk)
+            })
+    }
+
+    /// Takes pages that are already resident: in a virtual machine, faulting new ones in can take most of a shard's time.
+    /// Only sizes that ask for huge pages are split, and only when they have more to spare than one thread keeps.
+    fn split_larger(&mut self, class: usize) -> Option<Chunk> {
+        let capacity = capacity_of(class);
+        let larger = (class + 1..=class_of(LARGEST_CARVED))
+            .find(|larger| capacity >= SMALLEST_HUGE && self.free[*larger].len() > local_bound(*larger))?;
+        let whole = self.free[larger].pop_front()?;
+        // SAFETY: every offset lies within the free chunk, whose only owner is `whole`.
+        let piece = |at| Chunk(unsafe { whole.0.add(at) });
+        self.free[class].extend((capacity..capacity_of(larger)).step_by(capacity).map(piece));
+        Some(whole)
     }
 
     /// The class with the most free bytes among those that consist of whole pages. The kernel rounds MADV_DONTNEED up to a
@@ -234,10 +250,15 @@ impl Local {
             let some = local_bound(class).div_ceil(2);
             self.free[class].extend(std::iter::from_fn(|| shared.take(class)).take(some));
         }
-        match self.free[class].pop() {
+        let start = match self.free[class].pop() {
             Some(chunk) => chunk.0,
             None => self.fresh(class),
+        };
+        // A size that grows may never give a chunk back, so growth has to release what other sizes left.
+        if RESIDENT.load(Ordering::Relaxed) > LIMIT.load(Ordering::Relaxed) {
+            give_shared(class, std::iter::empty());
         }
+        start
     }
 
     fn fresh(&mut self, class: usize) -> NonNull<u8> {
@@ -407,7 +428,8 @@ mod tests {
         const ROUND: usize = 384 << 20;
         let before = resident();
         limit_memory(ROUND);
-        for capacity in [1, 2, 4, 8, 16, 2].map(|pages| pages * page_size()) {
+        let mut peak = 0;
+        for capacity in [1, 2, 4, 8, 16, 256, 16, 2].map(|pages| pages * page_size()) {
             let buffers: Vec<AppendBuf> = (0..ROUND / capacity)
                 .map(|n| {
                     let mut buffer = AppendBuf::with_capacity(capacity);
@@ -418,11 +440,13 @@ mod tests {
                 .collect();
             let whole = |(n, buffer): (usize, &AppendBuf)| buffer.iter().all(|byte| *byte == n as u8);
             assert!(buffers.iter().enumerate().all(whole));
+            peak = peak.max(resident().saturating_sub(before));
         }
-        // 2.25 GiB in turn. Other tests of this process use some memory meanwhile.
+        // 3 GiB in turn. Other tests of this process use some memory meanwhile.
         let left = resident().saturating_sub(before);
         limit_memory(usize::MAX);
         assert!(left < ROUND * 3 / 2, "{} MiB are kept", left >> 20);
+        assert!(peak < ROUND * 7 / 4, "{} MiB while a size grew", peak >> 20);
     }
 
     #[test]
