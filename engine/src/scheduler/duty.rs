@@ -20,6 +20,7 @@ pub(super) struct DutyCycle {
     pause: f64,
     changed_at: u64,
     usual_ns: u64,
+    stalled_at: Option<u64>,
 }
 
 impl DutyCycle {
@@ -31,7 +32,15 @@ impl DutyCycle {
     pub(super) fn observe(&mut self, now: u64, took: u64) {
         let stall = STALL_NS.max(STALL_FACTOR * self.usual_ns);
         self.usual_ns = (31 * self.usual_ns + took.min(stall)) / 32;
-        if took > stall && now >= self.changed_at + QUOTA_NS / 2 {
+        if took <= stall || self.stalled_at.is_some_and(|at| now < at + QUOTA_NS / 2) {
+            return;
+        }
+        // A quota stalls period after period. Backing off does nothing about other stalls.
+        if self
+            .stalled_at
+            .replace(now)
+            .is_some_and(|at| now < at + 2 * QUOTA_NS)
+        {
             self.pause = (self.pause(now) + took as f64 / QUOTA_NS as f64 + MARGIN).min(1.0 - LEAST_SHARE);
             self.changed_at = now;
         }
@@ -57,11 +66,13 @@ mod tests {
                 .count()
         };
         let mut duty = DutyCycle::default();
-        duty.observe(SECOND, 400_000);
-        assert_eq!(percent(&duty, SECOND), 0);
+        duty.observe(SECOND / 4, 400_000);
+        duty.observe(SECOND / 2, 20_000_000);
+        duty.observe(SECOND - QUOTA_NS, 20_000_000);
+        assert_eq!(percent(&duty, SECOND), 0, "isolated stalls are no quota");
         duty.observe(SECOND, 20_000_000);
         assert!((20..25).contains(&percent(&duty, SECOND)));
-        duty.observe(2 * SECOND, SECOND);
+        duty.observe(SECOND + QUOTA_NS, SECOND);
         assert!((30..=35).contains(&percent(&duty, 2 * SECOND)));
         assert_eq!(percent(&duty, 60 * SECOND), 0);
     }

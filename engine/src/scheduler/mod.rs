@@ -31,7 +31,7 @@ const OVERDUE_NS: u64 = 50_000_000;
 const POLL_NS: u64 = 100_000;
 /// A producer that was just acknowledged may send more within this time.
 const QUIET_NS: u64 = 100_000;
-/// Reads give way to the journal for this long; beside one that stays busy, only the limit holds them back.
+/// Further reads give way to the journal for this long; beside one that stays busy, only the limit holds them back.
 const GIVE_WAY_NS: u64 = 1_000_000;
 /// What the smallest operation, and a sync, cost the device, in bytes.
 const MIN_COST: u64 = 16 << 10;
@@ -324,6 +324,10 @@ impl IoScheduler {
         let pause = self.duty.paused_until(self.now).filter(|_| pauses);
         let rested = state.rests_until.max(pause.unwrap_or(0));
         match self.journal.values().next() {
+            // A synced write leaves the device idle between its steps, which one read can use.
+            Some(_) if class == IoClass::Read as usize && self.flights.is_empty() && self.next.is_none() => {
+                Some(rested)
+            }
             Some(_) if class == IoClass::Read as usize || class == IoClass::CatchUp as usize => {
                 Some(rested.max(self.busy_since + GIVE_WAY_NS))
             }
