@@ -3,7 +3,9 @@
 //! The owner (a shard of the broker, a benchmark, a test) calls commands and feeds completions; the store answers
 //! with operations and events in an [`Outbox`]. Answers to commands always come as events, at once or later.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
+
+use foldhash::HashMap;
 
 use crate::batch::TimestampType;
 use crate::checkpoint::Checkpointer;
@@ -443,7 +445,7 @@ impl Store {
             cfg,
             grain,
             logs: Vec::new(),
-            by_id: HashMap::new(),
+            by_id: HashMap::default(),
             commit,
             ops,
             io: IoScheduler::new(),

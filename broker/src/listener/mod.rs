@@ -17,7 +17,7 @@ mod quota;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -187,7 +187,7 @@ pub struct Listener {
     limits: Limits,
     quota: ConnectionQuota,
     addresses: PerAddress,
-    conns: HashMap<ConnId, Conn>,
+    conns: foldhash::HashMap<ConnId, Conn>,
     /// Connections with whole frames to hand out.
     runnable: VecDeque<ConnId>,
     /// Connections whose frame may be worth filling in place.
@@ -228,7 +228,7 @@ impl Listener {
             limits,
             quota: ConnectionQuota::new(max_connections),
             addresses: PerAddress::default(),
-            conns: HashMap::new(),
+            conns: foldhash::HashMap::default(),
             runnable: VecDeque::new(),
             large: Vec::new(),
             starved: VecDeque::new(),
