@@ -45,6 +45,9 @@ pub struct CompareArgs {
     /// Runs per workload and system.
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u16).range(1..))]
     rounds: u16,
+    /// How often a run is repeated if the hypervisor stole over 1 % of a core during it.
+    #[arg(long, default_value_t = 2)]
+    repeats: u16,
     /// Length of a measurement.
     #[arg(long, default_value_t = 5.0, value_parser = flags::positive_seconds)]
     seconds: f64,
@@ -147,6 +150,10 @@ fn setup(args: &CompareArgs) -> Outcome<Vec<String>> {
         "Ringfence: --cores {}, --memory-bytes {}MiB",
         args.ringfence_cores.as_deref().unwrap_or("1"),
         args.memory_bytes >> 20
+    ));
+    lines.push(format!(
+        "Runs with over 1 % of a core stolen are repeated up to {} times",
+        args.repeats
     ));
     lines.push(format!("Topic deletion: {} partitions", args.deleted_partitions));
     if args.systems.iter().any(|system| *system != System::Ringfence) {

@@ -20,6 +20,8 @@ const SWEEP: [f64; 5] = [0.2, 0.4, 0.6, 0.8, 1.0];
 const PERF_TEST_RECORDS_PER_SECOND: f64 = 40_000.0;
 /// Topics are slow to create, so rounds share them while this much disk is free per second of a run.
 const RESERVE_BYTES: u64 = 6 << 30;
+/// More steal time than this decides a p99.
+const MAX_STOLEN_CORES: f64 = 0.01;
 
 pub(super) struct Runner<'a> {
     args: &'a CompareArgs,
@@ -58,29 +60,8 @@ impl<'a> Runner<'a> {
         self.delete_topics(workload)?;
         for round in 1..=args.rounds {
             for &system in &order {
-                eprint!("  round {round} {:<24}", system.title());
-                let cluster = self
-                    .clusters
-                    .get_mut(&(system != System::Ringfence))
-                    .expect("every system is started");
-                match (Trial {
-                    args,
-                    workload,
-                    system,
-                    earlier: results,
-                })
-                .run(cluster)
-                {
-                    Ok(run) => {
-                        eprintln!(
-                            "{}; CPU {:.2} (JIT {:.2}), RSS {} MiB",
-                            run.load,
-                            run.usage.cpu_cores,
-                            run.usage.jit_cores,
-                            run.usage.peak_rss_bytes >> 20
-                        );
-                        results.add(workload, replicas, system, run);
-                    }
+                match self.quiet_run(workload, system, round, results) {
+                    Ok(run) => results.add(workload, replicas, system, run),
                     Err(error) => {
                         eprintln!("failed: {error}");
                         results.failures.push(format!(
@@ -91,14 +72,57 @@ impl<'a> Runner<'a> {
                     }
                 }
                 render::write(results, &args.out)?;
-                cluster.settle()?;
-                if files::free_bytes(&args.data_dir)? / RESERVE_BYTES < args.seconds.ceil() as u64 {
-                    self.delete_topics(workload)?;
-                }
             }
             order.rotate_left(1);
         }
         Ok(())
+    }
+
+    /// Repeats a run from which the hypervisor took time. The attempt that lost least counts, whatever it measured.
+    fn quiet_run(
+        &mut self,
+        workload: Workload,
+        system: System,
+        round: u16,
+        earlier: &Results,
+    ) -> Outcome<Run> {
+        let args = self.args;
+        let trial = Trial {
+            args,
+            workload,
+            system,
+            earlier,
+        };
+        let (mut repeats, mut quietest) = (0..args.repeats, None::<Run>);
+        loop {
+            eprint!("  round {round} {:<24}", system.title());
+            let cluster = self
+                .clusters
+                .get_mut(&(system != System::Ringfence))
+                .expect("every system is started");
+            let run = trial.run(cluster);
+            cluster.settle()?;
+            if files::free_bytes(&args.data_dir)? / RESERVE_BYTES < args.seconds.ceil() as u64 {
+                self.delete_topics(workload)?;
+            }
+            let run = run?;
+            let usage = &run.usage;
+            eprintln!(
+                "{}; CPU {:.2} (JIT {:.2}, stolen {:.2}), RSS {} MiB",
+                run.load,
+                usage.cpu_cores,
+                usage.jit_cores,
+                usage.stolen_cores,
+                usage.peak_rss_bytes >> 20
+            );
+            let run = quietest
+                .filter(|earlier| earlier.usage.stolen_cores < usage.stolen_cores)
+                .unwrap_or(run);
+            if run.usage.stolen_cores <= MAX_STOLEN_CORES || repeats.next().is_none() {
+                return Ok(run);
+            }
+            quietest = Some(run);
+        }
     }
 
     fn delete_topics(&mut self, next: Workload) -> io::Result<()> {

@@ -16,6 +16,9 @@ pub(super) struct Usage {
     pub(super) peak_rss_bytes: u64,
     pub(super) device_read_mb_per_s: f64,
     pub(super) device_write_mb_per_s: f64,
+    /// Cores that the hypervisor gave to somebody else while this machine wanted them.
+    #[serde(default)]
+    pub(super) stolen_cores: f64,
 }
 
 /// What the processes use while `work` runs.
@@ -27,8 +30,13 @@ pub(super) fn during<T>(pids: &[u32], work: impl FnOnce() -> T) -> io::Result<(T
     let (start, before) = (Instant::now(), counters(pids)?);
     let result = work();
     let (seconds, after) = (start.elapsed().as_secs_f64(), counters(pids)?);
-    let [cpu_cores, device_read_mb_per_s, device_write_mb_per_s, jit_cores] =
-        [0, 1, 2, 3].map(|i| (after[i] - before[i]).max(0.0) / seconds);
+    let [
+        cpu_cores,
+        device_read_mb_per_s,
+        device_write_mb_per_s,
+        jit_cores,
+        stolen_cores,
+    ] = [0, 1, 2, 3, 4].map(|i| (after[i] - before[i]).max(0.0) / seconds);
     let peak_rss_bytes = pids.iter().try_fold(0, |peak, pid| {
         field(*pid, "status", "VmHWM:").map(|kib| (kib << 10).max(peak))
     })?;
@@ -40,6 +48,7 @@ pub(super) fn during<T>(pids: &[u32], work: impl FnOnce() -> T) -> io::Result<(T
             peak_rss_bytes,
             device_read_mb_per_s,
             device_write_mb_per_s,
+            stolen_cores,
         },
     ))
 }
@@ -56,9 +65,9 @@ pub(super) fn wait_until_idle(pids: &[u32]) -> io::Result<()> {
     Ok(())
 }
 
-/// CPU seconds, MB read, MB written and JIT seconds.
-fn counters(pids: &[u32]) -> io::Result<[f64; 4]> {
-    let mut sums = [0.0; 4];
+/// CPU seconds, MB read, MB written, JIT seconds, and the machine's steal time.
+fn counters(pids: &[u32]) -> io::Result<[f64; 5]> {
+    let mut sums = [0.0, 0.0, 0.0, 0.0, stolen_seconds()?];
     for &pid in pids {
         sums[0] += cpu_time(pid)?.as_secs_f64();
         sums[1] += field(pid, "io", "read_bytes:")? as f64 / 1e6;
@@ -68,6 +77,15 @@ fn counters(pids: &[u32]) -> io::Result<[f64; 4]> {
             .sum::<f64>();
     }
     Ok(sums)
+}
+
+fn stolen_seconds() -> io::Result<f64> {
+    let stat = fs::read_to_string("/proc/stat")?;
+    let ticks = stat
+        .split_whitespace()
+        .nth(8)
+        .and_then(|ticks| ticks.parse::<f64>().ok());
+    Ok(ticks.ok_or_else(|| io::Error::other("/proc/stat has no steal time"))? / 100.0)
 }
 
 /// The CPU time of a thread, if it is one of HotSpot's compilers.

@@ -17,6 +17,7 @@ use crate::timers::PreciseTimers;
 
 /// The length of a run that ends by its bytes.
 const UNLIMITED: Duration = Duration::from_secs(365 * 86_400);
+const LOWEST_PRIORITY: i32 = 19;
 
 /// When each batch, identified by partition and base offset, was due or arrived.
 pub(super) type Timeline = Vec<((i32, i64), Instant)>;
@@ -90,8 +91,14 @@ impl Plan<'_> {
         let _timers = PreciseTimers::enable();
         let (window, done) = (self.window(), AtomicBool::new(false));
         thread::scope(|scope| {
-            let [tail, readers] =
-                [tail, readers].map(|group| group.map(|group| scope.spawn(|| group.run(&window, &done))));
+            let tail = tail.map(|group| scope.spawn(|| group.run(&window, &done)));
+            let readers = readers.map(|group| {
+                scope.spawn(|| {
+                    // This thread is always busy. A producer that waits for its core would measure the client, not the broker.
+                    rustix::process::setpriority_process(None, LOWEST_PRIORITY)?;
+                    group.run(&window, &done)
+                })
+            });
             let produced = sender.map(|sender| sender.run(&window));
             done.store(produced.is_some(), Ordering::Relaxed);
             let (produce, due) = produced.transpose()?.unzip();
