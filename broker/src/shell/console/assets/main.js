@@ -1,0 +1,120 @@
+// Shows the page that the URL names, and keeps it fresh.
+
+import { ApiError } from './api.js';
+import { brokersPage } from './brokers.js';
+import { find, h, morph } from './dom.js';
+import { time } from './format.js';
+import { groupPage, groupsPage } from './groups.js';
+import { healthPage } from './health.js';
+import { operationsPage } from './operations.js';
+import { partitionPage, recordsPage } from './partition.js';
+import { changed, current, href } from './route.js';
+import { startTheme } from './theme.js';
+import { topicPage, topicsPage } from './topics.js';
+import { empty, notice } from './widgets.js';
+
+const REFRESH_MS = 2000;
+const DEBOUNCE_MS = 150;
+
+/** Each page, and the tab that it belongs to. @type {Map<string, [import('./route.js').Page, string]>} */
+const PAGES = new Map([
+  ['', [healthPage, '']],
+  ['brokers', [brokersPage, 'brokers']],
+  ['topics', [topicsPage, 'topics']],
+  ['topic', [topicPage, 'topics']],
+  ['partition', [partitionPage, 'topics']],
+  ['records', [recordsPage, 'topics']],
+  ['groups', [groupsPage, 'groups']],
+  ['group', [groupPage, 'groups']],
+  ['operations', [operationsPage, 'operations']],
+]);
+
+const main = find('main');
+let request = new AbortController();
+let timer = 0;
+/** When the data on the page was loaded. @type {number | null} */
+let loadedAt = null;
+
+/** @param {unknown} error */
+function showError(error) {
+  const known = error instanceof ApiError ? error : null;
+  // Data that the reader may no longer see, or that is gone, is not merely stale.
+  if (known && known.status >= 400 && known.status < 500) loadedAt = null;
+  if (loadedAt === null) main.replaceChildren();
+  const note = loadedAt !== null ? `The data below is stale: it is from ${time(loadedAt).slice(0, 19)} UTC.`
+    : known?.status === 403 && !current().page ? 'Topics and Groups show what you are permitted to see.' : null;
+  morph(find('#error'), h('div', {}, notice('critical', known?.title ?? 'The page cannot be shown',
+    h('p', {}, known?.message ?? String(error)), note && h('p', {}, note))));
+  setState(loadedAt === null ? 'failed' : 'stale');
+}
+
+/** @param {'loading' | 'live' | 'stale' | 'failed'} state */
+function setState(state) {
+  document.body.dataset.state = state;
+  find('#state').textContent = { loading: 'Loading', live: 'Live', stale: 'Stale', failed: 'No data' }[state];
+}
+
+/** Replaces the request in flight, so there is never more than one. @param {number} delay in milliseconds */
+function schedule(delay) {
+  request.abort();
+  clearTimeout(timer);
+  timer = window.setTimeout(refresh, delay);
+}
+
+async function refresh() {
+  const { signal } = (request = new AbortController());
+  const route = current();
+  try {
+    const [page] = PAGES.get(route.page) ?? [];
+    if (!page) throw new ApiError(404, `There is no page "${route.page}"; choose one above.`);
+    const content = await page(route, signal);
+    if (signal.aborted) return;
+    morph(main, h('div', {}, ...content));
+    find('#error').replaceChildren();
+    document.title = `${main.querySelector('h1')?.textContent} · Ringfence`;
+    loadedAt = Date.now();
+    setState('live');
+  } catch (error) {
+    if (signal.aborted) return;
+    showError(error);
+    // Another attempt would open the browser's sign-in dialog again and again.
+    if (error instanceof ApiError && error.status === 401) return;
+  }
+  if (!document.hidden) schedule(REFRESH_MS);
+}
+
+function navigate() {
+  const tab = href(PAGES.get(current().page)?.[1] ?? 'none');
+  for (const link of document.querySelectorAll('header nav a')) {
+    link.ariaCurrent = link.getAttribute('href') === tab ? 'page' : null;
+  }
+  loadedAt = null;
+  main.replaceChildren(empty('Loading…'));
+  find('#error').replaceChildren();
+  setState('loading');
+  schedule(0);
+}
+
+main.addEventListener('input', ({ target }) => {
+  if (!(target instanceof HTMLInputElement) || target.name !== 'filter') return;
+  history.replaceState(null, '', changed(current(), { filter: target.value, offset: null }));
+  schedule(DEBOUNCE_MS);
+});
+main.addEventListener('submit', (event) => {
+  event.preventDefault();
+  if (!(event.target instanceof HTMLFormElement)) return;
+  location.hash = changed(current(), { offset: String(new FormData(event.target).get('offset')) });
+});
+addEventListener('hashchange', () => {
+  navigate();
+  main.focus({ preventScroll: true });
+});
+// The timeline is drawn for the width that it has.
+addEventListener('resize', () => {
+  if (document.body.dataset.state === 'live' && current().page === 'partition') schedule(DEBOUNCE_MS);
+});
+document.addEventListener('visibilitychange', () => {
+  if (!document.hidden) schedule(0);
+});
+startTheme();
+navigate();

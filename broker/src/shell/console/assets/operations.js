@@ -1,0 +1,42 @@
+// Damaged ranges, active faults, pending deletions and reassignments.
+
+import { get } from './api.js';
+import { h } from './dom.js';
+import { count, ids, range, time } from './format.js';
+import { badge, card, heading, notice, partitionLink, table } from './widgets.js';
+
+/** @type {import('./route.js').Page} */
+export async function operationsPage(_route, signal) {
+  const { damage, faults, deletions, reassignments, errors } = await get('operations', {}, signal);
+  return [
+    heading('Operations'),
+    errors.length > 0 && notice('warning', 'These lists may be incomplete', errors.map((error) => h('p', {}, error))),
+    card('Damaged ranges', table(damage, (row) => `${row.broker} ${row.topic}/${row.partition} ${row.from}`, 'No known damage.', [
+      ['Partition', (row) => partitionLink(row), 'name'],
+      ['Broker', (row) => row.broker, 'number'],
+      ['Offsets', (row) => range(row.from, row.to), 'number'],
+      ['State', (row) => (row.given_up ? badge('warning', 'given up') : badge('critical', 'damaged'))],
+      ['Since (UTC)', (row) => time(row.since_ms), 'tight'],
+      ['Cause', (row) => row.cause, 'name'],
+    ])),
+    card('Active faults', table(faults, (row) => `${row.broker} ${row.id}`, 'No faults are injected.', [
+      ['Rule', (row) => row.rule, 'name'],
+      ['Broker', (row) => row.broker, 'number'],
+      ['Rule id', (row) => row.id, 'number'],
+      ['Fired', (row) => count(row.fired), 'number'],
+    ])),
+    card('Pending deletions', table(deletions, (row) => row.topic, 'No deletions are pending.', [
+      ['Topic', (row) => row.topic, 'name'],
+      ['Deleted (UTC)', (row) => time(row.deleted_ms), 'tight'],
+      ['Partitions', (row) => count(row.partitions), 'number'],
+      ['Brokers deleting', (row) => ids(row.deleting), 'number'],
+      ['Brokers down', (row) => ids(row.away), 'number'],
+    ])),
+    card('Reassignments', table(reassignments, (row) => `${row.topic}/${row.partition}`, 'No partitions are moving.', [
+      ['Partition', (row) => partitionLink(row), 'name'],
+      ['Replicas', (row) => ids(row.replicas), 'number'],
+      ['Adding', (row) => ids(row.adding), 'number'],
+      ['Removing', (row) => ids(row.removing), 'number'],
+    ])),
+  ];
+}
