@@ -143,6 +143,32 @@ fn doctor_looks_at_the_machine() {
     }
 }
 
+#[test]
+fn doctor_gives_tuning_advice_without_failing() {
+    let dir = scratch();
+    let dir = dir.path().to_str().expect("scratch folders have plain names");
+    let doctor = |pid: &str| {
+        cli(
+            program(),
+            &["doctor", "--data-dir", dir, "--json", "--pid", pid],
+            b"",
+        )
+    };
+    let report = done(doctor(&std::process::id().to_string()));
+    for check in [
+        "mount options",
+        "CPU governor",
+        "NUMA",
+        "cgroup CPU",
+        "cgroup I/O",
+    ] {
+        assert!(report.contains(&format!("\"{check}\"")), "{check}: {report}");
+    }
+    let missing = doctor("0");
+    assert_eq!(missing.code, 1, "{missing:?}");
+    assert!(missing.stderr.contains("process 0 does not exist"), "{missing:?}");
+}
+
 /// All files below `dir`.
 fn files(dir: &Path, found: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(dir)

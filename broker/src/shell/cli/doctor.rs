@@ -1,5 +1,17 @@
 //! `ringfence doctor`: what the host offers, what is missing, how to fix it.
 
+mod advice;
+mod cgroups;
+mod cpus;
+mod devices;
+mod host;
+mod interrupts;
+mod mounts;
+mod queues;
+#[cfg(test)]
+mod tests;
+mod tuning;
+
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -11,16 +23,20 @@ use crate::config::{Config, Layer};
 use crate::shell::layout;
 use crate::shell::sizing::{Machine, default_shards};
 use crate::shell::tls::Certificates;
+use host::Host;
+use tuning::Directory;
 
 /// Files and connections that a broker of ordinary size has open.
 const DESCRIPTORS: u64 = 65_536;
 
-/// Check kernel, limits, file system and device of this host
+/// Check kernel, limits, file system, device and tuning of this host
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ringfence doctor --data-dir /var/lib/ringfence
+  ringfence doctor --data-dir /var/lib/ringfence --pid 4242
   ringfence doctor --json
 
+No setting is changed: each tuning warning prints the command that fixes it.
 Exit status 1 means that a broker cannot run like this; warnings leave it at 0.")]
 pub(super) struct Doctor {
     /// The data directory to check; it must exist
@@ -32,6 +48,9 @@ pub(super) struct Doctor {
     /// Also check the listeners and certificates of this broker configuration
     #[arg(long, value_name = "FILE", env = "RINGFENCE_CONFIG")]
     config: Option<PathBuf>,
+    /// Check the cgroup limits and CPU affinity of this running broker instead of this command's own
+    #[arg(long, value_name = "PID")]
+    pid: Option<u32>,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -45,6 +64,14 @@ impl Doctor {
                 "{dir} is not a directory; create it, or name another with --data-dir"
             )));
         }
+        let host = Host::new(Path::new("/"), self.pid);
+        if let Some(pid) = self.pid
+            && host.allowed_cpus().is_none()
+        {
+            return Err(CliError::failed(format!(
+                "process {pid} does not exist or is hidden from this user; `pidof ringfence` lists running brokers"
+            )));
+        }
         let needs = Needs {
             descriptors: DESCRIPTORS,
         };
@@ -52,6 +79,7 @@ impl Doctor {
         let mut findings = probe::examine_for_shards(&self.data_dir, needs, default_shards(machine));
         findings.push(resources(machine));
         findings.extend(self.examine_layout());
+        findings.extend(tuning::examine(&host, &self.directories()));
         findings.extend(
             self.examine_security()
                 .unwrap_or_else(|error| Some(finding("configuration", Verdict::Fail, error.to_string()))),
@@ -97,6 +125,17 @@ impl Doctor {
             found,
             fix: fix.to_owned(),
         }))
+    }
+
+    /// The data directory and its parts on other file systems. A broken layout has its own finding.
+    fn directories(&self) -> Vec<Directory> {
+        let external = layout::inspect(&self.data_dir).unwrap_or_default();
+        let others = layout::other_file_systems(&self.data_dir, external);
+        let all = [&self.data_dir]
+            .into_iter()
+            .chain(&others)
+            .chain(&self.journal_dir);
+        all.filter_map(|dir| Directory::at(dir)).collect()
     }
 
     /// The links and mounts in the data directory, and each further file system.

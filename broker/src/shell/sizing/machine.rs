@@ -1,7 +1,7 @@
 //! The CPU time and memory that this process may use.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Limits of the host and of the process's control groups.
 #[derive(Debug, Clone, Copy)]
@@ -25,7 +25,11 @@ impl Machine {
 fn memory(root: &Path) -> u64 {
     let read = |path: &str| fs::read_to_string(root.join(path)).unwrap_or_default();
     let groups = read("proc/self/cgroup");
-    let limits = groups.lines().filter_map(|line| group_limit(root, line));
+    let limits = cgroup_directories(&groups, "memory")
+        .flat_map(|dir| {
+            ["memory.max", "memory.high", "memory.limit_in_bytes"].map(|file| root.join(&dir).join(file))
+        })
+        .filter_map(|path| fs::read_to_string(path).ok()?.trim().parse().ok());
     limits.chain(ram(&read("proc/meminfo"))).min().unwrap_or(u64::MAX)
 }
 
@@ -34,23 +38,20 @@ fn ram(meminfo: &str) -> Option<u64> {
     Some(line.trim().strip_suffix(" kB")?.parse::<u64>().ok()? << 10)
 }
 
-/// The lowest limit of a group and its ancestors. A container may see its own group as the root.
-fn group_limit(root: &Path, line: &str) -> Option<u64> {
-    let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
-    let (mount, files): (_, &[_]) = match controllers {
-        "" => ("sys/fs/cgroup", &["memory.max", "memory.high"]),
-        "memory" => ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"]),
-        _ => return None,
-    };
-    Path::new(group)
-        .ancestors()
-        .flat_map(|group| {
-            files
-                .iter()
-                .map(move |file| root.join(mount).join(group).join(file))
-        })
-        .filter_map(|path| fs::read_to_string(path).ok()?.trim().parse().ok())
-        .min()
+/// The directories, relative to `/`, of a process's group and then its ancestors, given its `/proc/PID/cgroup`: those of
+/// the v1 `controller`, and those of v2. A container may see its own group as the root, so not all of them exist.
+pub(in crate::shell) fn cgroup_directories(
+    membership: &str,
+    controller: &str,
+) -> impl Iterator<Item = PathBuf> {
+    let hierarchies = membership.lines().filter_map(move |line| {
+        let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
+        let mount = controllers
+            .split(',')
+            .find(|name| name.is_empty() || *name == controller)?;
+        Some((Path::new("sys/fs/cgroup").join(mount), Path::new(group)))
+    });
+    hierarchies.flat_map(|(mount, group)| group.ancestors().map(move |group| mount.join(group)))
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use thiserror::Error;
 
 use super::layout::{self, Journals};
 use crate::config::Config;
-pub(super) use machine::Machine;
+pub(super) use machine::{Machine, cgroup_directories};
 
 /// The buffers of a shard with the engine's defaults, in bursts.
 const FULL_MEMORY: u64 = 1280 << 20;
@@ -120,6 +120,11 @@ impl Sizes {
 pub(super) fn default_shards(machine: Machine) -> u16 {
     let most = (buffer_budget(machine) / LEAST_MEMORY).min(machine.cpus as u64);
     u16::try_from(most).unwrap_or(u16::MAX).max(1)
+}
+
+/// The least memory with which [`default_shards`] gives each of `cpus` a shard.
+pub(super) fn memory_for_shards(cpus: usize) -> u64 {
+    2 * LEAST_MEMORY * cpus as u64
 }
 
 /// A start holds in memory what the journal has and segments lack: up to three quarters of it.
