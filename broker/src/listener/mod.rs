@@ -13,6 +13,7 @@
 
 pub(crate) mod address;
 pub(crate) mod assembler;
+pub(crate) mod latency;
 mod quota;
 #[cfg(test)]
 mod tests;
@@ -31,6 +32,7 @@ use crate::stats::ShardStats;
 use address::{PerAddress, Share};
 pub use assembler::Protocol;
 use assembler::{Assembler, Step};
+use latency::Timer;
 pub(crate) use quota::ConnectionQuota;
 use quota::Permit;
 
@@ -75,7 +77,7 @@ enum Stage {
 #[derive(Debug)]
 enum Slot {
     /// Not ready; the request's reservation.
-    Waiting { reserved: usize },
+    Waiting { reserved: usize, timer: Option<Timer> },
     /// Ready, blocked by an earlier one.
     Ready(Vec<BufSlice>),
     /// There will be none (acks=0).
@@ -88,7 +90,7 @@ struct Conn {
     stage: Stage,
     assembler: Assembler,
     /// Whole frames not handed out yet.
-    frames: VecDeque<BufSlice>,
+    frames: VecDeque<(BufSlice, Option<Timer>)>,
     /// Answers from `first` on, in order.
     slots: VecDeque<Slot>,
     first: u64,
@@ -333,7 +335,10 @@ impl Listener {
         self.insert(now, id, peer, Protocol::Native, Stage::Open, net);
         let conn = self.conns.get_mut(&id).filter(|conn| conn.stage == Stage::Open)?;
         conn.in_flight += 1;
-        conn.slots.push_back(Slot::Waiting { reserved: 0 });
+        conn.slots.push_back(Slot::Waiting {
+            reserved: 0,
+            timer: Some(Timer::hello(now.mono)),
+        });
         let seq = Seq(conn.first);
         self.count(self.in_flight + 1);
         Some(seq)
@@ -457,7 +462,7 @@ impl Listener {
         let (arrived, step) = conn.assembler.filled(buf);
         self.stats.received_bytes.add(arrived as u64);
         if let Step::Whole(frame) = step {
-            self.complete(id, frame);
+            self.complete(now, id, frame);
         }
         self.feed(now, id, &[], net);
     }
@@ -478,7 +483,7 @@ impl Listener {
         }
     }
 
-    fn complete(&mut self, id: ConnId, frame: BufSlice) {
+    fn complete(&mut self, now: Now, id: ConnId, frame: BufSlice) {
         let Some(conn) = self.conns.get_mut(&id) else {
             return;
         };
@@ -487,7 +492,8 @@ impl Listener {
         if conn.frames.is_empty() {
             self.runnable.push_back(id);
         }
-        conn.frames.push_back(frame);
+        let timer = Timer::start(now.mono, conn.assembler.protocol(), &frame);
+        conn.frames.push_back((frame, timer));
         self.count(self.in_flight + 1);
     }
 
@@ -552,7 +558,7 @@ impl Listener {
                     conn.frame_deadline = Some(deadline);
                     self.hold(len);
                 }
-                Step::Whole(frame) => self.complete(id, frame),
+                Step::Whole(frame) => self.complete(now, id, frame),
                 Step::Blocked => {
                     conn.assembler.keep(data);
                     conn.held += data.len();
@@ -654,7 +660,7 @@ impl Listener {
                 conn.deaf = true;
                 continue;
             }
-            let Some(frame) = conn.frames.pop_front() else {
+            let Some((frame, timer)) = conn.frames.pop_front() else {
                 continue;
             };
             if !conn.frames.is_empty() {
@@ -664,6 +670,7 @@ impl Listener {
             conn.busy += frame.len();
             conn.slots.push_back(Slot::Waiting {
                 reserved: frame.len(),
+                timer,
             });
             return Some(Incoming {
                 conn: id,
@@ -705,7 +712,12 @@ impl Listener {
         else {
             return;
         };
-        let Slot::Waiting { reserved } = *slot else { return };
+        let Slot::Waiting { reserved, timer } = *slot else {
+            return;
+        };
+        if let Some(timer) = timer {
+            self.stats.private().request_latencies.record(timer, now.mono);
+        }
         *slot = with;
         conn.in_flight -= 1;
         conn.held += bytes;
@@ -776,7 +788,7 @@ impl Listener {
             .0
             .checked_sub(conn.first)
             .map(|at| conn.slots.get_mut(at as usize));
-        if let Some(Some(Slot::Waiting { reserved })) = slot {
+        if let Some(Some(Slot::Waiting { reserved, .. })) = slot {
             *reserved += bytes;
             conn.held += bytes;
             conn.busy += bytes;

@@ -591,3 +591,20 @@ fn kafka_frames_are_cut_out_and_absurd_lengths_cost_nothing() {
     }
     assert_eq!(bench.stats.held_bytes.get(), held);
 }
+
+#[test]
+fn a_request_is_timed_from_its_last_byte_to_its_response() {
+    let mut bench = bench(limits());
+    bench.open(CONN);
+    let frame = request(0);
+    bench.listener.received(at(0), CONN, &frame[..21], &mut bench.net);
+    bench.receive(CONN, &frame[21..]);
+    let seq = bench.frames()[0].seq;
+    assert_eq!(bench.stats.private().request_latencies.used().count(), 0);
+    bench.answer(seq, 0);
+    let used = bench.stats.private().request_latencies.used();
+    let used: Vec<_> = used
+        .map(|(protocol, api, histogram)| (protocol, api, histogram.read().1))
+        .collect();
+    assert_eq!(used, [("native", "ListTopics".to_owned(), 1_000_000)]);
+}
