@@ -24,6 +24,8 @@ function sparkline(measure, value) {
   history.set(measure, samples);
   const top = Math.max(1, ...samples.map((sample) => sample.value));
   const points = samples.map((sample, index) => `${index},${(29 - 27 * sample.value / top).toFixed(1)}`);
+  // One sample is drawn as a level line.
+  if (points.length === 1) points.push(points.join().replace('0,', '1,'));
   const box = `0 0 ${Math.max(1, samples.length - 1)} 30`;
   return svg('svg', { class: 'spark', viewBox: box, preserveAspectRatio: 'none', 'aria-hidden': 'true' },
     svg('polyline', { points: points.join(' ') }));

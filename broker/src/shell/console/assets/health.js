@@ -4,11 +4,11 @@ import { get } from './api.js';
 import { h } from './dom.js';
 import { UNKNOWN, count, plural } from './format.js';
 import { href } from './route.js';
-import { badge, heading, notice, partitionLink, stats } from './widgets.js';
+import { badge, heading, notice, partitionLink, prose, stats } from './widgets.js';
 
 /** @param {import('./api.js').Problem} problem */
 function describe({ severity, title, detail, partitions }) {
-  return notice(severity, title, h('p', {}, detail),
+  return notice(severity, title, prose(detail),
     partitions.length > 0 && h('ul', { class: 'chips' }, partitions.map((id) => h('li', {}, partitionLink(id)))));
 }
 
@@ -21,7 +21,7 @@ export async function healthPage(_route, signal) {
       ? problems.map(describe)
       : notice('ok', 'No problems', h('p', {}, 'Every partition has a leader and a full ISR.'))),
     stats([
-      ['Brokers', h('a', { href: href('brokers') }, count(counts?.brokers ?? null))],
+      ['Live brokers', h('a', { href: href('brokers') }, count(counts?.brokers ?? null))],
       ['Topics', h('a', { href: href('topics') }, count(counts?.topics ?? null))],
       ['Partitions', count(counts?.partitions ?? null)],
       ['Controller', controller === null ? 'none' : `Broker ${controller}`],

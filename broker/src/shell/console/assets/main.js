@@ -11,7 +11,7 @@ import { partitionPage, recordsPage } from './partition.js';
 import { changed, current, href } from './route.js';
 import { startTheme } from './theme.js';
 import { topicPage, topicsPage } from './topics.js';
-import { empty, notice } from './widgets.js';
+import { empty, notice, prose } from './widgets.js';
 
 const REFRESH_MS = 2000;
 const DEBOUNCE_MS = 150;
@@ -44,7 +44,7 @@ function showError(error) {
   const note = loadedAt !== null ? `The data below is stale: it is from ${time(loadedAt).slice(0, 19)} UTC.`
     : known?.status === 403 && !current().page ? 'Topics and Groups show what you are permitted to see.' : null;
   morph(find('#error'), h('div', {}, notice('critical', known?.title ?? 'The page cannot be shown',
-    h('p', {}, known?.message ?? String(error)), note && h('p', {}, note))));
+    prose(known?.message ?? String(error)), note && h('p', {}, note))));
   setState(loadedAt === null ? 'failed' : 'stale');
 }
 

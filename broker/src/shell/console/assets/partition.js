@@ -17,6 +17,7 @@ const VERDICTS = /** @type {const} */ ({
 });
 /** The horizontal padding and border of a card. */
 const INSET = 34;
+const EPOCHS_LISTED = 6;
 
 /** @param {Id} id @param {string} page @param {...import('./dom.js').Child} beside */
 function header(id, page, ...beside) {
@@ -47,14 +48,16 @@ function events(data) {
 /** @param {import('./api.js').Replica} replica */
 function epochList({ log, error }) {
   if (!log) return error;
-  return h('ul', { class: 'chips' }, log.epochs.map(({ epoch, start, end }) => h('li', {}, h('b', {}, `${epoch}: `), range(start, end))));
+  const list = h('ul', { class: 'chips' },
+    log.epochs.map(({ epoch, start, end }) => h('li', {}, h('b', {}, `${epoch}: `), range(start, end))));
+  return log.epochs.length <= EPOCHS_LISTED ? list : h('details', {}, h('summary', {}, `${count(log.epochs.length)} epochs`), list);
 }
 
 /** @param {Epochs} data */
 function replicas(data) {
   return card('Replicas', table(data.replicas, (replica) => replica.broker, 'No replicas.', [
     ['Broker', (replica) => replica.broker],
-    ['Role', ({ role, log }) => [role, log?.fenced ? badge('critical', `fenced: ${log.fenced}`) : null]],
+    ['Role', ({ role, log }) => [h('span', { class: 'tight' }, role), log?.fenced ? badge('critical', `fenced: ${log.fenced}`) : null]],
     ['Epochs and their offsets', epochList, 'name'],
     ['Log start', ({ log }) => count(log?.log_start ?? null), 'number'],
     ['High watermark', ({ log }) => count(log?.high_watermark ?? null), 'number'],

@@ -26,7 +26,7 @@ const textWidth = (text) => text.length * 7.4;
 /** @param {number} room @param {string[]} texts longest first */
 const fitting = (room, texts) => texts.find((text) => textWidth(text) + 4 <= room) ?? '';
 /** @param {number} epoch */
-export const colour = (epoch) => `epoch-${Math.abs(epoch) % COLOURS}`;
+const colour = (epoch) => `epoch-${Math.abs(epoch) % COLOURS}`;
 
 /** @param {Log} log @param {number} oldest the first epoch with a block of its own @returns {Block[]} */
 function blocks(log, oldest) {
@@ -73,7 +73,7 @@ function drawBlock(axis, { epoch, start, end, older }) {
 
 /** @param {'watermark' | 'durable'} kind @param {number} x @param {string} title */
 function marker(kind, x, title) {
-  const shape = kind === 'watermark' ? `M${x} 0l-6 -9h12zv${BAR / 2}` : `M${x} ${BAR}l-6 9h12zv${-BAR / 2}`;
+  const shape = kind === 'watermark' ? `M${x} 0l-6 -9h12zv7` : `M${x} ${BAR}l-6 9h12zv-7`;
   return svg('path', { class: kind, d: shape }, svg('title', {}, title));
 }
 
@@ -100,7 +100,7 @@ function drawTruncation(axis, { from, to, epoch, committed_lost: lost, text }, y
   const { x, width } = axis.span(to, from);
   const [before, after] = [x - left - 8, right - x - width - 8];
   const what = `${plural(from - to, 'record')}${epoch === null ? '' : ` of epoch ${epoch}`} truncated`;
-  const fate = { no: 'never committed', possibly: 'possibly committed', yes: 'committed' }[lost];
+  const fate = { no: 'never committed', possibly: 'possibly committed', yes: 'although committed' }[lost];
   const room = Math.max(before, after);
   const labels = [`${what}, ${fate}`, what, `${count(from - to)} truncated`, 'truncated'];
   const inside = room < textWidth('truncated') + 4;
@@ -139,7 +139,8 @@ function drawAxis(axis, offsets, y, width) {
   };
 }
 
-function legend() {
+/** @param {boolean} hasEmpty whether an empty epoch is shown */
+function legend(hasEmpty) {
   /** @param {string} text @param {SVGElement} shape */
   const item = (text, shape) => h('li', {}, svg('svg', { width: 18, height: 12, 'aria-hidden': 'true' }, shape), text);
   return h('ul', { class: 'legend' },
@@ -147,6 +148,7 @@ function legend() {
     item('Durable end', svg('path', { class: 'durable', d: 'M9 2l-6 9h12z' })),
     item('Not committed yet', svg('rect', { class: 'uncommitted', y: 4, width: 18, height: 5 })),
     item('Truncated', svg('g', { class: 'removed' }, svg('rect', { x: 1, y: 1, width: 16, height: 10, fill: 'url(#hatch)' }))),
+    hasEmpty && item('Empty epoch', svg('g', { class: 'older vacant' }, svg('rect', { x: 1, y: 1, width: 16, height: 10 }))),
     h('li', {}, 'The offset axis is not to scale'));
 }
 
@@ -155,7 +157,8 @@ export function timeline(data, width) {
   const [left, right] = [width >= WIDE ? NAMES : MARGIN, width - MARGIN];
   const lanes = lanesOf(data, right - left);
   const offsets = significant(lanes);
-  const axis = new Axis(offsets, lanes.flatMap((lane) => lane.blocks.filter(({ start, end }) => start === end)), left, right);
+  const empty = lanes.flatMap((lane) => lane.blocks.filter(({ start, end }) => start === end));
+  const axis = new Axis(offsets, empty, left, right);
   let y = 0;
   const drawn = lanes.map((lane) => {
     const top = y + (width >= WIDE ? GAP + 2 : TITLE);
@@ -169,5 +172,5 @@ export function timeline(data, width) {
       svg('pattern', { id: 'hatch', width: 6, height: 6, patternUnits: 'userSpaceOnUse', patternTransform: 'rotate(45)' },
         svg('rect', { width: 6, height: 6 }), svg('path', { d: 'M3 0v6' })),
       element, drawn),
-    h('figcaption', {}, legend()));
+    h('figcaption', {}, legend(empty.length > 0)));
 }

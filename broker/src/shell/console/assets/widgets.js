@@ -40,6 +40,11 @@ export function stats(items) {
   return h('dl', { class: 'stats' }, items.map(([label, value]) => h('div', {}, h('dt', {}, label), h('dd', {}, value))));
 }
 
+/** A broker's message, whose commands are in backticks. @param {string} text */
+export function prose(text) {
+  return h('p', {}, text.split(/`([^`]+)`/).map((part, index) => (index % 2 ? h('code', {}, part) : part)));
+}
+
 /** @param {string} text */
 export function empty(text) {
   return h('p', { class: 'empty' }, text);
