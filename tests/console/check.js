@@ -1,0 +1,50 @@
+// Runs the checks of the console. Each prints `ok` or `not ok`; the last line counts them.
+
+import assert from 'node:assert/strict';
+import { Tab, launch } from './browser.js';
+import { api, eventually } from './cluster.js';
+import { constructed } from './constructed.js';
+import { failover } from './failover.js';
+import { pages } from './pages.js';
+
+/**
+ * The tab shows the controller's console. That broker is never killed.
+ * @typedef {{tab: Tab, controller: number, check: (name: string, body: () => Promise<void>) => Promise<boolean>}} Suite
+ */
+
+let runs = 0;
+let violations = 0;
+
+const controller = await eventually(async () => {
+  const health = await api(1, 'health');
+  assert.equal(health.counts?.brokers, 3);
+  assert.ok(health.controller !== null);
+  return health.controller;
+});
+const browser = await launch();
+const tab = await Tab.open(browser, controller);
+
+/** @type {Suite['check']} */
+async function check(name, body) {
+  runs++;
+  try {
+    await body();
+    assert.deepEqual(tab.complaints, []);
+    console.log(`ok ${name}`);
+    return true;
+  } catch (error) {
+    violations++;
+    tab.complaints.length = 0;
+    console.log(`not ok ${name}: ${error instanceof Error ? error.stack : error}`);
+    return false;
+  }
+}
+
+try {
+  // The failover is first, while its partition is among the few that the health page names.
+  for (const suite of [failover, pages, constructed]) await suite({ tab, controller, check });
+} finally {
+  await browser.close();
+}
+console.log(`${runs} runs, ${violations} violations`);
+process.exitCode = violations > 0 ? 1 : 0;

@@ -1,0 +1,123 @@
+// What is hard to provoke in a cluster. The browser gets constructed API responses instead.
+
+import assert from 'node:assert/strict';
+import { DESKTOP, PHONE } from './browser.js';
+
+/** @typedef {import('./browser.js').Tab} Tab @typedef {import('./assets/api.js').Epochs} Epochs */
+
+const BIG = 50_000_000;
+
+/** @param {Tab} tab @param {number} status @param {unknown} json */
+async function respond({ page }, status, json) {
+  await page.unrouteAll();
+  await page.route('**/api/v1/**', (route) => route.fulfill({ status, json }));
+}
+
+/** @param {number[]} bounds where epochs 1, 2, ... start, and the log's end @param {number} uncommitted */
+function log(bounds, uncommitted = 0) {
+  const end = bounds.at(-1) ?? 0;
+  const epochs = bounds.slice(1).map((next, index) => ({ epoch: index + 1, start: bounds[index] ?? 0, end: next }));
+  return { log_start: 0, high_watermark: end - uncommitted, durable_end: end - uncommitted / 2, log_end: end, fenced: null, epochs };
+}
+
+/** @param {number[]} bounds @returns {Epochs} */
+function history(bounds) {
+  return {
+    leader: 2, leader_epoch: bounds.length - 1, isr: [2],
+    verdict: { committed_lost: 'yes', text: 'An unclean election removed 20 committed records from broker 1.' },
+    replicas: [
+      { broker: 1, role: 'out of sync', error: null, log: log(bounds.slice(0, -1)) },
+      { broker: 2, role: 'leader', error: null, log: log(bounds, 2) },
+      { broker: 3, role: 'out of sync', error: 'the broker is down', log: null },
+    ],
+    events: [{ time_ms: 0, kind: 'truncation', text: 'Broker 1 truncated', cause: null, broker: 1, from: BIG + 20, to: BIG, epoch: 1, committed_lost: 'yes' }],
+  };
+}
+
+/** @param {Tab} tab @param {string} selector */
+function boxes({ page }, selector) {
+  return page.locator(`#timeline ${selector}`).evaluateAll((all) => all.map((node) => node.getBoundingClientRect().toJSON()));
+}
+
+/** @param {Tab} tab @param {string} name @param {number[]} bounds */
+async function staysLegible(tab, name, bounds) {
+  await respond(tab, 200, history(bounds));
+  for (const size of [PHONE, DESKTOP]) {
+    await tab.page.setViewportSize(size);
+    await tab.visit('partition?topic=constructed&partition=0');
+    await tab.screenshot(`constructed-${name}-${size.width}`);
+    assert.match(await tab.text('#verdict'), /Committed records were lost/);
+    assert.equal((await boxes(tab, '.truncated rect')).length, 1);
+    for (const { width } of await boxes(tab, ':is(.block, .truncated) rect')) assert.ok(width >= 8, `a range is ${width} px wide`);
+    const labels = await boxes(tab, '.axis text');
+    assert.ok(labels.length >= 3);
+    for (const a of labels) {
+      assert.ok(labels.every((b) => a === b || a.top !== b.top || a.right <= b.left || b.right <= a.left), 'ticks collide');
+    }
+  }
+}
+
+/** @param {Tab} tab */
+async function errors(tab) {
+  for (const [status, shown] of Object.entries({ 401: /Not signed in.*sign in/s, 403: /Not permitted.*the cause/s, 503: /cannot respond.*the cause/s })) {
+    await respond(tab, Number(status), { error: 'the cause' });
+    await tab.visit('', 'failed');
+    assert.match(await tab.text('#error'), shown);
+  }
+}
+
+/** @param {Tab} tab */
+async function staleData(tab) {
+  await tab.page.unrouteAll();
+  await tab.visit('topics');
+  await tab.page.route('**/api/v1/**', (route) => route.abort());
+  await tab.until('stale');
+  assert.match(await tab.text('#error'), /unreachable.*stale/s);
+  assert.match(await tab.text(), /orders/);
+  await tab.screenshot('stale');
+  await tab.page.unrouteAll();
+  await tab.until('live');
+  assert.equal(await tab.text('#error'), '');
+}
+
+/** @param {Tab} tab */
+async function damageAndMoves(tab) {
+  const id = { topic: 'orders', partition: 4 };
+  await respond(tab, 200, {
+    damage: [{ ...id, broker: 1, from: 5, to: 9, since_ms: 0, given_up: false, cause: 'bad checksum' }],
+    reassignments: [{ ...id, replicas: [1, 2, 4], adding: [4], removing: [1] }],
+    faults: [], deletions: [], errors: ['broker 3 is down'],
+  });
+  await tab.visit('operations');
+  assert.deepEqual(await tab.rows('Damaged ranges'), [['orders/4', '1', '5–8', 'damaged', '1970-01-01 00:00:00.000', 'bad checksum']]);
+  assert.deepEqual(await tab.rows('Reassignments'), [['orders/4', '1, 2, 4', '4', '1']]);
+  assert.match(await tab.text(), /may be incomplete\s+broker 3 is down/);
+}
+
+/** Acts as a proxy that serves the console below a prefix, and nothing else. @param {Tab} tab */
+async function behindPrefix(tab) {
+  await tab.page.unrouteAll();
+  await tab.page.route('**', async (route) => {
+    const url = route.request().url();
+    if (!url.startsWith(`${tab.origin}/prefix/`)) return route.abort();
+    return route.fulfill({ response: await route.fetch({ url: url.replace('/prefix/', '/') }) });
+  });
+  await tab.page.goto(`${tab.origin}/prefix/#/topics`);
+  await tab.until('live');
+  assert.match(await tab.text(), /orders/);
+  await tab.page.unrouteAll({ behavior: 'wait' });
+}
+
+/** @param {import('./check.js').Suite} suite */
+export async function constructed({ tab, check }) {
+  await check('constructed: a short tail and empty epochs are visible on a long log', async () => {
+    await staysLegible(tab, 'tail', [0, BIG, BIG, BIG, BIG + 7, BIG + 90]);
+    assert.equal((await boxes(tab, '.lane[data-key="2"] .vacant')).length, 2);
+  });
+  await check('constructed: 200 epochs stay legible', () =>
+    staysLegible(tab, 'flapping', [0, ...Array.from({ length: 200 }, (_, epoch) => BIG + 10 * epoch)]));
+  await check('constructed: damage and reassignments are listed', () => damageAndMoves(tab));
+  await check('constructed: 401, 403 and 503 are explained', () => errors(tab));
+  await check('constructed: data is marked stale while the broker is unreachable', () => staleData(tab));
+  await check('constructed: the console works below a path prefix', () => behindPrefix(tab));
+}
