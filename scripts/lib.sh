@@ -43,18 +43,33 @@ need_rust() {
         install_for protoc protobuf-compiler libprotobuf-dev
 }
 
-# need_etcd: etcd in reach. Taken out of its package, as installing that would start a service.
-need_etcd() {
-    local tools=$PWD/target/tools
-    PATH=$PATH:$tools/usr/bin
-    command -v etcd >/dev/null && return
-    echo "fetching etcd-server into target/tools" >&2
+# unpack PACKAGE PROGRAM...: puts these programs of a Debian package into target/tools, as installing it would start a service.
+unpack() {
+    local package=$1 tools=$PWD/target/tools
+    shift
+    echo "fetching $package into target/tools" >&2
     mkdir -p "$tools"
     [[ $(id -u) != 0 ]] || apt-get update -qq >/dev/null
     (cd "$tools" &&
-        apt-get download -qq -o APT::Sandbox::User=root etcd-server >/dev/null &&
-        dpkg-deb --fsys-tarfile etcd-server_*.deb | tar -x ./usr/bin/etcd &&
-        rm etcd-server_*.deb)
+        apt-get download -qq -o APT::Sandbox::User=root "$package" >/dev/null &&
+        dpkg-deb --fsys-tarfile "$package"_*.deb | tar -x "${@/#/./usr/bin/}" &&
+        rm "$package"_*.deb)
+}
+
+# need_etcd: etcd in reach.
+need_etcd() {
+    PATH=$PATH:$PWD/target/tools/usr/bin
+    command -v etcd >/dev/null || unpack etcd-server etcd
+}
+
+# need_prometheus: prometheus and promtool in reach. Some releases have a separate package for promtool.
+need_prometheus() {
+    PATH=$PATH:$PWD/target/tools/usr/bin
+    command -v prometheus >/dev/null || unpack prometheus prometheus || return
+    command -v promtool >/dev/null && return
+    local package=prometheus
+    ! apt-cache depends prometheus | grep -w promtool >/dev/null || package=promtool
+    unpack "$package" promtool
 }
 
 # need_component COMMAND COMPONENT: a part of the Rust tool chain that minimal installations lack.

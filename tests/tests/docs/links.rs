@@ -104,6 +104,26 @@ fn the_readme_lists_every_page() {
 }
 
 #[test]
+fn every_alert_links_to_its_own_troubleshooting_entry() {
+    let rules = fs::read_to_string(repository().join("packaging/monitoring/alerts.yml"));
+    let rules = rules.expect("the rules are readable");
+    let alerts: Vec<&str> = rules.split("- alert: ").skip(1).collect();
+    assert!(!alerts.is_empty());
+    for alert in alerts {
+        let name = alert.lines().next().expect("a name");
+        let link = format!("docs/troubleshooting.md#{}", name.to_lowercase());
+        assert!(
+            alert.contains(&format!("runbook_url: {link}\n")),
+            "{name} lacks {link}"
+        );
+        assert!(
+            resolves(&repository().join("README.md"), &link),
+            "{link} is broken"
+        );
+    }
+}
+
+#[test]
 fn missing_files_and_anchors_are_found() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let write = |name, text| fs::write(dir.path().join(name), text).expect("it is writable");

@@ -15,6 +15,9 @@ const LATE_METRICS: [&str; 3] = ["follower_lag_bytes", "disk_free_bytes", "etcd_
 /// Exported only with some versions of etcd, so the page describes it outside the table.
 const OPTIONAL_METRIC: &str = "etcd_quota_bytes ";
 
+/// Has samples only after an ISR change, which a busy machine may or may not cause, so its labels are given here.
+const SPARSE_METRIC: (&str, [&str; 2]) = ("partition_isr_changes", ["partition", "topic"]);
+
 fn row(cells: &[&str]) -> String {
     let cells: Vec<String> = cells.iter().map(|cell| cell.replace('|', "\\|")).collect();
     format!("| {} |\n", cells.join(" | "))
@@ -66,12 +69,15 @@ fn metric(family: &str) -> Option<String> {
     let mut lines = family.lines();
     let (name, help) = lines.next()?.split_once(' ')?;
     let (_, kind) = lines.next()?.rsplit_once(' ')?;
-    let labels: BTreeSet<&str> = lines
+    let mut labels: BTreeSet<&str> = lines
         .filter_map(|sample| sample.split_once('{'))
         .flat_map(|(_, labels)| labels.split(','))
         .filter_map(|pair| Some(pair.split_once('=')?.0))
         .filter(|label| *label != "le")
         .collect();
+    if name == SPARSE_METRIC.0 {
+        labels.extend(SPARSE_METRIC.1);
+    }
     let suffix = match kind {
         "counter" => "_total",
         "info" => "_info",

@@ -1,0 +1,312 @@
+# Run with `promtool test rules alerts.test.yml`. Samples are a minute apart.
+# Each check lists every alert that fires at that time, so it also shows that all others are silent.
+rule_files: [alerts.yml]
+tests:
+  - name: a broker is down, and other jobs are ignored
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_build_info{job="a", instance="1"}', values: 1 1 stale }
+      - { series: 'up{job="a", instance="1"}', values: 1 1 0x20 }
+      - { series: 'up{job="a", instance="2"}', values: 1 1 0 1x19 }
+      - { series: 'up{job="ringfence-new", instance="6"}', values: 0x22 }
+      - { series: 'up{job="web", instance="7"}', values: 0x22 }
+    promql_expr_test:
+      - expr: &firing count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="RingfenceBrokerDown", job="a", instance="1"}', value: 1 }
+          - { labels: '{alertname="RingfenceBrokerDown", job="ringfence-new", instance="6"}', value: 1 }
+
+  - name: one cluster of two has no controller, and a single node needs none
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_controller_active{job="a", instance="1"}', values: 1 0x10 }
+      - { series: 'ringfence_controller_active{job="a", instance="2"}', values: 0x11 }
+      - { series: 'ringfence_failover_blocked{job="a", instance="1", reason="etcd_full"}', values: 0x11 }
+      - { series: 'ringfence_controller_active{job="b", instance="3"}', values: 1 0x10 }
+      - { series: 'ringfence_controller_active{job="b", instance="4"}', values: 0 1x10 }
+      - { series: 'ringfence_failover_blocked{job="b", instance="3", reason="etcd_full"}', values: 0x11 }
+      - { series: 'ringfence_controller_active{job="c", instance="5"}', values: 0x11 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 1m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{alertname="RingfenceNoController", job="a"}', value: 1 }
+
+  - name: failover is blocked, reported once per reason
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_failover_blocked{job="a", instance="1", reason="etcd_full"}', values: 1x10 }
+      - { series: 'ringfence_failover_blocked{job="a", instance="2", reason="etcd_full"}', values: 1x10 }
+      - { series: 'ringfence_failover_blocked{job="a", instance="1", reason="etcd_denied"}', values: 0x10 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 1m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{alertname="RingfenceFailoverBlocked", job="a", reason="etcd_full"}', value: 1 }
+
+  - name: etcd is near its reported quota, or near the default one
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_etcd_db_bytes{job="a", instance="1"}', values: 900x10 }
+      - { series: 'ringfence_etcd_quota_bytes{job="a", instance="1"}', values: 1000x10 }
+      - { series: 'ringfence_etcd_db_bytes{job="b", instance="3"}', values: 1900000000x10 }
+      - { series: 'ringfence_etcd_db_bytes{job="c", instance="5"}', values: 1900000000x10 }
+      - { series: 'ringfence_etcd_quota_bytes{job="c", instance="5"}', values: 8000000000x10 }
+      - { series: 'ringfence_etcd_db_bytes{job="d", instance="6"}', values: 1000000000x10 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 4m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{alertname="RingfenceEtcdNearQuota", job="a"}', value: 1 }
+          - { labels: '{alertname="RingfenceEtcdNearQuota", job="b"}', value: 1 }
+
+  - name: partitions stay offline
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_offline_partitions{job="a", instance="1"}', values: 1x15 }
+      - { series: 'ringfence_offline_partitions{job="b", instance="3"}', values: 0x15 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 0m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 2m
+        exp_samples:
+          - { labels: '{alertname="RingfencePartitionsOffline", job="a"}', value: 1 }
+
+  - name: partitions stay below the minimum ISR
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_partitions_under_min_isr{job="a", instance="1"}', values: 1x15 }
+      - { series: 'ringfence_partitions_under_min_isr{job="b", instance="3"}', values: 0x15 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 0m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 2m
+        exp_samples:
+          - { labels: '{alertname="RingfenceUnderMinIsr", job="a"}', value: 1 }
+
+  - name: partitions stay under-replicated
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_partitions_under_replicated{job="a", instance="1"}', values: 1x15 }
+      - { series: 'ringfence_partitions_under_replicated{job="b", instance="3"}', values: 0x15 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 9m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 11m
+        exp_samples:
+          - { labels: '{alertname="RingfenceUnderReplicated", job="a"}', value: 1 }
+
+  - name: the fourth ISR change fires, and replicas are not added up
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_partition_isr_changes{job="a", instance="1", topic="t", partition="0"}', values: 3 4 stale }
+      - { series: 'ringfence_partition_isr_changes{job="a", instance="2", topic="t", partition="0"}', values: 3 3 3 }
+      - { series: 'ringfence_partition_isr_changes{job="a", instance="1", topic="t", partition="1"}', values: 3 3 3 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 0m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 1m
+        exp_samples:
+          - { labels: '{alertname="RingfenceIsrFlapping", job="a", topic="t", partition="0"}', value: 1 }
+      - { expr: *firing, eval_time: 2m, exp_samples: [] }
+    alert_rule_test:
+      - alertname: RingfenceIsrFlapping
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { job: a, topic: t, partition: "0", severity: warning }
+            exp_annotations:
+              summary: The ISR of t-0 changed 4 times in 10 minutes
+              runbook_url: docs/troubleshooting.md#ringfenceisrflapping
+
+  - name: an unclean election outlives its controller, and clean ones are ignored
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_controller_elections_total{job="a", instance="1", kind="unclean"}', values: 0x19 1 0x30 }
+      - { series: 'ringfence_controller_elections_total{job="b", instance="3", kind="offline"}', values: 0+1x50 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 19m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="RingfenceUncleanElection", job="a"}', value: 1 }
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="RingfenceUncleanElection", job="a"}', value: 1 }
+      - { expr: *firing, eval_time: 40m, exp_samples: [] }
+
+  - name: an unclean election precedes the first scrape of a new or returning broker
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_controller_elections_total{job="a", instance="1", kind="unclean"}', values: _x30 1x30 }
+      - { series: 'ringfence_controller_elections_total{job="b", instance="3", kind="unclean"}', values: 0 stale _x28 1x30 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 29m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 31m
+        exp_samples:
+          - { labels: '{alertname="RingfenceUncleanElection", job="a"}', value: 1 }
+          - { labels: '{alertname="RingfenceUncleanElection", job="b"}', value: 1 }
+      - { expr: *firing, eval_time: 50m, exp_samples: [] }
+
+  - name: a reset or a missed scrape is no unclean election, but a count after a reset is
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_controller_elections_total{job="a", instance="1", kind="unclean"}', values: 2x29 0x9 1x20 }
+      - { series: 'ringfence_controller_elections_total{job="b", instance="3", kind="unclean"}', values: 1x19 stale 1x40 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 35m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 41m
+        exp_samples:
+          - { labels: '{alertname="RingfenceUncleanElection", job="a"}', value: 1 }
+
+  - name: a replica stopped
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_replicas_stopped_total{job="a", instance="1"}', values: 0 1x10 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 0m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="RingfenceReplicaStopped", job="a", instance="1"}', value: 1 }
+
+  - name: a follower lags
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_follower_max_lag_ms{job="a", instance="1", node="2"}', values: 20000x10 }
+      - { series: 'ringfence_follower_max_lag_ms{job="a", instance="1", node="3"}', values: 9000x10 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 4m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{alertname="RingfenceReplicaLag", job="a", node="2"}', value: 1 }
+
+  - name: a group lags across a coordinator move, while others are close or catch up
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_group_lag_records{job="a", instance="1", group="stuck", topic="t"}', values: 20000x9 stale }
+      - { series: 'ringfence_group_lag_records{job="a", instance="2", group="stuck", topic="t"}', values: _x10 20000x10 }
+      - { series: 'ringfence_group_lag_records{job="a", instance="1", group="close", topic="t"}', values: 9000x20 }
+      - { series: 'ringfence_group_lag_records{job="a", instance="1", group="catching-up", topic="t"}', values: 900000-30000x20 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 14m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 16m
+        exp_samples:
+          - { labels: '{alertname="RingfenceGroupLag", job="a", group="stuck", topic="t"}', value: 1 }
+
+  - name: one shard syncs slowly, one quickly, and one is idle
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_journal_write_seconds_bucket{job="a", instance="1", shard="0", le="0.067"}', values: 0+90x20 }
+      - { series: 'ringfence_journal_write_seconds_bucket{job="a", instance="1", shard="0", le="0.268"}', values: 0+100x20 }
+      - { series: 'ringfence_journal_write_seconds_bucket{job="a", instance="1", shard="0", le="+Inf"}', values: 0+100x20 }
+      - { series: 'ringfence_journal_write_seconds_bucket{job="a", instance="1", shard="1", le="0.067"}', values: 0+100x20 }
+      - { series: 'ringfence_journal_write_seconds_bucket{job="a", instance="1", shard="1", le="0.268"}', values: 0+100x20 }
+      - { series: 'ringfence_journal_write_seconds_bucket{job="a", instance="1", shard="1", le="+Inf"}', values: 0+100x20 }
+      - { series: 'ringfence_journal_write_seconds_bucket{job="a", instance="1", shard="2", le="0.067"}', values: 5x20 }
+      - { series: 'ringfence_journal_write_seconds_bucket{job="a", instance="1", shard="2", le="0.268"}', values: 5x20 }
+      - { series: 'ringfence_journal_write_seconds_bucket{job="a", instance="1", shard="2", le="+Inf"}', values: 5x20 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 9m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="RingfenceSlowSyncs", job="a", instance="1", shard="0"}', value: 1 }
+
+  - name: a disk is stalled, or stalled between two scrapes
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_disk_stalled{job="a", instance="1", shard="0"}', values: 0 0 1x20 }
+      - { series: 'ringfence_disk_stalled{job="b", instance="3", shard="0"}', values: 0x22 }
+      - { series: 'ringfence_disk_stalls_total{job="b", instance="3", shard="0"}', values: 0 0 1x20 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 1m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{alertname="RingfenceDiskStalled", job="a", instance="1"}', value: 1 }
+          - { labels: '{alertname="RingfenceDiskStalled", job="b", instance="3"}', value: 1 }
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="RingfenceDiskStalled", job="a", instance="1"}', value: 1 }
+
+  - name: the segment disk or the journal disk is nearly full
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_disk_free_bytes{job="a", instance="1"}', values: 9x10 }
+      - { series: 'ringfence_disk_total_bytes{job="a", instance="1"}', values: 100x10 }
+      - { series: 'ringfence_journal_disk_free_bytes{job="b", instance="3"}', values: 9x10 }
+      - { series: 'ringfence_journal_disk_total_bytes{job="b", instance="3"}', values: 100x10 }
+      - { series: 'ringfence_disk_free_bytes{job="c", instance="5"}', values: 11x10 }
+      - { series: 'ringfence_disk_total_bytes{job="c", instance="5"}', values: 100x10 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 4m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{alertname="RingfenceDiskNearlyFull", job="a", instance="1"}', value: 1 }
+          - { labels: '{alertname="RingfenceDiskNearlyFull", job="b", instance="3"}', value: 1 }
+
+  - name: a disk is full
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_disk_full{job="a", instance="1", shard="0"}', values: 0 1 0 }
+      - { series: 'ringfence_disk_full{job="a", instance="1", shard="1"}', values: 0 1 0 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 0m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 1m
+        exp_samples:
+          - { labels: '{alertname="RingfenceDiskFull", job="a", instance="1"}', value: 1 }
+      - { expr: *firing, eval_time: 2m, exp_samples: [] }
+
+  - name: a shard or a partition is fenced
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_shard_fenced{job="a", instance="1"}', values: 0 1 }
+      - { series: 'ringfence_partitions_fenced{job="a", instance="1"}', values: 0 0 }
+      - { series: 'ringfence_shard_fenced{job="b", instance="3"}', values: 0 0 }
+      - { series: 'ringfence_partitions_fenced{job="b", instance="3"}', values: 0 2 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 0m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 1m
+        exp_samples:
+          - { labels: '{alertname="RingfenceFenced", job="a", instance="1"}', value: 1 }
+          - { labels: '{alertname="RingfenceFenced", job="b", instance="3"}', value: 1 }
+
+  - name: the metadata file stays unwritable
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_metadata_store_failed{job="a", instance="1"}', values: 1x15 }
+      - { series: 'ringfence_metadata_store_failed{job="b", instance="3"}', values: 0x15 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 0m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 2m
+        exp_samples:
+          - { labels: '{alertname="RingfenceMetadataStoreFailed", job="a", instance="1"}', value: 1 }
+
+  - name: damage stays on one broker and is repaired on another
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_damaged_ranges{job="a", instance="1"}', values: 1x10 }
+      - { series: 'ringfence_damaged_ranges{job="b", instance="3"}', values: 1 1 0x8 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 4m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{alertname="RingfenceDataDamaged", job="a", instance="1"}', value: 1 }

@@ -1,0 +1,202 @@
+# Prometheus alerting rules for Ringfence. Scrape each cluster as one job; see docs/metrics.md.
+# runbook_url is relative to the repository, or to /usr/share/doc/ringfence with the Debian package.
+groups:
+  - name: ringfence-cluster
+    rules:
+      # A job with another name is recognized by the metrics that it had in the last day.
+      - alert: RingfenceBrokerDown
+        expr: |
+          up{job=~"ringfence.*"} == 0
+          or (up == 0 and on (job) last_over_time(ringfence_build_info[1d]))
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Broker {{ $labels.instance }} cannot be scraped'
+          runbook_url: docs/troubleshooting.md#ringfencebrokerdown
+
+      # Only members of a cluster export failover_blocked, so a single node never matches.
+      - alert: RingfenceNoController
+        expr: sum by (job) (ringfence_controller_active) == 0 and on (job) ringfence_failover_blocked
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Cluster {{ $labels.job }} has no controller'
+          runbook_url: docs/troubleshooting.md#ringfencenocontroller
+
+      - alert: RingfenceFailoverBlocked
+        expr: max by (job, reason) (ringfence_failover_blocked) > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Cluster {{ $labels.job }} cannot fail over: {{ $labels.reason }}'
+          runbook_url: docs/troubleshooting.md#ringfencefailoverblocked
+
+      # etcd reports its quota since 3.6. For older versions, replace the default of 2 GiB with your --quota-backend-bytes.
+      - alert: RingfenceEtcdNearQuota
+        expr: |
+          max by (job) (
+            ringfence_etcd_db_bytes / (ringfence_etcd_quota_bytes or 0 * ringfence_etcd_db_bytes + 2 * 1024 ^ 3)
+          ) > 0.8
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The etcd of {{ $labels.job }} is at {{ $value | humanizePercentage }} of its quota'
+          runbook_url: docs/troubleshooting.md#ringfenceetcdnearquota
+
+  - name: ringfence-replication
+    rules:
+      - alert: RingfencePartitionsOffline
+        expr: max by (job) (ringfence_offline_partitions) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $value }} partitions of {{ $labels.job }} have no leader'
+          runbook_url: docs/troubleshooting.md#ringfencepartitionsoffline
+
+      - alert: RingfenceUnderMinIsr
+        expr: sum by (job) (ringfence_partitions_under_min_isr) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $value }} partitions of {{ $labels.job }} refuse acks=all'
+          runbook_url: docs/troubleshooting.md#ringfenceunderminisr
+
+      - alert: RingfenceUnderReplicated
+        expr: sum by (job) (ringfence_partitions_under_replicated) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $value }} partitions of {{ $labels.job }} have a replica outside the ISR'
+          runbook_url: docs/troubleshooting.md#ringfenceunderreplicated
+
+      # The gauge covers 10 minutes, and every replica reports it.
+      - alert: RingfenceIsrFlapping
+        expr: max by (job, topic, partition) (ringfence_partition_isr_changes) > 3
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The ISR of {{ $labels.topic }}-{{ $labels.partition }} changed {{ $value }} times in 10 minutes'
+          runbook_url: docs/troubleshooting.md#ringfenceisrflapping
+
+      # The counter resets when the controller moves, which increase() handles. It misses an election before the first
+      # scrape of a new or returning broker, so the counter is also compared with its last older value, or with 0.
+      - alert: RingfenceUncleanElection
+        expr: |
+          count by (job) (
+            increase(ringfence_controller_elections_total{kind="unclean"}[15m]) > 0
+            or max_over_time(ringfence_controller_elections_total{kind="unclean"}[15m]) > (
+              last_over_time(ringfence_controller_elections_total{kind="unclean"}[1d] offset 15m)
+              or 0 * max_over_time(ringfence_controller_elections_total{kind="unclean"}[15m])
+            )
+          )
+        labels:
+          severity: critical
+        annotations:
+          summary: 'An unclean election in {{ $labels.job }} may have lost committed records'
+          runbook_url: docs/troubleshooting.md#ringfenceuncleanelection
+
+      # Fires until the broker restarts: the replica may hold the only copy.
+      - alert: RingfenceReplicaStopped
+        expr: ringfence_replicas_stopped_total > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: 'A replica on {{ $labels.instance }} has committed records that its leader lacks'
+          runbook_url: docs/troubleshooting.md#ringfencereplicastopped
+
+      - alert: RingfenceReplicaLag
+        expr: max by (job, node) (ringfence_follower_max_lag_ms) / 1000 > 10
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Broker {{ $labels.node }} of {{ $labels.job }} is {{ $value | humanizeDuration }} behind a leader'
+          runbook_url: docs/troubleshooting.md#ringfencereplicalag
+
+      # Silent while the group catches up. Aggregating keeps the alert going when the coordinator moves.
+      - alert: RingfenceGroupLag
+        expr: |
+          max by (job, group, topic) (ringfence_group_lag_records) > 10000
+          unless max by (job, group, topic) (ringfence_group_lag_records)
+            < 0.9 * max by (job, group, topic) (ringfence_group_lag_records offset 10m)
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Group {{ $labels.group }} is {{ $value }} records behind on {{ $labels.topic }}'
+          runbook_url: docs/troubleshooting.md#ringfencegrouplag
+
+  - name: ringfence-storage
+    rules:
+      - alert: RingfenceSlowSyncs
+        expr: histogram_quantile(0.99, rate(ringfence_journal_write_seconds_bucket[5m])) > 0.1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Journal writes of shard {{ $labels.shard }} on {{ $labels.instance }} take {{ $value | humanizeDuration }} at p99'
+          runbook_url: docs/troubleshooting.md#ringfenceslowsyncs
+
+      # The counter catches a stall between two scrapes.
+      - alert: RingfenceDiskStalled
+        expr: |
+          max by (job, instance) (max_over_time(ringfence_disk_stalled[5m])) > 0
+          or max by (job, instance) (increase(ringfence_disk_stalls_total[5m])) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: 'The disk of {{ $labels.instance }} stalled, and new records were refused'
+          runbook_url: docs/troubleshooting.md#ringfencediskstalled
+
+      - alert: RingfenceDiskNearlyFull
+        expr: |
+          ringfence_disk_free_bytes / ringfence_disk_total_bytes < 0.1
+          or ringfence_journal_disk_free_bytes / ringfence_journal_disk_total_bytes < 0.1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} free'
+          runbook_url: docs/troubleshooting.md#ringfencedisknearlyfull
+
+      - alert: RingfenceDiskFull
+        expr: max by (job, instance) (ringfence_disk_full) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: 'The disk of {{ $labels.instance }} is full, and new records are refused'
+          runbook_url: docs/troubleshooting.md#ringfencediskfull
+
+      - alert: RingfenceFenced
+        expr: ringfence_shard_fenced + ringfence_partitions_fenced > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Shards or partitions on {{ $labels.instance }} refuse writes after a fault'
+          runbook_url: docs/troubleshooting.md#ringfencefenced
+
+      - alert: RingfenceMetadataStoreFailed
+        expr: ringfence_metadata_store_failed > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $labels.instance }} cannot write its metadata file'
+          runbook_url: docs/troubleshooting.md#ringfencemetadatastorefailed
+
+      # The delay leaves time for the automatic repair from other replicas.
+      - alert: RingfenceDataDamaged
+        expr: ringfence_damaged_ranges > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $value }} offset ranges on {{ $labels.instance }} are damaged'
+          runbook_url: docs/troubleshooting.md#ringfencedatadamaged
