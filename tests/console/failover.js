@@ -51,7 +51,7 @@ async function showDeletion({ tab, controller, victim }) {
   await eventually(async () => {
     await tab.visit('operations');
     const [row] = await tab.rows('Pending deletions');
-    assert.deepEqual([row?.[0], row?.at(-1)], ['drafts', String(victim)]);
+    assert.deepEqual([row?.[0], row?.at(-1)], ['drafts', `broker ${victim}`]);
   });
   await tab.screenshot('operations-broker-down');
 }

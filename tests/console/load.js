@@ -72,7 +72,7 @@ async function produceP99WithConsole(visits) {
 await ringfence(1, ['topics', 'create', 'wide', '--partitions', String(PARTITIONS)]);
 await ringfence(1, ['produce', 'wide', '--key-separator', ':'], Array.from({ length: 5 * PARTITIONS }, (_, key) => `${key}:value\n`).join(''));
 await ringfence(1, ['groups', 'reset-offsets', 'readers', '--topic', 'wide', '--to', 'beginning', '--execute']);
-await eventually(async () => assert.equal((await api(1, 'health')).status, 'ok'));
+await eventually(async () => assert.equal((await api(1, 'topics', { filter: 'wide' })).topics[0]?.records, 5 * PARTITIONS));
 await loadPages();
 
 // The pages whose responses depend on every partition.

@@ -2,8 +2,11 @@
 
 import { get } from './api.js';
 import { h } from './dom.js';
-import { count, ids, range, time } from './format.js';
+import { UNKNOWN, count, ids, range, time } from './format.js';
 import { badge, card, heading, notice, partitionLink, table } from './widgets.js';
+
+/** Named, so that one id is not read as a count. @param {number[]} list */
+const brokers = (list) => list.map((id) => `broker ${id}`).join(', ') || UNKNOWN;
 
 /** @type {import('./route.js').Page} */
 export async function operationsPage(_route, signal) {
@@ -29,8 +32,8 @@ export async function operationsPage(_route, signal) {
       ['Topic', (row) => row.topic, 'name'],
       ['Deleted (UTC)', (row) => time(row.deleted_ms), 'tight'],
       ['Partitions', (row) => count(row.partitions), 'number'],
-      ['Brokers deleting', (row) => ids(row.deleting), 'number'],
-      ['Brokers down', (row) => ids(row.away), 'number'],
+      ['Deleting', (row) => brokers(row.deleting)],
+      ['Down, so not deleting yet', (row) => brokers(row.away)],
     ])),
     card('Reassignments', table(reassignments, (row) => `${row.topic}/${row.partition}`, 'No partitions are moving.', [
       ['Partition', (row) => partitionLink(row), 'name'],
