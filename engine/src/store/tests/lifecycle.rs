@@ -229,7 +229,10 @@ fn a_dropped_partition_is_gone_after_a_crash_and_its_files_with_it() {
 /// Drops many partitions beside a light producer during a checkpoint, and crashes after `turns`. Returns how many directories outlive
 /// their partitions.
 fn leaked_by_mass_deletion(turns: usize, crash: Crash) -> usize {
-    let mut rig = Rig::new();
+    // Renames are slow enough for a checkpoint to overtake them.
+    let mut slow_names = SimConfig::default();
+    slow_names.latency.name = 1_000_000;
+    let mut rig = Rig::start(SimDisk::new(1, slow_names), 1);
     let ids: Vec<_> = (10..40).map(|index| PartitionId { index, ..P }).collect();
     for id in &ids {
         rig.store.create(*id, "topic", settings());
