@@ -27,4 +27,5 @@ pub mod shell;
 pub mod space;
 pub mod stats;
 mod table;
+mod timeline;
 mod tls;

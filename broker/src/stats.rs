@@ -4,6 +4,8 @@
 //! are relaxed: each figure is exact, figures among each other may be a moment apart. Each metric is defined once, in
 //! the table below; /metrics and ClusterInfo derive from it.
 
+mod recent;
+
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -12,7 +14,10 @@ use ringfence_engine::io::uring::{CLASS_ROWS, Injector, RingStats};
 use ringfence_engine::store::{Store, StoreGauges};
 
 use crate::error::WireError;
+use crate::listener::latency::RequestLatencies;
 use crate::native::Api;
+use crate::timeline::EventLog;
+pub(crate) use recent::RecentLatency;
 
 /// A number that its shard changes and others read.
 #[derive(Debug, Default)]
@@ -129,6 +134,8 @@ macro_rules! figures {
         #[derive(Debug, Default)]
         pub(crate) struct PrivateStats {
             $(#[doc = $phelp] pub(crate) $pfield: Figure,)*
+            pub(crate) request_latencies: RequestLatencies,
+            pub(crate) events: EventLog,
         }
 
         /// Figures of one shard.
@@ -264,6 +271,8 @@ figures! {
     Counter tls_handshakes "Completed TLS handshakes on the Kafka and native ports.";
     Counter tls_failures "Connections to those ports that were closed by a TLS error.";
     Counter connections_drained "Connections whose peer closed them while requests were still to be processed.";
+    Gauge journal_write_mean_us by shard "Mean duration of journal writes in the last 5 to 10 s; 0 without any.";
+    Gauge journal_write_p99_us by shard "Their 99th percentile, estimated from the histogram.";
 }
 
 /// What a node lacks of the partitions that a shard leads.

@@ -41,6 +41,12 @@ impl Store {
         }
     }
 
+    /// The newest leader epochs of a partition and the offsets at which they start, oldest first.
+    pub fn epoch_starts(&self, partition: PartitionId) -> impl Iterator<Item = (LeaderEpoch, Offset)> {
+        let entries = self.find(partition).into_iter().flat_map(|log| log.epochs.iter());
+        entries.map(|entry| (entry.epoch, entry.start))
+    }
+
     /// The leader epoch of the record at an offset, or that it would have at the log's end; `None` where the table in memory does not
     /// reach back.
     #[must_use]

@@ -13,9 +13,14 @@ const API: u8 = 64;
 
 /// Sends a Kafka frame and returns its response, both with their length prefix.
 pub(crate) fn exchange(stream: &mut Transport, request: &[u8]) -> io::Result<Vec<u8>> {
+    exchange_tails(stream, API, request)
+}
+
+/// A request and its response that have nothing but a tail.
+pub(crate) fn exchange_tails(stream: &mut Transport, api: u8, request: &[u8]) -> io::Result<Vec<u8>> {
     let mut header = [0; 16];
     header[..4].copy_from_slice(&((PREFIX - 4 + request.len()) as u32).to_le_bytes());
-    header[4..6].copy_from_slice(&[1, API]);
+    header[4..6].copy_from_slice(&[1, api]);
     let head_len = [0; 4];
     let crc = checksum(CrcAlgorithm::Crc32IsoHdlc, &[&header[..], &head_len].concat()) as u32;
     stream.write_all(&[&header[..], &crc.to_le_bytes(), &head_len, request].concat())?;

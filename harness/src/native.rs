@@ -154,6 +154,15 @@ impl Native {
         Ok(crate::envelope::exchange(&mut self.stream, frame)?.split_off(4))
     }
 
+    /// The JSON of a PartitionReport.
+    ///
+    /// # Errors
+    /// When the connection ends or the request is refused.
+    pub fn partition_report(&mut self, partition: PartitionId) -> io::Result<Vec<u8>> {
+        let request = [&partition.topic.0[..], &partition.index.to_le_bytes()].concat();
+        crate::envelope::exchange_tails(&mut self.stream, 65, &request)
+    }
+
     /// The socket.
     pub fn stream(&mut self) -> &mut TcpStream {
         &mut self.stream.socket

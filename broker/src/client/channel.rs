@@ -4,6 +4,7 @@ use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 
 use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::types::PartitionId;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsConnector;
@@ -13,7 +14,8 @@ use super::credentials::server_name;
 use super::login::{LoginExchange, rejected};
 use super::{Bytes, ClientError, Credentials};
 use crate::error::WireError;
-use crate::native::{Api, Frame, Header, HelloAnswer, HelloRequest, Request, Response, envelope};
+use crate::native::{Api, Frame, Header, HelloAnswer, HelloRequest, Request, Response, envelope, report};
+use crate::timeline::Report;
 use crate::{kafka, tls};
 
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin {}
@@ -48,6 +50,10 @@ fn failed(address: &str, error: &io::Error) -> ClientError {
         WireError::TopicAuthorizationFailed,
         &format!("cannot authenticate with {address}: {cause}"),
     )
+}
+
+fn concat(pieces: &[BufSlice]) -> Vec<u8> {
+    pieces.iter().map(|piece| &piece[..]).collect::<Vec<_>>().concat()
 }
 
 async fn dial(address: &str) -> Result<TcpStream, ClientError> {
@@ -159,14 +165,29 @@ impl Channel {
 
     /// A Kafka request and its response.
     pub(super) async fn kafka(&mut self, request: Vec<BufSlice>) -> Result<BufSlice, ClientError> {
-        let pieces = envelope::wrap(0, 0, request);
-        let frame = self
-            .exchange(&pieces.iter().map(|piece| &piece[..]).collect::<Vec<_>>().concat())
-            .await?;
+        let frame = self.exchange(&concat(&envelope::wrap(0, 0, request))).await?;
         match envelope::is_envelope(&frame.header) && frame.tail().len() >= kafka::LENGTH {
             true => Ok(BufSlice::copy_of(&frame.tail())),
             false => Err(self.unexpected("the broker is too old for groups, users and ACLs")),
         }
+    }
+
+    /// The channel must be with the partition's shard.
+    pub(super) async fn report(&mut self, partition: PartitionId) -> Result<Report, ClientError> {
+        let frame = self.exchange(&concat(&report::request(partition))).await?;
+        if report::is_report(&frame.header) {
+            return serde_json::from_slice(&frame.tail())
+                .map_err(|error| self.unexpected(&error.to_string()));
+        }
+        Err(match Response::decode(Api::Hello, &frame) {
+            Ok(Response::Refused(refusal)) if refusal.error != Some(WireError::UnsupportedVersion) => {
+                refusal.into()
+            }
+            _ => ClientError::refused(
+                WireError::UnsupportedVersion,
+                "the broker is too old to report its epochs; upgrade it",
+            ),
+        })
     }
 
     async fn exchange(&mut self, request: &[u8]) -> Result<Frame<Bytes>, ClientError> {

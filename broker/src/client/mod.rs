@@ -25,6 +25,7 @@ mod partitioner;
 mod producer;
 #[cfg(test)]
 mod tests;
+mod timeline;
 mod topology;
 pub(crate) mod transport;
 mod watch;

@@ -12,6 +12,7 @@
 mod answers;
 mod balance;
 mod brokers;
+mod causes;
 mod changes;
 mod comparison;
 pub mod defaults;
@@ -219,6 +220,8 @@ pub struct Controller {
     latest: Version,
     /// The brokers followed a controller that the store does not know: the next one begins with that.
     outgrown: bool,
+    /// Changes that the last step saw committed.
+    decisions: Vec<(PartitionId, crate::timeline::Change)>,
     over: bool,
 }
 
@@ -271,6 +274,7 @@ impl Controller {
             since: Version(u64::MAX),
             latest: Version(0),
             outgrown: false,
+            decisions: Vec::new(),
             over: false,
         };
         controller.load(records, out)?;
@@ -428,6 +432,11 @@ impl Controller {
         self.brokers.live().map(|broker| &broker.info)
     }
 
+    /// Elections and ISR changes that the last step saw committed, without their time.
+    pub(crate) fn take_decisions(&mut self) -> Vec<(PartitionId, crate::timeline::Change)> {
+        std::mem::take(&mut self.decisions)
+    }
+
     /// Counts of this term.
     #[must_use]
     pub fn figures(&self) -> Figures {
@@ -448,6 +457,7 @@ impl Controller {
 
     /// Takes an event.
     pub fn step(&mut self, now: Now, event: Event, out: &mut Outbox) {
+        self.decisions.clear();
         if self.over {
             return;
         }

@@ -20,6 +20,7 @@ use crate::metadata::records::{
 };
 use crate::metadata::{Commit, MetadataError, Transaction, Version};
 use crate::native::{ElectionKind, ElectionResult, NodeId, Refusal, Response};
+use crate::timeline;
 
 /// Operations of one transaction; etcd takes 128.
 const MOST_OPS: usize = 100;
@@ -43,6 +44,7 @@ pub(super) struct Change {
     records: Vec<PartitionRecord>,
     /// New leaders.
     elections: Vec<Occasion>,
+    decisions: Vec<(PartitionId, timeline::Change)>,
     /// Copies that brokers have deleted. They say it once.
     dropped: Vec<(PartitionId, Vec<u32>)>,
 }
@@ -319,6 +321,7 @@ impl Controller {
             version: held.chunks[chunk as usize],
             records: Vec::with_capacity(old.len()),
             elections: Vec::new(),
+            decisions: Vec::new(),
             dropped: Vec::new(),
         };
         for (index, record) in (first..).zip(old) {
@@ -361,6 +364,16 @@ impl Controller {
             change
                 .elections
                 .extend(Occasion::of(record, &next, at, &self.brokers));
+            if let Some(mut decision) = timeline::Change::between(record, &next, 0) {
+                decision.cause = Some(super::causes::explain(
+                    record,
+                    &next,
+                    at,
+                    &self.brokers,
+                    wish.is_some(),
+                ));
+                change.decisions.push((at, decision));
+            }
             if !dropped.is_empty() {
                 change.dropped.push((at, dropped));
             }
@@ -549,6 +562,7 @@ impl Controller {
             return;
         };
         held.chunks[chunk as usize] = version;
+        self.decisions.extend(change.decisions);
         for occasion in change.elections {
             self.figures.elections[occasion as usize] += 1;
         }

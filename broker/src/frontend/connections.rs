@@ -59,6 +59,10 @@ impl Connections {
         }
     }
 
+    pub(super) fn shard(&self) -> ShardId {
+        self.id
+    }
+
     pub(super) fn broker(&self, conn: ConnId) -> Option<Replica> {
         self.brokers.get(&conn).copied()
     }
@@ -124,7 +128,11 @@ impl Connections {
             shards: node.shards,
             max_frame: self.max_frame,
             max_in_flight: self.max_in_flight,
-            apis: [ApiVersions::ours(), vec![crate::native::envelope::API]].concat(),
+            apis: [
+                ApiVersions::ours(),
+                vec![crate::native::envelope::API, crate::native::report::API],
+            ]
+            .concat(),
             software: SOFTWARE.to_owned(),
         });
         let frame = response.encode(call.api, call.correlation).into_pieces();

@@ -36,11 +36,12 @@ use crate::message::Message;
 use crate::message::{SecurityCall, SecurityEvent};
 use crate::metadata::cache::{MetadataCache, NodeInfo};
 use crate::native::{Ack, Acks, Api, FetchRequest, FetchedPartition, Frame, Refusal, Request, Response};
-use crate::native::{FLAG_ANSWER, Role, envelope};
+use crate::native::{FLAG_ANSWER, Role, envelope, report};
 use crate::replica::leader::Asker as Replica;
-use crate::security::{Access, Authorizer, LogBudget};
+use crate::security::{Access, AclOperation, Authorizer, LogBudget};
 use crate::stats::ShardStats;
 use crate::table::Table;
+use crate::timeline::Report;
 use connections::Connections;
 pub(crate) use connections::SOFTWARE;
 use kafka::KafkaApis;
@@ -76,6 +77,8 @@ pub(crate) enum Action {
     },
     FollowerAck(Replica, Vec<Ack>),
     FollowerGone(Replica),
+    /// The result goes to [`Frontend::respond_with_report`].
+    Report(NativeCall, PartitionId),
     /// To any shard, this one too.
     Send(ShardId, Message),
     /// The result of [`Frontend::submit_log`].
@@ -334,6 +337,12 @@ impl Frontend {
         }
     }
 
+    pub(crate) fn respond_with_report(&mut self, cx: &mut Context<'_>, call: NativeCall, report: &Report) {
+        let frame = report::response(call.correlation, report);
+        self.listener
+            .answer(cx.now, call.conn, call.seq, frame, &mut cx.out.net);
+    }
+
     pub(crate) fn group_done(&mut self, call: u64, result: Box<GroupResult>) {
         self.router.group_done(call, result);
     }
@@ -463,6 +472,12 @@ impl Frontend {
         frame: &Frame<BufSlice>,
         greeted: bool,
     ) {
+        if greeted && report::is_report(&frame.header) {
+            return match self.reported_partition(cx, call.conn, &frame.tail()) {
+                Ok(partition) => self.actions.push_back(Action::Report(call, partition)),
+                Err(refusal) => self.respond(cx, call, Response::Refused(refusal)),
+            };
+        }
         let request = native::open_request(frame).inspect(|request| self.stats.request(request.api()));
         let taken = request.and_then(|request| match (request, greeted) {
             (Request::Hello(hello), false)
@@ -483,6 +498,34 @@ impl Frontend {
             if !greeted {
                 self.listener.close(call.conn, false, &mut cx.out.net);
             }
+        }
+    }
+
+    /// The partition of a valid and authorized PartitionReport request.
+    fn reported_partition(
+        &self,
+        cx: &Context<'_>,
+        conn: ConnId,
+        tail: &[u8],
+    ) -> Result<PartitionId, Refusal> {
+        let access = self
+            .access(cx.now, conn)
+            .ok_or_else(|| Refusal::because(DENIED, login::LOGIN_REQUIRED))?;
+        let invalid = |message| Refusal::because(WireError::InvalidRequest, message);
+        let partition = report::requested_partition(tail)
+            .ok_or_else(|| invalid("expected a topic id and a partition"))?;
+        let topic = cx
+            .metadata
+            .topic(partition.topic)
+            .ok_or_else(|| Refusal::of(WireError::UnknownTopicId))?;
+        if !access.caller().is_broker {
+            native_access::require_topic(&access, AclOperation::Describe, &topic.name)?;
+        }
+        match partition.shard(cx.metadata.node().shards) == self.connections.shard() {
+            true => Ok(partition),
+            false => Err(invalid(
+                "another shard owns this partition; name that shard in Hello",
+            )),
         }
     }
 

@@ -64,7 +64,7 @@ impl OperationResult {
 
 /// A native request that awaits its response.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct NativeCall {
+pub(crate) struct NativeCall {
     pub(super) conn: ConnId,
     pub(super) seq: Seq,
     pub(super) api: Api,

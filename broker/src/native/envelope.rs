@@ -16,15 +16,21 @@ pub(crate) fn is_envelope(header: &Header) -> bool {
     (header.api, header.version) == (API.api, API.last)
 }
 
-pub(crate) fn wrap(flags: u16, correlation: u64, mut kafka: Vec<BufSlice>) -> Vec<BufSlice> {
+pub(crate) fn wrap(flags: u16, correlation: u64, kafka: Vec<BufSlice>) -> Vec<BufSlice> {
+    wrap_as(&API, flags, correlation, kafka)
+}
+
+/// A frame that has only a tail.
+pub(super) fn wrap_as(
+    api: &ApiVersions,
+    flags: u16,
+    correlation: u64,
+    mut tail: Vec<BufSlice>,
+) -> Vec<BufSlice> {
     let mut head = [0; PREFIX];
-    (head[4], head[5]) = (API.last, API.api);
+    (head[4], head[5]) = (api.last, api.api);
     head[6..8].copy_from_slice(&flags.to_le_bytes());
-    seal(
-        &mut head,
-        correlation,
-        kafka.iter().map(|piece| piece.len()).sum(),
-    );
-    kafka.insert(0, BufSlice::copy_of(&head));
-    kafka
+    seal(&mut head, correlation, tail.iter().map(|piece| piece.len()).sum());
+    tail.insert(0, BufSlice::copy_of(&head));
+    tail
 }

@@ -17,6 +17,7 @@ mod hello;
 mod metadata;
 mod offsets;
 mod produce;
+pub(crate) mod report;
 mod request;
 mod response;
 mod session;

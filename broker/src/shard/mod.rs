@@ -49,8 +49,9 @@ use crate::message::{SecurityCall, SecurityEvent};
 use crate::metadata::cache::MetadataCache;
 pub use crate::metadata::cache::NodeInfo;
 use crate::replica::strangers::Strangers;
-use crate::stats::ShardStats;
+use crate::stats::{RecentLatency, ShardStats};
 use crate::table::{Map, Table};
+use crate::timeline::Report;
 use feed::{FeedRead, Feeds, Place};
 use fetch::FetchTask;
 use follow::{Links, Peering};
@@ -186,6 +187,7 @@ pub struct Shard {
     abort_at: u64,
     publish_at: u64,
     figures_at: u64,
+    sync_latency: RecentLatency,
     events: Vec<StoreEvent>,
     stats: Arc<ShardStats>,
 }
@@ -248,6 +250,7 @@ impl Shard {
             abort_at: u64::MAX,
             publish_at: 0,
             figures_at: 0,
+            sync_latency: RecentLatency::default(),
             events: Vec::new(),
             stats,
         }
@@ -386,6 +389,12 @@ impl Shard {
                 self.on_acks(now, peer, acks, out);
             }
             Action::FollowerGone(peer) => self.feeds.close(peer.session),
+            Action::Report(call, partition) => {
+                let report = Report::of(&self.store, &self.stats.private().events, partition);
+                self.with_frontend(now, out, |frontend, cx| {
+                    frontend.respond_with_report(cx, call, &report);
+                });
+            }
             Action::Send(to, message) => self.post(now, to, message, out),
             Action::LogDone(term, result) => self.groups.complete(now, &self.metadata, term, result),
         }
@@ -719,6 +728,11 @@ impl Shard {
         let gauges = self.store.gauges();
         self.publish_partitions(now);
         self.stats.private().groups.set(self.groups.group_count() as u64);
+        let (mean, p99) = self
+            .sync_latency
+            .update(now.mono, &self.stats.journal_write_latency);
+        self.stats.private().journal_write_mean_us.set(mean / 1000);
+        self.stats.private().journal_write_p99_us.set(p99 / 1000);
         self.stats.publish_store(&self.store, &gauges);
         self.stats.publish_stalls(&self.store, now.mono);
     }

@@ -19,6 +19,7 @@ use crate::metadata::records::PartitionRecord;
 use crate::native::{self, NodeId, PartitionStanding, ShardStanding};
 use crate::replica::leader::Leader;
 use crate::stats::{CutCause, METRICS};
+use crate::timeline::{Change, Truncation, TruncationCause};
 
 /// The token of a retry whose order was reported already.
 const NO_ORDER: u64 = u64::MAX;
@@ -55,8 +56,9 @@ impl Shard {
                     true => {
                         self.metadata.remove_topic(topic);
                         self.groups.topic_deleted(topic);
+                        self.stats.private().events.topic_deleted(topic);
                     }
-                    false => self.count_suspects(topic, &partitions),
+                    false => self.count_suspects(now, topic, &partitions),
                 };
                 self.drop_partitions(now, token, topic, &partitions, out);
             }
@@ -103,6 +105,9 @@ impl Shard {
         let before = (self.stats.isr_shrinks.get(), self.stats.isr_expands.get());
         for topic in topics {
             let known = self.metadata.topic(topic.id).cloned();
+            if let Some(known) = &known {
+                self.record_changes(now, known, &topic);
+            }
             let known =
                 known.filter(|known| (&known.name, &known.settings) == (&topic.name, &topic.settings));
             // First, so that whoever is refused for it hears who leads now.
@@ -128,6 +133,36 @@ impl Shard {
             );
         }
         self.close_order(token, out);
+    }
+
+    /// Every replica remembers changes too, because the controller that made them may not last.
+    fn record_changes(&self, now: Now, before: &Topic, after: &Topic) {
+        let me = self.metadata.node().node.0;
+        let count = before.partitions.len().min(after.partitions.len());
+        for id in self.owned(after.id, 0..count as u32) {
+            let [old, new] = [before, after].map(|topic| &topic.partitions[id.index as usize]);
+            if let Some(change) =
+                Change::between(old, new, now.wall_ms).filter(|_| new.replicas.contains(&me))
+            {
+                self.stats.private().events.observed(&after.name, id, change);
+            }
+        }
+    }
+
+    /// Records that a replica is about to remove everything from `to` on.
+    pub(super) fn record_truncation(&self, now: Now, id: PartitionId, to: Offset, cause: TruncationCause) {
+        let Some(view) = self.store.view(id) else { return };
+        let truncation = Truncation {
+            time_ms: now.wall_ms,
+            from: view.log_end.0,
+            to: to.0,
+            bytes: self.store.bytes_between(id, to, view.log_end),
+            epoch: self.store.epoch_at(id, to).unwrap_or_default().0,
+            high_watermark: view.high_watermark.0,
+            leader_epoch: self.partitions.get(&id).map_or(view.epoch, Partition::ordered).0,
+            cause,
+        };
+        self.stats.private().events.truncated(id, truncation);
     }
 
     /// Whether a partition does what its record says, and need not hear it again. One partition of a topic changes at a time, mostly: with
@@ -290,7 +325,7 @@ impl Shard {
 
     /// Of the copies that go while their topic stays, some may go because they take no records: what they had is filled in again
     /// from their leaders.
-    fn count_suspects(&self, topic: TopicId, partitions: &[u32]) {
+    fn count_suspects(&self, now: Now, topic: TopicId, partitions: &[u32]) {
         for id in self.owned(topic, partitions.iter().copied()) {
             let Some(view) = self.store.view(id) else { continue };
             if let Some(fenced) = view.fenced {
@@ -300,6 +335,8 @@ impl Shard {
                     cause = CutCause::Suspect.name(), "deleting a failed replica for a full resync"
                 );
                 self.stats.cut(CutCause::Suspect, bytes);
+                let reason = fenced.to_string();
+                self.record_truncation(now, id, view.log_start, TruncationCause::Failed { reason });
             }
         }
     }

@@ -1,11 +1,14 @@
-//! Admin HTTP: `/metrics`, `/livez`, `/readyz`, answered on the control thread.
+//! Admin HTTP: `/metrics`, `/livez`, `/readyz` and the console, served on the control thread.
 //!
 //! Metrics are read from the shards' [`ShardStats`] without stopping them.
 
 mod group_lag;
 mod guard;
+mod isr_changes;
 mod metadata;
+mod request_latency;
 mod server;
+mod site;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,18 +25,20 @@ use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 use ringfence_engine::io::FileClass;
 use ringfence_engine::io::fault::Effect;
-use ringfence_engine::types::ShardId;
+use ringfence_engine::types::{PartitionId, ShardId};
 
 use crate::controller::{self, Occasion};
 use crate::error::WireError;
 use crate::native::Api;
 use crate::space::DiskSpace;
 use crate::stats::{BOUNDS, CutCause, Figure, FollowerLag, Histogram, Kind, METRICS, Metric, ShardStats};
+use crate::timeline::Change;
 use group_lag::GroupLags;
 pub(super) use guard::Guard;
 use metadata::MetadataHealth;
 pub(super) use metadata::{Blocker, Blockers};
 pub(super) use server::serve;
+pub(super) use site::Site;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 /// A shard that has not looked at its clock for this long is stuck.
@@ -50,9 +55,25 @@ pub(super) struct Seated {
     pub(super) event_time: Histogram,
     /// How long it was in office before it decided anything.
     pub(super) take_over_ms: Figure,
+    shards: Vec<Arc<ShardStats>>,
 }
 
 impl Seated {
+    /// Files the controller's decisions with the shards that report on their partitions.
+    pub(super) fn record(&self, time_ms: i64, decisions: Vec<(PartitionId, Change)>) {
+        for (partition, change) in decisions {
+            if let Some(stats) = self
+                .shards
+                .get(usize::from(partition.shard(self.shards.len() as u16).0))
+            {
+                stats
+                    .private()
+                    .events
+                    .decided(partition, Change { time_ms, ..change });
+            }
+        }
+    }
+
     /// Whether this node is the controller and has loaded the records.
     pub(super) fn is_active(&self) -> bool {
         self.figures.lock().is_ok_and(|figures| figures.is_some())
@@ -93,7 +114,12 @@ impl Health {
         );
         registry.register_collector(Box::new(Figures(stats.clone())));
         registry.register_collector(Box::new(SpaceFigures(space)));
-        let controller = Arc::new(Seated::default());
+        registry.register_collector(Box::new(isr_changes::IsrChanges(stats.clone())));
+        registry.register_collector(Box::new(request_latency::RequestLatencyMetrics(stats.clone())));
+        let controller = Arc::new(Seated {
+            shards: stats.clone(),
+            ..Seated::default()
+        });
         registry.register_collector(Box::new(ControllerFigures(Arc::clone(&controller))));
         let metadata = MetadataHealth::default();
         registry.register_collector(Box::new(metadata.clone()));
@@ -206,7 +232,11 @@ impl Health {
                     Err(fmt::Error) => (500, TEXT, "the metrics cannot be written\n".to_owned()),
                 }
             }
-            _ => (404, TEXT, "pages: /metrics /livez /readyz\n".to_owned()),
+            _ => (
+                404,
+                TEXT,
+                "pages: / /api/v1/ /metrics /livez /readyz\n".to_owned(),
+            ),
         }
     }
 }

@@ -1,10 +1,12 @@
 //! Effects: threads, control runtime, HTTP, command line.
 
 pub mod cli;
+mod console;
 pub mod control;
 pub mod datadir;
 pub mod http;
 mod layout;
+mod partition_state;
 pub mod runtime;
 mod sizing;
 mod tls;

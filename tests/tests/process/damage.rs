@@ -72,6 +72,9 @@ fn a_flipped_bit_is_found_shown_given_up_and_passed() {
         object(&f.broker, &["topics", "describe", "orders"], 0)["damage"][0],
         damage
     );
+    let shown = &crate::console::get(&f.broker, "operations")["damage"][0];
+    assert_eq!([&shown["from"], &shown["to"]], [from, to], "{shown}");
+    assert_eq!(crate::console::get(&f.broker, "health")["status"], "critical");
     let table = text(&f.broker, &["cluster"], 0);
     assert!(table.contains("other bytes than were written"), "{table}");
     assert!(f.broker.metric("ringfence_scrubbed_bytes_total") > 8e6);

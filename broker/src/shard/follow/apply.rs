@@ -15,6 +15,7 @@ use crate::replica::follower::{Follower, Stage, Step};
 use crate::shard::epochs::Curious;
 use crate::shard::{Shard, StoreCall};
 use crate::stats::CutCause;
+use crate::timeline::TruncationCause;
 
 /// What stays wrong is told again after so long.
 const TELL_AGAIN_MS: u64 = 60_000;
@@ -121,6 +122,7 @@ impl Shard {
                     epoch, leader = from, cause = cause.name(), "log diverges from the leader; truncating"
                 );
                 self.stats.cut(cause, bytes);
+                self.record_truncation(now, id, offset, TruncationCause::Diverged);
                 let token = self.begin_cut(id);
                 if goes_deeper {
                     tracing::warn!(partition = %id, to = offset.0, "truncation point is unreadable; truncating to an earlier offset");
@@ -142,6 +144,13 @@ impl Shard {
                 );
                 follower.cut(offset);
                 self.stats.cut(CutCause::BegunAnew, bytes);
+                let cause = match part.diverging_epoch {
+                    Some(_) => TruncationCause::DivergedBelowStart,
+                    None => TruncationCause::BehindLogStart {
+                        leader_start: offset.0,
+                    },
+                };
+                self.record_truncation(now, id, view.log_start, cause);
                 let token = self.begin_cut(id);
                 self.store.start_at(now, token, id, offset, &mut out.disk);
             }

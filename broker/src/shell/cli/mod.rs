@@ -12,6 +12,7 @@ mod deletions;
 mod doctor;
 mod dump;
 mod elect;
+mod epochs;
 mod fault;
 mod followers;
 mod groups;
@@ -39,6 +40,7 @@ use crate::fault::Plan;
 use crate::kafka::RequestHeader;
 use crate::kafka::wire::Field;
 use output::CliError;
+pub(super) use output::joined;
 
 /// Exit status for wrong usage; clap uses the same.
 const USAGE: u8 = 2;
@@ -71,6 +73,7 @@ enum Command {
     Users(users::Users),
     Acls(acls::Acls),
     Cluster(cluster::Cluster),
+    Epochs(epochs::Epochs),
     Elect(elect::Elect),
     Reassign(reassign::Reassign),
     Scrub(scrub::Scrub),
@@ -176,6 +179,7 @@ fn run(command: Command) -> Result<(), CliError> {
         Command::Users(users) => on_runtime(users.run()),
         Command::Acls(acls) => on_runtime(acls.run()),
         Command::Cluster(cluster) => on_runtime(cluster.run()),
+        Command::Epochs(epochs) => on_runtime(epochs.run()),
         Command::Elect(elect) => on_runtime(elect.run()),
         Command::Reassign(reassign) => on_runtime(reassign.run()),
         Command::Scrub(scrub) => on_runtime(scrub.run()),

@@ -133,7 +133,7 @@ pub(super) fn or_dash<T: ToString>(value: Option<T>) -> String {
 }
 
 /// Items with commas between them.
-pub(super) fn joined<T: ToString>(items: &[T]) -> String {
+pub(in crate::shell) fn joined<T: ToString>(items: &[T]) -> String {
     let items: Vec<String> = items.iter().map(ToString::to_string).collect();
     items.join(",")
 }

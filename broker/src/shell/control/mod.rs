@@ -33,6 +33,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Notify, oneshot};
 
+use super::console::{Console, OwnBroker};
 use super::http::{self, Health};
 use super::layout;
 use super::runtime::{Outgoing, Post, ServeError};
@@ -182,6 +183,19 @@ fn local_dialer(tasks: UnboundedSender<Task>) -> LocalDialer {
     })
 }
 
+fn own_broker(node: &NodeInfo, gateway: Arc<Gateway>, dialer: LocalDialer) -> OwnBroker {
+    let address = crate::client::groups::address(&node.host, node.port.into());
+    OwnBroker {
+        node: node.node.0,
+        address: address.clone(),
+        credentials: Arc::new(move || {
+            gateway
+                .credentials(None)
+                .with_local(address.clone(), Arc::clone(&dialer))
+        }),
+    }
+}
+
 struct Control {
     gateway: Arc<Gateway>,
     guard: Rc<http::Guard>,
@@ -230,29 +244,25 @@ impl Control {
             .local_addr()
             .map_err(io("asking for the admin address"))?;
         let listener = listen(setup.admin)?;
-        tokio::task::spawn_local(http::serve(listener, Rc::clone(&health), Rc::clone(&guard)));
+        let own = own_broker(
+            &setup.node,
+            Arc::clone(&setup.gateway),
+            local_dialer(to_loop.clone()),
+        );
+        let site = http::Site {
+            health: Rc::clone(&health),
+            guard: Rc::clone(&guard),
+            console: Console::new(own.clone()),
+        };
+        tokio::task::spawn_local(http::serve(listener, site));
         tokio::task::spawn_local(watch_space(setup.node.clone()));
         let interval = Duration::from_millis(crate::config::number_or_default(
             &setup.node.settings,
             "group.lag.interval.ms",
         ));
         if !interval.is_zero() {
-            let own = HostPort {
-                host: setup.node.host.clone(),
-                port: setup.node.port,
-            }
-            .to_string();
-            let (gateway, dialer) = (Arc::clone(&setup.gateway), local_dialer(to_loop.clone()));
-            let client = move || {
-                GroupClient::new(
-                    vec![own.clone()],
-                    Transport::new(
-                        gateway
-                            .credentials(None)
-                            .with_local(own.clone(), Arc::clone(&dialer)),
-                    ),
-                )
-            };
+            let client =
+                move || GroupClient::new(vec![own.address.clone()], Transport::new((own.credentials)()));
             health
                 .measure_group_lag(client, interval)
                 .map_err(io("starting a thread"))?;

@@ -406,6 +406,8 @@ impl Term {
                 return "its lease expired before it was renewed".to_owned();
             }
             self.controller.step(began, event, &mut out);
+            self.seated
+                .record(began.wall_ms, self.controller.take_decisions());
             self.untold.set(!self.controller.has_told_all(self.me));
             last_step = now().mono.saturating_sub(began.mono);
             self.seated.event_time.record(last_step);

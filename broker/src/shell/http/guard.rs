@@ -55,6 +55,11 @@ impl Guard {
         self.gateway.accept(&self.policy, socket, peer, USE_HTTPS).await
     }
 
+    /// Whether a request that got its [`Access`] has proven who sent it.
+    pub(super) fn authenticates(&self, identity: &Identity) -> bool {
+        self.policy.needs_login(identity.is_encrypted) || identity.subject.is_some()
+    }
+
     /// `None` when the request needs a login and has no valid one.
     pub(super) async fn access(
         &self,

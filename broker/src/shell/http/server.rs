@@ -6,18 +6,16 @@ use std::fs::File;
 use std::rc::Rc;
 use std::time::Duration;
 
-use hyper::header::{ALLOW, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
+use hyper::Request;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 
-use super::Guard;
-use super::{Health, TEXT};
+use super::Site;
 use crate::listener::address::PerAddress;
-use crate::security::{AclOperation, Identity};
+use crate::security::Identity;
 use std::net::{IpAddr, SocketAddr};
 
 /// Connections served at once; more are closed.
@@ -34,7 +32,8 @@ fn spare() -> Option<File> {
 }
 
 /// Serves pages until the runtime ends.
-pub(in crate::shell) async fn serve(listener: TcpListener, health: Rc<Health>, guard: Rc<Guard>) {
+pub(in crate::shell) async fn serve(listener: TcpListener, site: Site) {
+    let site = Rc::new(site);
     let addresses = PerAddress::default();
     let open = Rc::new(Cell::new(0usize));
     let mut kept = spare();
@@ -42,7 +41,7 @@ pub(in crate::shell) async fn serve(listener: TcpListener, health: Rc<Health>, g
         let (stream, peer) = match listener.accept().await {
             Ok((stream, peer)) if kept.is_none() => {
                 // One at a time: there is only the one descriptor.
-                connection(stream, peer, &health, &guard).await;
+                connection(stream, peer, &site).await;
                 kept = spare();
                 continue;
             }
@@ -62,38 +61,25 @@ pub(in crate::shell) async fn serve(listener: TcpListener, health: Rc<Health>, g
             continue;
         }
         open.set(open.get() + 1);
-        let (guard, health, open) = (Rc::clone(&guard), Rc::clone(&health), Rc::clone(&open));
+        let (site, open) = (Rc::clone(&site), Rc::clone(&open));
         tokio::task::spawn_local(async move {
-            connection(stream, peer, &health, &guard).await;
+            connection(stream, peer, &site).await;
             drop(permit);
             open.set(open.get() - 1);
         });
     }
 }
 
-async fn connection(socket: tokio::net::TcpStream, peer: SocketAddr, health: &Health, guard: &Guard) {
-    if let Ok(Ok((stream, identity))) = tokio::time::timeout(TIMEOUT, guard.accept(socket, peer)).await {
-        exchange(stream, health, guard, (peer.ip(), &identity)).await;
+async fn connection(socket: tokio::net::TcpStream, peer: SocketAddr, site: &Site) {
+    if let Ok(Ok((stream, identity))) = tokio::time::timeout(TIMEOUT, site.guard.accept(socket, peer)).await {
+        exchange(stream, site, (peer.ip(), &identity)).await;
     }
 }
 
 /// One request and its response.
-async fn exchange(
-    stream: impl AsyncRead + AsyncWrite + Unpin,
-    health: &Health,
-    guard: &Guard,
-    (address, identity): (IpAddr, &Identity),
-) {
+async fn exchange(stream: impl AsyncRead + AsyncWrite + Unpin, site: &Site, peer: (IpAddr, &Identity)) {
     let service = service_fn(|request: Request<_>| async move {
-        let denial = match request.uri().path() {
-            "/livez" | "/readyz" => None,
-            _ => match guard.access(address, identity, request.headers()).await {
-                None => Some((401, "this page needs a valid user name and password\n")),
-                Some(access) => (!access.cluster(AclOperation::Describe))
-                    .then_some((403, "not authorized: this page needs DESCRIBE on the cluster\n")),
-            },
-        };
-        Ok::<_, Infallible>(respond(&request, health, denial))
+        Ok::<_, Infallible>(site.respond(request.into_parts().0, peer).await)
     });
     let connection = http1::Builder::new()
         .keep_alive(false)
@@ -107,32 +93,6 @@ async fn exchange(
     }
 }
 
-/// The response to GET; for HEAD, hyper leaves out the body.
-fn respond<B>(request: &Request<B>, health: &Health, denial: Option<(u16, &str)>) -> Response<String> {
-    let (status, content_type, body) = match *request.method() {
-        Method::GET | Method::HEAD => denial.map_or_else(
-            || health.page(request.uri().path()),
-            |(status, text)| (status, TEXT, text.to_owned()),
-        ),
-        _ => (405, TEXT, "only GET and HEAD are served\n".to_owned()),
-    };
-    let headers = [
-        (CONTENT_TYPE, HeaderValue::from_static(content_type)),
-        (CONTENT_LENGTH, body.len().into()),
-        (ALLOW, HeaderValue::from_static("GET, HEAD")),
-    ];
-    let mut response = Response::new(body);
-    *response.status_mut() = StatusCode::from_u16(status).expect("pages use standard status codes");
-    response.headers_mut().extend(headers);
-    if status == 401 {
-        response.headers_mut().insert(
-            hyper::header::WWW_AUTHENTICATE,
-            HeaderValue::from_static("Basic realm=\"ringfence\", charset=\"UTF-8\""),
-        );
-    }
-    response
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -140,25 +100,30 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
+    use crate::shell::console::{Console, OwnBroker};
+    use crate::shell::http::{Guard, Health};
 
     /// Sends a request with this first line, checks the status, and returns head and body.
     #[track_caller]
     fn check(line: &str, status: &str) -> (String, String) {
         let health = Health::new(Vec::new(), Arc::default());
         health.ready();
+        let site = Site {
+            health: health.into(),
+            guard: Guard::new(&[].into(), Arc::default()).into(),
+            console: Console::new(OwnBroker {
+                node: 1,
+                address: String::new(),
+                credentials: Arc::new(Default::default),
+            }),
+        };
         let mut response = String::new();
         let request = format!("{line}\r\nHost: localhost\r\n\r\n");
         crate::executor::run(async {
             let (mut client, server) = tokio::io::duplex(1 << 20);
             client.write_all(request.as_bytes()).await.unwrap();
             client.shutdown().await.unwrap();
-            exchange(
-                server,
-                &health,
-                &Guard::new(&[].into(), Arc::default()),
-                ([127, 0, 0, 1].into(), &Identity::default()),
-            )
-            .await;
+            exchange(server, &site, ([127, 0, 0, 1].into(), &Identity::default())).await;
             client.read_to_string(&mut response).await.unwrap();
         })
         .unwrap();

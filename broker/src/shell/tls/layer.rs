@@ -50,8 +50,10 @@ enum Origin {
     Listener(u16),
     /// A follower's connection to a leader.
     Dialed,
-    /// Another thread of this process.
-    Local,
+    /// Another thread of this process. The first shard takes it as accepted; a later one as handed over.
+    Local {
+        is_accepted: bool,
+    },
 }
 
 #[derive(Debug)]
@@ -98,7 +100,7 @@ impl Link {
 
     fn identify(&mut self, conn: ConnId, gateway: &Gateway, deliver: &mut Deliver<'_>) {
         let (listener, identity) = match (self.origin, &mut self.state) {
-            (Origin::Local, _) => (
+            (Origin::Local { .. }, _) => (
                 NATIVE_LISTENER,
                 Identity {
                     broker: Some(gateway.node),
@@ -169,7 +171,7 @@ impl TlsLayer {
     pub(in crate::shell) fn adopt_local(&mut self, socket: Socket) {
         self.adopting.push_back(Some(Link::new(
             ([127, 0, 0, 1], 0).into(),
-            Origin::Local,
+            Origin::Local { is_accepted: false },
             State::Plaintext,
         )));
         self.ops.push(NetOp::Adopt { socket, tag: 0 });
@@ -230,7 +232,9 @@ impl TlsLayer {
         {
             Some(mut link) => {
                 link.identify(conn, &self.gateway, deliver);
-                if link.origin == Origin::Local {
+                if let Origin::Local { is_accepted } = &mut link.origin
+                    && !std::mem::replace(is_accepted, true)
+                {
                     event = NetEvent::Accepted {
                         conn,
                         listener: NATIVE_LISTENER,

@@ -117,8 +117,8 @@ fn native_and_control_ports() {
     let advertised = native(broker, broker.setup.identity()).hello.apis;
     assert_eq!(
         advertised.len(),
-        Api::ALL.len() + 1,
-        "only the envelope is not in Api::ALL"
+        Api::ALL.len() + 2,
+        "only the envelope and PartitionReport, which the console's tests authorize, are not in Api::ALL"
     );
     let send = |identity: &Identity, request: &NativeRequest| {
         format!("{:?}", native(broker, identity).call(request))

@@ -1,7 +1,6 @@
 //! `ringfence cluster`: how brokers and partitions stand, once or again and again.
 
 mod forget;
-mod state;
 mod text;
 mod value;
 
@@ -176,7 +175,7 @@ fn figure(info: &ClusterInfo, name: &str) -> Option<u64> {
 }
 
 /// What a partition is doing, for the other commands.
-pub(super) use state::{is_moving, state};
+pub(super) use crate::shell::partition_state::{is_moving, state};
 
 /// A look for commands that need one and no more.
 pub(super) async fn look(client: &Client) -> Result<Look, CliError> {

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use super::super::followers;
 use super::super::output::{Table, joined, or_dash};
-use super::state::{State, is_moving, is_under_replicated, seen};
 use super::{figure, names};
 use crate::client::Look;
 use crate::native::{NodeId, PartitionStanding, ShardStanding};
+use crate::shell::partition_state::{State, is_moving, is_under_replicated, seen};
 
 /// All of it.
 pub(super) fn cluster(look: &Look, figures: bool) -> String {

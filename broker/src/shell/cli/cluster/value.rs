@@ -4,10 +4,10 @@ use serde_json::{Map, Value, json};
 
 use super::super::damage::{self, Named};
 use super::super::followers;
-use super::state::{is_moving, is_under_replicated};
 use super::{figure, names};
 use crate::client::Look;
 use crate::native::{BrokerInfo, Inspected, NodeId, PartitionStanding, ShardStanding};
+use crate::shell::partition_state::{is_moving, is_under_replicated};
 
 /// All of it.
 pub(super) fn cluster(look: &Look, found: &[(Named, Inspected)]) -> Value {

@@ -5,11 +5,11 @@ use std::fmt;
 
 use crate::native::{NodeId, PartitionStanding};
 
-use super::super::output::joined;
+use super::cli::joined;
 
 /// How a partition stands.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::shell::cli) enum State {
+pub(super) enum State {
     /// Nobody leads. These have everything that was acknowledged, and lead when they come.
     Offline { wait_for: Vec<NodeId> },
     /// Its leader does not answer, and still is it: nobody may elect another one, or not yet.
@@ -48,7 +48,7 @@ pub(super) fn seen(standing: &PartitionStanding, silent: &BTreeSet<NodeId>) -> S
 }
 
 /// How a partition stands.
-pub(in crate::shell::cli) fn state(standing: &PartitionStanding) -> State {
+pub(super) fn state(standing: &PartitionStanding) -> State {
     if standing.leader.is_none() {
         let mut wait_for = [standing.isr.as_slice(), &standing.eligible].concat();
         wait_for.sort_unstable();
@@ -82,7 +82,7 @@ pub(super) fn is_under_replicated(standing: &PartitionStanding) -> bool {
 }
 
 /// Whether it goes to other brokers, whatever else is wrong.
-pub(in crate::shell::cli) fn is_moving(standing: &PartitionStanding) -> bool {
+pub(super) fn is_moving(standing: &PartitionStanding) -> bool {
     !standing.adding.is_empty() || !standing.removing.is_empty()
 }
 

@@ -1,0 +1,76 @@
+//! Collects a partition's epoch timeline from all live brokers: former controllers know causes that replicas do not.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ringfence_engine::types::PartitionId;
+
+use super::channel::Channel;
+use super::groups::address;
+use super::{Client, ClientError, client_hello};
+use crate::error::WireError;
+use crate::native::{BrokerInfo, MetadataRequest, Request, Response, Scope};
+use crate::timeline::{Report, Timeline};
+
+impl Client {
+    /// A broker that does not respond within `patience` appears with that error.
+    pub(crate) async fn timeline(
+        &self,
+        name: &str,
+        index: u32,
+        patience: Duration,
+    ) -> Result<Timeline, ClientError> {
+        let request = Request::Metadata(MetadataRequest {
+            scope: Scope::Listed,
+            names: vec![name.to_owned()],
+            ids: Vec::new(),
+        });
+        let (connection, response) = self.ask_any(&request).await?;
+        let Response::Metadata(metadata) = response else {
+            return Err(connection.unexpected(&response));
+        };
+        let topic = match metadata.topics.first().map(|topic| (topic, topic.error)) {
+            Some((topic, None)) => topic,
+            None | Some((_, Some(WireError::UnknownTopicOrPartition))) => {
+                return Err(ClientError::UnknownTopic(name.to_owned()));
+            }
+            Some((_, Some(error))) => return Err(ClientError::refused(error, "")),
+        };
+        let info = topic
+            .partitions
+            .get(index as usize)
+            .ok_or_else(|| ClientError::UnknownPartition {
+                topic: name.to_owned(),
+                partition: index,
+                count: topic.partitions.len() as u32,
+            })?;
+        let partition = PartitionId {
+            topic: topic.id,
+            index,
+        };
+        let request = |broker: BrokerInfo| {
+            let (client, node) = (self.clone(), broker.node.0);
+            let report =
+                async move { tokio::time::timeout(patience, client.report(&broker, partition)).await };
+            (node, tokio::task::spawn_local(report))
+        };
+        let mut reports = BTreeMap::new();
+        for (node, task) in metadata.brokers.iter().cloned().map(request).collect::<Vec<_>>() {
+            let report = match task.await {
+                Ok(Ok(report)) => report.map_err(|error| error.to_string()),
+                Ok(Err(_)) => Err(format!("no response within {patience:?}")),
+                Err(panic) => std::panic::resume_unwind(panic.into_panic()),
+            };
+            reports.insert(node, report);
+        }
+        Ok(Timeline::of(name, info, &reports))
+    }
+
+    async fn report(&self, broker: &BrokerInfo, partition: PartitionId) -> Result<Report, ClientError> {
+        let (config, address) = (self.config(), address(&broker.host, broker.port.into()));
+        let hello = client_hello(Some(partition.shard(broker.shards)), &config.software);
+        let (mut channel, _) =
+            Channel::open(&address, hello, config.max_frame, &self.inner.credentials).await?;
+        channel.report(partition).await
+    }
+}

@@ -1,0 +1,106 @@
+//! The record viewer: committed records of one partition, shortened.
+
+use std::time::Duration;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use ringfence_engine::batch::Record;
+use ringfence_engine::types::Offset;
+use serde_json::{Value, json};
+
+use super::api::{ApiError, Query};
+use super::cluster::Cluster;
+use crate::client::{ClientError, Consumer, ConsumerConfig, StartAt};
+
+const MAX_PAYLOAD: usize = 16 << 10;
+const MAX_HEADER_PAYLOAD: usize = 1 << 10;
+const MAX_HEADERS: usize = 32;
+const FETCH_BYTES: u32 = 256 << 10;
+
+pub(super) async fn get(
+    cluster: &Cluster,
+    (name, index): (&str, u32),
+    query: &Query,
+) -> Result<Value, ApiError> {
+    let (limit, client) = (query.limit(20, 100)?, cluster.connect().await?);
+    let topic = client.topic(name).await?;
+    if index >= topic.partitions {
+        let (count, topic) = (topic.partitions, topic.name);
+        return Err(ClientError::UnknownPartition {
+            topic,
+            partition: index,
+            count,
+        }
+        .into());
+    }
+    let partition = topic.partition(index);
+    let start = StartAt::Beginning.resolve(&client, partition).await?.0;
+    let end = StartAt::End.resolve(&client, partition).await?.0;
+    let mut next = query
+        .offset
+        .unwrap_or(end.saturating_sub(limit as u64))
+        .max(start)
+        .min(end);
+    let config = ConsumerConfig {
+        max_wait: Duration::from_millis(100),
+        partition_max_bytes: FETCH_BYTES,
+        ..ConsumerConfig::default()
+    };
+    let (mut consumer, mut records) = (Consumer::new(&client, config), Vec::new());
+    consumer.assign(partition, StartAt::Offset(Offset(next))).await?;
+    while next < end && records.len() < limit {
+        let fetched = match consumer.next().await {
+            Ok(fetched) => fetched,
+            // The records before a damaged range are shown; the next page reports it.
+            Err(_) if !records.is_empty() => break,
+            Err(error) => return Err(error.into()),
+        };
+        for record in fetched.records().take(limit - records.len()) {
+            let record = record?;
+            next = record.offset.0 + 1;
+            records.push(view(record));
+        }
+        if records.len() < limit {
+            next = fetched.next.0;
+        }
+    }
+    Ok(json!({"log_start": start, "high_watermark": end.max(next), "next": next, "records": records}))
+}
+
+fn view(record: Record<'_>) -> Value {
+    let header = |(key, value): (&[u8], Option<&[u8]>)| json!({"key": payload(key, MAX_HEADER_PAYLOAD), "value": value.map(|value| payload(value, MAX_HEADER_PAYLOAD))});
+    json!({
+        "offset": record.offset.0,
+        "timestamp_ms": record.timestamp,
+        "key": record.key.map(|key| payload(key, MAX_PAYLOAD)),
+        "value": record.value.map(|value| payload(value, MAX_PAYLOAD)),
+        "header_count": record.headers.clone().count(),
+        "headers": record.headers.take(MAX_HEADERS).map(header).collect::<Vec<_>>(),
+    })
+}
+
+fn payload(bytes: &[u8], max: usize) -> Value {
+    let (shown, truncated) = (&bytes[..bytes.len().min(max)], bytes.len() > max);
+    let (encoding, data) = match std::str::from_utf8(shown) {
+        Ok(text) => ("utf-8", text.to_owned()),
+        // The limit fell inside a character.
+        Err(error) if truncated && error.error_len().is_none() => (
+            "utf-8",
+            String::from_utf8_lossy(&shown[..error.valid_up_to()]).into_owned(),
+        ),
+        Err(_) => ("base64", BASE64_STANDARD.encode(shown)),
+    };
+    json!({"encoding": encoding, "data": data, "bytes": bytes.len(), "truncated": truncated})
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_is_shortened_between_characters_and_other_bytes_are_encoded() {
+        let shown = |encoding, data, bytes, truncated| json!({"encoding": encoding, "data": data, "bytes": bytes, "truncated": truncated});
+        assert_eq!(payload("aä".as_bytes(), 2), shown("utf-8", "a", 3, true));
+        assert_eq!(payload(b"a\xc3", 2), shown("base64", "YcM=", 2, false));
+        assert_eq!(payload(b"", 2), shown("utf-8", "", 0, false));
+    }
+}

@@ -1,0 +1,277 @@
+//! The console's JSON API and `ringfence epochs`. `scripts/console` tests the pages in a browser.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
+use ringfence_harness::acl::{Operation, Resource, allow};
+use ringfence_harness::certificates::Authority;
+use ringfence_harness::http;
+use ringfence_harness::kafka::Client;
+use ringfence_harness::members::Members;
+use ringfence_harness::process::{Broker, wait_until};
+use ringfence_harness::security::Identity;
+use serde_json::{Value, json};
+
+use crate::{Fixture, partition};
+
+fn get_as(broker: &Broker, identity: &Identity, route: &str) -> (u16, Value) {
+    let (status, body) =
+        http::get(broker.setup.admin, &format!("/api/v1/{route}"), identity).expect("a response");
+    (status, serde_json::from_str(&body).unwrap_or(Value::String(body)))
+}
+
+#[track_caller]
+pub(super) fn get(broker: &Broker, route: &str) -> Value {
+    let (status, body) = get_as(broker, broker.setup.identity(), route);
+    assert_eq!(status, 200, "{route}: {body}");
+    body
+}
+
+/// The console's view is a moment old, and it refuses while a broker that it asks is gone.
+fn wait_for(broker: &Broker, route: &str, condition: impl Fn(&Value) -> bool) {
+    wait_until(route, || {
+        let (status, body) = get_as(broker, broker.setup.identity(), route);
+        status == 200 && condition(&body)
+    });
+}
+
+#[track_caller]
+fn run(broker: &Broker, command: &str, input: &[u8]) -> String {
+    let output = broker.cli(&Vec::from_iter(command.split(' ')), input);
+    assert_eq!(output.code, 0, "{command}: {output:?}");
+    String::from_utf8(output.stdout).expect("text")
+}
+
+#[test]
+fn a_single_node_of_two_shards_shows_topics_records_groups_and_faults() {
+    let f = Fixture::with(|setup| setup.cores("2").args(&["--enable-fault-injection"]));
+    let broker = &f.broker;
+    assert_eq!(get_as(broker, broker.setup.identity(), "group?id=nobody").0, 404);
+    assert_eq!(
+        run(broker, "topics list --json", b"").trim(),
+        "[]",
+        "the console creates nothing"
+    );
+    run(broker, "topics create orders --partitions 2", b"");
+    for index in 0..2 {
+        run(
+            broker,
+            &format!("produce orders --partition {index}"),
+            b"<b>\n\xff\nlast\n",
+        );
+        let timeline = get(broker, &format!("epochs?topic=orders&partition={index}"));
+        assert_eq!(
+            timeline["replicas"][0]["log"]["epochs"][0]["end"], 3,
+            "{timeline}"
+        );
+    }
+    run(
+        broker,
+        "consume orders --group a/b&c --from beginning --max 6",
+        b"",
+    );
+    run(broker, "produce orders --partition 0", b"unread\n");
+    run(broker, "fault add eio --path no-such-file", b"");
+
+    let page = get(broker, "records?topic=orders&partition=0&offset=0&limit=2");
+    let values = [0, 1].map(|at| &page["records"][at]["value"]);
+    assert_eq!(values.map(|value| &value["data"]), ["<b>", "/w=="]);
+    assert_eq!([&page["next"], &page["high_watermark"]], [2, 4]);
+    assert_eq!(
+        get(broker, "records?topic=orders&partition=0&limit=1")["records"][0]["offset"],
+        3
+    );
+    assert_eq!(
+        get(broker, "records?topic=orders&partition=0&offset=99")["records"],
+        json!([])
+    );
+    wait_for(broker, "topics?filter=ORD", |list| {
+        list["total"] == 1 && list["topics"][0]["records"] == 7
+    });
+    assert_eq!(
+        get(broker, "topic?name=orders&offset=1")["partitions"][0]["partition"],
+        1
+    );
+    wait_for(broker, "groups", |list| list["groups"][0]["lag"] == 1);
+    assert_eq!(get(broker, "group?id=a%2Fb%26c")["partitions"][0]["committed"], 3);
+    wait_for(broker, "operations", |shown| {
+        shown["faults"][0]["fired"] == 0 && shown["errors"] == json!([])
+    });
+    assert_eq!(get(broker, "health")["status"], "warning");
+    wait_for(broker, "brokers", |list| {
+        list["brokers"][0]["shards"][1]["produced_bytes_per_s"].is_number()
+    });
+}
+
+#[test]
+fn bad_requests_name_their_cause() {
+    let f = Fixture::new();
+    run(&f.broker, "topics create orders --partitions 2", b"");
+    for (route, status, cause) in [
+        ("nope", 404, "health, brokers"),
+        ("topic", 400, "'name' is missing"),
+        ("topic?name=other", 404, "other"),
+        ("topic?name=%00", 400, "name"),
+        ("topics?limit=1001", 400, "1 to 1000"),
+        ("topics?limt=1", 400, "limit"),
+        ("epochs?topic=orders&partition=-1", 400, "whole numbers"),
+        ("epochs?topic=orders&partition=2", 404, "partition 2"),
+        ("records?topic=orders&partition=2", 404, "partition 2"),
+        ("records?topic=other&partition=0", 404, "other"),
+    ] {
+        let (found, body) = get_as(&f.broker, f.broker.setup.identity(), route);
+        assert!(
+            found == status && body["error"].to_string().contains(cause),
+            "{route}: {found} {body}"
+        );
+    }
+    let output = f.broker.cli(&["epochs", "orders", "--partition", "2"], b"");
+    assert!(
+        output.code == 1 && output.stderr.contains("partition 2"),
+        "{output:?}"
+    );
+
+    let (mut socket, mut response) = (
+        TcpStream::connect(f.broker.setup.admin).expect("a connection"),
+        String::new(),
+    );
+    let request = "GET /api/v1/records?topic=orders&partition=0 HTTP/1.1\r\nHost: broker.example\r\n\r\n";
+    socket.write_all(request.as_bytes()).expect("a request");
+    socket.read_to_string(&mut response).expect("a response");
+    assert!(
+        response.starts_with("HTTP/1.1 403") && response.contains("loopback only"),
+        "{response}"
+    );
+}
+
+#[test]
+fn users_see_what_their_acls_allow() {
+    let ca = Authority::new("tests");
+    let Some(mut cluster) = Members::start("console_acls", 2, |setup| setup.small().secure(&ca)) else {
+        return;
+    };
+    let broker = &*cluster.node(1);
+    broker.add_user("alice");
+    for topic in ["open", "listed", "secret"] {
+        run(
+            broker,
+            &format!("topics create {topic} --partitions 2 --replication-factor 2"),
+            b"",
+        );
+        run(broker, &format!("produce {topic} --partition 1"), b"value\n");
+        run(
+            broker,
+            &format!("consume {topic} --group {topic} --from beginning --max 1"),
+            b"",
+        );
+    }
+    let mut admin = Client::connect_as(broker.setup.kafka, broker.setup.identity()).expect("a connection");
+    admin.create_acls(&[
+        allow("alice", Operation::Read, Resource::Topic("open")),
+        allow("alice", Operation::Describe, Resource::Topic("listed")),
+        allow("alice", Operation::Describe, Resource::Group("secret")),
+    ]);
+    let alice = Identity::user(&ca, "alice");
+    wait_until("the ACLs", || get_as(broker, &alice, "groups").1["total"] == 1);
+    assert_eq!(
+        get_as(broker, &alice, "groups").1["groups"][0]["topics"],
+        json!([])
+    );
+    assert_eq!(
+        get_as(broker, &alice, "group?id=secret").1["partitions"],
+        json!([])
+    );
+    assert_eq!(get_as(broker, &alice, "topics").1["total"], 2);
+    assert_eq!(get_as(broker, &alice, "topic?name=open").1["settings"], json!([]));
+    for (route, status) in [
+        ("records?topic=open&partition=1", 200),
+        ("epochs?topic=listed&partition=1", 200),
+        ("records?topic=listed&partition=1", 403),
+        ("epochs?topic=secret&partition=1", 403),
+        ("topic?name=secret", 403),
+        ("topic?name=absent", 403),
+        ("group?id=open", 403),
+        ("health", 403),
+        ("brokers", 403),
+        ("operations", 403),
+    ] {
+        assert_eq!(get_as(broker, &alice, route).0, status, "{route}");
+        assert_eq!(get_as(broker, &Identity::anonymous(&ca), route).0, 401, "{route}");
+    }
+    let timeline = get(broker, "epochs?topic=secret&partition=1");
+    assert_eq!(
+        [0, 1].map(|at| &timeline["replicas"][at]["log"]["log_end"]),
+        [1, 1],
+        "{timeline}"
+    );
+    assert_eq!(broker.cli_as(&alice, &["epochs", "secret"], b"").code, 1);
+
+    // The report itself is authorized, not only the lookup of the topic's id before it.
+    let secret = partition(cluster.topic("secret").expect("a topic"), 0);
+    for (identity, is_allowed) in [
+        (Identity::anonymous(&ca), false),
+        (alice, false),
+        (Identity::user(&ca, "admin"), true),
+    ] {
+        let native =
+            ringfence_harness::native::Native::connect_as(cluster.node(1).setup.native, Some(0), &identity);
+        let response = native.expect("a connection").partition_report(secret);
+        let is_denied = response
+            .as_ref()
+            .is_err_and(|error| error.to_string().contains("TopicAuthorizationFailed"));
+        assert_eq!(
+            (response.is_ok(), is_denied),
+            (is_allowed, !is_allowed),
+            "{response:?}"
+        );
+    }
+}
+
+#[test]
+fn an_unclean_election_is_shown_with_what_it_lost() {
+    let Some(mut cluster) = Members::start("console_unclean", 2, |setup| setup.small()) else {
+        return;
+    };
+    let at = partition(
+        cluster.create_copied("orders", 1, 2, &[("min.insync.replicas", "1")]),
+        0,
+    );
+    cluster.wait_in_sync(at.topic, 1);
+    let first = cluster.leader(at).expect("a leader");
+    let (second, route) = (3 - first, "epochs?topic=orders&partition=0");
+    cluster.produce(first, "orders", 0..10);
+    cluster.node(second).stop();
+    wait_for(cluster.node(first), "health", |health| {
+        health["problems"][0]["title"] == format!("Broker {second} is down")
+    });
+    cluster.produce(first, "orders", 10..15);
+    let timeline = get(cluster.node(first), route);
+    assert_eq!(timeline["verdict"]["committed_lost"], "no", "{timeline}");
+    assert!(cluster.node(first).metric("ringfence_partition_isr_changes") >= 1.0);
+
+    cluster.node(first).kill();
+    cluster.restart(second);
+    wait_for(cluster.node(second), "health", |health| {
+        health["problems"][0]["title"] == "1 partition offline"
+    });
+    run(
+        cluster.node(second),
+        "elect --type unclean --topic orders --confirm",
+        b"",
+    );
+    cluster.produce(second, "orders", 20..22);
+    cluster.restart(first);
+    cluster.wait_in_sync(at.topic, 1);
+    let timeline = get(cluster.node(second), route);
+    assert_ne!(timeline["verdict"]["committed_lost"], "no", "{timeline}");
+    let text = run(cluster.node(first), "epochs orders --partition 0", b"");
+    let truncation = format!("Broker {first} truncated offsets 10..15");
+    for words in [
+        &truncation,
+        "uncleanly",
+        "no replica was known to have all committed records",
+        "xxx",
+    ] {
+        assert!(text.contains(words), "{words} in {text}");
+    }
+}
