@@ -15,8 +15,11 @@ const LATE_METRICS: [&str; 3] = ["follower_lag_bytes", "disk_free_bytes", "etcd_
 /// Exported only with some versions of etcd, so the page describes it outside the table.
 const OPTIONAL_METRIC: &str = "etcd_quota_bytes ";
 
-/// Has samples only after an ISR change, which a busy machine may or may not cause, so its labels are given here.
-const SPARSE_METRIC: (&str, [&str; 2]) = ("partition_isr_changes", ["partition", "topic"]);
+/// These have samples only after an ISR change or a request, which a broker may not have seen, so their labels are given here.
+const SPARSE_METRICS: [(&str, [&str; 2]); 2] = [
+    ("partition_isr_changes", ["partition", "topic"]),
+    ("request_seconds", ["api", "protocol"]),
+];
 
 fn row(cells: &[&str]) -> String {
     let cells: Vec<String> = cells.iter().map(|cell| cell.replace('|', "\\|")).collect();
@@ -75,8 +78,8 @@ fn metric(family: &str) -> Option<String> {
         .filter_map(|pair| Some(pair.split_once('=')?.0))
         .filter(|label| *label != "le")
         .collect();
-    if name == SPARSE_METRIC.0 {
-        labels.extend(SPARSE_METRIC.1);
+    if let Some((_, known)) = SPARSE_METRICS.iter().find(|(sparse, _)| *sparse == name) {
+        labels.extend(*known);
     }
     let suffix = match kind {
         "counter" => "_total",
