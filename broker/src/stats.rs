@@ -272,7 +272,7 @@ figures! {
     Counter tls_failures "Connections to those ports that were closed by a TLS error.";
     Counter connections_drained "Connections whose peer closed them while requests were still to be processed.";
     Gauge journal_write_mean_us by shard "Mean duration of journal writes in the last 5 to 10 s; 0 without any.";
-    Gauge journal_write_p99_us by shard "Their 99th percentile, estimated from the histogram.";
+    Gauge journal_write_p99_us by shard "99th percentile of journal writes in the last 5 to 10 s, estimated from the histogram.";
 }
 
 /// What a node lacks of the partitions that a shard leads.

@@ -361,7 +361,7 @@ fn write_cache(major: u32, minor: u32) -> Option<Finding> {
         .find_map(|queue| std::fs::read_to_string(format!("{device}/{queue}/write_cache")).ok())?;
     let found = match mode.trim() {
         "write back" => {
-            "volatile: every synced write flushes it (a drive with power-loss protection needs no flush)"
+            "volatile: synced writes use FUA or flush it (a drive with power-loss protection needs neither)"
         }
         "write through" => {
             "none, or protected: the kernel sends no flushes and relies on the device for that"
