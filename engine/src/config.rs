@@ -115,7 +115,7 @@ impl StoreConfig {
             retention_check_ms: 5_000,
             epoch_entries: 100,
             producers: 1_000_000,
-            producer_expiry_ms: crate::producers::DEFAULT_EXPIRATION_MS,
+            producer_expiry_ms: crate::formats::producers::DEFAULT_EXPIRATION_MS,
             scrub_bytes_per_second: 0,
             scrub_interval_ms: 86_400_000,
             #[cfg(feature = "canary")]

@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use thiserror::Error;
 
-use crate::batch::BatchError;
+use crate::formats::batch::BatchError;
 use crate::types::{LeaderEpoch, Offset, PartitionId};
 
 /// The environment failed in a way the process must not outlive; each has its own exit status.
@@ -90,7 +90,7 @@ pub enum AppendError {
     /// Retriable: the shard's journal or memory budget is used up for the moment.
     #[error("the shard is over its write budget; retry")]
     Busy,
-    /// Retriable: the disk hangs, see [`crate::stall`].
+    /// Retriable: the disk hangs, see [`crate::store::stall`].
     #[error("the disk is stalled; retry, writes resume when it recovers")]
     Stalled,
     /// Placing the partition's files failed for another reason than space.

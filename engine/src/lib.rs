@@ -26,51 +26,22 @@
 //! To run your own event loop, use [`store::Store`]. It is sans-IO: it takes events and leaves operations in an
 //! [`store::Outbox`], for the ring ([`io::uring`]) or the seeded simulator ([`io::sim`]) to execute.
 
-mod append;
-mod append_times;
-pub mod batch;
 pub mod canary;
-pub mod checkpoint;
-mod codec;
-pub mod commit;
 pub mod config;
-pub mod damage;
 mod embedded;
-pub mod epochs;
 pub mod error;
-mod extent;
-mod finish;
-pub mod index;
-mod inventory;
+mod formats;
 pub mod io;
 pub mod journal;
 pub mod limits;
-mod listing;
-pub mod loading;
-pub mod log;
-pub mod meta;
+mod maintenance;
 pub mod names;
-pub mod place;
-pub mod producers;
-pub mod read;
-pub mod rebuild;
+mod partition;
+mod paths;
 pub mod recovery;
-pub mod refill;
-pub mod removal;
-pub mod restore;
-pub mod retention;
-pub mod scheduler;
-pub mod scrub;
-pub mod segment;
-mod small;
-pub mod snapshot;
-pub mod stall;
 pub mod store;
-pub mod truncate;
 pub mod types;
-pub mod validation;
-mod view;
-pub mod writeback;
 
 pub use embedded::{Batch, Engine, EngineError, Fetched, LogHandle, LogStatus, Options, Pending};
+pub use paths::*;
 pub use types::{LeaderEpoch, Offset};

@@ -1,9 +1,9 @@
 //! The names that the engine creates in a data directory. Any other name belongs to somebody else: it is never read,
 //! followed or deleted.
 
-use crate::refill;
-use crate::removal::DELETE_SUFFIX;
-use crate::snapshot::SNAPSHOT_FILES;
+use crate::maintenance::removal::DELETE_SUFFIX;
+use crate::partition::repair::new_file;
+use crate::partition::snapshot::SNAPSHOT_FILES;
 use crate::types::{Offset, PartitionId};
 
 /// Directory of the journals: `journal/<generation>/<shard>/`.
@@ -42,7 +42,7 @@ pub fn is_partition_dir(name: &str) -> bool {
 pub fn is_partition_file(name: &str) -> bool {
     let name = deleted_from(name).unwrap_or(name);
     ["partition.meta", "leader-epoch-checkpoint"].contains(&name)
-        || ["log", "index", "producers", refill::EXTENSION]
+        || ["log", "index", "producers", new_file::EXTENSION]
             .iter()
             .any(|extension| segment_base(name, extension).is_some())
 }

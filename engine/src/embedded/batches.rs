@@ -3,7 +3,7 @@
 use std::sync::OnceLock;
 
 use super::EngineError;
-use crate::batch::{self, BatchBuilder, NewRecord, Record};
+use crate::formats::batch::{self, BatchBuilder, NewRecord, Record};
 use crate::io::buf::BufSlice;
 use crate::store::ReadBytes;
 use crate::types::Offset;

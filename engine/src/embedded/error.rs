@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use thiserror::Error;
 
-use crate::batch::BatchError;
 use crate::error::{AppendError, CommandError, FenceReason, ReadError};
+use crate::formats::batch::BatchError;
 use crate::io::fault::FaultError;
 use crate::io::uring::RingError;
 use crate::recovery::RecoverError;

@@ -7,8 +7,8 @@ use std::collections::{HashMap, VecDeque};
 use super::handle::Reply;
 use super::{Batch, EngineError, Fetched, LogStatus};
 use crate::canary::Mutant;
-use crate::epochs::EpochOf;
 use crate::error::{CommandError, FenceReason, ReadError};
+use crate::formats::epochs::EpochOf;
 use crate::io::{Completion, DiskOp, OpId};
 use crate::store::{
     AppendRequest, LogSettings, Outbox, PartitionView, ReadBytes, ReadRequest, Store, StoreEvent,

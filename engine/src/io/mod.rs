@@ -10,6 +10,7 @@ mod file_systems;
 pub mod mailbox;
 pub mod probe;
 pub mod rng;
+pub mod scheduler;
 pub mod sim;
 pub mod uring;
 

@@ -8,11 +8,11 @@ use std::borrow::Cow;
 use std::collections::{BTreeSet, VecDeque};
 
 use super::{Files, RecoverError};
-use crate::batch::{BatchHeader, HEADER_BYTES, peek};
+use crate::formats::batch::{BatchHeader, HEADER_BYTES, peek};
 use crate::io::{DiskOp, FileClass, FileId, OpenHow};
 use crate::journal::{ExtentPlace, PlacedBatch, Record};
 use crate::limits::BLOCK;
-use crate::segment::Extent;
+use crate::partition::segment::Extent;
 use crate::types::{Offset, PartitionId, Pos};
 
 /// Segments that stay open during replay.

@@ -9,21 +9,21 @@ use super::extents::{ExtentFiles, Found, FrameBytes};
 use super::ring::{Rebuilt, Ring};
 use super::unproven::Unproven;
 use super::{Files, RecoverError, RecoveryReport, Snapshots};
-use crate::batch::{BatchHeader, batches, peek, verify_crc};
-use crate::commit::{Resume, RingFile, RingState};
 use crate::config::StoreConfig;
-use crate::damage::{Cause, Damage};
-use crate::epochs::EpochTable;
 use crate::error::FenceReason;
+use crate::formats::batch::{BatchHeader, batches, peek, verify_crc};
+use crate::formats::epochs::EpochTable;
+use crate::formats::producers::ProducerTable;
 use crate::io::buf::BufSlice;
 use crate::io::{DiskOp, Done};
+use crate::journal::commit::{Resume, RingFile, RingState};
 use crate::journal::{
     Directory, FRAME_HEADER_BYTES, FileHeader, Frame, FrameHeader, PlacedBatch, Record, frame_time,
 };
-use crate::log::Log;
-use crate::producers::ProducerTable;
-use crate::segment::{Segment, SegmentState};
-use crate::snapshot::Entry;
+use crate::partition::damage::{Cause, Damage};
+use crate::partition::log::Log;
+use crate::partition::segment::{Segment, SegmentState};
+use crate::partition::snapshot::Entry;
 use crate::types::{Lsn, Now, Offset, PartitionId, Pos, Term};
 
 /// Bytes of one read; several run together.

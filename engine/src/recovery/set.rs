@@ -9,15 +9,15 @@ use super::{
     Files, RecoverError, generations, grain, journal_dir, prepare_shard, replay_shard, ring,
     set_dropped_aside,
 };
-use crate::append_times;
 use crate::canary::Canary;
 use crate::config::StoreConfig;
+use crate::formats::meta::JournalSet;
 use crate::io::buf::{AppendBuf, BufSlice};
 use crate::io::{Disk, DiskError, DiskOp, FileClass, FileId, OpenHow};
 use crate::limits::BLOCK;
-use crate::log::Log;
-use crate::meta::JournalSet;
-use crate::snapshot::{SNAPSHOT_FILES, SnapshotHeader, decode_body, encode_entry, entry_seed};
+use crate::partition::append_times;
+use crate::partition::log::Log;
+use crate::partition::snapshot::{SNAPSHOT_FILES, SnapshotHeader, decode_body, encode_entry, entry_seed};
 use crate::store::Ops;
 use crate::types::{Lsn, Now, ShardId, Term};
 

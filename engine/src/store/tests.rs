@@ -23,7 +23,7 @@ mod timestamps;
 mod truncation;
 
 use super::*;
-use crate::batch::{self, BatchBuilder, NewRecord};
+use crate::formats::batch::{self, BatchBuilder, NewRecord};
 use crate::io::sim::{Crash, SimConfig, SimDisk};
 use crate::recovery::{RecoverError, RecoveryReport};
 use crate::types::{ShardId, Term, TopicId};

@@ -1,11 +1,11 @@
 //! What a start may believe of what it finds: syncs that failed before it, snapshots at the edges of journal files.
 
 use super::*;
-use crate::checkpoint::Phase;
 use crate::io::DiskError;
 use crate::io::FileClass;
 use crate::io::sim::{Fault, FaultKind, OpKind, When};
-use crate::snapshot::{SNAPSHOT_FILES, SnapshotHeader};
+use crate::partition::snapshot::{SNAPSHOT_FILES, SnapshotHeader};
+use crate::store::checkpoint::Phase;
 
 const DIR: &str = "journal/1/0";
 

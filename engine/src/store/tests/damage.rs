@@ -3,10 +3,10 @@
 use super::lifecycle::zero;
 use super::scrub::flip;
 use super::*;
-use crate::index::{IndexBuilder, SegmentKey};
+use crate::formats::index::{IndexBuilder, SegmentKey};
 use crate::journal::{FILE_HEADER_BYTES, FileHeader, FrameHeader};
-use crate::segment::IndexState;
-use crate::snapshot::SNAPSHOT_FILES;
+use crate::partition::segment::IndexState;
+use crate::partition::snapshot::SNAPSHOT_FILES;
 
 /// A frame on the disk.
 struct OnDisk {
@@ -385,7 +385,7 @@ fn flip_snapshot(disk: &mut SimDisk, name: &str) {
 fn newer(disk: &SimDisk) -> &'static str {
     let number = |name: &str| {
         let bytes = disk.peek(&format!("{DIR}/{name}")).unwrap_or_default();
-        crate::snapshot::SnapshotHeader::decode(&bytes, bytes.len() as u64).map_or(0, |h| h.number)
+        crate::partition::snapshot::SnapshotHeader::decode(&bytes, bytes.len() as u64).map_or(0, |h| h.number)
     };
     let newest = SNAPSHOT_FILES.into_iter().max_by_key(|name| number(name));
     newest.expect("there are three")

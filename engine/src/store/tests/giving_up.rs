@@ -1,9 +1,9 @@
 //! What an operator decides about losses: damaged offsets that are given up, losses without a name that are accepted.
 
 use super::*;
-use crate::damage::Cause;
 use crate::io::FileClass;
 use crate::io::sim::{Crash, Fault, FaultKind, OpKind, When};
+use crate::partition::damage::Cause;
 
 /// Ten records, of which three next to each other and one by itself are lost with their frames. Of the three only the last
 /// one is named, so that the first two are one range.

@@ -1,9 +1,9 @@
 //! Directories that are not as the store left them: missing segments, foreign files, unfinished or moved journals.
 
 use super::*;
-use crate::damage::Cause;
 use crate::io::{Disk, DiskGone, FileClass, OpenHow};
 use crate::names::segment_base;
+use crate::partition::damage::Cause;
 use crate::recovery::{open_moved_set, open_set};
 
 /// Several sealed segments that only the directory knows of, and the bases of all segments.

@@ -399,7 +399,7 @@ fn after_a_clean_stop_the_newest_segment_is_a_whole_file() {
         rig.settle();
         assert!(rig.store.is_stopped());
         let bytes = rig.disk.peek(&file).expect("the segment has its file");
-        let found: Vec<Offset> = crate::batch::batches(&bytes)
+        let found: Vec<Offset> = crate::formats::batch::batches(&bytes)
             .map(|batch| batch.expect("nothing but batches").0.base_offset)
             .collect();
         let expected: Vec<Offset> = (0..written.len() as u64).map(Offset).collect();

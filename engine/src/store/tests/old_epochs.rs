@@ -1,7 +1,7 @@
 //! Epochs beyond the bound of the table: answered exactly, from the segments, whatever happened since.
 
 use super::*;
-use crate::epochs::EpochOf;
+use crate::formats::epochs::EpochOf;
 
 const EPOCHS: u64 = 160;
 
@@ -105,7 +105,7 @@ fn a_question_reads_few_indexes() {
     let segments = &rig.store.log(no).expect("known").segments;
     let loaded = segments
         .iter()
-        .filter(|s| matches!(s.index, crate::segment::IndexState::Ready(_)));
+        .filter(|s| matches!(s.index, crate::partition::segment::IndexState::Ready(_)));
     assert!(loaded.count() <= 4, "of {}", segments.len());
     assert_eq!(rig.store.stats().read_bytes, read, "no segment was walked");
 }

@@ -245,7 +245,10 @@ fn a_file_that_vanishes_under_a_running_store_comes_back_as_it_was() {
         let was = rig.disk.peek(&file(base, "log")).expect("a file");
         unlink(&mut rig.disk, base);
         rig.scrub_round();
-        assert_eq!(rig.damaged(), [(base, next, crate::damage::Cause::Missing)]);
+        assert_eq!(
+            rig.damaged(),
+            [(base, next, crate::partition::damage::Cause::Missing)]
+        );
         let shorter = log[base as usize..next as usize - 1].concat();
         assert_eq!(rig.restore(&shorter), Ok(()));
         let (_, damaged) = rig.survey(P);
@@ -275,7 +278,7 @@ fn a_segment_with_a_bad_sector_is_written_anew() {
     assert!(
         rig.damaged()
             .iter()
-            .any(|(.., cause)| *cause == crate::damage::Cause::Unreadable)
+            .any(|(.., cause)| *cause == crate::partition::damage::Cause::Unreadable)
     );
     let wound = rig.store.wound(P, 0, Offset(u64::MAX)).expect("a wound");
     assert_eq!((wound.offsets, wound.ask_yourself), (base..next, true));
@@ -563,7 +566,10 @@ fn a_gap_outlives_the_segment_behind_it() {
     for offset in next.0..next.1 {
         assert_eq!(rig.restore(&log[offset as usize]), Ok(()));
     }
-    assert_eq!(rig.damaged(), [(gap.0, gap.1, crate::damage::Cause::Missing)]);
+    assert_eq!(
+        rig.damaged(),
+        [(gap.0, gap.1, crate::partition::damage::Cause::Missing)]
+    );
     rig.restore_all(&log, 3);
     assert!(rig.read_all() == values);
 }

@@ -1,10 +1,10 @@
 //! The scrub: what it finds and mends, what it leaves alone, how much it reads.
 
 use super::*;
-use crate::damage::Cause;
 use crate::io::sim::{Fault, FaultKind, OpKind, When};
 use crate::io::{DiskError, FileClass};
-use crate::segment::{FileState, IndexState, SegmentState};
+use crate::partition::damage::Cause;
+use crate::partition::segment::{FileState, IndexState, SegmentState};
 
 /// Rounds follow each other at once.
 fn scrubbing() -> StoreConfig {

@@ -3,7 +3,7 @@
 use super::*;
 use crate::io::sim::{Fault, FaultKind, OpKind, When};
 use crate::io::{DiskError, FileClass};
-use crate::stall::{StallCause, Wait};
+use crate::store::stall::{StallCause, Wait};
 
 const SECOND: u64 = 1_000_000_000;
 /// Longer than anything here waits.

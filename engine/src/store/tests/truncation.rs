@@ -1,9 +1,9 @@
 //! Cuts: in memory, on disk, across segments; then appends, then crashes before and after the cut is durable.
 
 use super::*;
-use crate::checkpoint::Phase;
 use crate::io::FileClass;
 use crate::io::sim::{Fault, FaultKind, OpKind, When};
+use crate::store::checkpoint::Phase;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Crashes {

@@ -1,0 +1,8 @@
+//! Record batches, indexes, leader epochs, producer state and identity files: their bytes and their rules. No I/O.
+
+pub mod batch;
+pub(crate) mod codec;
+pub mod epochs;
+pub mod index;
+pub mod meta;
+pub mod producers;

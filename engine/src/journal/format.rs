@@ -1,0 +1,910 @@
+//! The journal's byte layout: file headers, frames, records; encoding and decoding, no I/O.
+//!
+//! Invariants: a frame starts and ends at a multiple of the grain; a record's bytes never span frames, a frame never
+//! spans files; every part of a frame is under one of four checksums (header, directory, copy of the previous
+//! directory, body), or under the CRC-32C of the batch it belongs to: the producer has
+//! summed those bytes already. Decoders are total: any bytes give a value or a typed error. Layout to the byte:
+//! `docs/formats.md`, section "Journal".
+
+use std::ops::Range;
+
+use thiserror::Error;
+
+use crate::formats::batch;
+use crate::formats::codec::{Put, Reader};
+use crate::io::buf::{AppendBuf, BufSlice};
+use crate::limits::{BLOCK, FORMAT_VERSION};
+use crate::types::{LeaderEpoch, Lsn, Offset, PartitionId, Pos, Term, TopicId};
+
+const FILE_MAGIC: u32 = u32::from_le_bytes(*b"RFJH");
+const FRAME_MAGIC: u32 = u32::from_le_bytes(*b"RFJF");
+/// Bytes of a journal file's header that carry content; the rest of block 0 is zero.
+pub const FILE_HEADER_BYTES: usize = 96;
+/// Bytes of a frame header.
+pub const FRAME_HEADER_BYTES: usize = 128;
+/// Most records in one frame; bounds the directory.
+pub const MAX_RECORDS: usize = 16_384;
+
+/// Why journal bytes are not what they should be. None of these is an error by itself: recovery judges it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+pub enum JournalError {
+    #[error("not a journal structure (wrong magic)")]
+    Magic,
+    #[error("unknown journal format version {0}")]
+    Version(u32),
+    #[error("checksum of the {0} does not match")]
+    Checksum(&'static str),
+    #[error("a length or count of the {0} is out of range")]
+    Length(&'static str),
+    #[error("unknown record kind {0}")]
+    Kind(u8),
+}
+
+/// Header of a journal file; synced before a frame in the file counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FileHeader {
+    /// Node that owns the journal.
+    pub node: u32,
+    /// Generation of the journal set.
+    pub generation: u64,
+    /// Shard that owns the file.
+    pub shard: u16,
+    /// Life of this file; every reuse takes a higher one. Frames of another life do not count.
+    pub incarnation: u64,
+    /// lsn of the first frame position in this file.
+    pub first_lsn: Lsn,
+    /// Where the frames of the previous file ended.
+    pub prev_end: Lsn,
+    /// lsn of the older valid checkpoint when the file was (re)used; a start without a checkpoint at least this new is
+    /// damage, never a cut.
+    pub checkpoint_lsn: Lsn,
+    /// Frame grain of the file.
+    pub grain: u32,
+    /// Length of the file.
+    pub file_bytes: u64,
+    /// Files in the ring: one that is gone is missed, whatever it held.
+    pub files: u32,
+}
+
+impl FileHeader {
+    /// Encodes into one block of `grain` bytes.
+    #[must_use]
+    pub fn encode(&self) -> BufSlice {
+        let mut bytes = Vec::with_capacity(FILE_HEADER_BYTES);
+        bytes.put_u32(FILE_MAGIC);
+        bytes.put_u32(FORMAT_VERSION);
+        bytes.put_u32(self.node);
+        bytes.put_u16(self.shard);
+        bytes.put_u16(0);
+        bytes.put_u64(self.generation);
+        bytes.put_u64(self.incarnation);
+        bytes.put_u64(self.first_lsn.0);
+        bytes.put_u64(self.prev_end.0);
+        bytes.put_u64(self.checkpoint_lsn.0);
+        bytes.put_u64(self.file_bytes);
+        bytes.put_u32(self.grain);
+        bytes.put_u32(self.files);
+        bytes.resize(FILE_HEADER_BYTES - 4, 0);
+        let crc = crc32fast::hash(&bytes);
+        bytes.extend_from_slice(&crc.to_le_bytes());
+        let mut block = AppendBuf::with_capacity(self.grain as usize);
+        block.append(&bytes);
+        block.append_zeros(self.grain as usize - bytes.len());
+        block.freeze()
+    }
+
+    /// Decodes block 0 of a journal file.
+    ///
+    /// # Errors
+    /// [`JournalError`] when the bytes are not a header of this format.
+    pub fn decode(bytes: &[u8]) -> Result<FileHeader, JournalError> {
+        let bytes = bytes
+            .get(..FILE_HEADER_BYTES)
+            .ok_or(JournalError::Length("file header"))?;
+        let mut reader = Reader::new(bytes);
+        if reader.u32() != Some(FILE_MAGIC) {
+            return Err(JournalError::Magic);
+        }
+        // First of all: a header that is damaged tells nothing, not even its version. That the journal as a whole is of
+        // this version `journal-set` has told before.
+        let (content, crc) = bytes.split_at(FILE_HEADER_BYTES - 4);
+        if crc32fast::hash(content).to_le_bytes() != crc {
+            return Err(JournalError::Checksum("file header"));
+        }
+        let version = reader.u32().unwrap_or(0);
+        if version != FORMAT_VERSION {
+            return Err(JournalError::Version(version));
+        }
+        let parse = |reader: &mut Reader<'_>| {
+            let (node, shard, _) = (reader.u32()?, reader.u16()?, reader.u16()?);
+            Some(FileHeader {
+                node,
+                shard,
+                generation: reader.u64()?,
+                incarnation: reader.u64()?,
+                first_lsn: Lsn(reader.u64()?),
+                prev_end: Lsn(reader.u64()?),
+                checkpoint_lsn: Lsn(reader.u64()?),
+                file_bytes: reader.u64()?,
+                grain: reader.u32()?,
+                files: reader.u32()?,
+            })
+        };
+        parse(&mut reader).ok_or(JournalError::Length("file header"))
+    }
+}
+
+/// Where a batch belongs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PlacedBatch {
+    pub partition: PartitionId,
+    /// Offset of its first record, and the one after its last.
+    pub base: Offset,
+    pub next: Offset,
+    /// Base offset of its segment, and its position there.
+    pub segment: Offset,
+    pub pos: Pos,
+    /// Its length.
+    pub len: u32,
+    /// Where the record's bytes begin in the frame.
+    pub body_at: u32,
+    /// CRC-32 of its label ([`batch::label`]): what is whole in a damaged frame is known by it.
+    pub crc: u32,
+}
+
+impl PlacedBatch {
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.put_u64(self.base.0);
+        out.put_u64(self.next.0);
+        out.put_u64(self.segment.0);
+        out.put_u64(self.pos.0);
+        out.put_u32(self.len);
+        out.put_u32(self.body_at);
+        out.put_u32(self.crc);
+    }
+
+    fn decode(partition: PartitionId, reader: &mut Reader<'_>) -> Option<PlacedBatch> {
+        Some(PlacedBatch {
+            partition,
+            base: Offset(reader.u64()?),
+            next: Offset(reader.u64()?),
+            segment: Offset(reader.u64()?),
+            pos: Pos(reader.u64()?),
+            len: reader.u32()?,
+            body_at: reader.u32()?,
+            crc: reader.u32()?,
+        })
+    }
+
+    /// Position after its last byte.
+    #[must_use]
+    pub fn end(&self) -> Pos {
+        self.pos.plus(u64::from(self.len))
+    }
+
+    /// Whether `bytes` are this batch, and undamaged.
+    #[must_use]
+    pub fn is(&self, bytes: &[u8]) -> bool {
+        bytes.len() == self.len as usize
+            && batch::verify_crc(bytes)
+            && crc32fast::hash(batch::label(bytes)) == self.crc
+    }
+
+    /// The part of a frame that the batch's own CRC-32C covers, when the frame holds all of the batch.
+    fn vouched(&self) -> Range<usize> {
+        let start = self.body_at as usize;
+        let end = start.saturating_add(self.len as usize);
+        start.saturating_add(batch::LABEL_BYTES).min(end)..end
+    }
+}
+
+/// One physical redo record. Replay is idempotent and does not depend on history.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Record {
+    /// One batch; the frame holds its bytes.
+    Append { batch: PlacedBatch },
+    /// One batch whose whole blocks were written to the segment before the record was made ([`ExtentPlace`]); the frame
+    /// holds its header and the bytes that fill no block.
+    Extent { batch: PlacedBatch },
+    /// Leader epoch `epoch` begins at `start`; also makes a partition exist.
+    EpochStart {
+        partition: PartitionId,
+        epoch: LeaderEpoch,
+        start: Offset,
+    },
+    /// The log ends at `offset`, which is at `pos` of `segment`; `prefix` repeats the cut block's bytes before `pos`.
+    Truncate {
+        partition: PartitionId,
+        offset: Offset,
+        segment: Offset,
+        pos: Pos,
+        prefix: Vec<u8>,
+    },
+    /// The log starts at `offset`.
+    LogStart { partition: PartitionId, offset: Offset },
+    /// The partition is gone.
+    Drop { partition: PartitionId },
+    /// The operator gave the damaged offsets `from..to` up, at that wall time (ms since 1970).
+    GiveUp {
+        partition: PartitionId,
+        from: Offset,
+        to: Offset,
+        wall_ms: i64,
+    },
+    /// The operator accepted that records behind the log's end are lost, which recovery could not name: the partition is
+    /// no longer fenced for it.
+    AcceptLoss { partition: PartitionId },
+    /// The log holds nothing more and begins at `offset`: a follower too far behind its leader begins anew.
+    StartAt { partition: PartitionId, offset: Offset },
+    /// A process start.
+    Start { term: Term },
+    /// Carries a durable_lsn and nothing else.
+    Mark,
+}
+
+const KIND_APPEND: u8 = 1;
+const KIND_EPOCH: u8 = 2;
+const KIND_TRUNCATE: u8 = 3;
+const KIND_LOG_START: u8 = 4;
+const KIND_DROP: u8 = 5;
+const KIND_START: u8 = 6;
+const KIND_MARK: u8 = 7;
+const KIND_EXTENT: u8 = 8;
+const KIND_GIVE_UP: u8 = 9;
+const KIND_ACCEPT_LOSS: u8 = 10;
+const KIND_START_AT: u8 = 11;
+
+impl Record {
+    /// The partition the record is about.
+    #[must_use]
+    pub fn partition(&self) -> Option<PartitionId> {
+        match self {
+            Record::Append { batch } | Record::Extent { batch } => Some(batch.partition),
+            Record::EpochStart { partition, .. }
+            | Record::Truncate { partition, .. }
+            | Record::LogStart { partition, .. }
+            | Record::StartAt { partition, .. }
+            | Record::Drop { partition }
+            | Record::GiveUp { partition, .. }
+            | Record::AcceptLoss { partition } => Some(*partition),
+            Record::Start { .. } | Record::Mark => None,
+        }
+    }
+
+    /// The batch that a frame holds with all its bytes for this record.
+    fn carried(&self) -> Option<&PlacedBatch> {
+        match self {
+            Record::Append { batch } => Some(batch),
+            _ => None,
+        }
+    }
+
+    fn kind(&self) -> u8 {
+        match self {
+            Record::Append { .. } => KIND_APPEND,
+            Record::Extent { .. } => KIND_EXTENT,
+            Record::EpochStart { .. } => KIND_EPOCH,
+            Record::Truncate { .. } => KIND_TRUNCATE,
+            Record::LogStart { .. } => KIND_LOG_START,
+            Record::Drop { .. } => KIND_DROP,
+            Record::Start { .. } => KIND_START,
+            Record::Mark => KIND_MARK,
+            Record::GiveUp { .. } => KIND_GIVE_UP,
+            Record::AcceptLoss { .. } => KIND_ACCEPT_LOSS,
+            Record::StartAt { .. } => KIND_START_AT,
+        }
+    }
+
+    /// Bytes of the record in a directory.
+    #[must_use]
+    pub fn dir_bytes(&self) -> usize {
+        24 + match self {
+            Record::Append { .. } | Record::Extent { .. } => 44,
+            Record::EpochStart { .. } => 12,
+            Record::Truncate { prefix, .. } => 28 + prefix.len(),
+            Record::LogStart { .. } | Record::StartAt { .. } | Record::Start { .. } => 8,
+            Record::GiveUp { .. } => 24,
+            Record::Drop { .. } | Record::AcceptLoss { .. } | Record::Mark => 0,
+        }
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        let partition = self.partition().unwrap_or_default();
+        out.put([self.kind(), 0, 0, 0]);
+        out.put_u32(partition.index);
+        out.put(partition.topic.0);
+        match self {
+            Record::Append { batch } | Record::Extent { batch } => batch.encode(out),
+            Record::EpochStart { epoch, start, .. } => {
+                out.put_u32(epoch.0);
+                out.put_u64(start.0);
+            }
+            Record::Truncate {
+                offset,
+                segment,
+                pos,
+                prefix,
+                ..
+            } => {
+                out.put_u64(offset.0);
+                out.put_u64(segment.0);
+                out.put_u64(pos.0);
+                out.put_u32(prefix.len() as u32);
+                out.extend_from_slice(prefix);
+            }
+            Record::LogStart { offset, .. } | Record::StartAt { offset, .. } => out.put_u64(offset.0),
+            Record::Start { term } => out.put_u64(term.0),
+            Record::GiveUp {
+                from, to, wall_ms, ..
+            } => {
+                out.put_u64(from.0);
+                out.put_u64(to.0);
+                out.put_i64(*wall_ms);
+            }
+            Record::Drop { .. } | Record::AcceptLoss { .. } | Record::Mark => {}
+        }
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<Record, JournalError> {
+        const SHORT: JournalError = JournalError::Length("directory");
+        let kind = reader.u8().ok_or(SHORT)?;
+        let _reserved = reader.bytes(3).ok_or(SHORT)?;
+        let index = reader.u32().ok_or(SHORT)?;
+        let partition = PartitionId {
+            topic: TopicId(reader.array().ok_or(SHORT)?),
+            index,
+        };
+        Record::decode_rest(kind, partition, reader)
+            .ok_or(SHORT)?
+            .ok_or(JournalError::Kind(kind))
+    }
+
+    /// Outer `None`: bytes ran out; inner `None`: unknown kind.
+    fn decode_rest(kind: u8, partition: PartitionId, reader: &mut Reader<'_>) -> Option<Option<Record>> {
+        Some(Some(match kind {
+            KIND_APPEND => Record::Append {
+                batch: PlacedBatch::decode(partition, reader)?,
+            },
+            KIND_EXTENT => Record::Extent {
+                batch: PlacedBatch::decode(partition, reader)?,
+            },
+            KIND_EPOCH => Record::EpochStart {
+                partition,
+                epoch: LeaderEpoch(reader.u32()?),
+                start: Offset(reader.u64()?),
+            },
+            KIND_TRUNCATE => Record::Truncate {
+                partition,
+                offset: Offset(reader.u64()?),
+                segment: Offset(reader.u64()?),
+                pos: Pos(reader.u64()?),
+                prefix: {
+                    let len = reader.u32()? as usize;
+                    reader.bytes(len)?.to_vec()
+                },
+            },
+            KIND_LOG_START => Record::LogStart {
+                partition,
+                offset: Offset(reader.u64()?),
+            },
+            KIND_DROP => Record::Drop { partition },
+            KIND_START => Record::Start {
+                term: Term(reader.u64()?),
+            },
+            KIND_MARK => Record::Mark,
+            KIND_GIVE_UP => Record::GiveUp {
+                partition,
+                from: Offset(reader.u64()?),
+                to: Offset(reader.u64()?),
+                wall_ms: reader.i64()?,
+            },
+            KIND_ACCEPT_LOSS => Record::AcceptLoss { partition },
+            KIND_START_AT => Record::StartAt {
+                partition,
+                offset: Offset(reader.u64()?),
+            },
+            _ => return Some(None),
+        }))
+    }
+}
+
+/// Where the bytes of an `Extent` lie: whole blocks in the segment, the rest in the frame.
+///
+/// Worked example: a batch of 10,000 bytes at position 5000. The blocks 4096..12,288 of the segment hold its first
+/// 7288 bytes, behind the last 904 of the batch before it; the frame holds its header and its last 2712 bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ExtentPlace {
+    /// First block.
+    pub from: Pos,
+    /// End of the last whole block.
+    pub to: Pos,
+    /// Bytes behind that.
+    pub rest: usize,
+}
+
+impl ExtentPlace {
+    /// Least length of a batch that surely fills a block.
+    pub const LEAST: usize = 2 * BLOCK;
+
+    /// The place of a batch; `None` when it is too short.
+    #[must_use]
+    pub fn of(batch: &PlacedBatch) -> Option<ExtentPlace> {
+        let end = batch.end();
+        let to = end.floor(BLOCK as u64);
+        (batch.len as usize >= ExtentPlace::LEAST).then_some(ExtentPlace {
+            from: batch.pos.floor(BLOCK as u64),
+            to,
+            rest: (end.0 - to.0) as usize,
+        })
+    }
+}
+
+/// Header of a frame.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FrameHeader {
+    /// Process life that wrote it.
+    pub term: Term,
+    /// Life of the file it was written into.
+    pub incarnation: u64,
+    /// Its own address.
+    pub lsn: Lsn,
+    /// End of the unbroken prefix of completed frames when this one was issued: everything below it was durable.
+    pub durable_lsn: Lsn,
+    /// Address of the frame before it.
+    pub prev_lsn: Lsn,
+    /// Bytes of the whole frame, a multiple of the grain.
+    pub frame_len: u32,
+    dir_len: u32,
+    prev_dir_len: u32,
+    records: u32,
+    prev_records: u32,
+    dir_crc: u32,
+    prev_dir_crc: u32,
+    body_crc: u32,
+}
+
+/// Where a frame header holds the wall time (ms) at which it was issued. Earlier versions write zeros there and ignore it.
+const FRAME_TIME_AT: usize = 80;
+
+/// When a checked frame was issued, if it says so.
+pub(crate) fn frame_time(frame: &[u8]) -> Option<i64> {
+    Reader::new(frame.get(FRAME_TIME_AT..)?)
+        .i64()
+        .filter(|wall_ms| *wall_ms > 0)
+}
+
+impl FrameHeader {
+    fn encode(&self, wall_ms: i64) -> [u8; FRAME_HEADER_BYTES] {
+        let mut bytes = Vec::with_capacity(FRAME_HEADER_BYTES);
+        bytes.put_u32(FRAME_MAGIC);
+        bytes.put_u32(FORMAT_VERSION);
+        bytes.put_u64(self.term.0);
+        bytes.put_u64(self.incarnation);
+        bytes.put_u64(self.lsn.0);
+        bytes.put_u64(self.durable_lsn.0);
+        bytes.put_u64(self.prev_lsn.0);
+        bytes.put_u32(self.frame_len);
+        bytes.put_u32(self.dir_len);
+        bytes.put_u32(self.prev_dir_len);
+        bytes.put_u32(self.records);
+        bytes.put_u32(self.prev_records);
+        bytes.put_u32(self.dir_crc);
+        bytes.put_u32(self.prev_dir_crc);
+        bytes.put_u32(self.body_crc);
+        debug_assert_eq!(bytes.len(), FRAME_TIME_AT);
+        bytes.put_i64(wall_ms);
+        let mut out = [0; FRAME_HEADER_BYTES];
+        out[..bytes.len()].copy_from_slice(&bytes);
+        let crc = crc32fast::hash(&out[..FRAME_HEADER_BYTES - 4]);
+        out[FRAME_HEADER_BYTES - 4..].copy_from_slice(&crc.to_le_bytes());
+        out
+    }
+
+    /// Decodes the first bytes of a frame and checks its lengths against `room`, the bytes left in the file.
+    ///
+    /// # Errors
+    /// [`JournalError`] when there is no frame header here.
+    pub fn decode(bytes: &[u8], room: u64) -> Result<FrameHeader, JournalError> {
+        let bytes = bytes
+            .get(..FRAME_HEADER_BYTES)
+            .ok_or(JournalError::Length("frame header"))?;
+        let mut reader = Reader::new(bytes);
+        if reader.u32() != Some(FRAME_MAGIC) {
+            return Err(JournalError::Magic);
+        }
+        let (content, crc) = bytes.split_at(FRAME_HEADER_BYTES - 4);
+        if crc32fast::hash(content).to_le_bytes() != crc {
+            return Err(JournalError::Checksum("frame header"));
+        }
+        let version = reader.u32().unwrap_or(0);
+        if version != FORMAT_VERSION {
+            return Err(JournalError::Version(version));
+        }
+        let header = FrameHeader::parse(&mut reader).ok_or(JournalError::Length("frame header"))?;
+        let dirs = header.dirs_end() as u64;
+        let fits = dirs <= u64::from(header.frame_len) && u64::from(header.frame_len) <= room;
+        let counted = header.records as usize <= MAX_RECORDS && header.prev_records as usize <= MAX_RECORDS;
+        if !fits || !counted {
+            return Err(JournalError::Length("frame"));
+        }
+        Ok(header)
+    }
+
+    fn parse(reader: &mut Reader<'_>) -> Option<FrameHeader> {
+        Some(FrameHeader {
+            term: Term(reader.u64()?),
+            incarnation: reader.u64()?,
+            lsn: Lsn(reader.u64()?),
+            durable_lsn: Lsn(reader.u64()?),
+            prev_lsn: Lsn(reader.u64()?),
+            frame_len: reader.u32()?,
+            dir_len: reader.u32()?,
+            prev_dir_len: reader.u32()?,
+            records: reader.u32()?,
+            prev_records: reader.u32()?,
+            dir_crc: reader.u32()?,
+            prev_dir_crc: reader.u32()?,
+            body_crc: reader.u32()?,
+        })
+    }
+
+    /// Where the body begins: after header, directory and copy of the previous directory.
+    fn dirs_end(&self) -> usize {
+        FRAME_HEADER_BYTES + self.dir_len as usize + self.prev_dir_len as usize
+    }
+}
+
+/// Bytes of one record as the frame will carry them.
+#[derive(Debug, Clone)]
+pub enum Body {
+    /// No bytes (control records).
+    None,
+    /// Copied into the frame's head.
+    Inline(Vec<BufSlice>),
+    /// Whole blocks taken from the tail without copying.
+    Blocks(Blocks),
+}
+
+/// Whole blocks that hold a record's bytes.
+#[derive(Debug, Clone)]
+pub struct Blocks {
+    /// The blocks, one after the other.
+    pub slices: Vec<BufSlice>,
+    /// Where in the first block the record begins.
+    pub lead: u32,
+    /// Bytes of the record.
+    pub len: u32,
+}
+
+impl Blocks {
+    fn bytes(&self) -> usize {
+        self.slices.iter().map(|slice| slice.len()).sum()
+    }
+}
+
+impl Body {
+    fn inline_bytes(&self) -> usize {
+        match self {
+            Body::Inline(slices) => slices.iter().map(|s| s.len()).sum(),
+            _ => 0,
+        }
+    }
+
+    /// Bytes the record adds to a frame, without its directory entry.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        match self {
+            Body::None => 0,
+            Body::Inline(_) => self.inline_bytes(),
+            Body::Blocks(blocks) => blocks.bytes(),
+        }
+    }
+}
+
+/// What a frame is stamped with.
+#[derive(Debug, Clone, Copy)]
+pub struct FrameStamp {
+    pub term: Term,
+    pub incarnation: u64,
+    pub lsn: Lsn,
+    pub durable_lsn: Lsn,
+    pub prev_lsn: Lsn,
+}
+
+/// A directory in its encoded form, kept to be repeated in the next frame.
+#[derive(Debug, Clone, Default)]
+pub struct Directory {
+    bytes: Vec<u8>,
+    records: u32,
+}
+
+impl Directory {
+    /// Bytes the copy takes in the next frame.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// Whether there is nothing to repeat.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.bytes.is_empty()
+    }
+
+    /// Encodes `records` for recovery's first frame.
+    #[must_use]
+    pub fn of(records: &[Record]) -> Directory {
+        let mut bytes = Vec::new();
+        records.iter().for_each(|record| record.encode(&mut bytes));
+        Directory {
+            bytes,
+            records: records.len() as u32,
+        }
+    }
+}
+
+/// Length of the frame that `records` with a previous directory of `prev_dir` bytes will have.
+#[must_use]
+pub fn frame_len(records: &[(Record, Body)], prev_dir: usize, grain: usize) -> usize {
+    let dir: usize = records.iter().map(|(record, _)| record.dir_bytes()).sum();
+    let inline: usize = records.iter().map(|(_, body)| body.inline_bytes()).sum();
+    let blocks: usize = records
+        .iter()
+        .map(|(_, body)| {
+            if matches!(body, Body::Blocks(_)) {
+                body.bytes()
+            } else {
+                0
+            }
+        })
+        .sum();
+    let head = (FRAME_HEADER_BYTES + dir + prev_dir + inline).next_multiple_of(BLOCK);
+    (head + blocks).next_multiple_of(grain)
+}
+
+/// Encodes one frame; sets `body_at` of each record with a body. Returns the buffers to write, in order, and the directory.
+#[must_use]
+pub fn encode_frame(
+    stamp: FrameStamp,
+    records: &mut [(Record, Body)],
+    prev: &Directory,
+    grain: usize,
+) -> (Vec<BufSlice>, Directory) {
+    encode_frame_at(0, stamp, records, prev, grain)
+}
+
+/// [`encode_frame`] with the wall time for [`frame_time`].
+pub(crate) fn encode_frame_at(
+    wall_ms: i64,
+    stamp: FrameStamp,
+    records: &mut [(Record, Body)],
+    prev: &Directory,
+    grain: usize,
+) -> (Vec<BufSlice>, Directory) {
+    assert!(
+        records.len() <= MAX_RECORDS,
+        "the group is split before it has too many records"
+    );
+    let total = frame_len(records, prev.len(), grain);
+    let dir_len: usize = records.iter().map(|(record, _)| record.dir_bytes()).sum();
+    let dirs_end = FRAME_HEADER_BYTES + dir_len + prev.len();
+    let head_len = place_bodies(records, dirs_end);
+
+    let mut dir = Vec::with_capacity(dir_len);
+    records.iter().for_each(|(record, _)| record.encode(&mut dir));
+    let mut head = AppendBuf::with_capacity(head_len);
+    head.append_zeros(FRAME_HEADER_BYTES);
+    head.append(&dir);
+    head.append(&prev.bytes);
+    for (_, body) in records.iter() {
+        if let Body::Inline(slices) = body {
+            slices.iter().for_each(|slice| head.append(slice));
+        }
+    }
+    head.append_zeros(head_len - head.len());
+    let mut blocks = Vec::new();
+    for (_, body) in records.iter() {
+        if let Body::Blocks(body) = body {
+            blocks.extend(body.slices.iter().cloned());
+        }
+    }
+    let padding = total - head_len - blocks.iter().map(|b| b.len()).sum::<usize>();
+    if padding > 0 {
+        let mut zeros = AppendBuf::with_capacity(padding);
+        zeros.append_zeros(padding);
+        blocks.push(zeros.freeze());
+    }
+    let mut body_crc = BodySum::new(records.iter().map(|(record, _)| record), dirs_end);
+    body_crc.update(&head[dirs_end..]);
+    blocks.iter().for_each(|slice| body_crc.update(slice));
+    let header = FrameHeader {
+        term: stamp.term,
+        incarnation: stamp.incarnation,
+        lsn: stamp.lsn,
+        durable_lsn: stamp.durable_lsn,
+        prev_lsn: stamp.prev_lsn,
+        frame_len: total as u32,
+        dir_len: dir_len as u32,
+        prev_dir_len: prev.len() as u32,
+        records: records.len() as u32,
+        prev_records: prev.records,
+        dir_crc: crc32fast::hash(&dir),
+        prev_dir_crc: crc32fast::hash(&prev.bytes),
+        body_crc: body_crc.finalize(),
+    };
+    head.patch(0, &header.encode(wall_ms));
+    let mut bufs = vec![head.freeze()];
+    bufs.append(&mut blocks);
+    (
+        bufs,
+        Directory {
+            bytes: dir,
+            records: header.records,
+        },
+    )
+}
+
+/// Gives every body its place in the frame; returns the length of the head (header, directories, inline bytes).
+fn place_bodies(records: &mut [(Record, Body)], dirs_end: usize) -> usize {
+    let mut inline_at = dirs_end;
+    let inline: usize = records.iter().map(|(_, body)| body.inline_bytes()).sum();
+    let head_len = (dirs_end + inline).next_multiple_of(BLOCK);
+    let mut blocks_at = head_len;
+    for (record, body) in records {
+        let at = match body {
+            Body::None => continue,
+            Body::Inline(_) => {
+                let at = inline_at;
+                inline_at += body.inline_bytes();
+                at
+            }
+            Body::Blocks(Blocks { lead, .. }) => {
+                let at = blocks_at + *lead as usize;
+                blocks_at += body.bytes();
+                at
+            }
+        };
+        if let Record::Append { batch } | Record::Extent { batch } = record {
+            batch.body_at = at as u32;
+        }
+    }
+    head_len
+}
+
+/// Checksum of a frame's body, without the bytes that batches vouch for themselves.
+struct BodySum {
+    crc: crc32fast::Hasher,
+    /// What is left out, last first.
+    vouched: Vec<Range<usize>>,
+    /// Where in the frame the next byte lies.
+    at: usize,
+}
+
+impl BodySum {
+    /// Of a body that begins at `at`, with the bodies of `records`.
+    fn new<'r>(records: impl Iterator<Item = &'r Record>, at: usize) -> BodySum {
+        let mut vouched: Vec<_> = records
+            .filter_map(Record::carried)
+            .map(PlacedBatch::vouched)
+            .collect();
+        vouched.sort_unstable_by_key(|range| std::cmp::Reverse(range.start));
+        BodySum {
+            crc: crc32fast::Hasher::new(),
+            vouched,
+            at,
+        }
+    }
+
+    fn update(&mut self, mut bytes: &[u8]) {
+        while let Some(Range { start, end }) = self.vouched.last().cloned()
+            && !bytes.is_empty()
+        {
+            let summed = start.saturating_sub(self.at).min(bytes.len());
+            let left_out = end.saturating_sub(self.at + summed).min(bytes.len() - summed);
+            self.crc.update(&bytes[..summed]);
+            self.at += summed + left_out;
+            bytes = &bytes[summed + left_out..];
+            if self.at >= end {
+                self.vouched.pop();
+            }
+        }
+        self.crc.update(bytes);
+        self.at += bytes.len();
+    }
+
+    fn finalize(self) -> u32 {
+        self.crc.finalize()
+    }
+}
+
+/// A frame read back; `bytes` is exactly the frame.
+#[derive(Debug, Clone, Copy)]
+pub struct Frame<'a> {
+    /// Its header, already checked.
+    pub header: FrameHeader,
+    bytes: &'a [u8],
+}
+
+impl<'a> Frame<'a> {
+    /// Takes the frame whose checked header is `header` out of `bytes`, which begin with it.
+    ///
+    /// # Errors
+    /// When `bytes` are shorter than the frame.
+    pub fn new(header: FrameHeader, bytes: &'a [u8]) -> Result<Frame<'a>, JournalError> {
+        let bytes = bytes
+            .get(..header.frame_len as usize)
+            .ok_or(JournalError::Length("frame"))?;
+        Ok(Frame { header, bytes })
+    }
+
+    /// The frame's own records.
+    ///
+    /// # Errors
+    /// When the directory is damaged.
+    pub fn directory(&self) -> Result<Vec<Record>, JournalError> {
+        let h = &self.header;
+        let end = FRAME_HEADER_BYTES + h.dir_len as usize;
+        decode_directory(&self.bytes[FRAME_HEADER_BYTES..end], h.records, h.dir_crc)
+    }
+
+    /// The records of the frame before this one.
+    ///
+    /// # Errors
+    /// When the copy is damaged.
+    pub fn previous_directory(&self) -> Result<Vec<Record>, JournalError> {
+        let h = &self.header;
+        let start = FRAME_HEADER_BYTES + h.dir_len as usize;
+        decode_directory(&self.bytes[start..h.dirs_end()], h.prev_records, h.prev_dir_crc)
+    }
+
+    /// Checks the body's checksum, and the batches' own. `records` is the frame's [directory](Frame::directory).
+    ///
+    /// # Errors
+    /// When one does not match.
+    pub fn check_body(&self, records: &[Record]) -> Result<(), JournalError> {
+        let start = self.header.dirs_end();
+        let mut sum = BodySum::new(records.iter(), start);
+        sum.update(&self.bytes[start..]);
+        let is_whole = |batch: &PlacedBatch| self.body(batch.body_at, batch.len).is_ok_and(batch::verify_crc);
+        match sum.finalize() == self.header.body_crc
+            && records.iter().filter_map(Record::carried).all(is_whole)
+        {
+            true => Ok(()),
+            false => Err(JournalError::Checksum("body")),
+        }
+    }
+
+    /// The bytes of an `Append` or `Extent` of this frame.
+    ///
+    /// # Errors
+    /// When the directory points outside the frame.
+    pub fn body(&self, body_at: u32, len: u32) -> Result<&'a [u8], JournalError> {
+        let start = body_at as usize;
+        let end = start
+            .checked_add(len as usize)
+            .ok_or(JournalError::Length("body"))?;
+        if start < self.header.dirs_end() {
+            return Err(JournalError::Length("body"));
+        }
+        self.bytes.get(start..end).ok_or(JournalError::Length("body"))
+    }
+}
+
+fn decode_directory(bytes: &[u8], count: u32, crc: u32) -> Result<Vec<Record>, JournalError> {
+    if crc32fast::hash(bytes) != crc {
+        return Err(JournalError::Checksum("directory"));
+    }
+    let mut reader = Reader::new(bytes);
+    let mut records = Vec::with_capacity((count as usize).min(bytes.len() / 24 + 1));
+    for _ in 0..count {
+        records.push(Record::decode(&mut reader)?);
+    }
+    if reader.rest().is_empty() {
+        Ok(records)
+    } else {
+        Err(JournalError::Length("directory"))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,228 @@
+//! Looks for missing segment files after a start. It runs in the background with one operation in flight, so that the time
+//! to restart does not depend on the number of segments.
+//!
+//! Per partition it lists the directory; per sealed segment it reads the last block of the index, which says where the next
+//! segment begins. It judges nothing itself: what looks wrong is opened or loaded as for a reader, which records the damage.
+
+use std::collections::VecDeque;
+
+use crate::formats::index::{SegmentKey, decode_seal};
+use crate::io::{DiskError, DiskOp, Done, FileClass, FileId, OpenHow};
+use crate::limits::BLOCK;
+use crate::names::segment_base;
+use crate::partition::log::{Listing, Log, LogNo, LogState};
+use crate::partition::segment::{FileState, IndexState, Segment, SegmentState};
+use crate::store::{Ops, Outbox, Pending, Store};
+use crate::types::{Now, Offset, Pos};
+
+/// The next step for the partition at the front of the queue.
+#[derive(Debug, Clone, Copy, Default)]
+enum Step {
+    #[default]
+    List,
+    /// Compare the listing with the segments that recovery knows.
+    Listed,
+    /// Have the store find the older ones.
+    Discover,
+    /// Check the first sealed segment at or above this offset.
+    Next(Offset),
+    Opened {
+        base: Offset,
+        file: FileId,
+    },
+    Read {
+        base: Offset,
+        file: FileId,
+        block: usize,
+    },
+    /// The store examines this segment.
+    Examining(Offset),
+}
+
+/// What the inventory asks the store to do.
+#[derive(Debug)]
+enum Request {
+    Disk(DiskOp),
+    Close(FileId),
+    ListSegments,
+    OpenDirectory,
+    OpenSegment(Offset),
+    LoadIndex(Offset),
+}
+
+/// The partitions whose files are still to be checked.
+#[derive(Debug, Default)]
+pub(crate) struct Inventory {
+    is_enabled: bool,
+    queue: VecDeque<LogNo>,
+    step: Step,
+    in_flight: bool,
+    /// The result of the last operation, until the partition is idle enough to act on it.
+    result: Option<Result<Done, DiskError>>,
+}
+
+impl Inventory {
+    pub(crate) fn enable(&mut self) {
+        self.is_enabled = true;
+    }
+
+    /// Queues a partition when it is first served, if it should have files.
+    pub(crate) fn add(&mut self, no: LogNo, log: &Log) {
+        if self.is_enabled && log.expects_dir {
+            self.queue.push_back(no);
+        }
+    }
+
+    pub(crate) fn completed(&mut self, result: Result<Done, DiskError>) {
+        self.in_flight = false;
+        self.result = Some(result);
+    }
+
+    /// Takes one step; `None` while it waits. Everything that it waits for ends with a completion, so it needs no timer.
+    fn advance(&mut self, logs: &[Option<Box<Log>>], ops: &mut Ops) -> Option<(LogNo, Vec<Request>)> {
+        let no = *self.queue.front().filter(|_| !self.in_flight)?;
+        let requests = match logs[no.0 as usize].as_deref() {
+            None => self.leave(ops),
+            Some(log) if self.must_wait(log) => return None,
+            Some(log) => self.check(log, ops),
+        };
+        self.in_flight = matches!(requests[..], [Request::Disk(_)]);
+        Some((no, requests))
+    }
+
+    fn must_wait(&self, log: &Log) -> bool {
+        let is_loading = |base| log.segment(base).is_some_and(Segment::is_loading);
+        log.state != LogState::Open
+            || log.renaming > 0
+            || log.listing == Listing::Pending
+            || matches!(self.step, Step::Examining(base) if is_loading(base))
+    }
+
+    fn check(&mut self, log: &Log, ops: &mut Ops) -> Vec<Request> {
+        let (step, requests) = match (self.step, self.result.take()) {
+            (Step::List, _) => (
+                Step::Listed,
+                vec![Request::Disk(DiskOp::List { path: log.dir() })],
+            ),
+            (Step::Listed, listing) => (Step::Discover, unlisted(log, listing)),
+            (Step::Discover, _) if log.oldest < log.segments[0].base => {
+                (Step::Next(Offset(0)), vec![Request::ListSegments])
+            }
+            (Step::Discover, _) => (Step::Next(Offset(0)), Vec::new()),
+            (Step::Next(from), _) => match next_unchecked(log, from) {
+                Some(base) => open_index(log, base, ops.file()),
+                None => return self.leave(ops),
+            },
+            (Step::Opened { base, file }, Some(Ok(Done::Opened { len }))) => read_seal(base, file, len),
+            (Step::Opened { base, file }, _) => {
+                ops.free_file(file);
+                (Step::Examining(base), vec![Request::LoadIndex(base)])
+            }
+            (Step::Read { base, file, block }, Some(Ok(Done::Read(bytes))))
+                if is_whole(log, base, block, &bytes) =>
+            {
+                (Step::Next(base.plus(1)), vec![Request::Close(file)])
+            }
+            (Step::Read { base, file, .. }, _) => (
+                Step::Examining(base),
+                vec![Request::Close(file), Request::LoadIndex(base)],
+            ),
+            (Step::Examining(base), _) => (Step::Next(base.plus(1)), Vec::new()),
+        };
+        self.step = step;
+        requests
+    }
+
+    /// The partition is checked, or deleted.
+    fn leave(&mut self, ops: &mut Ops) -> Vec<Request> {
+        self.queue.pop_front();
+        match (std::mem::take(&mut self.step), self.result.take()) {
+            (Step::Opened { file, .. }, Some(Err(_))) => ops.free_file(file),
+            (Step::Opened { file, .. } | Step::Read { file, .. }, _) => return vec![Request::Close(file)],
+            _ => {}
+        }
+        Vec::new()
+    }
+}
+
+/// Requests to open what should be in `listing` and is not.
+fn unlisted(log: &Log, listing: Option<Result<Done, DiskError>>) -> Vec<Request> {
+    let entries = match listing.filter(|_| log.fenced.is_none()) {
+        Some(Ok(Done::Listed(entries))) => entries,
+        Some(Err(DiskError::NotFound)) => return vec![Request::OpenDirectory],
+        _ => return Vec::new(),
+    };
+    let listed: Vec<Offset> = entries
+        .iter()
+        .filter_map(|entry| segment_base(&entry.name, "log"))
+        .collect();
+    log.segments
+        .iter()
+        .filter(|segment| segment.written > Pos(0) && segment.file == FileState::Closed)
+        .filter(|segment| listed.binary_search(&segment.base).is_err())
+        .map(|segment| Request::OpenSegment(segment.base))
+        .collect()
+}
+
+/// A segment whose index is loaded was checked by that load.
+fn next_unchecked(log: &Log, from: Offset) -> Option<Offset> {
+    let first = log.segments.partition_point(|segment| segment.base < from);
+    log.segments
+        .range(first..)
+        .take_while(|segment| segment.state() == SegmentState::Sealed)
+        .find(|segment| segment.next > log.log_start && matches!(segment.index, IndexState::Unloaded))
+        .map(|segment| segment.base)
+}
+
+fn open_index(log: &Log, base: Offset, file: FileId) -> (Step, Vec<Request>) {
+    let how = OpenHow {
+        class: FileClass::Index,
+        create: false,
+        write: false,
+    };
+    let path = log.path(base, "index");
+    (
+        Step::Opened { base, file },
+        vec![Request::Disk(DiskOp::Open { file, path, how })],
+    )
+}
+
+fn read_seal(base: Offset, file: FileId, index_len: u64) -> (Step, Vec<Request>) {
+    let block = (index_len as usize / BLOCK).saturating_sub(1);
+    let read = DiskOp::Read {
+        file,
+        pos: (block * BLOCK) as u64,
+        len: BLOCK,
+    };
+    (Step::Read { base, file, block }, vec![Request::Disk(read)])
+}
+
+/// Whether the seal in `bytes` agrees with the length of the segment and with the base of the next one.
+fn is_whole(log: &Log, base: Offset, block: usize, bytes: &[u8]) -> bool {
+    let key = SegmentKey {
+        partition: log.id,
+        base,
+    };
+    decode_seal(key, block, bytes)
+        .zip(log.segment(base))
+        .is_some_and(|(seal, segment)| (seal.end, seal.next) == (segment.end(), segment.next))
+}
+
+/// Carries out the inventory's requests until it has to wait.
+pub(crate) fn pump(store: &mut Store, now: Now, out: &mut Outbox) {
+    if store.fenced.is_some() || store.is_stopping() {
+        return;
+    }
+    while let Some((no, requests)) = store.inventory.advance(&store.logs, &mut store.ops) {
+        for request in requests {
+            match request {
+                Request::Disk(op) => out.ops.push((store.ops.id(Pending::Inventory), op)),
+                Request::Close(file) => store.close_file(file, out),
+                Request::ListSegments => store.list_segments(no, out),
+                Request::OpenDirectory => store.advance_active_place(now, no, out),
+                Request::OpenSegment(base) => store.open_segment(no, base, false, out),
+                Request::LoadIndex(base) => store.load_index(no, base, out),
+            }
+        }
+    }
+}

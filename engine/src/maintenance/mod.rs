@@ -1,0 +1,6 @@
+//! Background work on logs. Each job is a type with private state that decides; the store carries its tasks out.
+
+pub(crate) mod inventory;
+pub mod removal;
+pub mod retention;
+pub mod scrub;

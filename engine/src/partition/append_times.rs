@@ -1,0 +1,141 @@
+//! When segments were written, kept across restarts for `segment.ms` and for the retention of records whose own timestamps
+//! are unset or in the future.
+//!
+//! Snapshots hold these times behind their entries, under the body's checksum; readers that do not know the section ignore
+//! it. Per partition: topic id, u32 index, u32 count, then per segment u64 base offset, i64 first and last append, i64
+//! largest timestamp, u8 1 when a batch has no timestamp. Replay takes later times from the journal's frame headers.
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+
+use crate::canary::Mutant;
+use crate::formats::codec::{Put, Reader};
+use crate::partition::log::Log;
+use crate::partition::segment::Segment;
+use crate::partition::snapshot::SnapshotHeader;
+use crate::types::{Offset, PartitionId, TopicId};
+
+const SEGMENT_BYTES: usize = 33;
+
+/// All in milliseconds since 1970; 0 is unknown.
+#[derive(Debug, Clone, Copy, Default)]
+struct SegmentTimes {
+    first_append: i64,
+    last_append: i64,
+    /// The segment's largest timestamp is at least this.
+    max_timestamp: i64,
+    /// An index shows this only for intervals in which no batch has a timestamp.
+    has_untimed_batch: bool,
+}
+
+/// What a log knows of its segments' times without listing them or loading their indexes.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct AppendTimes(BTreeMap<Offset, SegmentTimes>);
+
+impl AppendTimes {
+    fn of(&self, segment: &Segment) -> SegmentTimes {
+        let saved = self.0.get(&segment.base).copied().unwrap_or_default();
+        SegmentTimes {
+            first_append: if segment.first_append_ms == 0 {
+                saved.first_append
+            } else {
+                segment.first_append_ms
+            },
+            last_append: if segment.last_append_ms == 0 {
+                saved.last_append
+            } else {
+                segment.last_append_ms
+            },
+            max_timestamp: segment.max_timestamp().unwrap_or(saved.max_timestamp),
+            ..saved
+        }
+    }
+
+    /// Notes that a batch with this largest timestamp was appended to `segment`.
+    pub(crate) fn record(&mut self, segment: &mut Segment, max_timestamp: i64, wall_ms: i64) {
+        segment.last_append_ms = wall_ms;
+        if segment.first_append_ms == 0 {
+            segment.first_append_ms = wall_ms.max(1);
+        }
+        if max_timestamp < 0 {
+            self.0.entry(segment.base).or_default().has_untimed_batch = true;
+        }
+    }
+
+    /// Gives their times to segments that were recovered or listed, and forgets those below `oldest`.
+    pub(crate) fn restore(&mut self, segments: &mut VecDeque<Segment>, oldest: Offset) {
+        self.0.retain(|base, _| *base >= oldest);
+        for segment in segments.iter_mut().filter(|segment| segment.last_append_ms == 0) {
+            let times = self.of(segment);
+            (segment.first_append_ms, segment.last_append_ms) = (times.first_append, times.last_append);
+        }
+    }
+
+    /// The log was truncated to end at `end`, in the segment at `base`.
+    pub(crate) fn truncate(&mut self, base: Offset, end: Offset) {
+        self.0.retain(|other, _| *other < end);
+        self.0.entry(base).and_modify(|times| times.max_timestamp = 0);
+    }
+
+    /// Whether the segment's largest timestamp counts for retention, rather than its last append.
+    pub(crate) fn tells_age(&self, segment: &Segment, wall_ms: i64) -> bool {
+        segment.tells_age(wall_ms) && !self.of(segment).has_untimed_batch
+    }
+
+    /// A lower bound of the segment's largest timestamp.
+    pub(crate) fn known_max_timestamp(&self, segment: &Segment) -> i64 {
+        self.of(segment).max_timestamp
+    }
+}
+
+/// Appends the log's part of a snapshot's section.
+pub(crate) fn encode(log: &Log, out: &mut Vec<u8>) {
+    let saved = &log.append_times;
+    let unlisted = saved
+        .0
+        .range(..log.segments[0].base)
+        .map(|(base, times)| (*base, *times));
+    let listed = log
+        .segments
+        .iter()
+        .filter(|s| s.next > s.base)
+        .map(|s| (s.base, saved.of(s)));
+    let segments: Vec<_> = unlisted.chain(listed).collect();
+    if segments.is_empty() || Mutant::ForgetAppendTimes.is_on() {
+        return;
+    }
+    out.put(log.id.topic.0);
+    out.put_u32(log.id.index);
+    out.put_u32(segments.len() as u32);
+    for (base, times) in segments {
+        out.put_u64(base.0);
+        out.put_i64(times.first_append);
+        out.put_i64(times.last_append);
+        out.put_i64(times.max_timestamp);
+        out.put([u8::from(times.has_untimed_batch)]);
+    }
+}
+
+/// Reads the section of a snapshot whose body was checked. Snapshots of earlier versions have none.
+pub(crate) fn decode(header: &SnapshotHeader, body: &[u8]) -> HashMap<PartitionId, AppendTimes> {
+    let section = (0..header.count).try_fold(body, |rest, _| rest.get(Reader::new(rest).u32()? as usize..));
+    let mut reader = Reader::new(section.unwrap_or_default());
+    std::iter::from_fn(|| decode_partition(&mut reader)).collect()
+}
+
+fn decode_partition(reader: &mut Reader<'_>) -> Option<(PartitionId, AppendTimes)> {
+    let id = PartitionId {
+        topic: TopicId(reader.array()?),
+        index: reader.u32()?,
+    };
+    let segments = (0..reader.count(SEGMENT_BYTES)?).map(|_| {
+        let base = Offset(reader.u64()?);
+        let times = SegmentTimes {
+            first_append: reader.i64()?,
+            last_append: reader.i64()?,
+            max_timestamp: reader.i64()?,
+            has_untimed_batch: reader.u8()? != 0,
+        };
+        Some((base, times))
+    });
+    Some((id, AppendTimes(segments.collect::<Option<_>>()?)))
+}

@@ -1,0 +1,417 @@
+//! What a log cannot give back as it was written: damaged ranges, and those that the operator gave up.
+//!
+//! Damage is remembered for exactly its offsets: they are refused with a typed error, the rest is served. A range is given
+//! up only as a whole, by an order that is durable; from then on readers are led past it, whatever the disk says later:
+//! two consumers must not see two histories.
+//!
+//! Invariant: of the ranges in one list none lies within another, and they are sorted by their first offset: so by their last
+//! one, too, and the one that holds an offset is found without looking at all of them.
+
+use std::cmp::Ordering;
+use std::fmt;
+use std::ops::Range;
+
+use crate::error::{CommandError, FenceReason};
+use crate::formats::batch;
+use crate::journal::commit::Effect;
+use crate::journal::{Body, Record};
+use crate::partition::log::{Log, LogNo};
+use crate::partition::old_epochs::Missing;
+use crate::partition::segment::SegmentState;
+use crate::store::{Outbox, Store};
+use crate::types::{Now, Offset, PartitionId};
+
+/// Why a range is not served as it was written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Cause {
+    /// A start found its bytes damaged in the journal, or where a large batch had gone straight to its segment; zeros stand
+    /// in their place.
+    Lost,
+    /// Its segment file holds other bytes than were written.
+    Rotten,
+    /// No file holds it.
+    Missing,
+    /// The device does not read its bytes. A reader tries it all the same.
+    Unreadable,
+    /// The operator gave it up.
+    GivenUp,
+}
+
+impl fmt::Display for Cause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Cause::Lost => "damaged before a checkpoint had it, and lost at a start",
+            Cause::Rotten => "the segment file holds other bytes than were written",
+            Cause::Missing => "no segment file holds it",
+            Cause::Unreadable => "the device does not read it",
+            Cause::GivenUp => "given up",
+        })
+    }
+}
+
+/// A range that is not served as it was written.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Damage {
+    /// Offsets lost.
+    pub offsets: Range<u64>,
+    /// Segment that held them.
+    pub segment: Offset,
+    /// Bytes of the segment; none when no file holds them.
+    pub bytes: Range<u64>,
+    /// Why.
+    pub cause: Cause,
+    /// Wall clock (ms since 1970) when it was found, or given up.
+    pub since_ms: i64,
+}
+
+impl Damage {
+    fn contains(&self, other: &Damage) -> bool {
+        self.offsets.start <= other.offsets.start && other.offsets.end <= self.offsets.end
+    }
+
+    /// Whether a later life must be told: what is missing or cannot be read it finds out by itself, perhaps otherwise.
+    #[must_use]
+    pub fn is_kept(&self) -> bool {
+        matches!(self.cause, Cause::Lost | Cause::Rotten)
+    }
+}
+
+/// Offsets that the operator gave up.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GivenUp {
+    /// The offsets.
+    pub offsets: Range<u64>,
+    /// Wall clock (ms since 1970) of the order.
+    pub since_ms: i64,
+}
+
+/// Damaged ranges of a log that are told one by one in the process's log.
+const TOLD_ONE_BY_ONE: usize = 100;
+
+/// The range that contains `offset`.
+#[must_use]
+pub(crate) fn damage_at(sorted: &[Damage], offset: Offset) -> Option<&Damage> {
+    let at = sorted.partition_point(|damage| damage.offsets.end <= offset.0);
+    sorted.get(at).filter(|damage| damage.offsets.start <= offset.0)
+}
+
+impl Log {
+    /// The damaged range that contains `offset`. One that only could not be read is none: it is tried again.
+    #[must_use]
+    pub fn damage_at(&self, offset: Offset) -> Option<&Damage> {
+        damage_at(&self.damage, offset)
+    }
+
+    /// The first damaged range that meets `from..to`.
+    #[must_use]
+    pub fn damage_in(&self, from: Offset, to: Offset) -> Option<&Damage> {
+        let at = self.damage.partition_point(|damage| damage.offsets.end <= from.0);
+        self.damage.get(at).filter(|damage| damage.offsets.start < to.0)
+    }
+
+    /// The range given up that contains `offset`.
+    #[must_use]
+    pub fn given_up_at(&self, offset: Offset) -> Option<&GivenUp> {
+        let at = self
+            .given_up
+            .partition_point(|range| range.offsets.end <= offset.0);
+        let range = self.given_up.get(at)?;
+        (range.offsets.start <= offset.0).then_some(range)
+    }
+
+    /// Whether a batch at `base` may go to a reader that asked for `asked`, as far as what was given up goes.
+    pub(crate) fn may_serve(&self, base: Offset, asked: Offset) -> bool {
+        self.given_up_at(base.max(asked)).is_none()
+    }
+
+    /// Whether anything in `from..to` is given up, or about to be.
+    pub(crate) fn is_given_up_in(&self, from: Offset, to: Offset) -> bool {
+        let given_up = self.given_up.iter();
+        let mut all = given_up.chain(self.giving_up.iter().map(|(_, range)| range));
+        all.any(|range| range.offsets.start < to.0 && from.0 < range.offsets.end)
+    }
+
+    /// Takes note of a damaged range; whether it was not known.
+    pub fn add_damage(&mut self, damage: Damage) -> bool {
+        let list = match damage.cause {
+            Cause::Unreadable => &mut self.unreadable,
+            _ => &mut self.damage,
+        };
+        let is_new = !list.iter().any(|known| known.contains(&damage));
+        if is_new {
+            list.retain(|known| !damage.contains(known));
+            let at = list.partition_point(|known| known.offsets.start < damage.offsets.start);
+            list.insert(at, damage);
+        }
+        is_new
+    }
+
+    /// Takes note of offsets that are given up.
+    pub fn give_up(&mut self, offsets: Range<u64>, since_ms: i64) {
+        if !offsets.is_empty() && self.given_up_at(Offset(offsets.start)).is_none() {
+            self.given_up.push(GivenUp { offsets, since_ms });
+            self.given_up.sort_by_key(|range| range.offsets.start);
+        }
+    }
+
+    /// The order behind `token` is durable: what it gives up is given up from now on.
+    pub(crate) fn order_is_durable(&mut self, token: u64) {
+        if let Some(at) = self.giving_up.iter().position(|(ordered, _)| *ordered == token) {
+            let (_, range) = self.giving_up.swap_remove(at);
+            self.give_up(range.offsets, range.since_ms);
+        }
+    }
+
+    /// Forgets what lies below the log start.
+    pub(crate) fn damage_starts_at(&mut self, start: Offset) {
+        let left = |offsets: &Range<u64>| offsets.end > start.0;
+        self.damage.retain(|damage| left(&damage.offsets));
+        // Rebuilding an index reads its whole segment, so a bad sector below the start still endangers the records behind it.
+        let first = self.segment_at(start).map(|at| &self.segments[at]);
+        let first = first
+            .filter(|segment| segment.next > start)
+            .map(|segment| segment.base);
+        self.unreadable
+            .retain(|damage| left(&damage.offsets) || Some(damage.segment) == first);
+        self.given_up.retain(|range| left(&range.offsets));
+        self.giving_up.retain(|(_, range)| left(&range.offsets));
+    }
+
+    /// Forgets what a cut took: the log ends at `offset`, the segment at `segment` at byte `pos`.
+    pub(crate) fn damage_ends_at(&mut self, offset: Offset, segment: Offset, pos: u64) {
+        let keeps = |damage: &mut Damage| {
+            damage.offsets.end = damage.offsets.end.min(offset.0);
+            if damage.segment == segment {
+                damage.bytes.end = damage.bytes.end.min(pos);
+            }
+            !damage.offsets.is_empty()
+        };
+        self.damage.retain_mut(keeps);
+        self.unreadable.retain_mut(keeps);
+        let ends = |range: &mut GivenUp| {
+            range.offsets.end = range.offsets.end.min(offset.0);
+            !range.offsets.is_empty()
+        };
+        self.given_up.retain_mut(ends);
+        self.giving_up.retain_mut(|(_, range)| ends(range));
+    }
+
+    /// Whether there is anything that it does not serve as it was written.
+    #[must_use]
+    pub fn has_losses(&self) -> bool {
+        !(self.damage.is_empty() && self.unreadable.is_empty() && self.given_up.is_empty())
+    }
+
+    /// Everything that is not served as it was written, by offset and without overlap: what is given up, and the damage
+    /// beside it.
+    #[must_use]
+    pub fn losses(&self) -> Vec<Damage> {
+        let given_up = self.given_up.iter().map(|range| Damage {
+            offsets: range.offsets.clone(),
+            segment: self
+                .segment_at(Offset(range.offsets.start))
+                .map_or(self.oldest, |at| self.segments[at].base),
+            bytes: 0..0,
+            cause: Cause::GivenUp,
+            since_ms: range.since_ms,
+        });
+        let open = self.damage.iter().chain(&self.unreadable);
+        // A walk remembers damage below the log start, too.
+        let open = open.filter(|damage| damage.offsets.end > self.log_start.0);
+        let open = open.filter(|damage| self.given_up_at(Offset(damage.offsets.start)).is_none());
+        let mut all: Vec<Damage> = given_up.chain(open.cloned()).collect();
+        all.sort_by_key(|damage| damage.offsets.start);
+        let mut apart: Vec<Damage> = Vec::with_capacity(all.len());
+        for mut damage in all {
+            damage.offsets.start = damage.offsets.start.max(self.log_start.0);
+            match apart
+                .last_mut()
+                .filter(|last| damage.offsets.start < last.offsets.end)
+            {
+                Some(last) => {
+                    last.offsets.end = last.offsets.end.max(damage.offsets.end);
+                    last.bytes.end = last.bytes.end.max(damage.bytes.end);
+                }
+                None => apart.push(damage),
+            }
+        }
+        apart
+    }
+
+    /// Whether `offsets` are damaged from end to end and cut no damaged range in two.
+    fn is_damaged_throughout(&self, offsets: &Range<u64>) -> bool {
+        let mut reached = offsets.start;
+        for damage in self.losses().iter().filter(|d| d.cause != Cause::GivenUp) {
+            if damage.offsets.start == reached && damage.offsets.end <= offsets.end {
+                reached = damage.offsets.end;
+            }
+        }
+        !offsets.is_empty() && reached == offsets.end
+    }
+
+    /// An empty batch over a range given up, from `offset` on, as Kafka's brokers keep one where all records of a batch are
+    /// gone: offsets stay unbroken, and every client goes on behind it. It begins where it was asked for, since a follower's log
+    /// may end within the range. None spans two epochs: a copy of it would have the later one begin elsewhere than here, and be
+    /// cut for ever.
+    pub(crate) fn filler(&self, offset: Offset) -> Result<Option<(Vec<u8>, Offset)>, Missing> {
+        const MOST: u64 = i32::MAX as u64;
+        let Some(GivenUp { offsets, .. }) = self.given_up_at(offset) else {
+            return Ok(None);
+        };
+        let epoch = self.epoch_of(offset)?;
+        let mut epochs = self.epochs.slice(offset, Offset(offsets.end));
+        let later = epochs.find(|entry| entry.start > offset);
+        let end = later.map_or(offsets.end, |entry| entry.start.0);
+        let next = Offset(end.min(offset.0 + MOST));
+        Ok(Some((batch::empty(offset, next, epoch), next)))
+    }
+}
+
+impl Store {
+    /// Takes note of damage that was found.
+    pub(crate) fn note_damage(&mut self, now: Now, no: LogNo, damage: Damage) {
+        self.stats.damage_found += 1;
+        let damage = Damage {
+            since_ms: now.wall_ms,
+            ..damage
+        };
+        let by_scrub = self.scrub.found(no, &damage);
+        let Some(log) = self.log_mut(no) else { return };
+        if !log.add_damage(damage.clone()) || damage.offsets.end <= log.log_start.0 {
+            return;
+        }
+        match log.damage.len().cmp(&TOLD_ONE_BY_ONE) {
+            Ordering::Less => tracing::error!(
+                partition = %log.id,
+                topic = %log.name,
+                from = damage.offsets.start,
+                to = damage.offsets.end,
+                segment = damage.segment.0,
+                at = damage.bytes.start,
+                end = damage.bytes.end,
+                "damaged offsets: {}", damage.cause
+            ),
+            Ordering::Equal => tracing::error!(
+                partition = %log.id,
+                topic = %log.name,
+                "{TOLD_ONE_BY_ONE} damaged ranges; further ones are not logged, see `ringfence cluster`"
+            ),
+            Ordering::Greater => {}
+        }
+        self.stats.scrub_found += u64::from(by_scrub);
+    }
+
+    /// The file of a sealed segment is not there: its records are lost, the partition goes on. Whether it is such a one.
+    pub(crate) fn note_missing_segment(&mut self, now: Now, no: LogNo, base: Offset) -> bool {
+        let segment = self.log(no).and_then(|log| log.segment(base));
+        let Some(segment) = segment.filter(|s| s.state() == SegmentState::Sealed) else {
+            return false;
+        };
+        let missing = Damage {
+            offsets: base.0..segment.next.0,
+            segment: base,
+            bytes: 0..segment.end().0,
+            cause: Cause::Missing,
+            since_ms: 0,
+        };
+        self.note_damage(now, no, missing);
+        true
+    }
+
+    /// What a partition does not serve as it was written, by offset.
+    #[must_use]
+    pub fn losses(&self, partition: PartitionId) -> Vec<Damage> {
+        let log = self.find_no(partition).and_then(|no| self.log(no));
+        log.map_or_else(Vec::new, Log::losses)
+    }
+
+    /// Of a partition fenced as [`FenceReason::Damaged`]: bytes of the journal that are lost and may have held records
+    /// behind its end. 0 when that is not known either.
+    #[must_use]
+    pub fn unnamed_loss(&self, partition: PartitionId) -> u64 {
+        let log = self.find_no(partition).and_then(|no| self.log(no));
+        log.map_or(0, |log| log.unnamed_loss)
+    }
+
+    /// Whether `offsets` can be given up: they are whole damaged ranges.
+    ///
+    /// # Errors
+    /// [`CommandError::NotDamaged`] says what is damaged.
+    pub fn check_give_up(&self, partition: PartitionId, offsets: &Range<u64>) -> Result<(), CommandError> {
+        let log = self.find_no(partition).and_then(|no| self.log(no));
+        let log = log.ok_or(CommandError::UnknownPartition(partition))?;
+        if log.is_damaged_throughout(offsets) {
+            return Ok(());
+        }
+        let damaged = log.losses().into_iter().filter(|d| d.cause != Cause::GivenUp);
+        Err(CommandError::NotDamaged {
+            asked: offsets.clone(),
+            damaged: damaged.map(|d| d.offsets).collect(),
+        })
+    }
+
+    /// Gives damaged offsets up: readers are led past them from now on, for ever. Only whole damaged ranges can be given up;
+    /// `Done` when that is durable.
+    pub fn give_up(
+        &mut self,
+        now: Now,
+        token: u64,
+        partition: PartitionId,
+        offsets: Range<u64>,
+        out: &mut Outbox,
+    ) {
+        let result = self.command_target(partition).and_then(|no| {
+            self.check_give_up(partition, &offsets)?;
+            let log = self
+                .log_mut(no)
+                .ok_or(CommandError::UnknownPartition(partition))?;
+            let meets = |(_, other): &(u64, GivenUp)| {
+                other.offsets.start < offsets.end && offsets.start < other.offsets.end
+            };
+            let is_busy =
+                log.restoring.is_some() || log.refill.as_ref().is_some_and(|refill| refill.is_busy());
+            if is_busy || log.giving_up.iter().any(meets) {
+                return Err(CommandError::Busy);
+            }
+            let record = Record::GiveUp {
+                partition,
+                from: Offset(offsets.start),
+                to: Offset(offsets.end),
+                wall_ms: now.wall_ms,
+            };
+            let since_ms = now.wall_ms;
+            log.giving_up.push((token, GivenUp { offsets, since_ms }));
+            self.journal(now, no, record, Body::None, Effect::Command { log: no, token });
+            Ok(())
+        });
+        crate::store::answer(token, partition, result, out);
+    }
+
+    /// Lifts the fence of a partition of which recovery could not name what is lost: whatever followed its log end is given
+    /// up, and the next append takes that offset. `Done` when that is durable.
+    pub fn accept_loss(&mut self, now: Now, token: u64, partition: PartitionId, out: &mut Outbox) {
+        let result = self.command_target(partition).and_then(|no| {
+            let log = self
+                .log_mut(no)
+                .ok_or(CommandError::UnknownPartition(partition))?;
+            match log.fenced {
+                Some(FenceReason::Damaged) => {}
+                Some(reason) => return Err(CommandError::Fenced(reason)),
+                None => return Err(CommandError::NotFenced),
+            }
+            log.fenced = None;
+            log.unnamed_loss = 0;
+            let (dirty, leftovers) = (log.counted_dirty(), log.leftovers);
+            // What a fence kept out of write-back and of the bound for dirty bytes counts again.
+            self.write_back.dirty += dirty;
+            if leftovers {
+                self.removal.leftovers.push(no);
+            }
+            let effect = Effect::Command { log: no, token };
+            self.journal(now, no, Record::AcceptLoss { partition }, Body::None, effect);
+            self.queue_write_back(no);
+            Ok(())
+        });
+        crate::store::answer(token, partition, result, out);
+    }
+}

@@ -1,0 +1,664 @@
+//! One partition's log in memory: offsets, segments, tables, and what waits for it.
+//!
+//! `log_start <= high_watermark <= log_end`, `durable_end <= log_end`, and on a leader without `durability=memory`
+//! `high_watermark <= durable_end`. The last segment is the active one and always exists, in memory at least; segments
+//! seal in order: sealed ones, then sealing ones, then the active one.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use crate::error::FenceReason;
+use crate::formats::batch::BatchHeader;
+use crate::formats::epochs::EpochTable;
+use crate::formats::index::SegmentKey;
+use crate::formats::producers::ProducerTable;
+use crate::io::DiskError;
+use crate::limits::BLOCK;
+use crate::maintenance::retention::is_past;
+use crate::partition::append_times::AppendTimes;
+use crate::partition::damage::{Damage, GivenUp};
+use crate::partition::repair::in_place::Restoring;
+use crate::partition::repair::new_file::Refill;
+use crate::partition::segment::{FileState, IndexState, Segment, SegmentState};
+use crate::partition::snapshot::Entry;
+use crate::store::append::Waiting;
+use crate::store::extent::Held;
+use crate::store::producer_rebuild::Rebuild;
+use crate::store::truncate::Reach;
+use crate::store::{LogSettings, PartitionView};
+use crate::types::{LeaderEpoch, Now, Offset, PartitionId, Pos};
+
+/// Number of a log within its store; never reused within a process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct LogNo(pub u32);
+
+/// Whether the segments below the active one are known.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Listing {
+    /// Not looked at in this life.
+    Unknown,
+    /// The directory is being listed.
+    Pending,
+    /// All segments are in the list.
+    Known,
+}
+
+/// Whether the partition's directory exists.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DirState {
+    /// Not looked at in this life.
+    Unknown,
+    /// Being made, or its `partition.meta` being written.
+    Making,
+    /// It exists and names its partition.
+    Made,
+}
+
+/// What the log is going through.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LogState {
+    /// Appends and reads.
+    Open,
+    /// A truncation waits for writes in flight, or for its record.
+    Cutting {
+        token: u64,
+        to: Offset,
+        reach: Reach,
+        recorded: bool,
+    },
+    /// A drop waits for its record, then for its files.
+    Dropping { token: u64 },
+}
+
+/// One partition's log.
+#[derive(Debug)]
+pub struct Log {
+    pub id: PartitionId,
+    /// Topic name, for `partition.meta` and people.
+    pub name: Box<str>,
+    pub settings: LogSettings,
+    /// Whether the owner asked for it in this life; others are strays: kept, not served.
+    pub served: bool,
+    pub log_start: Offset,
+    /// Log start whose record is durable: only below it files may go, and only it is news for the owner.
+    pub durable_start: Offset,
+    pub high_watermark: Offset,
+    pub durable_end: Offset,
+    pub segments: VecDeque<Segment>,
+    /// Nobody waited for its last batch, so nobody is about to read it.
+    pub(crate) is_catching_up: bool,
+    pub(crate) append_times: AppendTimes,
+    pub listing: Listing,
+    /// Recovery let segments go whose files may still be there under their own names; a listing sets them aside.
+    pub leftovers: bool,
+    /// Segments that a snapshot vouches for although the directory was not cleared of such files: from the first of them
+    /// on, the next listing believes in no others.
+    pub vouched: Vec<Offset>,
+    /// Segments that a cut reopened and whose `.index` files tell of bytes that are gone: set aside like the files of
+    /// the segments above, before an index is written again.
+    pub stale_indexes: BTreeSet<Offset>,
+    /// Renames of its files (or its directory) to names set aside, in flight.
+    pub renaming: u32,
+    /// A name was set aside while the directory was being listed: it must be listed again.
+    pub relist: bool,
+    /// Base of the oldest segment that may exist on disk.
+    pub oldest: Offset,
+    pub epochs: EpochTable,
+    /// `epochs` changed since the leader-epoch checkpoint was last written.
+    pub epochs_dirty: bool,
+    /// That file was looked after in this life.
+    pub epochs_told: bool,
+    pub producers: ProducerTable,
+    pub fenced: Option<FenceReason>,
+    /// Ranges that are refused, by first offset.
+    pub damage: Vec<Damage>,
+    /// Ranges that the device did not read lately.
+    pub unreadable: Vec<Damage>,
+    /// Ranges that the operator gave up, by first offset.
+    pub given_up: Vec<GivenUp>,
+    /// Orders to give something up that are on their way into the journal, by token: the damage counts until then.
+    pub giving_up: Vec<(u64, GivenUp)>,
+    /// Fenced as [`FenceReason::Damaged`]: bytes of the journal that are lost and may have held records behind its end.
+    pub unnamed_loss: u64,
+    /// Wall clock (ms) at which the last scrub of it began that came to its end.
+    pub scrubbed_ms: Option<i64>,
+    pub dir: DirState,
+    /// Files of it are known to be on disk: a missing directory is damage.
+    pub expects_dir: bool,
+    pub state: LogState,
+    /// Appends that wait for a place, for room, or for the end of another step; in order.
+    pub(crate) waiting: VecDeque<Waiting>,
+    /// Records that wait for extents before they may enter the journal, in order.
+    pub(crate) held: VecDeque<Held>,
+    /// In the store's queue for room.
+    pub awaits_room: bool,
+    /// Its waiting appends are watched, so that they do not wait for ever.
+    pub(crate) watched: bool,
+    /// In the write-back queue.
+    pub queued: bool,
+    /// A running checkpoint waits until the segments below this one are sealed and it is written up to here.
+    pub pin: Option<(Offset, Pos)>,
+    /// The drop's record is durable.
+    pub dropped: bool,
+    /// How many records the group commit had taken when the drop's record was handed to it.
+    pub drop_seq: u64,
+    /// Bases of the newest segments whose `.producers` files are known to be whole and to tell of this log, rising.
+    pub trusted_producers: Vec<Offset>,
+    /// The producer table is being built again.
+    pub rebuild: Option<Box<Rebuild>>,
+    /// A copy from another replica is on its way to a damaged range.
+    pub restoring: Option<Box<Restoring>>,
+    /// A segment file that is written anew, and others that wait: nobody had what they want next.
+    pub refill: Option<Box<Refill>>,
+    pub waiting_refills: Vec<Refill>,
+    /// Mono time before which a refused allocation is not tried again.
+    pub place_retry_at: u64,
+    /// Why the last try failed; tells appends until then.
+    pub place_error: DiskError,
+    /// Accepted bytes, of an earlier life, found no place on a full disk: snapshots carry them.
+    pub is_displaced: bool,
+    /// Bytes of the next allocation.
+    pub place_step: u64,
+    /// [`crate::canary::Canary::DropByName`].
+    #[cfg(feature = "canary")]
+    pub dir_by_name: bool,
+}
+
+impl Log {
+    /// A new, empty log.
+    #[must_use]
+    pub fn new(
+        id: PartitionId,
+        name: &str,
+        settings: LogSettings,
+        epochs: EpochTable,
+        producers: ProducerTable,
+    ) -> Log {
+        Log {
+            id,
+            name: name.into(),
+            settings,
+            served: false,
+            log_start: Offset(0),
+            durable_start: Offset(0),
+            high_watermark: Offset(0),
+            durable_end: Offset(0),
+            segments: VecDeque::from([Segment::empty(id, Offset(0))]),
+            is_catching_up: false,
+            append_times: AppendTimes::default(),
+            listing: Listing::Known,
+            leftovers: false,
+            vouched: Vec::new(),
+            stale_indexes: BTreeSet::new(),
+            renaming: 0,
+            relist: false,
+            oldest: Offset(0),
+            epochs,
+            epochs_dirty: false,
+            epochs_told: false,
+            producers,
+            fenced: None,
+            damage: Vec::new(),
+            unreadable: Vec::new(),
+            given_up: Vec::new(),
+            giving_up: Vec::new(),
+            unnamed_loss: 0,
+            scrubbed_ms: None,
+            dir: DirState::Unknown,
+            expects_dir: false,
+            state: LogState::Open,
+            waiting: VecDeque::new(),
+            held: VecDeque::new(),
+            awaits_room: false,
+            watched: false,
+            queued: false,
+            pin: None,
+            dropped: false,
+            drop_seq: 0,
+            trusted_producers: Vec::new(),
+            rebuild: None,
+            restoring: None,
+            refill: None,
+            waiting_refills: Vec::new(),
+            place_retry_at: 0,
+            place_error: DiskError::NoSpace,
+            is_displaced: false,
+            place_step: 64 << 10,
+            #[cfg(feature = "canary")]
+            dir_by_name: false,
+        }
+    }
+
+    /// The active segment.
+    #[must_use]
+    pub fn active(&self) -> &Segment {
+        self.segments.back().expect("a log always has its active segment")
+    }
+
+    /// The active segment.
+    pub fn active_mut(&mut self) -> &mut Segment {
+        self.segments
+            .back_mut()
+            .expect("a log always has its active segment")
+    }
+
+    /// Next offset to assign.
+    #[must_use]
+    pub fn log_end(&self) -> Offset {
+        self.active().next
+    }
+
+    /// Current leader epoch; 0 before the first.
+    #[must_use]
+    pub fn epoch(&self) -> LeaderEpoch {
+        self.epochs.last().map(|entry| entry.epoch).unwrap_or_default()
+    }
+
+    /// What the owner may know.
+    #[must_use]
+    pub fn view(&self) -> PartitionView {
+        PartitionView {
+            log_start: self.log_start,
+            log_end: self.log_end(),
+            durable_end: self.durable_end,
+            high_watermark: self.high_watermark,
+            epoch: self.epoch(),
+            fenced: self.fenced,
+        }
+    }
+
+    /// About how many bytes the records in `from..to` take: of a segment that is not wholly in it, its share by offsets.
+    #[must_use]
+    pub fn bytes_between(&self, from: Offset, to: Offset) -> u64 {
+        let first = self.segment_at(from).unwrap_or(0);
+        let segments = self.segments.range(first..).take_while(|s| s.base < to);
+        let share = |segment: &Segment| {
+            let (low, high) = (segment.base.max(from).0, segment.next.min(to).0);
+            let all = (segment.next.0 - segment.base.0).max(1);
+            let part = u128::from(segment.end().0) * u128::from(high.saturating_sub(low)) / u128::from(all);
+            part as u64
+        };
+        segments.map(share).sum()
+    }
+
+    /// Index in `segments` of the segment that holds `offset` (the active one for the end), when it is known.
+    #[must_use]
+    pub fn segment_at(&self, offset: Offset) -> Option<usize> {
+        self.segments
+            .partition_point(|segment| segment.base <= offset)
+            .checked_sub(1)
+    }
+
+    /// The segment that begins at `base`.
+    pub fn segment_mut(&mut self, base: Offset) -> Option<&mut Segment> {
+        let at = self.segment_at(base)?;
+        self.segments.get_mut(at).filter(|segment| segment.base == base)
+    }
+
+    /// The segment that begins at `base`.
+    #[must_use]
+    pub fn segment(&self, base: Offset) -> Option<&Segment> {
+        self.segments
+            .get(self.segment_at(base)?)
+            .filter(|segment| segment.base == base)
+    }
+
+    /// Recovery: lets segments go that lie wholly below the log start. Their files may have been set aside already.
+    fn forget_below_start(&mut self) {
+        let active = self.active();
+        if active.next <= self.log_start && active.next > active.base {
+            // Retention rolled before it emptied the log; a roll without a batch after it is not in the journal.
+            let end = self.log_end();
+            self.push_segment(end);
+        }
+        while self.segments.len() > 1 && self.segments[0].next <= self.log_start {
+            self.segments.pop_front();
+            self.oldest = self.segments[0].base;
+            self.leftovers = true;
+        }
+    }
+
+    /// Recovery is done: what the directory holds is not known. Where more than one segment is open, files of segments
+    /// that were cut or never used may lie between them.
+    pub fn recovered(&mut self) {
+        self.durable_start = self.log_start;
+        self.forget_below_start();
+        self.listing = Listing::Unknown;
+        self.leftovers |= self.segments.len() > 1 || !self.stale_indexes.is_empty();
+    }
+
+    /// Base of the oldest segment that is not sealed.
+    #[must_use]
+    pub fn first_unsealed(&self) -> Option<Offset> {
+        let unsealed = self.segments.iter().rev();
+        let unsealed = unsealed.take_while(|s| s.state() != SegmentState::Sealed);
+        unsealed.last().map(|s| s.base)
+    }
+
+    /// Whether everything that a checkpoint must find in files is there.
+    #[must_use]
+    pub fn is_written(&self) -> bool {
+        self.segments
+            .iter()
+            .rev()
+            .take_while(|s| s.state() != SegmentState::Sealed)
+            .all(Segment::is_written)
+    }
+
+    /// Whether something accepted lies beyond what is allocated. In this life nothing is accepted without its place, but a
+    /// power cut takes the place of an earlier one.
+    #[must_use]
+    pub fn lacks_place(&self) -> bool {
+        let unsealed = self
+            .segments
+            .iter()
+            .rev()
+            .take_while(|s| s.state() != SegmentState::Sealed);
+        unsealed
+            .into_iter()
+            .any(|s| !s.is_written() && s.allocated < s.end())
+    }
+
+    /// Whether a write-back, an extent or an allocation of its segments is in flight.
+    #[must_use]
+    pub fn is_writing(&self) -> bool {
+        self.segments.iter().any(|s| {
+            !s.in_flight.is_empty() || s.allocating.is_some() || s.extents.iter().any(|e| !e.written)
+        })
+    }
+
+    /// Whether a segment is between its last append and its exact length on disk.
+    #[must_use]
+    pub fn is_sealing(&self) -> bool {
+        self.segments.iter().any(|s| s.state() == SegmentState::Sealing)
+    }
+
+    /// Whether an operation on its files is in flight that must end before they are set aside.
+    #[must_use]
+    pub fn is_busy_on_disk(&self) -> bool {
+        let busy = |s: &Segment| s.file == FileState::Opening || s.readers > 0 || s.cutting || s.is_loading();
+        self.is_writing()
+            || self.renaming > 0
+            || self.dir == DirState::Making
+            || self.listing == Listing::Pending
+            || self.rebuild.as_ref().is_some_and(|r| r.is_in_file())
+            || self.refill.as_ref().is_some_and(|r| r.is_busy())
+            || self.segments.iter().any(busy)
+    }
+
+    /// Whether its bytes may be written back: not while the place of a cut is looked for or its record is on its way,
+    /// when nothing may be in flight; but what seals must be finished before.
+    #[must_use]
+    pub fn may_write_back(&self) -> bool {
+        let cutting = matches!(self.state, LogState::Cutting { .. });
+        self.fenced.is_none() && !self.is_dropping() && (!cutting || self.is_sealing())
+    }
+
+    /// Bytes that count against the budget for bytes on their way to files: those of a fenced log go nowhere.
+    #[must_use]
+    pub fn counted_dirty(&self) -> u64 {
+        if self.fenced.is_some() { 0 } else { self.dirty() }
+    }
+
+    /// Whether a cut is carried out in memory and its record not durable yet: files above it must stay.
+    #[must_use]
+    pub fn is_cut_undecided(&self) -> bool {
+        matches!(self.state, LogState::Cutting { recorded: true, .. })
+    }
+
+    /// Whether it is on its way out.
+    #[must_use]
+    pub fn is_dropping(&self) -> bool {
+        matches!(self.state, LogState::Dropping { .. })
+    }
+
+    /// Whether what a checkpoint captured is written.
+    #[must_use]
+    pub fn pin_satisfied(&self) -> bool {
+        let Some((base, pos)) = self.pin else { return false };
+        let behind = |s: &Segment| match s.state() {
+            SegmentState::Sealed => false,
+            SegmentState::Sealing => true,
+            SegmentState::Active => s.base < base || (s.base == base && s.written < pos),
+        };
+        self.fenced.is_some() || !self.segments.iter().rev().filter(|s| s.base <= base).any(behind)
+    }
+
+    /// Bytes accepted and not yet in files.
+    #[must_use]
+    pub fn dirty(&self) -> u64 {
+        self.segments.iter().map(Segment::dirty).sum()
+    }
+
+    /// Bytes of memory that its tails hold.
+    #[must_use]
+    pub fn memory(&self) -> u64 {
+        self.segments.iter().map(|s| s.tail.memory()).sum()
+    }
+
+    /// Whether the active segment must be closed before a batch of `len` bytes.
+    #[must_use]
+    pub fn wants_roll(&self, now: Now, header: &BatchHeader, len: u64) -> bool {
+        let active = self.active();
+        if active.next == active.base {
+            return false;
+        }
+        let end = active.end().plus(len);
+        let next = active.next.plus(header.next_offset().0 - header.base_offset.0);
+        let key = SegmentKey {
+            partition: self.id,
+            base: active.base,
+        };
+        let age = now.wall_ms.saturating_sub(active.first_append_ms);
+        let old =
+            active.first_append_ms > 0 && u64::try_from(age).is_ok_and(|age| age >= self.settings.segment_ms);
+        end.0 > self.settings.segment_bytes || !key.fits(end, next) || old
+    }
+
+    /// Whether every record of the active segment is past `retention.ms`.
+    #[must_use]
+    pub fn active_expired(&self, now: Now) -> bool {
+        let active = self.active();
+        let Some(keep) = self.settings.retention_ms.filter(|_| active.next > active.base) else {
+            return false;
+        };
+        let newest = match self.append_times.tells_age(active, now.wall_ms) {
+            true => active.max_timestamp(),
+            false => Some(active.last_append_ms),
+        };
+        newest.is_some_and(|newest| is_past(keep, newest, now))
+    }
+
+    /// Whether the active segment may be past `retention.ms`, and only its index, which is not loaded, can tell.
+    pub(crate) fn active_age_is_unknown(&self, now: Now) -> bool {
+        let active = self.active();
+        let may_be_past = |keep| is_past(keep, self.append_times.known_max_timestamp(active), now);
+        matches!(active.index, IndexState::Unloaded) && self.settings.retention_ms.is_some_and(may_be_past)
+    }
+
+    /// Notes when a batch was appended, for its segment and its producer.
+    pub(crate) fn record_append(&mut self, header: &BatchHeader, wall_ms: i64) {
+        if let Some(active) = self.segments.back_mut() {
+            self.append_times.record(active, header.max_timestamp, wall_ms);
+        }
+        self.producers.record(header, header.base_offset, wall_ms);
+    }
+
+    pub(crate) fn restore_append_times(&mut self) {
+        self.append_times.restore(&mut self.segments, self.oldest);
+    }
+
+    /// Adds a new active segment that begins at `base`.
+    pub fn push_segment(&mut self, base: Offset) {
+        self.segments.push_back(Segment::empty(self.id, base));
+    }
+
+    /// A log as a snapshot tells it.
+    #[must_use]
+    pub fn restored(entry: &Entry) -> Log {
+        let (epochs, producers) = (entry.epochs.clone(), entry.producers.clone());
+        let mut log = Log::new(entry.id, "", LogSettings::default(), epochs, producers);
+        log.segments = entry
+            .segments
+            .iter()
+            .map(|s| Segment::resumed(entry.id, s.base, s.next, s.end, &s.tail))
+            .collect();
+        let last = log.segments.len() - 1;
+        log.segments
+            .iter_mut()
+            .take(last)
+            .for_each(|s| s.set_state(SegmentState::Sealing));
+        log.log_start = entry.log_start;
+        log.high_watermark = entry.high_watermark;
+        log.durable_end = log.log_end();
+        log.oldest = entry.oldest;
+        log.fenced = entry.damaged.then_some(FenceReason::Damaged);
+        log.damage = entry.damage.clone();
+        log.given_up = entry.given_up.clone();
+        log.unnamed_loss = entry.unnamed_loss;
+        log.trusted_producers = entry.trusted_producers.clone();
+        log.leftovers = !entry.vouched.is_empty();
+        // Which of their indexes are from before a cut is forgotten; they are made again.
+        log.stale_indexes.extend(&entry.vouched);
+        log.vouched = entry.vouched.clone();
+        log.listing = if log.oldest < log.segments[0].base {
+            Listing::Unknown
+        } else {
+            Listing::Known
+        };
+        log.expects_dir = log.listing == Listing::Unknown || log.segments.iter().any(|s| s.written > Pos(0));
+        log
+    }
+
+    /// Has the leader-epoch checkpoint written again, once in a life: nothing here depends on that file, it is for people who look, and for whoever has
+    /// the files without the journal. So nobody reads what became of it in an earlier life.
+    pub fn look_after_epochs(&mut self) {
+        self.epochs_dirty |= !std::mem::replace(&mut self.epochs_told, true) && !self.epochs.is_empty();
+    }
+
+    /// Raises the log start in memory.
+    pub fn raise_start(&mut self, start: Offset) {
+        self.log_start = self.log_start.max(start.min(self.log_end()));
+        self.high_watermark = self.high_watermark.max(self.log_start);
+        self.epochs.truncate_from_start(self.log_start);
+        self.epochs_dirty = true;
+        self.damage_starts_at(self.log_start);
+    }
+
+    /// Whether `offset` is none at which the log could be cut.
+    #[must_use]
+    pub fn lies_outside(&self, offset: Offset) -> bool {
+        offset > self.log_end() || offset < self.log_start
+    }
+
+    /// Lets go of everything: the log begins anew at `offset`, which lies outside. Returns its segments.
+    pub fn begin_at(&mut self, offset: Offset) -> Vec<Segment> {
+        let gone = self.segments.drain(..).collect();
+        self.push_segment(offset);
+        self.epochs.truncate_from_end(Offset(0));
+        self.epochs_dirty = true;
+        self.append_times = AppendTimes::default();
+        self.producers.clear();
+        self.trusted_producers.clear();
+        self.vouched.clear();
+        self.damage_starts_at(Offset(u64::MAX));
+        self.oldest = offset;
+        self.log_start = offset;
+        self.durable_start = offset;
+        self.high_watermark = offset;
+        self.durable_end = offset;
+        gone
+    }
+
+    /// Directory of the partition, relative to the data directory.
+    #[must_use]
+    pub fn dir(&self) -> String {
+        #[cfg(feature = "canary")]
+        if self.dir_by_name {
+            return format!("logs/{}", self.name);
+        }
+        format!("logs/{}", self.id.dir_name())
+    }
+
+    /// Path of a file that belongs to the segment at `base`.
+    #[must_use]
+    pub fn path(&self, base: Offset, extension: &str) -> String {
+        format!("{}/{:020}.{extension}", self.dir(), base.0)
+    }
+
+    /// Applies a replayed or decided cut to memory. `pos` is the byte of `offset` in the segment at `segment`;
+    /// `prefix` holds the bytes of its block before it. Segments above are forgotten; returns them.
+    pub fn cut(&mut self, offset: Offset, segment: Offset, pos: Pos, prefix: &[u8]) -> Vec<Segment> {
+        let last = self.active();
+        let nothing_goes = (last.base, last.end()) == (segment, pos) && last.state() == SegmentState::Active;
+        let mut gone = Vec::new();
+        while self.segments.back().is_some_and(|s| s.base > segment) {
+            gone.extend(self.segments.pop_back());
+        }
+        match self.segments.back_mut().filter(|s| s.base == segment) {
+            Some(last) => last.reopen(self.id, pos, offset, prefix),
+            None => {
+                // Replay: a roll without a batch behind it is not in the journal, a cut at its segment's start is.
+                if let Some(last) = self.segments.back_mut().filter(|s| s.next > s.base) {
+                    last.set_state(SegmentState::Sealing);
+                }
+                self.segments
+                    .push_back(Segment::resumed(self.id, segment, offset, pos, prefix));
+            }
+        }
+        if !nothing_goes {
+            // Entries above the cut would pass for entries of what is appended there: offsets and positions may agree.
+            self.active_mut().index_distrusted = true;
+            self.stale_indexes.insert(segment);
+            self.append_times.truncate(segment, offset);
+            self.restore_append_times();
+        }
+        // Of what a running checkpoint captured only what is left can be written. Replay finds the cut behind it.
+        self.pin = self.pin.map(|pin| pin.min((segment, pos.floor(BLOCK as u64))));
+        self.producers.truncate(offset);
+        self.trusted_producers.retain(|base| *base <= segment);
+        self.vouched.retain(|base| *base <= segment);
+        self.oldest = self.oldest.min(segment);
+        self.log_start = self.log_start.min(offset);
+        self.durable_start = self.durable_start.min(offset);
+        self.high_watermark = self.high_watermark.min(offset);
+        self.durable_end = self.durable_end.min(offset);
+        self.epochs.truncate_from_end(offset);
+        self.epochs_dirty = true;
+        self.damage_ends_at(offset, segment, pos.0);
+        gone
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Three segments: 100 records in 1000 bytes, 10 in 4000, and the active one, which is empty.
+    #[test]
+    fn bytes_are_counted_by_segments_and_shares_of_them() {
+        let epochs = EpochTable::default();
+        let producers = ProducerTable::new(4);
+        let mut log = Log::new(
+            PartitionId::default(),
+            "",
+            LogSettings::default(),
+            epochs,
+            producers,
+        );
+        log.segments = VecDeque::from([
+            Segment::sealed(Offset(0), Offset(100), 1000),
+            Segment::sealed(Offset(100), Offset(110), 4000),
+            Segment::empty(log.id, Offset(110)),
+        ]);
+        for (from, to, bytes) in [
+            (0, 110, 5000),
+            (100, 110, 4000),
+            (50, 105, 2500),
+            (3, 4, 10),
+            (110, 110, 0),
+            (105, 100, 0),
+        ] {
+            assert_eq!(log.bytes_between(Offset(from), Offset(to)), bytes, "{from}..{to}");
+        }
+    }
+}

@@ -1,0 +1,4 @@
+//! Repair.
+
+pub(crate) mod in_place;
+pub(crate) mod new_file;

@@ -1,0 +1,581 @@
+//! Segment files written anew: those that are gone, and those that the device cannot read in places. The owner brings the batches, of
+//! another replica or what is left of its own, from the front and in pieces.
+//!
+//! The new file grows beside the old one under a name of its own (`<base offset>.refill`) and replaces it when it is whole, so nothing
+//! that can still be read is let go before. Sectors that cannot be read are left alone: a write into them would have to read the rest
+//! of their block.
+//!
+//! Order of effects: the bytes and the length are durable, then the name, then the damage is forgotten. A crash before leaves a file that
+//! the next listing sets aside; a crash behind, a whole segment. One that recovery may still write to, since its records are in the
+//! journal, gets exactly the bytes that it had: it must begin where it began, and be as long.
+//!
+//! No replica serves what lies below the log start. So a segment in which the log starts is replaced by a shorter one, which begins with the
+//! batch that holds the log start.
+
+use crate::error::CommandError;
+use crate::formats::batch::{self, BatchHeader};
+use crate::io::buf::{AppendBuf, BufSlice};
+use crate::io::scheduler::IoClass;
+use crate::io::{DiskError, DiskOp, Done, FileClass, FileId, OpenHow};
+use crate::limits::{BLOCK, MAX_SEGMENT_BYTES};
+use crate::partition::checks::batches_are_good;
+use crate::partition::damage::{Cause, Damage};
+use crate::partition::log::{Listing, Log, LogNo};
+use crate::partition::repair::in_place::Wound;
+use crate::partition::segment::{FileState, Segment, SegmentState};
+use crate::store::{Outbox, Pending, Store, StoreEvent};
+use crate::types::{LeaderEpoch, Now, Offset, Pos};
+
+const B: usize = BLOCK;
+/// Extension of a file on its way.
+pub(crate) const EXTENSION: &str = "refill";
+/// A segment that takes the place of several ends when it spans so many offsets.
+const MOST_OFFSETS: u64 = 1 << 31;
+
+/// A segment that has to be written anew.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Lost {
+    /// Its base, or the log start if that is higher.
+    first: Offset,
+    next: Offset,
+    /// Its base and length, where the segment is known.
+    known: Option<(Offset, u64)>,
+    /// Its file is there, and the rest of it can be read.
+    is_there: bool,
+}
+
+impl Lost {
+    /// The length that a new file must have which begins at `base`, if that is known.
+    fn len_from(self, base: Offset) -> Option<u64> {
+        self.known.filter(|known| known.0 == base).map(|known| known.1)
+    }
+}
+
+/// What a piece waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Step {
+    Open,
+    /// What an earlier try left is cut off.
+    Empty,
+    Write,
+    /// The last block was written whole.
+    Cut,
+    Sync,
+    Rename,
+    SyncDir,
+}
+
+/// A piece on its way into the file.
+#[derive(Debug)]
+struct Piece {
+    token: u64,
+    file: FileId,
+    step: Step,
+    /// Whole blocks, to be written where the file has its last whole one.
+    blocks: BufSlice,
+    /// Bytes behind them, for the next piece.
+    rest: Vec<u8>,
+    next: Offset,
+    epoch: Option<LeaderEpoch>,
+    end: Pos,
+    /// With it the file is whole.
+    is_last: bool,
+}
+
+/// A segment file on its way.
+#[derive(Debug)]
+pub struct Refill {
+    lost: Lost,
+    /// Base offset of the new file.
+    base: Offset,
+    /// Offset, epoch and place of what is wanted next.
+    next: Offset,
+    epoch: Option<LeaderEpoch>,
+    end: Pos,
+    /// Bytes behind the last whole block.
+    rest: Vec<u8>,
+    piece: Option<Piece>,
+}
+
+impl Refill {
+    fn new(lost: Lost, base: Offset) -> Refill {
+        Refill {
+            lost,
+            base,
+            next: base,
+            epoch: None,
+            end: Pos(0),
+            rest: Vec::new(),
+            piece: None,
+        }
+    }
+
+    /// Whether a piece is on its way into the file.
+    #[must_use]
+    pub fn is_busy(&self) -> bool {
+        self.piece.is_some()
+    }
+}
+
+impl Log {
+    /// Segments to be written anew: gone, or with ranges that the device does not read.
+    fn lost_segments(&self) -> impl Iterator<Item = Lost> {
+        let missing = self.damage.iter().filter(|damage| damage.cause == Cause::Missing);
+        let unreadable = self.unreadable.chunk_by(|a, b| a.segment == b.segment);
+        let unreadable = unreadable.filter_map(|ranges| self.lost_segment(ranges[0].segment, true));
+        let lost = missing
+            .filter_map(|damage| self.missing_segment(damage))
+            .chain(unreadable);
+        lost.filter(|lost| {
+            self.listing == Listing::Known
+                && lost.first < lost.next
+                && !self.is_given_up_in(lost.first, lost.next)
+        })
+    }
+
+    /// A known segment, which must become what it was from the log start on.
+    fn lost_segment(&self, base: Offset, is_there: bool) -> Option<Lost> {
+        let segment = self.segment(base)?;
+        let is_whole = segment.state() == SegmentState::Sealed
+            && (self.log_start <= base || self.log_start == self.durable_start);
+        // Behind its last batch another file may be missing.
+        let gap = |d: &&Damage| d.cause == Cause::Missing && d.segment == base && d.offsets.start > base.0;
+        let gap = self
+            .damage
+            .iter()
+            .find(gap)
+            .map(|damage| Offset(damage.offsets.start));
+        is_whole.then_some(Lost {
+            first: base.max(self.log_start),
+            next: gap.unwrap_or(segment.next),
+            known: Some((base, segment.end().0)),
+            is_there,
+        })
+    }
+
+    fn missing_segment(&self, damage: &Damage) -> Option<Lost> {
+        let segment = self.segment(damage.segment)?;
+        if damage.offsets.start == segment.base.0
+            && damage.bytes == (0..segment.end().0)
+            && segment.end() > Pos(0)
+        {
+            return self.lost_segment(segment.base, false);
+        }
+        // No listing found a file between its neighbours: only its offsets are known.
+        Some(Lost {
+            first: self.log_start.max(Offset(damage.offsets.start)),
+            next: Offset(damage.offsets.end),
+            known: None,
+            is_there: false,
+        })
+    }
+
+    fn refills(&self) -> impl Iterator<Item = &Refill> {
+        self.refill.as_deref().into_iter().chain(&self.waiting_refills)
+    }
+
+    /// What is wanted next for each segment to be written anew.
+    pub(crate) fn wanted_for_refill(&self) -> impl Iterator<Item = Wound> {
+        self.lost_segments().map(|lost| {
+            let under_way = self.refills().find(|refill| refill.lost == lost);
+            Wound {
+                offsets: under_way
+                    .map_or(lost.first, |refill| refill.next.max(lost.first))
+                    .0..lost.next.0,
+                bytes: lost
+                    .len_from(lost.first)
+                    .map(|len| len - under_way.map_or(0, |refill| refill.end.0)),
+                ask_yourself: lost.is_there,
+            }
+        })
+    }
+
+    /// Whether `bytes` are what is wanted next for `refill`: its next offset, epoch and end then.
+    fn judge_piece(&self, refill: &Refill, bytes: &[u8]) -> Option<(Offset, Option<LeaderEpoch>, Pos)> {
+        let headers: Vec<BatchHeader> = batch::batches(bytes)
+            .map_while(Result::ok)
+            .map(|(h, _)| h)
+            .collect();
+        let (first, last) = (headers.first()?, headers.last()?);
+        let next = last.next_offset();
+        let end = refill.end.plus(bytes.len() as u64);
+        let fits = match refill.lost.len_from(refill.base) {
+            Some(len) if next == refill.lost.next => end.0 == len,
+            Some(len) => next < refill.lost.next && end.0 < len,
+            None => next <= refill.lost.next && end.0 <= MAX_SEGMENT_BYTES,
+        };
+        let rises = refill.epoch.is_none_or(|epoch| first.leader_epoch >= Some(epoch));
+        let is_it = fits && rises && batches_are_good(self, bytes, refill.next, Some(next));
+        is_it.then_some((next, last.leader_epoch, end))
+    }
+
+    fn refill_path(&self, refill: &Refill) -> String {
+        self.path(refill.base, EXTENSION)
+    }
+}
+
+impl Store {
+    /// Takes the next batches of a segment that is written anew. `None` when they are for none.
+    pub(crate) fn begin_refill(
+        &mut self,
+        now: Now,
+        no: LogNo,
+        token: u64,
+        batches: &BufSlice,
+        out: &mut Outbox,
+    ) -> Option<Result<(), CommandError>> {
+        let header = batch::peek(batches)?;
+        let first = header.base_offset;
+        // One that was begun at an earlier log start may have the same file name.
+        self.forget_stale_refills(no, out);
+        let log = self.log(no)?;
+        let is_next = |lost: &Lost| match log.refills().find(|refill| refill.lost == *lost) {
+            Some(refill) if refill.end > Pos(0) => refill.next == first,
+            _ if lost.first == log.log_start => {
+                (first..header.next_offset()).contains(&lost.first)
+                    && lost.known.is_none_or(|(base, _)| base <= first)
+            }
+            _ => lost.first == first,
+        };
+        let lost = log.lost_segments().find(is_next)?;
+        // What an earlier try left may be on its way out under the same name.
+        if log.refill.as_ref().is_some_and(|refill| refill.is_busy()) || log.renaming > 0 {
+            return Some(Err(CommandError::Busy));
+        }
+        self.log_mut(no)?.take_up_refill(lost, first);
+        Some(self.begin_piece(now, no, token, batches, out))
+    }
+
+    fn begin_piece(
+        &mut self,
+        now: Now,
+        no: LogNo,
+        token: u64,
+        batches: &BufSlice,
+        out: &mut Outbox,
+    ) -> Result<(), CommandError> {
+        let Some(log) = self.log(no) else {
+            return Err(CommandError::Busy);
+        };
+        let refill = log.refill.as_deref().ok_or(CommandError::Busy)?;
+        let (next, epoch, end) = log.judge_piece(refill, batches).ok_or(CommandError::NoCopy)?;
+        let most = log.settings.segment_bytes.min(MAX_SEGMENT_BYTES / 2);
+        let is_full = end.0 >= most || next.0 - refill.base.0 >= MOST_OFFSETS;
+        let is_last = next == refill.lost.next || (refill.lost.known.is_none() && is_full);
+        if is_last && !self.let_go_of_file(no, out) {
+            return Err(CommandError::Busy);
+        }
+        let Some(log) = self.log_mut(no) else {
+            return Err(CommandError::Busy);
+        };
+        // Producers of what a start had lost were not in their table.
+        log.tell_producers(batches, now);
+        let path = log.refill.as_deref().map(|refill| log.refill_path(refill));
+        let file = self.ops.file();
+        let refill = self.log_mut(no).and_then(|log| log.refill.as_deref_mut());
+        let (Some(refill), Some(path)) = (refill, path) else {
+            return Err(CommandError::Busy);
+        };
+        let (blocks, rest) = whole_blocks(&refill.rest, batches, is_last);
+        refill.piece = Some(Piece {
+            token,
+            file,
+            step: Step::Open,
+            blocks,
+            rest,
+            next,
+            epoch,
+            end,
+            is_last,
+        });
+        let how = OpenHow {
+            class: FileClass::Segment,
+            create: true,
+            write: true,
+        };
+        let op = self.ops.id(Pending::Refill { log: no });
+        out.ops.push((op, DiskOp::Open { file, path, how }));
+        Ok(())
+    }
+
+    /// Closes the file that is about to be replaced; readers wait from now on. Whether that can be.
+    fn let_go_of_file(&mut self, no: LogNo, out: &mut Outbox) -> bool {
+        let Some(segment) = self.refilled_segment(no) else {
+            return true;
+        };
+        if segment.readers > 0 || segment.is_loading() || segment.file == FileState::Opening {
+            return false;
+        }
+        let (base, file) = (segment.base, segment.file);
+        segment.file = FileState::Opening;
+        if let FileState::Open(file) = file {
+            self.reads.is_closed(no, base);
+            self.close_file(file, out);
+        }
+        true
+    }
+
+    /// The segment that is written anew, when the log knows it; or one whose file is there and empty.
+    fn refilled_segment(&mut self, no: LogNo) -> Option<&mut Segment> {
+        let log = self.log_mut(no)?;
+        let refill = log.refill.as_ref()?;
+        let base = refill.lost.known.map_or(refill.base, |(base, _)| base);
+        log.segment_mut(base)
+    }
+
+    /// A step on the way into the file came to its end.
+    pub(crate) fn refill_step(
+        &mut self,
+        now: Now,
+        no: LogNo,
+        result: Result<Done, DiskError>,
+        out: &mut Outbox,
+    ) {
+        let Some(log) = self.log_mut(no) else { return };
+        let dir = log.dir();
+        let Some(refill) = log.refill.as_deref_mut() else {
+            return;
+        };
+        let (first, end) = (refill.base, refill.end);
+        let Some(piece) = refill.piece.as_mut() else {
+            return;
+        };
+        let (file, done) = (piece.file, piece.step);
+        // Somebody took away what was written so far.
+        let is_short = matches!(&result, Ok(Done::Opened { len }) if Pos(*len) < end.floor(B as u64));
+        let result = if is_short {
+            Err(DiskError::NotFound)
+        } else {
+            result
+        };
+        let step = match (&result, done) {
+            (Err(_), _) | (Ok(_), Step::SyncDir) => None,
+            (Ok(_), Step::Open) if end == Pos(0) => Some(Step::Empty),
+            (Ok(_), Step::Open | Step::Empty) if !piece.blocks.is_empty() => Some(Step::Write),
+            (Ok(_), Step::Open | Step::Empty | Step::Write) => piece.is_last.then_some(Step::Cut),
+            (Ok(_), Step::Cut) => Some(Step::Sync),
+            (Ok(_), Step::Sync) => Some(Step::Rename),
+            (Ok(_), Step::Rename) => Some(Step::SyncDir),
+        };
+        let op = step.map(|step| {
+            piece.step = step;
+            match step {
+                Step::Empty => DiskOp::Resize { file, len: 0 },
+                Step::Open | Step::Write => DiskOp::Write {
+                    file,
+                    pos: end.floor(B as u64).0,
+                    bufs: vec![piece.blocks.clone()],
+                    sync: false,
+                },
+                Step::Cut => DiskOp::Resize {
+                    file,
+                    len: piece.end.0,
+                },
+                Step::Sync => DiskOp::Sync { file },
+                Step::Rename => DiskOp::Rename {
+                    from: format!("{dir}/{:020}.{EXTENSION}", first.0),
+                    to: format!("{dir}/{:020}.log", first.0),
+                },
+                Step::SyncDir => DiskOp::SyncDir { path: dir },
+            }
+        });
+        match (done, &result) {
+            (Step::Open, Err(_)) if !is_short => self.ops.free_file(file),
+            // Its last operation in this piece.
+            (Step::Rename | Step::SyncDir, _) => {}
+            _ if matches!(step, None | Some(Step::Rename)) => self.close_file(file, out),
+            _ => {}
+        }
+        match op {
+            Some(op) => self.schedule(IoClass::CatchUp, Pending::Refill { log: no }, op, out),
+            None => self.end_piece(now, no, result.map(|_| ()), out),
+        }
+    }
+
+    /// A piece is in the file, or failed: then it may be brought again.
+    fn end_piece(&mut self, now: Now, no: LogNo, result: Result<(), DiskError>, out: &mut Outbox) {
+        let Some(log) = self.log_mut(no) else { return };
+        let partition = log.id;
+        let Some(refill) = log.refill.as_deref_mut() else {
+            return;
+        };
+        let Some(piece) = refill.piece.take() else { return };
+        if result.is_ok() {
+            let from = refill.end;
+            refill.next = piece.next;
+            refill.epoch = piece.epoch;
+            refill.end = piece.end;
+            refill.rest = piece.rest;
+            self.stats.restored_bytes += piece.end.0 - from.0;
+        }
+        if piece.is_last {
+            match result.is_ok() {
+                true => self.take_refilled(now, no, out),
+                false => self.reopen_refilled(no, out),
+            }
+            // What a sync that failed left of the file is not known: it begins anew.
+            let is_over = result.is_ok() || matches!(piece.step, Step::Sync | Step::Rename | Step::SyncDir);
+            if let Some(log) = self.log_mut(no).filter(|_| is_over) {
+                log.refill = None;
+            }
+        }
+        if result == Err(DiskError::NotFound) {
+            self.forget_refill(no, out);
+        }
+        out.events.push(StoreEvent::Done {
+            token: piece.token,
+            partition,
+            result: result.map_err(CommandError::Disk),
+        });
+        self.truncate_may_go_on(now, no, out);
+    }
+
+    /// The new file is where it belongs: the log has the segment again.
+    fn take_refilled(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
+        let Some(log) = self.log_mut(no) else { return };
+        let Some((lost, base, next, end)) = log.refill.as_ref().map(|r| (r.lost, r.base, r.next, r.end))
+        else {
+            return;
+        };
+        let partition = log.id;
+        let replaced = lost.known.map(|(old, _)| old).filter(|old| *old < base);
+        if log.segment(replaced.unwrap_or(base)).is_none() && log.log_start >= next {
+            // Nobody wants it any more, and retention does not know of it.
+            let path = log.path(base, "log");
+            self.set_aside(no, path, false, None, out);
+            return;
+        }
+        match lost.known {
+            Some((old, _)) if old < base => log.replace_segment(old, base, next, end),
+            Some(_) => log.damage.retain(|damage| {
+                let is_in = base.0 < damage.offsets.end && damage.offsets.start < next.0;
+                damage.segment != base || !is_in
+            }),
+            None => log.add_found_segment(lost, base, next, end),
+        }
+        log.unreadable.retain(|damage| damage.segment != base);
+        self.stats.restored_ranges += 1;
+        tracing::info!(%partition, from = base.0, to = next.0, bytes = end.0, "rebuilt a segment file");
+        let replaced = replaced.and_then(|old| self.log_mut(no)?.segment_mut(old));
+        match replaced.filter(|old| !old.is_loading()) {
+            Some(old) => {
+                old.file = FileState::Closed;
+                self.set_aside_below(now, no, out);
+                self.reads_were_cut(now, no, out);
+            }
+            None => {
+                self.reopen_refilled(no, out);
+                self.make_index_anew(no, base);
+            }
+        }
+        self.request_checkpoint();
+    }
+
+    /// Readers of a segment whose file was let go may go on, with whatever is there.
+    fn reopen_refilled(&mut self, no: LogNo, out: &mut Outbox) {
+        if let Some(base) = self.refilled_segment(no).map(|segment| segment.base) {
+            self.open_segment(no, base, false, out);
+        }
+    }
+
+    /// Lets files on their way go, unless they are still wanted.
+    pub(crate) fn forget_stale_refills(&mut self, no: LogNo, out: &mut Outbox) {
+        let Some(log) = self.log_mut(no) else { return };
+        if log.refill.is_none() && log.waiting_refills.is_empty() {
+            return;
+        }
+        let wanted: Vec<Lost> = log.lost_segments().collect();
+        let stale = |refill: &Refill| !refill.is_busy() && !wanted.contains(&refill.lost);
+        let waiting = std::mem::take(&mut log.waiting_refills);
+        let (gone, kept) = waiting.into_iter().partition(stale);
+        log.waiting_refills = kept;
+        let mut gone: Vec<Refill> = gone;
+        if log.refill.as_deref().is_some_and(stale) {
+            gone.extend(log.refill.take().map(|refill| *refill));
+        }
+        let paths: Vec<String> = gone.iter().map(|refill| log.refill_path(refill)).collect();
+        for path in paths {
+            self.set_aside(no, path, false, None, out);
+        }
+    }
+
+    fn forget_refill(&mut self, no: LogNo, out: &mut Outbox) {
+        let Some(log) = self.log_mut(no) else { return };
+        if let Some(refill) = log.refill.take() {
+            let path = log.refill_path(&refill);
+            self.set_aside(no, path, false, None, out);
+        }
+    }
+}
+
+impl Log {
+    /// Goes on with this file, or begins it; the one before it waits.
+    fn take_up_refill(&mut self, lost: Lost, first: Offset) {
+        self.waiting_refills
+            .extend(self.refill.take().map(|refill| *refill));
+        let known = self.waiting_refills.iter().position(|refill| refill.lost == lost);
+        let known = known.map(|at| self.waiting_refills.swap_remove(at));
+        let begun = known.filter(|refill| refill.end > Pos(0));
+        self.refill = Some(Box::new(begun.unwrap_or_else(|| Refill::new(lost, first))));
+    }
+
+    /// Moves the offsets from `base` on out of the segment at `old`, which then lies below the log start, into a new one that holds them up to `next`.
+    fn replace_segment(&mut self, old: Offset, base: Offset, next: Offset, end: Pos) {
+        let Some(at) = self.segment_at(old) else { return };
+        let behind = std::mem::replace(&mut self.segments[at].next, base);
+        self.segments.insert(at + 1, Segment::sealed(base, behind, end.0));
+        self.unreadable.retain(|damage| damage.segment != old);
+        self.damage
+            .retain(|damage| damage.segment != old || damage.offsets.start >= next.0);
+        for gap in self.damage.iter_mut().filter(|damage| damage.segment == old) {
+            (gap.segment, gap.bytes) = (base, end.0..end.0);
+        }
+    }
+
+    /// Puts a segment where no listing had found one; what is still missing behind it stays so.
+    fn add_found_segment(&mut self, lost: Lost, base: Offset, next: Offset, end: Pos) {
+        let is_it = |d: &Damage| {
+            d.cause == Cause::Missing && d.offsets.end == lost.next.0 && d.offsets.start <= lost.first.0
+        };
+        let Some(at) = self.damage.iter().position(is_it) else {
+            return;
+        };
+        let behind = Offset(self.damage[at].offsets.end);
+        if next == behind {
+            self.damage.remove(at);
+        } else {
+            let damage = &mut self.damage[at];
+            damage.offsets.start = next.0;
+            damage.segment = base;
+            damage.bytes = end.0..end.0;
+        }
+        let place = self.segments.partition_point(|segment| segment.base < base);
+        if let Some(before) = place.checked_sub(1) {
+            self.segments[before].next = base;
+        }
+        if self.segments.get(place).is_some_and(|empty| empty.base == base) {
+            self.segments.remove(place);
+        }
+        self.segments.insert(place, Segment::sealed(base, behind, end.0));
+        self.oldest = self.oldest.min(base);
+    }
+}
+
+/// The whole blocks of `rest` and `more` together, and what is behind them; of the last piece everything, with zeros up to a block.
+fn whole_blocks(rest: &[u8], more: &[u8], is_last: bool) -> (BufSlice, Vec<u8>) {
+    let len = rest.len() + more.len();
+    let whole = if is_last {
+        len.next_multiple_of(B)
+    } else {
+        len - len % B
+    };
+    let mut blocks = AppendBuf::with_capacity(whole.max(B));
+    let in_blocks = whole.min(len);
+    let from_rest = rest.len().min(in_blocks);
+    blocks.append(&rest[..from_rest]);
+    blocks.append(&more[..in_blocks - from_rest]);
+    blocks.append_zeros(whole - in_blocks);
+    let mut left = rest[from_rest..].to_vec();
+    left.extend_from_slice(&more[in_blocks - from_rest..]);
+    (blocks.freeze(), left)
+}

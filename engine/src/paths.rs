@@ -1,0 +1,56 @@
+//! The public paths of modules that live in folders. Programs rely on them; the engine itself does not use them.
+
+pub use crate::formats::{batch, epochs, index, meta, producers};
+pub use crate::io::scheduler;
+pub use crate::journal::commit;
+pub use crate::maintenance::{removal, retention, scrub};
+pub use crate::partition::{damage, log, segment, snapshot};
+
+/// Snapshots of a shard, which bound recovery to the journal after them.
+pub mod checkpoint {
+    pub use crate::store::checkpoint::{Checkpointer, Phase};
+}
+
+/// Loading of segment indexes.
+pub mod loading {
+    pub use crate::store::index_loading::{Load, empty_index, newest_time};
+}
+
+/// Has no public items.
+pub mod place {}
+
+/// Has no public items.
+pub mod read {}
+
+/// Rebuilding of producer state after a truncation.
+pub mod rebuild {
+    pub use crate::store::producer_rebuild::Rebuild;
+}
+
+/// Repair that replaces a segment file.
+pub mod refill {
+    pub use crate::partition::repair::new_file::Refill;
+}
+
+/// Repair of damaged ranges in place.
+pub mod restore {
+    pub use crate::partition::repair::in_place::{Restoring, Wound};
+}
+
+/// Detection of a disk that hangs without failing.
+pub mod stall {
+    pub use crate::store::stall::{StallCause, StallChange, StallWatch, Wait};
+}
+
+/// Truncation.
+pub mod truncate {
+    pub use crate::store::truncate::Reach;
+}
+
+/// Validation of batches from clients, before [`crate::store::Store::append_validated`].
+pub mod validation {
+    pub use crate::store::validation::{Outcome, Rejection, Rules, Validated, Validator};
+}
+
+/// Has no public items.
+pub mod writeback {}

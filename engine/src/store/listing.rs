@@ -1,0 +1,135 @@
+//! Listings: what a partition's directory holds, to learn of the segments below those that recovery knows.
+//!
+//! Invariants: a directory is listed only while none of its names is on its way out, and no cut is undecided; a listing is
+//! evidence only below the first segment that is known already; files that belong to no segment are set aside.
+
+use crate::error::FenceReason;
+use crate::io::{DirEntry, DiskError, DiskOp, Done};
+use crate::names::{deleted_from, is_partition_file, segment_base};
+use crate::partition::damage::{Cause, Damage};
+use crate::partition::log::{Listing, Log, LogNo};
+use crate::partition::repair::new_file;
+use crate::partition::segment::Segment;
+use crate::store::{Outbox, Pending, Store};
+use crate::types::{Now, Offset};
+
+impl Store {
+    /// Lists a partition's directory, to learn of the segments below the active one.
+    pub(crate) fn list_segments(&mut self, no: LogNo, out: &mut Outbox) {
+        let Some(log) = self.log_mut(no) else { return };
+        if log.listing != Listing::Unknown {
+            return;
+        }
+        log.listing = Listing::Pending;
+        log.relist = true;
+        self.list_again(no, out);
+    }
+
+    /// Lists the directory again, when that was put off and no name in it is on its way out any more.
+    pub(crate) fn list_again(&mut self, no: LogNo, out: &mut Outbox) {
+        let due = |log: &Log| log.relist && log.renaming == 0 && !log.is_cut_undecided();
+        if self.log(no).is_some_and(due) {
+            self.submit_listing(no, out);
+        }
+    }
+
+    fn submit_listing(&mut self, no: LogNo, out: &mut Outbox) {
+        let Some(log) = self.log_mut(no) else { return };
+        log.relist = false;
+        let path = log.dir();
+        let op = self.ops.id(Pending::List { log: no });
+        out.ops.push((op, DiskOp::List { path }));
+    }
+
+    pub(crate) fn listed(&mut self, now: Now, no: LogNo, result: Result<Done, DiskError>, out: &mut Outbox) {
+        let Some(log) = self.log_mut(no) else { return };
+        // What an undecided cut took from memory would be set aside as a stranger: the listing comes after it.
+        if log.relist || log.is_cut_undecided() {
+            log.relist = true;
+            self.list_again(no, out);
+            return;
+        }
+        let mut names = match result {
+            Ok(Done::Listed(names)) => names,
+            Err(DiskError::NotFound) | Ok(_) => Vec::new(),
+            Err(error) => {
+                log.listing = Listing::Unknown;
+                if log.leftovers && error != DiskError::TooManyFiles {
+                    self.fence_partition(no, FenceReason::SegmentFailed, out);
+                }
+                self.place_failed(now, no, error, out);
+                self.listing_failed(now, no, error, out);
+                return;
+            }
+        };
+        names.retain(|entry| !entry.is_dir && is_partition_file(&entry.name));
+        log.listing = Listing::Known;
+        log.leftovers = false;
+        let dir = log.dir();
+        let leftovers = adopt_segments(log, &names);
+        let missing = missing_below(log);
+        log.look_after_epochs();
+        log.stale_indexes.clear();
+        for name in names.iter().filter(|n| deleted_from(&n.name).is_some()) {
+            self.doom(format!("{dir}/{}", name.name), false, now.mono);
+        }
+        // A fenced shard does not know which of its cuts became durable.
+        for name in leftovers
+            .iter()
+            .filter(|_| self.fenced.is_none())
+            .collect::<Vec<_>>()
+        {
+            self.set_aside(no, format!("{dir}/{name}"), false, None, out);
+        }
+        if let Some(missing) = missing {
+            self.note_damage(now, no, missing);
+        }
+        self.write_epochs(no, out);
+        self.advance_open_segments(now, no, out);
+        self.resume_listing_reads(now, no, out);
+    }
+}
+
+/// Adds the segments found on disk below the first one known; returns files that belong to none (what a rename that
+/// the last crash undid would have set aside).
+fn adopt_segments(log: &mut Log, names: &[DirEntry]) -> Vec<String> {
+    let first_known = log.segments[0].base;
+    let vouched = std::mem::take(&mut log.vouched);
+    let is_live = |base: &Offset| vouched.first().is_none_or(|first| base < first) || vouched.contains(base);
+    let mut found: Vec<(Offset, u64)> = names
+        .iter()
+        .filter_map(|n| Some((segment_base(&n.name, "log")?, n.len)))
+        .filter(|(base, _)| *base < first_known && *base >= log.oldest && is_live(base))
+        .collect();
+    found.sort_unstable();
+    let mut next = first_known;
+    for (base, len) in found.into_iter().rev() {
+        log.segments.push_front(Segment::sealed(base, next, len));
+        next = base;
+    }
+    let known = |base: Offset| log.segments.iter().any(|s| s.base == base);
+    names
+        .iter()
+        .filter(|n| {
+            let stale = |base| log.stale_indexes.contains(&base);
+            segment_base(&n.name, "index").is_some_and(stale)
+                || segment_base(&n.name, new_file::EXTENSION).is_some()
+                || ["log", "index", "producers"]
+                    .iter()
+                    .any(|e| segment_base(&n.name, e).is_some_and(|base| !known(base)))
+        })
+        .map(|n| n.name.clone())
+        .collect()
+}
+
+/// What the log should hold below its first segment, when all that are there are known.
+fn missing_below(log: &Log) -> Option<Damage> {
+    let first = log.segments[0].base;
+    (log.log_start < first).then_some(Damage {
+        offsets: log.log_start.0..first.0,
+        segment: first,
+        bytes: 0..0,
+        cause: Cause::Missing,
+        since_ms: 0,
+    })
+}

@@ -1,0 +1,906 @@
+//! Reads: from memory where the bytes are there, else by large direct reads whose every byte is checked before it
+//! leaves; lookups by offset, by time, and of old epochs.
+//!
+//! A reader is a small job that is looked at again whenever what it waits for has come (level-triggered), so nothing
+//! it decided before a wait is trusted after it: offsets, segments and cuts may have moved. Bytes that fail their
+//! checks are damage of exactly their offsets, never served, never a cut (`docs/storage.md`).
+
+mod ahead;
+mod plan;
+mod search;
+mod times;
+
+use std::collections::{HashMap, VecDeque};
+use std::task::Poll;
+
+use crate::error::ReadError;
+use crate::formats::batch::scheduler::{Budget, Scan, Scheduler, Turn};
+use crate::formats::epochs::EpochOf;
+use crate::io::buf::{AppendBuf, BufSlice};
+use crate::io::scheduler::IoClass;
+use crate::io::{DiskError, DiskOp, Done};
+use crate::limits::BLOCK;
+use crate::partition::checks::{Checked, check_bytes};
+use crate::partition::log::{LogNo, LogState};
+use crate::partition::segment::{FileState, SegmentState};
+use crate::store::truncate::Edge;
+use crate::store::{Outbox, Pending, ReadBytes, ReadRequest, Store, StoreEvent};
+use crate::types::{Now, Offset, PartitionId, Pos};
+
+use plan::{
+    copy_range, cut_place, disk_bytes, in_tail, memory_bytes, next_for_bytes, next_for_epochs,
+    next_for_offset, not_found, refuse, refuse_damaged,
+};
+use search::{Hit, Search};
+use times::{Target, next_for_time};
+
+const B: u64 = BLOCK as u64;
+/// Readers at once; more are refused as busy.
+const MAX_JOBS: usize = 16_384;
+/// Compressed bytes that may wait to be searched; further lookups are refused as busy.
+const MAX_SEARCH_BYTES: usize = 128 << 20;
+/// Disk reads are at least this large: the next fetch of a sequential reader then finds whole intervals too.
+const READ_AHEAD: u64 = 256 << 10;
+/// And at most this large, beside one whole interval.
+const MAX_READ: u64 = 4 << 20;
+
+/// Files of sealed segments that stay open for further reads; few in unit tests, to reach the bound.
+pub(crate) const MAX_OPEN_SEALED: usize = if cfg!(test) { 3 } else { 256 };
+
+/// What a reader wants.
+#[derive(Debug, Clone)]
+enum Want {
+    Bytes(ReadRequest),
+    /// What a sequential reader will ask for.
+    Ahead(ReadRequest),
+    /// Whole batches from any offset that is still there, for a rebuild of the producer table.
+    Batches(ReadRequest),
+    Time {
+        token: u64,
+        target: Target,
+        limit: Offset,
+    },
+    /// That the store can tell of epochs below the table's bound.
+    Epochs {
+        token: u64,
+        of: EpochOf,
+    },
+    /// The place of a cut.
+    Cut {
+        edge: Edge,
+    },
+}
+
+/// What a reader waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Blocked {
+    Nothing,
+    Listing,
+    Index(Offset),
+    File(Offset),
+    Disk { segment: Offset, from: Pos, to: Pos },
+    Search,
+}
+
+#[derive(Debug)]
+struct Job {
+    log: LogNo,
+    partition: PartitionId,
+    class: IoClass,
+    want: Want,
+    blocked: Blocked,
+    /// For a lookup by time: segments below this one were searched.
+    searched: Offset,
+    /// The index was dropped once because it disagreed with good batches.
+    reindexed: bool,
+    /// A read failed: no more is read at once than one interval, so that a bad place on the device costs its interval.
+    narrow: bool,
+    /// For a cut: bytes of the first block read before the range looked at.
+    lead: Vec<u8>,
+}
+
+impl Job {
+    /// About so many bytes are read at once.
+    fn wanted(&self, bytes: usize) -> Wanted {
+        if self.narrow {
+            Wanted::Interval
+        } else {
+            Wanted::About((bytes as u64).clamp(READ_AHEAD, MAX_READ))
+        }
+    }
+}
+
+/// How much to read.
+#[derive(Debug, Clone, Copy)]
+enum Wanted {
+    /// One interval.
+    Interval,
+    /// Whole intervals, about so many bytes.
+    About(u64),
+}
+
+/// Place of a batch, for a cut.
+#[derive(Debug, Clone)]
+pub(crate) struct Place {
+    pub(crate) base: Offset,
+    pub(crate) segment: Offset,
+    pub(crate) pos: Pos,
+    /// Bytes of the block before the position.
+    pub(crate) prefix: Vec<u8>,
+}
+
+/// Readers of a shard.
+#[derive(Debug, Default)]
+pub(crate) struct Reads {
+    next: u64,
+    jobs: HashMap<u64, Job>,
+    by_log: HashMap<LogNo, Vec<u64>>,
+    /// Sealed segments whose files are open, longest open first.
+    open_sealed: VecDeque<(LogNo, Offset)>,
+    searches: Scheduler<Search>,
+    ahead: ahead::ReadAhead,
+}
+
+impl Reads {
+    /// At once while compressed batches are being searched.
+    pub(crate) fn next_wake(&self) -> Option<u64> {
+        (!self.searches.is_idle()).then_some(0)
+    }
+
+    /// Whether anybody reads this log (or looks for the place of a cut).
+    pub(crate) fn is_reading(&self, no: LogNo) -> bool {
+        self.by_log.contains_key(&no)
+    }
+
+    /// The file of a sealed segment was closed.
+    pub(crate) fn is_closed(&mut self, no: LogNo, base: Offset) {
+        self.open_sealed.retain(|open| *open != (no, base));
+    }
+
+    fn of_log(&self, no: LogNo, wanted: impl Fn(Blocked) -> bool) -> Vec<u64> {
+        let ids = self.by_log.get(&no).map_or(&[][..], Vec::as_slice);
+        ids.iter()
+            .copied()
+            .filter(|id| wanted(self.jobs[id].blocked))
+            .collect()
+    }
+
+    /// The read-ahead that is under way for this offset.
+    fn ahead_at(&mut self, no: LogNo, offset: Offset) -> Option<&mut Job> {
+        let is_it =
+            |id: &&u64| matches!(&self.jobs[id].want, Want::Ahead(request) if request.offset == offset);
+        let id = self.by_log.get(&no)?.iter().find(is_it)?;
+        self.jobs.get_mut(id)
+    }
+
+    fn add(&mut self, job: Job) -> u64 {
+        self.next += 1;
+        self.by_log.entry(job.log).or_default().push(self.next);
+        self.jobs.insert(self.next, job);
+        self.next
+    }
+
+    fn remove(&mut self, id: u64) -> Option<Job> {
+        let job = self.jobs.remove(&id)?;
+        if let Some(ids) = self.by_log.get_mut(&job.log) {
+            ids.retain(|other| *other != id);
+            if ids.is_empty() {
+                self.by_log.remove(&job.log);
+            }
+        }
+        Some(job)
+    }
+}
+
+/// What a reader should do next.
+enum Next {
+    Wait(Blocked),
+    Range { segment: Offset, from: Pos, to: Pos },
+    Answer(Answer),
+}
+
+/// How a reader ends.
+enum Answer {
+    Bytes(ReadBytes),
+    Time(Option<(Offset, i64)>),
+    Cut(Place),
+    Epochs,
+    Refused(ReadError),
+}
+
+impl Store {
+    /// Reads whole batches; answered by [`StoreEvent::Read`], at once when the bytes are in memory.
+    pub fn read(&mut self, now: Now, request: ReadRequest, out: &mut Outbox) {
+        self.read_as(now, IoClass::Read, request, out);
+    }
+
+    /// Like [`Store::read`], in another class of the I/O scheduler.
+    pub fn read_as(&mut self, now: Now, class: IoClass, request: ReadRequest, out: &mut Outbox) {
+        let no = self
+            .find_no(request.partition)
+            .filter(|no| self.reads.is_reading(*no) && !self.is_locating_cut(*no));
+        let is_valid = |no: &LogNo| self.log(*no).is_some_and(|log| request.offset >= log.log_start);
+        match no
+            .filter(is_valid)
+            .and_then(|no| self.reads.ahead_at(no, request.offset))
+        {
+            Some(job) => job.want = Want::Bytes(request),
+            None => self.start_job_as(now, class, request.partition, Want::Bytes(request), out),
+        }
+    }
+
+    /// Ends a job whose bytes came from disk, and reads on for a sequential reader.
+    fn answer_and_read_ahead(&mut self, now: Now, job: &Job, answer: Answer, out: &mut Outbox) {
+        let budget = (self.cfg.memory_bytes / 24) as usize;
+        let ahead = &mut self.reads.ahead;
+        let goes_on = match (&job.want, &answer) {
+            (_, Answer::Bytes(read)) if read.batches.is_empty() => None,
+            (Want::Bytes(request), Answer::Bytes(read)) => ahead
+                .served(
+                    job.log,
+                    request.offset..read.next,
+                    budget / read.batches[0].len().max(READ_AHEAD as usize),
+                )
+                .then_some(request),
+            (Want::Ahead(request), Answer::Bytes(read)) => ahead
+                .keep(
+                    job.log,
+                    request.offset..read.next,
+                    read.batches[0].clone(),
+                    budget,
+                )
+                .then_some(request),
+            _ => None,
+        };
+        self.answer(now, job, answer, out);
+        if let Some(request) = goes_on.filter(|request| request.max_bytes.min(MAX_READ as usize) <= budget)
+            && !(self.io.is_contended() && self.io.is_queued(job.class))
+            && self.log(job.log).is_some_and(|log| log.state == LogState::Open)
+            && let Some(offset) = self.reads.ahead.wanted(job.log)
+            && self.reads.ahead_at(job.log, offset).is_none()
+        {
+            self.start_job_as(
+                now,
+                job.class,
+                job.partition,
+                Want::Ahead(ReadRequest { offset, ..*request }),
+                out,
+            );
+        }
+    }
+
+    /// Looks the first record below `limit` up whose timestamp is at or after `timestamp`; answered by
+    /// [`StoreEvent::TimeFound`]. Compressed batches are searched in slices, by [`Store::turn_end`].
+    pub fn offset_for_time(
+        &mut self,
+        now: Now,
+        token: u64,
+        partition: PartitionId,
+        timestamp: i64,
+        limit: Offset,
+        out: &mut Outbox,
+    ) {
+        self.start_job(
+            now,
+            partition,
+            Want::Time {
+                token,
+                target: Target::AtOrAfter(timestamp),
+                limit,
+            },
+            out,
+        );
+    }
+
+    /// Looks up the first record with the largest timestamp below `limit`; answered by [`StoreEvent::TimeFound`]. As in Kafka,
+    /// it may lie below the log start.
+    pub fn offset_of_max_timestamp(
+        &mut self,
+        now: Now,
+        token: u64,
+        partition: PartitionId,
+        limit: Offset,
+        out: &mut Outbox,
+    ) {
+        let target = Target::Max {
+            with_deleted: true,
+            in_last_interval: None,
+        };
+        self.start_job(now, partition, Want::Time { token, target, limit }, out);
+    }
+
+    /// Reads what is needed to answer a question about epochs that the table no longer holds; answered by
+    /// [`StoreEvent::EpochsRead`], after which [`Store::end_offset_for`] or [`Store::last_record_epoch`] knows.
+    pub fn read_epochs(
+        &mut self,
+        now: Now,
+        token: u64,
+        partition: PartitionId,
+        of: EpochOf,
+        out: &mut Outbox,
+    ) {
+        self.start_job(now, partition, Want::Epochs { token, of }, out);
+    }
+
+    /// Reads for a rebuild of the producer table, also below the log start; answered to it.
+    pub(crate) fn read_for_rebuild(&mut self, now: Now, request: ReadRequest, out: &mut Outbox) {
+        let partition = request.partition;
+        self.start_job(now, partition, Want::Batches(request), out);
+    }
+
+    /// Looks up where a cut at `edge` falls.
+    pub(crate) fn locate(&mut self, now: Now, no: LogNo, edge: Edge, out: &mut Outbox) {
+        if let Some(partition) = self.log(no).map(|log| log.id) {
+            self.start_job(now, partition, Want::Cut { edge }, out);
+        }
+    }
+
+    fn start_job(&mut self, now: Now, partition: PartitionId, want: Want, out: &mut Outbox) {
+        self.start_job_as(now, IoClass::Read, partition, want, out);
+    }
+
+    fn start_job_as(
+        &mut self,
+        now: Now,
+        class: IoClass,
+        partition: PartitionId,
+        want: Want,
+        out: &mut Outbox,
+    ) {
+        self.io.set_time(now.mono);
+        let no = self.find_no(partition);
+        let refused = match no {
+            None => Some(ReadError::UnknownPartition(partition)),
+            Some(_) if self.reads.jobs.len() >= MAX_JOBS => Some(ReadError::Busy),
+            // A cut waits for the readers that are there; new ones would keep it waiting.
+            Some(no) if !matches!(want, Want::Cut { .. }) && self.is_locating_cut(no) => {
+                Some(ReadError::Busy)
+            }
+            Some(_) => None,
+        };
+        let log = no.unwrap_or(LogNo(u32::MAX));
+        let job = Job {
+            log,
+            partition,
+            class,
+            want,
+            blocked: Blocked::Nothing,
+            searched: Offset(0),
+            reindexed: false,
+            narrow: false,
+            lead: Vec::new(),
+        };
+        match refused {
+            Some(error) => self.answer(now, &job, Answer::Refused(error), out),
+            None => {
+                let id = self.reads.add(job);
+                self.advance_read(now, id, out);
+            }
+        }
+    }
+
+    fn advance_read(&mut self, now: Now, id: u64, out: &mut Outbox) {
+        loop {
+            let Some(job) = self.reads.jobs.get(&id) else {
+                return;
+            };
+            let no = job.log;
+            match self.next_step(job) {
+                Next::Answer(answer) => {
+                    let Some(job) = self.reads.remove(id) else { return };
+                    self.answer(now, &job, answer, out);
+                    return;
+                }
+                Next::Wait(blocked) => {
+                    self.set_blocked(id, blocked);
+                    self.provide(no, blocked, out);
+                    return;
+                }
+                Next::Range { segment, from, to } => {
+                    if !self.serve_range(now, id, segment, from, to, out) {
+                        return;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Whether the log waits for the place of a cut.
+    fn is_locating_cut(&self, no: LogNo) -> bool {
+        let state = self.log(no).map(|log| log.state);
+        matches!(state, Some(LogState::Cutting { recorded: false, .. }))
+    }
+
+    fn set_blocked(&mut self, id: u64, blocked: Blocked) {
+        if let Some(job) = self.reads.jobs.get_mut(&id) {
+            job.blocked = blocked;
+        }
+    }
+
+    /// Sets in motion what a reader waits for.
+    fn provide(&mut self, no: LogNo, blocked: Blocked, out: &mut Outbox) {
+        match blocked {
+            Blocked::Listing => self.list_segments(no, out),
+            Blocked::Index(base) => self.load_index(no, base, out),
+            Blocked::File(base) => {
+                let closed = self
+                    .log(no)
+                    .and_then(|l| l.segment(base))
+                    .is_some_and(|s| s.file == FileState::Closed);
+                if closed {
+                    self.open_segment(no, base, false, out);
+                }
+            }
+            Blocked::Nothing | Blocked::Disk { .. } | Blocked::Search => {}
+        }
+    }
+
+    fn next_step(&self, job: &Job) -> Next {
+        let Some(log) = self.log(job.log) else {
+            return Next::Answer(Answer::Refused(ReadError::UnknownPartition(job.partition)));
+        };
+        match &job.want {
+            Want::Bytes(request) | Want::Ahead(request) => {
+                next_for_bytes(log, request, job.wanted(request.max_bytes))
+            }
+            Want::Batches(request) => match log.given_up_at(request.offset) {
+                Some(range) => refuse(ReadError::Damaged {
+                    from: Offset(range.offsets.start),
+                    to: Offset(range.offsets.end),
+                }),
+                None => next_for_offset(log, request.offset, job.wanted(request.max_bytes)),
+            },
+            Want::Time { target, limit, .. } => next_for_time(log, job.searched, *target, *limit),
+            Want::Epochs { of, .. } => next_for_epochs(log, *of),
+            Want::Cut { edge } => next_for_offset(log, edge.offset(), job.wanted(1)),
+        }
+    }
+
+    /// Serves a range from memory, or starts a disk read for it. Whether the job should be looked at again at once.
+    fn serve_range(
+        &mut self,
+        now: Now,
+        id: u64,
+        segment: Offset,
+        from: Pos,
+        to: Pos,
+        out: &mut Outbox,
+    ) -> bool {
+        let Some(job) = self.reads.jobs.get(&id) else {
+            return false;
+        };
+        let (no, class) = (job.log, job.class);
+        let Some(log) = self.log(no) else { return false };
+        let Some(in_segment) = log.segment(segment) else {
+            return false;
+        };
+        if from >= in_segment.tail.start() {
+            self.stats.memory_reads += 1;
+            let Some(job) = self.reads.jobs.get(&id) else {
+                return false;
+            };
+            let Some(log) = self.log(no) else { return false };
+            let answer = match &job.want {
+                Want::Bytes(request) | Want::Ahead(request) | Want::Batches(request) => {
+                    match memory_bytes(log, segment, from, request) {
+                        Some(bytes) => Answer::Bytes(bytes),
+                        None if !job.reindexed => return self.reindex(id, no, segment),
+                        None => Answer::Refused(not_found(log, segment, request.offset)),
+                    }
+                }
+                _ => {
+                    let bytes = copy_range(in_tail(log, segment), from, to);
+                    return self.bytes_arrived(now, id, segment, from, &bytes, out);
+                }
+            };
+            let Some(job) = self.reads.remove(id) else {
+                return false;
+            };
+            self.answer(now, &job, answer, out);
+            return false;
+        }
+        if let Want::Bytes(request) = &job.want
+            && let Some(bytes) = self.reads.ahead.get(no, request.offset)
+        {
+            let answer = disk_bytes(log, request, bytes);
+            if let Some(job) = self.reads.remove(id) {
+                self.answer_and_read_ahead(now, &job, answer, out);
+            }
+            return false;
+        }
+        let FileState::Open(file) = in_segment.file else {
+            self.set_blocked(id, Blocked::File(segment));
+            self.provide(no, Blocked::File(segment), out);
+            return false;
+        };
+        let start = from.floor(B);
+        let end = to.ceil(B).min(in_segment.tail.start().ceil(B));
+        self.set_blocked(id, Blocked::Disk { segment, from, to });
+        if let Some(segment) = self.log_mut(no).and_then(|log| log.segment_mut(segment)) {
+            segment.readers += 1;
+        }
+
+        self.schedule(
+            class,
+            Pending::Read {
+                read: id,
+                log: no,
+                segment,
+            },
+            DiskOp::Read {
+                file,
+                pos: start.0,
+                len: (end.0 - start.0) as usize,
+            },
+            out,
+        );
+        false
+    }
+
+    /// A disk read for a reader came back.
+    pub(crate) fn read_done(
+        &mut self,
+        now: Now,
+        id: u64,
+        no: LogNo,
+        segment: Offset,
+        result: Result<Done, DiskError>,
+        out: &mut Outbox,
+    ) {
+        if let Some(segment) = self.log_mut(no).and_then(|log| log.segment_mut(segment)) {
+            segment.readers = segment.readers.saturating_sub(1);
+        }
+        let Some(job) = self.reads.jobs.get_mut(&id) else {
+            return;
+        };
+        let Blocked::Disk { from, to, .. } = std::mem::replace(&mut job.blocked, Blocked::Nothing) else {
+            return;
+        };
+        let bytes = match result {
+            Ok(Done::Read(bytes)) => bytes,
+            Ok(_) => return,
+            Err(DiskError::Io(_)) if !std::mem::replace(&mut job.narrow, true) => {
+                self.advance_read(now, id, out);
+                return;
+            }
+            Err(error) => {
+                let Some(job) = self.reads.remove(id) else { return };
+                self.answer(now, &job, Answer::Refused(ReadError::Disk(error)), out);
+                return;
+            }
+        };
+        if matches!(job.want, Want::Cut { .. }) {
+            let lead = (from.0 - from.floor(B).0) as usize;
+            job.lead = bytes.get(..lead).unwrap_or_default().to_vec();
+        }
+        self.stats.disk_reads += 1;
+        self.stats.read_bytes += bytes.len() as u64;
+        let Some(bytes) = self.complete_range(no, segment, from, to, &bytes) else {
+            // The segment changed meanwhile: start over.
+            self.advance_read(now, id, out);
+            return;
+        };
+        if self.bytes_arrived(now, id, segment, from, &bytes, out) {
+            self.advance_read(now, id, out);
+        }
+    }
+
+    /// The bytes `from..to` out of a disk read and, where the range goes on in memory, the tail.
+    pub(crate) fn complete_range(
+        &self,
+        no: LogNo,
+        segment: Offset,
+        from: Pos,
+        to: Pos,
+        read: &BufSlice,
+    ) -> Option<BufSlice> {
+        let segment = self.log(no)?.segment(segment)?;
+        let skip = (from.0 - from.floor(B).0) as usize;
+        let len = (to.0 - from.0) as usize;
+        if to > segment.end() {
+            return None;
+        }
+        if read.len() >= skip + len {
+            return Some(read.slice(skip..skip + len));
+        }
+        let have = read.len().checked_sub(skip)?;
+        let rest_at = from.plus(have as u64);
+        if rest_at < segment.tail.start() {
+            return None;
+        }
+        let mut whole = AppendBuf::with_capacity(len);
+        whole.append(&read[skip..]);
+        segment
+            .tail
+            .slices(rest_at, to)
+            .iter()
+            .for_each(|slice| whole.append(slice));
+        Some(whole.freeze())
+    }
+
+    /// Checks bytes and ends the job with them. Whether the job should be looked at again.
+    fn bytes_arrived(
+        &mut self,
+        now: Now,
+        id: u64,
+        segment: Offset,
+        from: Pos,
+        bytes: &BufSlice,
+        out: &mut Outbox,
+    ) -> bool {
+        let Some(job) = self.reads.jobs.get(&id) else {
+            return false;
+        };
+        let (no, reindexed) = (job.log, job.reindexed);
+        let Some(log) = self.log(no) else { return false };
+        let good = match check_bytes(log, segment, from, bytes) {
+            Checked::Good(len) => len,
+            // Bad bytes by an index from before a cut may be good ones: the walk decides.
+            Checked::StaleIndex | Checked::Bad(_) if !reindexed => return self.reindex(id, no, segment),
+            Checked::StaleIndex => bytes.len(),
+            Checked::Bad(damage) => {
+                // Damage below the log start is not remembered, so the lookup would run into it again.
+                if let Some(Want::Time {
+                    target: Target::Max { with_deleted, .. },
+                    ..
+                }) = self.reads.jobs.get_mut(&id).map(|job| &mut job.want)
+                {
+                    *with_deleted = false;
+                }
+                self.note_damage(now, no, damage);
+                return true;
+            }
+        };
+        let Some(job) = self.reads.jobs.get_mut(&id) else {
+            return false;
+        };
+        let Some(log) = self.logs.get(no.0 as usize).and_then(|l| l.as_deref()) else {
+            return false;
+        };
+        let bytes = bytes.slice(0..good);
+        let answer = match &mut job.want {
+            Want::Bytes(request) | Want::Ahead(request) | Want::Batches(request) => {
+                disk_bytes(log, request, &bytes)
+            }
+            Want::Cut { edge } => cut_place(log, segment, from, *edge, &bytes, &job.lead),
+            // Answered from indexes: no bytes are read for it.
+            Want::Epochs { .. } => Answer::Epochs,
+            Want::Time { target, limit, .. } => match target.resolve(log, *limit) {
+                Ok((first, timestamp)) => {
+                    return self.start_search(now, Search::new(id, bytes, first, timestamp), out);
+                }
+                Err(next) => {
+                    if matches!(next, Next::Range { segment: base, from: pos, .. } if (base, pos) == (segment, from))
+                    {
+                        target.read_last_interval(&bytes, *limit);
+                    }
+                    return true;
+                }
+            },
+        };
+        let Some(job) = self.reads.remove(id) else {
+            return false;
+        };
+        self.answer_and_read_ahead(now, &job, answer, out);
+        false
+    }
+
+    /// Searches uncompressed batches at once and queues the rest. Whether the job should be looked at again.
+    fn start_search(&mut self, now: Now, mut search: Search, out: &mut Outbox) -> bool {
+        if let Poll::Ready(hit) = search.advance(&mut Budget(0)) {
+            return self.search_done(now, &search, hit, out);
+        }
+        if self.reads.searches.bytes() < MAX_SEARCH_BYTES {
+            self.set_blocked(search.job(), Blocked::Search);
+            self.reads.searches.push(search);
+        } else if let Some(job) = self.reads.remove(search.job()) {
+            self.answer(now, &job, Answer::Refused(ReadError::Busy), out);
+        }
+        false
+    }
+
+    /// Does one turn's slice of the searches in compressed batches.
+    pub(crate) fn pump_searches(&mut self, now: Now, out: &mut Outbox) {
+        let mut turn = Turn::new();
+        while let Some((search, hit)) = self.reads.searches.run(&mut turn) {
+            self.set_blocked(search.job(), Blocked::Nothing);
+            if self.search_done(now, &search, hit, out) {
+                self.advance_read(now, search.job(), out);
+            }
+        }
+    }
+
+    /// Ends a lookup with its hit. Whether the job should be looked at again instead.
+    fn search_done(&mut self, now: Now, search: &Search, hit: Hit, out: &mut Outbox) -> bool {
+        let Some(job) = self.reads.jobs.get_mut(&search.job()) else {
+            return false;
+        };
+        let Want::Time { target, limit, .. } = job.want else {
+            return false;
+        };
+        let Some((offset, _)) = hit else {
+            job.searched = search.searched().max(job.searched.plus(1));
+            return true;
+        };
+        let no = job.log;
+        // The log start may have passed the hit while the search was paused.
+        if matches!(target, Target::AtOrAfter(_)) && self.log(no).is_some_and(|log| offset < log.log_start) {
+            return true;
+        }
+        if let Some(job) = self.reads.remove(search.job()) {
+            self.answer(now, &job, Answer::Time(hit.filter(|_| offset < limit)), out);
+        }
+        false
+    }
+
+    /// The index disagrees with the bytes, which decide: it is built again, once for each job. The job is to be looked at
+    /// again.
+    fn reindex(&mut self, id: u64, no: LogNo, segment: Offset) -> bool {
+        self.drop_index(no, segment);
+        if let Some(job) = self.reads.jobs.get_mut(&id) {
+            job.reindexed = true;
+        }
+        true
+    }
+
+    fn answer(&mut self, now: Now, job: &Job, answer: Answer, out: &mut Outbox) {
+        let partition = job.partition;
+        match &job.want {
+            Want::Bytes(request) => {
+                let result = match answer {
+                    Answer::Bytes(bytes) => Ok(bytes),
+                    Answer::Refused(error) => Err(error),
+                    Answer::Time(_) | Answer::Cut(_) | Answer::Epochs => return,
+                };
+                out.events.push(StoreEvent::Read {
+                    token: request.token,
+                    partition,
+                    result,
+                });
+                self.truncate_may_go_on(now, job.log, out);
+            }
+            Want::Ahead(_) => self.truncate_may_go_on(now, job.log, out),
+            Want::Batches(_) => {
+                let result = match answer {
+                    Answer::Bytes(bytes) => Ok(bytes),
+                    Answer::Refused(error) => Err(error),
+                    Answer::Time(_) | Answer::Cut(_) | Answer::Epochs => return,
+                };
+                self.rebuild_read_done(now, job.log, result, out);
+            }
+            Want::Time { token, .. } => {
+                let result = match answer {
+                    Answer::Time(found) => Ok(found),
+                    Answer::Refused(error) => Err(error),
+                    Answer::Bytes(_) | Answer::Cut(_) | Answer::Epochs => return,
+                };
+                out.events.push(StoreEvent::TimeFound {
+                    token: *token,
+                    partition,
+                    result,
+                });
+                self.truncate_may_go_on(now, job.log, out);
+            }
+            Want::Epochs { token, .. } => {
+                let result = match answer {
+                    Answer::Epochs => Ok(()),
+                    Answer::Refused(error) => Err(error),
+                    Answer::Bytes(_) | Answer::Time(_) | Answer::Cut(_) => return,
+                };
+                out.events.push(StoreEvent::EpochsRead {
+                    token: *token,
+                    partition,
+                    result,
+                });
+                self.truncate_may_go_on(now, job.log, out);
+            }
+            Want::Cut { edge } => {
+                let result = match answer {
+                    Answer::Cut(place) => Ok(place),
+                    Answer::Refused(error) => Err(error),
+                    Answer::Bytes(_) | Answer::Time(_) | Answer::Epochs => return,
+                };
+                self.cut_located(now, job.log, *edge, result, out);
+            }
+        }
+    }
+
+    /// A sealed segment's file was opened (or stays open) for readers: the longest open ones are closed beyond the bound.
+    pub(crate) fn sealed_is_open(&mut self, no: LogNo, base: Offset, out: &mut Outbox) {
+        self.reads.open_sealed.push_back((no, base));
+        for _ in MAX_OPEN_SEALED..self.reads.open_sealed.len() {
+            let Some((no, base)) = self.reads.open_sealed.pop_front() else {
+                return;
+            };
+            let Some(segment) = self.log_mut(no).and_then(|log| log.segment_mut(base)) else {
+                continue;
+            };
+            let FileState::Open(file) = segment.file else {
+                continue;
+            };
+            if segment.state() != SegmentState::Sealed {
+                continue;
+            }
+            if segment.readers > 0 || segment.is_loading() {
+                self.reads.open_sealed.push_back((no, base));
+            } else {
+                segment.file = FileState::Closed;
+                self.close_file(file, out);
+            }
+        }
+    }
+
+    // What readers wait for.
+
+    /// Readers of a segment go on: its file is open, or its index is loaded.
+    pub(crate) fn resume_reads(&mut self, now: Now, no: LogNo, base: Offset, out: &mut Outbox) {
+        for id in self
+            .reads
+            .of_log(no, |b| b == Blocked::File(base) || b == Blocked::Index(base))
+        {
+            self.set_blocked(id, Blocked::Nothing);
+            self.advance_read(now, id, out);
+        }
+    }
+
+    /// A segment's file could not be opened: its readers are answered.
+    pub(crate) fn reads_of_segment_failed(
+        &mut self,
+        now: Now,
+        no: LogNo,
+        base: Offset,
+        error: DiskError,
+        out: &mut Outbox,
+    ) {
+        for id in self
+            .reads
+            .of_log(no, |b| b == Blocked::File(base) || b == Blocked::Index(base))
+        {
+            let Some(job) = self.reads.remove(id) else {
+                continue;
+            };
+            self.answer(now, &job, Answer::Refused(ReadError::Disk(error)), out);
+        }
+    }
+
+    /// Answers every reader of a log with `error`.
+    pub(crate) fn fail_reads(&mut self, now: Now, no: LogNo, error: &ReadError, out: &mut Outbox) {
+        self.reads.ahead.forget(no);
+        for id in self.reads.of_log(no, |_| true) {
+            let Some(job) = self.reads.remove(id) else {
+                continue;
+            };
+            self.answer(now, &job, Answer::Refused(error.clone()), out);
+        }
+    }
+
+    /// Readers that were waiting when the log was cut look at it anew; disk reads in flight find out by themselves.
+    pub(crate) fn reads_were_cut(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
+        self.reads.ahead.forget(no);
+        for id in self
+            .reads
+            .of_log(no, |b| !matches!(b, Blocked::Disk { .. } | Blocked::Search))
+        {
+            self.set_blocked(id, Blocked::Nothing);
+            self.advance_read(now, id, out);
+        }
+    }
+
+    /// The listing that readers of a log wait for failed.
+    pub(crate) fn listing_failed(&mut self, now: Now, no: LogNo, error: DiskError, out: &mut Outbox) {
+        for id in self.reads.of_log(no, |b| b == Blocked::Listing) {
+            let Some(job) = self.reads.remove(id) else {
+                continue;
+            };
+            self.answer(now, &job, Answer::Refused(ReadError::Disk(error)), out);
+        }
+    }
+
+    /// The segments of a log are known: readers that waited for that go on.
+    pub(crate) fn resume_listing_reads(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
+        for id in self.reads.of_log(no, |b| b == Blocked::Listing) {
+            self.set_blocked(id, Blocked::Nothing);
+            self.advance_read(now, id, out);
+        }
+    }
+}

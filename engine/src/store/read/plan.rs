@@ -1,0 +1,278 @@
+//! Where the bytes of a read are, and which of them it gets.
+
+use super::{Answer, B, Blocked, Next, Place, Wanted};
+use crate::error::ReadError;
+use crate::formats::batch::{self, HEADER_BYTES};
+use crate::formats::epochs::EpochOf;
+use crate::io::buf::{AppendBuf, BufSlice};
+use crate::partition::damage::Damage;
+use crate::partition::log::{Listing, Log};
+use crate::partition::old_epochs::Missing;
+use crate::partition::segment::{IndexState, Segment};
+use crate::store::truncate::Edge;
+use crate::store::{ReadBytes, ReadRequest};
+use crate::types::{Offset, Pos};
+
+pub(super) fn refuse(error: ReadError) -> Next {
+    Next::Answer(Answer::Refused(error))
+}
+
+pub(super) fn refuse_damaged(damage: &Damage) -> Next {
+    refuse(ReadError::Damaged {
+        from: Offset(damage.offsets.start),
+        to: Offset(damage.offsets.end),
+    })
+}
+
+pub(super) fn next_for_bytes(log: &Log, request: &ReadRequest, wanted: Wanted) -> Next {
+    let (log_start, log_end) = (log.log_start, log.log_end());
+    if request.offset < log_start || request.offset > log_end {
+        return refuse(ReadError::OutOfRange { log_start, log_end });
+    }
+    let limit = request.limit.min(log_end);
+    if request.offset >= limit {
+        return Next::Answer(Answer::Bytes(ReadBytes {
+            batches: Vec::new(),
+            next: request.offset,
+        }));
+    }
+    let filler = match log.filler(request.offset) {
+        Ok(filler) => filler,
+        Err(missing) => return next_for_missing(missing),
+    };
+    if let Some((filler, next)) = filler {
+        let whole = next <= limit;
+        return Next::Answer(Answer::Bytes(ReadBytes {
+            batches: whole.then(|| BufSlice::copy_of(&filler)).into_iter().collect(),
+            next: if whole { next } else { request.offset },
+        }));
+    }
+    next_for_offset(log, request.offset, wanted)
+}
+
+/// The range to look at for the batch that contains `offset`.
+pub(super) fn next_for_offset(log: &Log, offset: Offset, wanted: Wanted) -> Next {
+    if let Some(damage) = log.damage_at(offset) {
+        return refuse_damaged(damage);
+    }
+    if offset < log.segments[0].base {
+        return match log.listing {
+            Listing::Known => refuse(ReadError::Damaged {
+                from: offset,
+                to: log.segments[0].base,
+            }),
+            Listing::Unknown | Listing::Pending => Next::Wait(Blocked::Listing),
+        };
+    }
+    let Some(segment) = log.segment_at(offset).map(|at| &log.segments[at]) else {
+        return refuse(ReadError::OutOfRange {
+            log_start: log.log_start,
+            log_end: log.log_end(),
+        });
+    };
+    let IndexState::Ready(builder) = &segment.index else {
+        return Next::Wait(Blocked::Index(segment.base));
+    };
+    let (open, open_offset) = builder.open_start();
+    if offset >= builder.next_offset() {
+        // The walk stopped before the segment's end: what lies behind is damaged.
+        return refuse(ReadError::Damaged {
+            from: builder.next_offset(),
+            to: segment.next,
+        });
+    }
+    let from = if offset >= open_offset {
+        open
+    } else {
+        match builder.index().find_offset(offset) {
+            Some(interval) => interval.pos,
+            None => {
+                return refuse(ReadError::Damaged {
+                    from: offset,
+                    to: open_offset,
+                });
+            }
+        }
+    };
+    let to = range_end(segment, builder, from, wanted);
+    Next::Range {
+        segment: segment.base,
+        from,
+        to,
+    }
+}
+
+/// End of a read from `from`: whole intervals, at least one.
+pub(super) fn range_end(
+    segment: &Segment,
+    builder: &crate::formats::index::IndexBuilder,
+    from: Pos,
+    wanted: Wanted,
+) -> Pos {
+    let about = match wanted {
+        Wanted::Interval => from.plus(1),
+        Wanted::About(bytes) => from.plus(bytes).min(builder.end()),
+    };
+    let closed = builder.index().end();
+    if about >= closed {
+        return if about.0 - closed.0.min(about.0) > 0 || from >= closed {
+            builder.end()
+        } else {
+            closed
+        };
+    }
+    builder.index().covering(about).map_or(segment.end(), |interval| {
+        if interval.pos > from {
+            interval.pos
+        } else {
+            interval.end
+        }
+    })
+}
+
+/// What has to be in memory for the store to answer `of`.
+pub(super) fn next_for_epochs(log: &Log, of: EpochOf) -> Next {
+    let known = match of {
+        EpochOf::End(epoch) => log.epoch_end(epoch).map(|_| ()),
+        EpochOf::LastRecord => log.last_record_epoch().map(|_| ()),
+    };
+    match known {
+        Ok(()) => Next::Answer(Answer::Epochs),
+        Err(missing) => next_for_missing(missing),
+    }
+}
+
+pub(super) fn next_for_missing(missing: Missing) -> Next {
+    match missing {
+        Missing::Listing => Next::Wait(Blocked::Listing),
+        Missing::Index(base) => Next::Wait(Blocked::Index(base)),
+        Missing::Lost(error) => refuse(error),
+    }
+}
+
+pub(super) fn in_tail(log: &Log, segment: Offset) -> &crate::partition::segment::Tail {
+    &log.segment(segment).expect("the caller found the segment").tail
+}
+
+pub(super) fn copy_range(tail: &crate::partition::segment::Tail, from: Pos, to: Pos) -> BufSlice {
+    let mut buf = AppendBuf::with_capacity((to.0 - from.0) as usize);
+    tail.slices(from, to).iter().for_each(|slice| buf.append(slice));
+    buf.freeze()
+}
+
+/// Bytes of a read that lies in memory: nothing is copied, and nothing needs a check that was checked on the way in.
+/// `None` when the batches from `from` on do not lead to the offset.
+pub(super) fn memory_bytes(
+    log: &Log,
+    segment: Offset,
+    from: Pos,
+    request: &ReadRequest,
+) -> Option<ReadBytes> {
+    let tail = in_tail(log, segment);
+    let limit = request.limit.min(log.log_end());
+    let mut head = [0; HEADER_BYTES];
+    let (mut pos, mut start, mut next) = (from, None, request.offset);
+    let mut reaches_limit = false;
+    while tail.copy_to(pos, &mut head) == HEADER_BYTES {
+        let served = |h: &batch::BatchHeader| {
+            log.damage_at(h.base_offset).is_none() && log.may_serve(h.base_offset, request.offset)
+        };
+        let Some(header) = batch::peek(&head).filter(served) else {
+            break;
+        };
+        if header.next_offset() > limit {
+            reaches_limit = header.base_offset <= request.offset;
+            break;
+        }
+        let end = pos.plus(header.size as u64);
+        if header.next_offset() > request.offset {
+            let begin = *start.get_or_insert(pos);
+            let too_much = begin < pos && end.0 - begin.0 > request.max_bytes as u64;
+            if too_much {
+                break;
+            }
+            next = header.next_offset();
+        }
+        pos = end;
+    }
+    let batches = match start {
+        Some(start) => tail.slices(start, pos),
+        None if reaches_limit => Vec::new(),
+        None => return None,
+    };
+    Some(ReadBytes { batches, next })
+}
+
+/// The interval that should hold `offset` does not: nobody knows where it lies.
+pub(super) fn not_found(log: &Log, segment: Offset, offset: Offset) -> ReadError {
+    let in_segment = log.segment(segment);
+    let interval = in_segment.and_then(|s| match &s.index {
+        IndexState::Ready(builder) => builder.index().find_offset(offset),
+        IndexState::Unloaded | IndexState::Loading(_) => None,
+    });
+    let behind = interval.map(|i| i.next).or(in_segment.map(|s| s.next));
+    ReadError::Damaged {
+        from: offset,
+        to: behind.unwrap_or(offset.plus(1)),
+    }
+}
+
+pub(super) fn disk_bytes(log: &Log, request: &ReadRequest, bytes: &BufSlice) -> Answer {
+    let limit = request.limit.min(log.log_end());
+    let (mut pos, mut start, mut next) = (0, None, request.offset);
+    for (header, batch) in batch::batches(bytes).map_while(Result::ok) {
+        if header.next_offset() > limit || !log.may_serve(header.base_offset, request.offset) {
+            break;
+        }
+        let end = pos + batch.len();
+        if header.next_offset() > request.offset {
+            let begin = *start.get_or_insert(pos);
+            if begin < pos && end - begin > request.max_bytes {
+                break;
+            }
+            next = header.next_offset();
+        }
+        pos = end;
+    }
+    let batches = start.map_or_else(Vec::new, |start| vec![bytes.slice(start..pos)]);
+    Answer::Bytes(ReadBytes { batches, next })
+}
+
+/// Where a cut at `edge` falls in `bytes`, which begin at `from`; `lead` are the bytes of that block before `from`.
+pub(super) fn cut_place(
+    log: &Log,
+    segment: Offset,
+    from: Pos,
+    edge: Edge,
+    bytes: &BufSlice,
+    lead: &[u8],
+) -> Answer {
+    let Some((pos, header)) = crate::store::truncate::find_batch(bytes, from, edge.offset()) else {
+        return Answer::Refused(ReadError::OutOfRange {
+            log_start: log.log_start,
+            log_end: log.log_end(),
+        });
+    };
+    let (base, pos) = match edge {
+        Edge::Before(_) => (header.base_offset, pos),
+        Edge::Behind(_) => (header.next_offset(), pos.plus(header.size as u64)),
+    };
+    let floor = pos.floor(B);
+    let tail = in_tail(log, segment);
+    let prefix = if tail.start() <= floor {
+        copy_range(tail, floor, pos).to_vec()
+    } else {
+        let skip = (pos.0 - from.0) as usize;
+        match floor.0.checked_sub(from.0) {
+            Some(begin) => bytes[begin as usize..skip].to_vec(),
+            // The cut block begins before the range.
+            None => [lead, &bytes[..skip]].concat(),
+        }
+    };
+    Answer::Cut(Place {
+        base,
+        segment,
+        pos,
+        prefix,
+    })
+}

@@ -1,0 +1,345 @@
+//! Stalls: a disk that hangs without failing, judged by how long those wait who depend on it.
+//!
+//! [`StallWatch`] is the judgement alone. It is shown the longest wait and how long writes took, and says when a stall
+//! begins and when it is over; what follows from that is its owner's business (a leader refuses appends, or hands its
+//! leadership away). The store shows it what appends wait for: journal writes in flight, and room in journal and memory,
+//! which write-back and checkpoints make.
+//!
+//! ```text
+//! flowing ──a wait reaches the limit──> stalled ──no wait of half the limit, and a write took less──> flowing
+//! ```
+//!
+//! Invariants: a stall ends by evidence only, so while one lasts and nothing is in flight, an empty journal frame tries
+//! the disk; no append waits for a place or for room longer than the limit without an answer; a journal write that hangs
+//! is waited for all the same, and what it holds is acknowledged when it is durable and not before.
+
+use std::collections::BTreeSet;
+
+use crate::error::AppendError;
+use crate::partition::log::LogNo;
+use crate::store::{Outbox, Store, StoreEvent};
+use crate::types::Now;
+
+/// What is waited for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StallCause {
+    /// A journal write in flight.
+    Journal,
+    /// Room in journal or memory.
+    Room,
+}
+
+impl std::fmt::Display for StallCause {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            StallCause::Journal => "a journal write is stalled",
+            StallCause::Room => "write-back or a checkpoint is stalled, leaving no room for records",
+        })
+    }
+}
+
+/// A wait that is not over, or a stall: the wait that it began with.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Wait {
+    /// For what.
+    pub cause: StallCause,
+    /// Mono time (ns) at which it began.
+    pub since: u64,
+}
+
+impl Wait {
+    /// Its length so far, in nanoseconds.
+    #[must_use]
+    pub fn lasted(&self, now: u64) -> u64 {
+        now.saturating_sub(self.since)
+    }
+}
+
+/// What a look changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StallChange {
+    /// A wait reached the limit.
+    Began(Wait),
+    /// The disk is well again, so many nanoseconds after that wait had begun.
+    Ended { lasted: u64 },
+}
+
+/// Judges whether a disk stalls. Times are monotonic nanoseconds.
+#[derive(Debug)]
+pub struct StallWatch {
+    limit: u64,
+    stalled: Option<Wait>,
+    /// The last write that completed during this stall took less than half the limit.
+    well: bool,
+    ended: u64,
+    ended_ns: u64,
+}
+
+impl StallWatch {
+    /// A watch that calls a wait of `limit` nanoseconds a stall; 0: none ever.
+    #[must_use]
+    pub fn new(limit: u64) -> StallWatch {
+        StallWatch {
+            limit,
+            stalled: None,
+            well: false,
+            ended: 0,
+            ended_ns: 0,
+        }
+    }
+
+    /// The stall, while there is one.
+    #[must_use]
+    pub fn stalled(&self) -> Option<Wait> {
+        self.stalled
+    }
+
+    /// Stalls so far, this one included.
+    #[must_use]
+    pub fn count(&self) -> u64 {
+        self.ended + u64::from(self.stalled.is_some())
+    }
+
+    /// Nanoseconds that they lasted, this one included.
+    #[must_use]
+    pub fn total_ns(&self, now: u64) -> u64 {
+        self.ended_ns + self.stalled.map_or(0, |stall| stall.lasted(now))
+    }
+
+    /// A write ended well after `nanos`.
+    pub fn completed(&mut self, nanos: u64) {
+        self.well = nanos < self.limit / 2;
+    }
+
+    /// Judges anew, given the longest wait there is.
+    pub fn look(&mut self, now: u64, longest: Option<Wait>) -> Option<StallChange> {
+        let lasted = longest.map_or(0, |wait| wait.lasted(now));
+        match (self.stalled, longest) {
+            (None, Some(wait)) if self.limit > 0 && lasted >= self.limit => {
+                self.stalled = Some(wait);
+                self.well = false;
+                Some(StallChange::Began(wait))
+            }
+            (Some(stall), _) if self.well && lasted < self.limit / 2 => Some(self.end(now, stall)),
+            _ => None,
+        }
+    }
+
+    fn end(&mut self, now: u64, stall: Wait) -> StallChange {
+        let lasted = stall.lasted(now);
+        self.stalled = None;
+        self.ended += 1;
+        self.ended_ns += lasted;
+        StallChange::Ended { lasted }
+    }
+
+    /// Nobody waits any more: there is nothing left to judge.
+    pub fn give_up(&mut self, now: u64) -> Option<StallChange> {
+        self.stalled.map(|stall| self.end(now, stall))
+    }
+
+    /// Whether only a write can tell if the stall is over.
+    #[must_use]
+    pub fn wants_trial(&self) -> bool {
+        self.stalled.is_some() && !self.well
+    }
+
+    /// When the wait that is longest now will be a stall.
+    #[must_use]
+    pub fn due(&self, longest: Option<Wait>) -> Option<u64> {
+        let wait = longest.filter(|_| self.limit > 0 && self.stalled.is_none())?;
+        Some(wait.since.saturating_add(self.limit))
+    }
+}
+
+/// What a store watches.
+#[derive(Debug)]
+pub(crate) struct Stalls {
+    pub(crate) watch: StallWatch,
+    /// Since when appends find no room, without one of them getting in.
+    no_room_since: Option<u64>,
+    /// Batches accepted when that was last looked at.
+    accepted: u64,
+    /// Logs with appends that wait in the store, by when the first of them may have begun to; one entry each.
+    waiting: BTreeSet<(u64, LogNo)>,
+}
+
+impl Stalls {
+    pub(crate) fn new(limit: u64) -> Stalls {
+        Stalls {
+            watch: StallWatch::new(limit),
+            no_room_since: None,
+            accepted: 0,
+            waiting: BTreeSet::new(),
+        }
+    }
+}
+
+impl Store {
+    /// The stall, while writes hang beyond the limit: appends are refused as [`AppendError::Stalled`].
+    #[must_use]
+    pub fn stalled(&self) -> Option<Wait> {
+        self.stalls.watch.stalled()
+    }
+
+    /// The judgement with its figures.
+    #[must_use]
+    pub fn stall_watch(&self) -> &StallWatch {
+        &self.stalls.watch
+    }
+
+    /// What has been waited for longest.
+    fn longest_wait(&self) -> Option<Wait> {
+        let wait = |cause| move |since| Wait { cause, since };
+        let journal = self.oldest_journal_write().map(wait(StallCause::Journal));
+        let room = self.stalls.no_room_since.map(wait(StallCause::Room));
+        journal.into_iter().chain(room).min_by_key(|wait| wait.since)
+    }
+
+    /// When [`Store::watch_for_stalls`] has something to say although nothing happened.
+    pub(crate) fn stall_due(&self) -> Option<u64> {
+        if self.fenced.is_some() || self.cfg.stall_ns == 0 {
+            return None;
+        }
+        let overdue = self.stalls.waiting.first();
+        let overdue = overdue.map(|(since, _)| since.saturating_add(self.cfg.stall_ns));
+        let stall = self.stalls.watch.due(self.longest_wait());
+        stall.into_iter().chain(overdue).min()
+    }
+
+    /// Once per turn: begins and ends stalls, and refuses whoever has waited too long for a place.
+    pub(crate) fn watch_for_stalls(&mut self, now: Now, out: &mut Outbox) {
+        if self.cfg.stall_ns == 0 {
+            return;
+        }
+        self.look_for_room(now);
+        let change = match self.fenced {
+            None => self.stalls.watch.look(now.mono, self.longest_wait()),
+            Some(_) => self.stalls.watch.give_up(now.mono),
+        };
+        match change {
+            Some(StallChange::Began(wait)) => {
+                // First, so that the owner knows why appends are refused.
+                out.events.push(StoreEvent::StallBegan(wait));
+                self.refuse_all_waiting(out);
+            }
+            Some(StallChange::Ended { lasted }) => out.events.push(StoreEvent::StallEnded { lasted }),
+            None => {}
+        }
+        self.commit.trial = self.stalls.watch.wants_trial();
+        self.refuse_overdue(now, out);
+    }
+
+    /// Takes note of how long appends have found no room. A full disk has an answer of its own.
+    fn look_for_room(&mut self, now: Now) {
+        let got_in = self.stalls.accepted != self.stats.batches;
+        self.stalls.accepted = self.stats.batches;
+        let since = self.stalls.no_room_since.filter(|_| !got_in);
+        self.stalls.no_room_since = match self.admission.is_empty() {
+            _ if self.is_out_of_space() => None,
+            false => since.or(Some(now.mono)),
+            // Those who waited were refused. The next ones shall find room whatever their size; checkpoints go on until
+            // there is that much.
+            true => since.filter(|_| !self.has_room(self.cfg.max_batch_bytes(self.grain) as u64)),
+        };
+    }
+
+    /// An append of the log begins to wait.
+    pub(crate) fn watch_log(&mut self, now: Now, no: LogNo) {
+        if let Some(log) = self.log_mut(no).filter(|log| !log.watched) {
+            log.watched = true;
+            self.stalls.waiting.insert((now.mono, no));
+        }
+    }
+
+    fn refuse_all_waiting(&mut self, out: &mut Outbox) {
+        for no in std::mem::take(&mut self.admission) {
+            if let Some(log) = self.log_mut(no) {
+                log.awaits_room = false;
+            }
+        }
+        for (_, no) in std::mem::take(&mut self.stalls.waiting) {
+            if let Some(log) = self.log_mut(no) {
+                log.watched = false;
+            }
+            self.refuse_waiting(no, &AppendError::Stalled, out);
+        }
+    }
+
+    /// Refuses appends that have waited for the limit, for a place or for a step before it. Those who wait for room are
+    /// judged together, since they get in one after the other.
+    fn refuse_overdue(&mut self, now: Now, out: &mut Outbox) {
+        let limit = self.cfg.stall_ns;
+        while let Some((since, no)) = self.stalls.waiting.first().copied()
+            && since.saturating_add(limit) <= now.mono
+        {
+            self.stalls.waiting.pop_first();
+            let Some(log) = self.log_mut(no) else { continue };
+            let first = log.waiting.front().map(|waiting| waiting.since);
+            let again = match first {
+                Some(_) if log.awaits_room => Some(now.mono),
+                Some(first) if first.saturating_add(limit) > now.mono => Some(first),
+                _ => None,
+            };
+            log.watched = again.is_some();
+            match again {
+                Some(since) => {
+                    self.stalls.waiting.insert((since, no));
+                }
+                None => self.refuse_waiting(no, &AppendError::Stalled, out),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMIT: u64 = 1_000;
+
+    fn hangs_since(since: u64) -> Option<Wait> {
+        let cause = StallCause::Journal;
+        Some(Wait { cause, since })
+    }
+
+    #[test]
+    fn a_wait_of_the_limit_is_a_stall_and_a_shorter_one_is_not() {
+        let mut watch = StallWatch::new(LIMIT);
+        assert_eq!(watch.due(hangs_since(10)), Some(1_010));
+        assert_eq!(watch.look(1_009, hangs_since(10)), None);
+        let wait = hangs_since(10).unwrap();
+        assert_eq!(watch.look(1_010, Some(wait)), Some(StallChange::Began(wait)));
+        assert_eq!(watch.look(1_500, Some(wait)), None, "it is said once");
+        assert_eq!(watch.due(Some(wait)), None);
+        assert_eq!((watch.count(), watch.total_ns(1_500)), (1, 1_490));
+    }
+
+    #[test]
+    fn it_takes_a_quick_write_to_end_a_stall() {
+        let mut watch = StallWatch::new(LIMIT);
+        watch.completed(5);
+        watch.look(1_000, hangs_since(0));
+        assert!(
+            watch.wants_trial(),
+            "what was quick before the stall proves nothing"
+        );
+        watch.completed(3_000);
+        assert_eq!(watch.look(3_000, None), None);
+        assert!(watch.wants_trial());
+        watch.completed(400);
+        assert_eq!(watch.look(3_400, hangs_since(2_600)), None, "another one hangs");
+        assert!(!watch.wants_trial());
+        let ended = Some(StallChange::Ended { lasted: 3_500 });
+        assert_eq!(watch.look(3_500, hangs_since(3_100)), ended);
+        assert_eq!((watch.stalled(), watch.count()), (None, 1));
+        assert_eq!(watch.total_ns(9_000), 3_500);
+    }
+
+    #[test]
+    fn without_a_limit_nothing_is_a_stall() {
+        let mut watch = StallWatch::new(0);
+        assert_eq!(watch.look(u64::MAX, hangs_since(0)), None);
+        assert_eq!(watch.due(hangs_since(0)), None);
+    }
+}

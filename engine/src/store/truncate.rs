@@ -1,0 +1,450 @@
+//! Truncation: removes a suffix of a partition's log, for a follower whose leader's log parts from its own.
+//!
+//! Order of effects: writes in flight are drained; the cut's place is found (reading the segment when needed); the
+//! lowered ends are published; the `Truncate` record with the cut block's prefix becomes durable; only then are
+//! segments above set aside and appends taken again (`docs/storage.md`).
+
+use crate::canary::Canary;
+use crate::error::{CommandError, FenceReason, ReadError};
+use crate::formats::batch::BatchHeader;
+use crate::io::DiskError;
+use crate::journal::commit::Effect;
+use crate::journal::{Body, Record};
+use crate::limits::BLOCK;
+use crate::partition::log::{Log, LogNo, LogState};
+use crate::partition::segment::IndexState;
+use crate::store::read::Place;
+use crate::store::{Outbox, Store, StoreEvent};
+use crate::types::{Now, Offset, PartitionId, Pos};
+
+/// Room in the journal without which no cut is begun on a full disk: its record, and the frame around it.
+const CUT_RECORD_ROOM: u64 = 256 << 10;
+
+/// How far a cut may go.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reach {
+    /// To its offset.
+    Exact,
+    /// Deeper, where its place cannot be read.
+    Readable,
+}
+
+/// Where in the log a cut is to be.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Edge {
+    /// Before the batch that contains the offset.
+    Before(Offset),
+    /// Behind it.
+    Behind(Offset),
+}
+
+impl Edge {
+    /// An offset of the batch that is looked for.
+    pub(crate) fn offset(self) -> Offset {
+        match self {
+            Edge::Before(offset) | Edge::Behind(offset) => offset,
+        }
+    }
+}
+
+impl Log {
+    /// Where what can be read ends below `edge`, whose place could not be; and whether a segment begins there.
+    fn readable_below(&self, edge: Edge, error: &ReadError) -> Option<(Offset, bool)> {
+        let sought = edge.offset();
+        let from = match error {
+            ReadError::Damaged { from, .. } => *from,
+            ReadError::Disk(DiskError::Io(_)) => self.interval_start(sought)?,
+            _ => return None,
+        };
+        let begins = |end| {
+            self.segment_at(end)
+                .is_none_or(|at| self.segments[at].base == end)
+        };
+        let mut end = from.min(sought);
+        while !begins(end)
+            && let Some(damage) = self.damage_at(Offset(end.0 - 1))
+        {
+            end = Offset(damage.offsets.start);
+        }
+        Some((end, begins(end)))
+    }
+
+    /// First offset of what is read at once for `offset`.
+    fn interval_start(&self, offset: Offset) -> Option<Offset> {
+        let segment = &self.segments[self.segment_at(offset)?];
+        let IndexState::Ready(builder) = &segment.index else {
+            return Some(segment.base);
+        };
+        let (_, open) = builder.open_start();
+        let closed = || builder.index().find_offset(offset).map(|interval| interval.first);
+        (offset >= open).then_some(open).or_else(closed)
+    }
+}
+
+impl Store {
+    /// Cuts the log at `offset` (moved down to the start of the batch that contains it); `Done` when the cut is
+    /// durable. Until then appends wait.
+    pub fn truncate(
+        &mut self,
+        now: Now,
+        token: u64,
+        partition: PartitionId,
+        offset: Offset,
+        out: &mut Outbox,
+    ) {
+        self.truncate_to(now, token, partition, offset, Reach::Exact, out);
+    }
+
+    /// The same where the place itself may be damaged: then the cut goes deeper, to the end of the last batch before it that can be
+    /// read. Only what cannot be read goes additionally, but the log no longer says that it was there: not for a replica whose word
+    /// counts for committed records.
+    pub fn truncate_to_readable(
+        &mut self,
+        now: Now,
+        token: u64,
+        partition: PartitionId,
+        offset: Offset,
+        out: &mut Outbox,
+    ) {
+        self.truncate_to(now, token, partition, offset, Reach::Readable, out);
+    }
+
+    fn truncate_to(
+        &mut self,
+        now: Now,
+        token: u64,
+        partition: PartitionId,
+        offset: Offset,
+        reach: Reach,
+        out: &mut Outbox,
+    ) {
+        let is_within = |log: &Log| offset >= log.log_start && offset <= log.log_end();
+        self.begin_cut(now, token, partition, offset, reach, is_within, out);
+    }
+
+    /// Lets go of the whole log and begins it anew at `offset`, which lies behind its end or before its start: a follower whose leader no longer
+    /// has what follows, or has other records already where this log began. `Done` when that is durable; until then appends wait.
+    pub fn start_at(
+        &mut self,
+        now: Now,
+        token: u64,
+        partition: PartitionId,
+        offset: Offset,
+        out: &mut Outbox,
+    ) {
+        let is_outside = |log: &Log| log.lies_outside(offset);
+        self.begin_cut(now, token, partition, offset, Reach::Exact, is_outside, out);
+    }
+
+    #[expect(clippy::too_many_arguments, reason = "a command, and what it may do")]
+    fn begin_cut(
+        &mut self,
+        now: Now,
+        token: u64,
+        partition: PartitionId,
+        to: Offset,
+        reach: Reach,
+        is_within: impl FnOnce(&Log) -> bool,
+        out: &mut Outbox,
+    ) {
+        let result = self.command_target(partition).and_then(|no| {
+            let log = self
+                .log_mut(no)
+                .ok_or(CommandError::UnknownPartition(partition))?;
+            if let Some(reason) = log.fenced {
+                return Err(CommandError::Fenced(reason));
+            }
+            if !is_within(log) {
+                return Err(CommandError::OutOfRange {
+                    asked: to,
+                    log_start: log.log_start,
+                    log_end: log.log_end(),
+                });
+            }
+            log.state = LogState::Cutting {
+                token,
+                to,
+                reach,
+                recorded: false,
+            };
+            Ok(no)
+        });
+        match result {
+            Ok(no) => {
+                self.cuts.retain(|other| *other != no);
+                self.cuts.push(no);
+                self.truncate_may_go_on(now, no, out);
+            }
+            Err(error) => crate::store::answer(token, partition, Err(error), out),
+        }
+    }
+
+    /// Goes on with a cut once nothing of the partition is in flight.
+    pub(crate) fn truncate_may_go_on(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
+        let Some(log) = self.log(no) else { return };
+        let LogState::Cutting {
+            token,
+            to,
+            recorded: false,
+            ..
+        } = log.state
+        else {
+            return;
+        };
+        let drained = log.durable_end >= log.log_end()
+            && !log.is_busy_on_disk()
+            && !log.is_sealing()
+            && !self.small.is_writing_any(no)
+            && !self.reads.is_reading(no);
+        // What is half written is finished first: a sealing segment gets its exact length.
+        if log.is_sealing() {
+            self.queue_write_back(no);
+            return;
+        }
+        if drained && self.is_out_of_space() && self.commit.control_room() < CUT_RECORD_ROOM {
+            // Once carried out in memory it could only wait.
+            return self.abandon_cut(now, no, token, CommandError::NoSpace, out);
+        }
+        if drained {
+            if log.lies_outside(to) {
+                self.record_start_at(now, no, to, out);
+            } else if to == log.log_end() {
+                let (segment, pos) = (log.active().base, log.active().end());
+                self.record_cut(now, no, to, segment, pos, &[], out);
+            } else {
+                self.locate(now, no, Edge::Before(to), out);
+            }
+        }
+    }
+
+    /// The cut's place is known, or `edge` could not be read.
+    pub(crate) fn cut_located(
+        &mut self,
+        now: Now,
+        no: LogNo,
+        edge: Edge,
+        result: Result<Place, ReadError>,
+        out: &mut Outbox,
+    ) {
+        let Some(log) = self.log_mut(no) else { return };
+        let LogState::Cutting {
+            token,
+            to,
+            reach,
+            recorded: false,
+        } = log.state
+        else {
+            return;
+        };
+        let result = result.map_err(|error| {
+            // Where what is damaged begins is known, and a cut there takes nothing else.
+            let may = |(end, _): &(Offset, bool)| reach == Reach::Readable || *end == to;
+            let end = log.readable_below(edge, &error).filter(may);
+            (error, end)
+        });
+        match result {
+            Ok(place) => {
+                self.record_cut(now, no, place.base, place.segment, place.pos, &place.prefix, out);
+            }
+            // Nothing of the segment is left: no byte of it is needed.
+            Err((_, Some((end, true)))) => self.record_cut(now, no, end, end, Pos(0), &[], out),
+            Err((_, Some((end, false)))) => self.locate(now, no, Edge::Behind(Offset(end.0 - 1)), out),
+            Err((error, None)) => self.abandon_cut(now, no, token, CommandError::Unreadable(error), out),
+        }
+    }
+
+    /// Refuses a truncation that has changed nothing, and resumes what paused for it. A checkpoint may be waiting for
+    /// the write-back.
+    fn abandon_cut(&mut self, now: Now, no: LogNo, token: u64, error: CommandError, out: &mut Outbox) {
+        let Some(log) = self.log_mut(no) else { return };
+        log.state = LogState::Open;
+        crate::store::answer(token, log.id, Err(error), out);
+        self.drain_waiting(now, no, out);
+        self.queue_write_back(no);
+    }
+
+    fn record_start_at(&mut self, now: Now, no: LogNo, offset: Offset, out: &mut Outbox) {
+        let Some(log) = self.log_mut(no) else { return };
+        let LogState::Cutting { token, to, reach, .. } = log.state else {
+            return;
+        };
+        log.state = LogState::Cutting {
+            token,
+            to,
+            reach,
+            recorded: true,
+        };
+        let partition = log.id;
+        let (dirty, memory) = (log.dirty(), log.memory());
+        let awaited = log.pin.take();
+        let gone = log.begin_at(offset);
+        self.write_back.dirty = self.write_back.dirty.saturating_sub(dirty);
+        self.write_back.memory = self.write_back.memory.saturating_sub(memory);
+        self.set_aside_after(no, gone);
+        self.reads_were_cut(now, no, out);
+        if awaited.is_some() {
+            self.restart_checkpoint();
+        }
+        let record = Record::StartAt { partition, offset };
+        self.commit
+            .push(now, record, Body::None, Effect::Truncated { log: no });
+        self.removal.cutting.push((no, self.commit.taken()));
+    }
+
+    #[expect(clippy::too_many_arguments, reason = "the fields of one record")]
+    fn record_cut(
+        &mut self,
+        now: Now,
+        no: LogNo,
+        offset: Offset,
+        segment: Offset,
+        pos: Pos,
+        prefix: &[u8],
+        out: &mut Outbox,
+    ) {
+        let forgets = !self.cfg.has(Canary::ProducersOutliveCut);
+        let minds = !self.cfg.has(Canary::CutIgnoresCheckpoint);
+        let Some(log) = self.log_mut(no) else { return };
+        let LogState::Cutting { token, to, reach, .. } = log.state else {
+            return;
+        };
+        log.state = LogState::Cutting {
+            token,
+            to,
+            reach,
+            recorded: true,
+        };
+        let floor = pos.floor(BLOCK as u64);
+        let from_memory = log.segment(segment).filter(|s| s.tail.start() <= floor).map(|s| {
+            s.tail
+                .slices(floor, pos)
+                .iter()
+                .flat_map(|b| b.iter().copied())
+                .collect::<Vec<u8>>()
+        });
+        let prefix = from_memory.unwrap_or_else(|| prefix.to_vec());
+        debug_assert_eq!(prefix.len() as u64, pos.0 - floor.0);
+        let partition = log.id;
+        let (dirty, memory) = (log.dirty(), log.memory());
+        let producers = (!forgets).then(|| log.producers.clone());
+        let awaited = log.pin;
+        let gone = log.cut(offset, segment, pos, &prefix);
+        let takes_awaited = minds && log.pin < awaited;
+        if let Some(producers) = producers {
+            log.producers = producers;
+        }
+        // With those goes all that belongs to them.
+        log.stale_indexes
+            .retain(|base| !gone.iter().any(|s| s.base == *base));
+        let (dirty_after, memory_after) = (log.dirty(), log.memory());
+        self.write_back.dirty = (self.write_back.dirty + dirty_after).saturating_sub(dirty);
+        self.write_back.memory = (self.write_back.memory + memory_after).saturating_sub(memory);
+        self.set_aside_after(no, gone);
+        self.reads_were_cut(now, no, out);
+        match takes_awaited {
+            true => self.restart_checkpoint(),
+            false => self.unpin(no),
+        }
+        let prefix = match self.cfg.has(Canary::TruncateWithoutPrefix) {
+            true => vec![0; prefix.len()],
+            false => prefix,
+        };
+        let record = Record::Truncate {
+            partition,
+            offset,
+            segment,
+            pos,
+            prefix,
+        };
+        self.commit
+            .push(now, record, Body::None, Effect::Truncated { log: no });
+        self.removal.cutting.push((no, self.commit.taken()));
+    }
+
+    /// The cut is durable: files above it are set aside, appends go on.
+    pub(crate) fn truncate_durable(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
+        let Some(log) = self.log_mut(no) else { return };
+        let LogState::Cutting {
+            token,
+            recorded: true,
+            ..
+        } = log.state
+        else {
+            return;
+        };
+        let partition = log.id;
+        let end = log.log_end();
+        log.durable_end = end;
+        log.state = LogState::Open;
+        let stale = std::mem::take(&mut log.stale_indexes);
+        let stale: Vec<String> = stale.into_iter().map(|base| log.path(base, "index")).collect();
+        self.removal.cutting.retain(|(other, _)| *other != no);
+        self.set_aside_cut(no, out);
+        for path in stale {
+            self.set_aside(no, path, false, None, out);
+        }
+        self.list_again(no, out);
+        out.events.push(StoreEvent::Done {
+            token,
+            partition,
+            result: Ok(()),
+        });
+        self.drain_waiting(now, no, out);
+        self.queue_write_back(no);
+    }
+
+    /// On a full disk: gives up a cut that waits for bytes which find no place, or whose record would. One that can go
+    /// on is kept.
+    pub(crate) fn refuse_cut_for_space(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
+        let no_record = self.commit.control_room() < CUT_RECORD_ROOM;
+        let Some(log) = self.log(no) else { return };
+        let LogState::Cutting {
+            token,
+            recorded: false,
+            ..
+        } = log.state
+        else {
+            return;
+        };
+        let no_place =
+            log.is_sealing() && log.place_error == DiskError::NoSpace && now.mono < log.place_retry_at;
+        // A place that is being looked for comes, and must not be taken for that of a later cut.
+        if self.reads.is_reading(no) || !(no_place || no_record) {
+            self.cuts.push(no);
+            return;
+        }
+        self.abandon_cut(now, no, token, CommandError::NoSpace, out);
+    }
+
+    /// Gives up a cut whose place is not found yet: the partition was fenced.
+    pub(crate) fn refuse_cut(&mut self, no: LogNo, reason: FenceReason, out: &mut Outbox) {
+        let Some(log) = self.log_mut(no) else { return };
+        if let LogState::Cutting {
+            token,
+            recorded: false,
+            ..
+        } = log.state
+        {
+            log.state = LogState::Open;
+            out.events.push(StoreEvent::Done {
+                token,
+                partition: log.id,
+                result: Err(CommandError::Fenced(reason)),
+            });
+        }
+    }
+}
+
+/// Position of the batch that contains `offset` in a run of batches that begins at `at`; with its base offset.
+pub(crate) fn find_batch(bytes: &[u8], at: Pos, offset: Offset) -> Option<(Pos, BatchHeader)> {
+    let mut pos = at;
+    let mut rest = bytes;
+    while let Ok(header) = BatchHeader::parse(rest) {
+        if header.next_offset() > offset {
+            return (header.base_offset <= offset).then_some((pos, header));
+        }
+        pos = pos.plus(header.size as u64);
+        rest = rest.get(header.size..)?;
+    }
+    None
+}

@@ -1,0 +1,161 @@
+//! What the owner of a store can look up at once: nothing here changes a log, and nothing waits for a disk.
+
+use crate::error::FenceReason;
+use crate::formats::producers::Producer;
+use crate::journal::commit::CommitStats;
+use crate::partition::damage::Cause;
+use crate::partition::old_epochs::Missing;
+use crate::store::{PartitionView, Store, StoreGauges, StoreStats, Unread};
+use crate::types::{LeaderEpoch, Offset, PartitionId};
+
+impl Store {
+    /// Where a partition stands; `None` when it is unknown, dropped, or was not created in this life.
+    #[must_use]
+    pub fn view(&self, partition: PartitionId) -> Option<PartitionView> {
+        let log = self.find(partition).ok()?;
+        Some(PartitionView {
+            fenced: self.fenced.or(log.fenced),
+            ..log.view()
+        })
+    }
+
+    /// The log start that survives a power cut; [`PartitionView::log_start`] may be ahead of it.
+    #[must_use]
+    pub fn durable_log_start(&self, partition: PartitionId) -> Option<Offset> {
+        Some(self.find(partition).ok()?.durable_start)
+    }
+
+    /// (Largest own epoch at or below `epoch`, its exclusive end), for a follower that asks where logs part
+    /// (`docs/replication.md`). `None` when the log never saw an epoch.
+    ///
+    /// # Errors
+    /// [`Unread`]: to be asked again when [`Store::read_epochs`] is answered.
+    pub fn end_offset_for(
+        &self,
+        partition: PartitionId,
+        epoch: LeaderEpoch,
+    ) -> Result<Option<(LeaderEpoch, Offset)>, Unread> {
+        match self.find(partition) {
+            Ok(log) => log.epoch_end(epoch).map_err(|_: Missing| Unread),
+            Err(_) => Ok(None),
+        }
+    }
+
+    /// The newest leader epochs of a partition and the offsets at which they start, oldest first.
+    pub fn epoch_starts(&self, partition: PartitionId) -> impl Iterator<Item = (LeaderEpoch, Offset)> {
+        let entries = self.find(partition).into_iter().flat_map(|log| log.epochs.iter());
+        entries.map(|entry| (entry.epoch, entry.start))
+    }
+
+    /// The leader epoch of the record at an offset, or that it would have at the log's end; `None` where the table in memory does not
+    /// reach back.
+    #[must_use]
+    pub fn epoch_at(&self, partition: PartitionId, offset: Offset) -> Option<LeaderEpoch> {
+        self.find(partition).ok()?.epochs.epoch_at(offset)
+    }
+
+    /// Partitions that were recovered or created, with whether the owner asked for them in this life.
+    pub fn partitions(&self) -> impl Iterator<Item = (PartitionId, bool)> + '_ {
+        self.logs.iter().flatten().map(|log| (log.id, log.served))
+    }
+
+    /// Partitions that take no appends, including those that were recovered and not asked for yet.
+    pub fn fenced_partitions(&self) -> impl Iterator<Item = PartitionId> + '_ {
+        let logs = self.logs.iter().flatten().filter(|log| !log.is_dropping());
+        logs.filter(|log| self.fenced.or(log.fenced).is_some())
+            .map(|log| log.id)
+    }
+
+    /// Counters since the start.
+    #[must_use]
+    pub fn stats(&self) -> &StoreStats {
+        &self.stats
+    }
+
+    /// Counters of the journal since the start.
+    #[must_use]
+    pub fn commit_stats(&self) -> &CommitStats {
+        &self.commit.stats
+    }
+
+    /// Latencies (ns) of journal writes completed since the last call.
+    pub fn take_journal_latencies(&mut self) -> std::vec::Drain<'_, u64> {
+        self.commit.latencies.drain(..)
+    }
+
+    /// Mono time at which the oldest write in flight was issued that acknowledgements wait for: a frame of the journal, or
+    /// a large batch on its way to its segment.
+    #[must_use]
+    pub fn oldest_journal_write(&self) -> Option<u64> {
+        let writes = [self.commit.oldest_issue(), self.extents.oldest_issue()];
+        writes.into_iter().flatten().min()
+    }
+
+    /// Gauges; walks the partitions.
+    #[must_use]
+    pub fn gauges(&self) -> StoreGauges {
+        let mut gauges = StoreGauges {
+            dirty_bytes: self.write_back.dirty,
+            memory_bytes: self.write_back.memory,
+            frames_in_flight: self.commit.in_flight(),
+            write_backs_in_flight: self.write_back.in_flight,
+            journal_room: self.commit.data_room(),
+            ..StoreGauges::default()
+        };
+        for log in self.logs.iter().flatten() {
+            gauges.partitions += 1;
+            gauges.strays += usize::from(!log.served);
+            gauges.fenced += usize::from(log.fenced.is_some());
+            gauges.waiting += log.waiting.len();
+            if !log.has_losses() {
+                continue;
+            }
+            for loss in log.losses() {
+                let offsets = loss.offsets.end - loss.offsets.start;
+                if loss.cause == Cause::GivenUp {
+                    gauges.given_up_offsets += offsets;
+                } else {
+                    gauges.damaged_ranges += 1;
+                    gauges.damaged_offsets += offsets;
+                }
+            }
+        }
+        gauges
+    }
+
+    /// Why the shard takes no writes, if so.
+    #[must_use]
+    pub fn fenced(&self) -> Option<FenceReason> {
+        self.fenced
+    }
+
+    /// The idempotent producers that a partition knows.
+    pub fn producers(&self, partition: PartitionId) -> impl Iterator<Item = (i64, &Producer)> {
+        let log = self.find_no(partition).and_then(|no| self.log(no));
+        log.into_iter().flat_map(|log| log.producers.iter())
+    }
+
+    /// The largest time of a partition's records; `None` when no record has one.
+    ///
+    /// # Errors
+    /// [`Unread`]: not all indexes are in memory. [`Store::offset_for_time`] reads what it needs.
+    pub fn newest_time(&self, partition: PartitionId) -> Result<Option<i64>, Unread> {
+        let log = self.find_no(partition).and_then(|no| self.log(no));
+        let mut newest = None;
+        for segment in log.into_iter().flat_map(|log| &log.segments) {
+            newest = newest.max(segment.max_timestamp().map(Some).ok_or(Unread)?);
+        }
+        Ok(newest.filter(|time| *time >= 0))
+    }
+
+    /// Epoch of the last record in the log; `None` when there is none.
+    ///
+    /// # Errors
+    /// [`Unread`]: to be asked again when [`Store::read_epochs`] is answered.
+    pub fn last_record_epoch(&self, partition: PartitionId) -> Result<Option<LeaderEpoch>, Unread> {
+        match self.find(partition) {
+            Ok(log) => log.last_record_epoch().map_err(|_: Missing| Unread),
+            Err(_) => Ok(None),
+        }
+    }
+}

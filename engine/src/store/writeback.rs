@@ -1,0 +1,467 @@
+//! Write-back of durable bytes from memory to segments, sealing, and the memory that bytes may keep.
+//!
+//! Invariants: only durable bytes are written, in whole blocks, each once (the last block of a sealing segment padded
+//! with zeros, its file then cut to the exact end); a failed write fences the partition in the same step and is never
+//! retried, except that a full disk is waited out, since the same bytes are then written again from memory.
+
+use std::collections::VecDeque;
+
+use crate::error::FenceReason;
+use crate::formats::epochs::{CHECKPOINT_NAME, encode_checkpoint};
+use crate::formats::producers::encode_file;
+use crate::io::scheduler::{IoClass, Pace};
+use crate::io::{DiskError, DiskOp, Done, FileClass, FileId};
+use crate::limits::BLOCK;
+use crate::partition::log::{Listing, Log, LogNo};
+use crate::partition::segment::{FileState, SegmentState};
+use crate::store::shutdown::Stop;
+use crate::store::small_files::SmallKind;
+use crate::store::{Outbox, Pending, Store};
+use crate::types::{Now, Offset, Pos};
+
+/// Bytes that may be written back per journal byte while there is time, and when none is left: in between
+/// write-back keeps up.
+const CALM_SHARE: f64 = 1.0 / 32.0;
+const URGENT_SHARE: f64 = 4.0;
+/// Share of the memory for dirty bytes that a burst may use up before write-back takes more of the device.
+const CALM_DIRTY: f64 = 2.0 / 3.0;
+/// Write-backs of one segment in flight at once.
+const PER_SEGMENT: usize = 4;
+
+/// Write-back state of a shard.
+#[derive(Debug, Default)]
+pub(crate) struct WriteBack {
+    /// Logs with something worth writing.
+    queue: VecDeque<LogNo>,
+    /// Logs whose placing failed with bytes already accepted.
+    pub(crate) retry: Vec<LogNo>,
+    /// What was accepted met a full disk, and nothing found place since.
+    pub(crate) full: bool,
+    /// Mono time at which a full disk was told.
+    pub(crate) told_full: Option<u64>,
+    /// Operations in flight.
+    pub(crate) in_flight: usize,
+    /// Accepted bytes not yet in segments.
+    pub(crate) dirty: u64,
+    /// Bytes of tails in memory.
+    pub(crate) memory: u64,
+    /// Written runs that may leave memory, oldest first.
+    cache: VecDeque<(LogNo, Offset, Pos)>,
+}
+
+impl Store {
+    /// Queues a log for write-back when it has something worth writing.
+    pub(crate) fn queue_write_back(&mut self, no: LogNo) {
+        let least = self.cfg.write_back_bytes;
+        let Some(log) = self.log_mut(no) else { return };
+        if log.queued || !log.may_write_back() {
+            return;
+        }
+        let pin = log.pin;
+        let mut open = log
+            .segments
+            .iter()
+            .rev()
+            .take_while(|s| s.state() != SegmentState::Sealed);
+        let worth = open.any(|segment| match segment.state() {
+            SegmentState::Active => {
+                let ready = segment.writable_end().0.saturating_sub(segment.submitted.0);
+                // What lies before an extent keeps it, and all behind it, in memory.
+                ready >= least.min(if segment.extents.is_empty() { least } else { 1 })
+                    || (ready > 0
+                        && pin.is_some_and(|(base, pos)| segment.base < base || segment.submitted < pos))
+            }
+            SegmentState::Sealing => segment.writable_end() > segment.submitted || segment.wants_cut(),
+            SegmentState::Sealed => false,
+        });
+        if worth {
+            log.queued = true;
+            self.write_back.queue.push_back(no);
+        }
+    }
+
+    /// Issues write-backs while there is room in flight.
+    pub(crate) fn pump_write_back(&mut self, now: Now, out: &mut Outbox) {
+        if self.fenced.is_some() || self.stop == Stop::Finished {
+            return;
+        }
+        while !self.write_back.queue.is_empty() && self.write_back_pace().is_some() {
+            let Some(no) = self.write_back.queue.pop_front() else {
+                break;
+            };
+            if let Some(log) = self.log_mut(no) {
+                log.queued = false;
+            }
+            self.write_back_log(now, no, out);
+        }
+        self.evict();
+    }
+
+    fn write_back_pace(&self) -> Option<Pace> {
+        let pace = self
+            .io
+            .write_back_pace(self.cfg.calm_bytes, self.cfg.write_back_depth);
+        pace.filter(|pace| self.write_back.in_flight < pace.depth)
+    }
+
+    /// When write-back goes on although nothing happens.
+    pub(crate) fn write_back_due(&self) -> Option<u64> {
+        let waits = !self.write_back.queue.is_empty() && self.write_back.in_flight == 0;
+        self.io
+            .write_back_due()
+            .filter(|_| waits && self.fenced.is_none() && self.stop != Stop::Finished)
+    }
+
+    /// Bytes to write back for each byte of the journal: few while a third of the memory for dirty bytes and half of the
+    /// journal are free, more as one is used up, and with a little less of the journal free as many as let a checkpoint
+    /// that waits for write-back end in time.
+    pub(crate) fn write_back_share(&self) -> f64 {
+        if self.is_stopping() {
+            return URGENT_SHARE;
+        }
+        let room = self.commit.data_room() as f64;
+        let capacity = self.commit.data_capacity().max(1) as f64;
+        let dirty = self.write_back.dirty as f64 / self.cfg.dirty_bytes.max(1) as f64;
+        let urgency = ((dirty - CALM_DIRTY) / (1.0 - CALM_DIRTY))
+            .max(1.0 - 2.0 * room / capacity)
+            .clamp(0.0, 1.0);
+        let by_bounds = CALM_SHARE + (URGENT_SHARE - CALM_SHARE) * urgency * urgency;
+        let draining = self.checkpoint.left_to_drain(self.stats.written_back_bytes) as f64;
+        let by_checkpoint = match room < 0.45 * capacity {
+            true => draining / (room - capacity / 8.0).max(1.0),
+            false => 0.0,
+        };
+        by_bounds.max(by_checkpoint).min(URGENT_SHARE)
+    }
+
+    fn write_back_log(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
+        let Some(log) = self.log(no) else { return };
+        if !log.may_write_back() {
+            return;
+        }
+        let open: Vec<Offset> = log
+            .segments
+            .iter()
+            .rev()
+            .take_while(|s| s.state() != SegmentState::Sealed)
+            .filter(|s| s.writable_end() > s.submitted || s.wants_cut())
+            .map(|s| s.base)
+            .collect();
+        for base in open.into_iter().rev() {
+            self.write_back_segment(now, no, base, out);
+        }
+    }
+
+    fn write_back_segment(&mut self, now: Now, no: LogNo, base: Offset, out: &mut Outbox) {
+        loop {
+            self.pass_extents(no, base, out);
+            let Some(pace) = self.write_back_pace() else {
+                return;
+            };
+            let Some(segment) = self.log_mut(no).and_then(|log| log.segment_mut(base)) else {
+                return;
+            };
+            let end = segment.writable_end();
+            if segment.refused || segment.in_flight.len() >= PER_SEGMENT {
+                return;
+            }
+            if segment.submitted >= end && !segment.wants_cut() {
+                return;
+            }
+            let FileState::Open(file) = segment.file else {
+                self.advance_place(now, no, base, out);
+                return;
+            };
+            if segment.submitted >= end {
+                self.cut_file(no, base, file, out);
+                return;
+            }
+            if segment.allocated < end {
+                self.advance_place(now, no, base, out);
+                return;
+            }
+            let from = segment.submitted;
+            let to = end.min(from.plus(pace.piece));
+            let bufs = segment.write_buffers(from, to);
+            segment.submitted = to;
+            segment.in_flight.push_back((to, false));
+            let bytes = to.0 - from.0;
+            let op = self.ops.id(Pending::WriteBack {
+                log: no,
+                base,
+                end: to,
+                bytes,
+                // A sync of its own tells a bad sector, which fences a partition, from a failed flush, which fences the shard.
+                // After a small write it would cost more than it saves.
+                then_sync: pace.sync && bytes >= self.cfg.calm_bytes / 2,
+            });
+            self.write_back.in_flight += 1;
+            self.io.submit(
+                IoClass::WriteBack,
+                op,
+                DiskOp::Write {
+                    file,
+                    pos: from.0,
+                    bufs,
+                    sync: false,
+                },
+                &mut out.ops,
+            );
+            self.io.dispatch(&mut out.ops);
+        }
+    }
+
+    /// Empties the device's cache of a piece that was written, so that the next frame of the journal has not to wait for it;
+    /// `false` if that is of no use any more.
+    pub(crate) fn sync_written(
+        &mut self,
+        log: LogNo,
+        base: Offset,
+        end: Pos,
+        bytes: u64,
+        out: &mut Outbox,
+    ) -> bool {
+        let segment = self.log(log).and_then(|log| log.segment(base));
+        let segment = segment.filter(|_| self.fenced.is_none());
+        let Some(FileState::Open(file)) = segment.map(|segment| segment.file) else {
+            return false;
+        };
+        let sync = Pending::SyncWritten {
+            log,
+            base,
+            end,
+            bytes,
+        };
+        out.ops.push((self.ops.id(sync), DiskOp::Sync { file }));
+        true
+    }
+
+    #[expect(clippy::too_many_arguments, reason = "the fields of one pending operation")]
+    pub(crate) fn write_back_done(
+        &mut self,
+        now: Now,
+        no: LogNo,
+        base: Offset,
+        end: Pos,
+        bytes: u64,
+        result: Result<Done, DiskError>,
+        out: &mut Outbox,
+    ) {
+        self.write_back.in_flight -= 1;
+        let Some(log) = self.log_mut(no) else { return };
+        let Some(segment) = log.segment_mut(base) else {
+            return;
+        };
+        match result {
+            Ok(_) => {
+                let before = segment.written;
+                segment.write_completed(end);
+                segment.pass_extents();
+                self.write_back.full = false;
+                self.stats.written_back_bytes += bytes;
+                self.stats.write_backs += 1;
+                self.written_moved(no, base, before, out);
+            }
+            Err(DiskError::NoSpace) => {
+                // The bytes are in memory and in the journal: they are written again when there is space.
+                segment.write_refused(end);
+                self.place_failed(now, no, DiskError::NoSpace, out);
+            }
+            Err(_) => {
+                // It is over too: a drop waits until nothing is in flight.
+                segment.write_refused(end);
+                self.fence_partition(no, FenceReason::SegmentFailed, out);
+            }
+        }
+        self.queue_write_back(no);
+    }
+
+    /// The bytes of a segment that are in its file reach further than `before`.
+    pub(crate) fn written_moved(&mut self, no: LogNo, base: Offset, before: Pos, out: &mut Outbox) {
+        let Some(log) = self.log_mut(no) else { return };
+        let (fenced, is_cold) = (log.fenced.is_some(), log.is_catching_up);
+        let Some(segment) = log.segment_mut(base) else {
+            return;
+        };
+        let (before, written) = (before.min(segment.end()), segment.written.min(segment.end()));
+        if !fenced {
+            self.write_back.dirty = self.write_back.dirty.saturating_sub(written.0 - before.0);
+        }
+        match is_cold {
+            true => self.evict_run(no, base, written),
+            false => self.write_back.cache.push_back((no, base, written)),
+        }
+        self.segment_written(no, base, out);
+    }
+
+    /// Write-back of a segment moved on: seal it, write what follows its bytes, release a waiting checkpoint.
+    pub(crate) fn segment_written(&mut self, no: LogNo, base: Offset, out: &mut Outbox) {
+        self.write_epochs(no, out);
+        self.write_index_blocks(no, base, out);
+        let Some(segment) = self.log_mut(no).and_then(|log| log.segment_mut(base)) else {
+            return;
+        };
+        if segment.wants_cut()
+            && let FileState::Open(file) = segment.file
+        {
+            self.cut_file(no, base, file, out);
+        }
+        self.unpin(no);
+    }
+
+    /// Gives a sealing segment's file its exact length.
+    fn cut_file(&mut self, no: LogNo, base: Offset, file: FileId, out: &mut Outbox) {
+        // Segments seal in order: what is not sealed is always a suffix of the log.
+        if self.log(no).and_then(Log::first_unsealed) != Some(base) {
+            return;
+        }
+        let Some(segment) = self.log_mut(no).and_then(|log| log.segment_mut(base)) else {
+            return;
+        };
+        segment.cutting = true;
+        let len = segment.end().0;
+        let op = self.ops.id(Pending::CutFile { log: no, base });
+        out.ops.push((op, DiskOp::Resize { file, len }));
+    }
+
+    pub(crate) fn file_cut(
+        &mut self,
+        no: LogNo,
+        base: Offset,
+        result: Result<Done, DiskError>,
+        out: &mut Outbox,
+    ) {
+        let segment = self.log_mut(no).and_then(|log| log.segment_mut(base));
+        let Some(segment) = segment.filter(|s| s.state() == SegmentState::Sealing) else {
+            return;
+        };
+        segment.cutting = false;
+        if result.is_err() {
+            self.fence_partition(no, FenceReason::SegmentFailed, out);
+            return;
+        }
+        segment.set_state(SegmentState::Sealed);
+        self.write_seal(no, base, out);
+        self.checkpoint.sealed.push((no, base));
+        // The next one may have waited for this one.
+        self.queue_write_back(no);
+        self.unpin(no);
+    }
+
+    /// Closes the active segment for appends and opens the next one in memory; its files follow before the first append.
+    pub(crate) fn roll(&mut self, no: LogNo, out: &mut Outbox) {
+        let Some(log) = self.log_mut(no) else { return };
+        let id = log.id;
+        let next = log.log_end();
+        if next == log.active().base {
+            return;
+        }
+        let producers = encode_file(id, next, &log.producers);
+        let path = log.path(next, "producers");
+        let base = log.active().base;
+        log.active_mut().set_state(SegmentState::Sealing);
+        log.push_segment(next);
+        // Files that an earlier life left above this segment lie between two live ones from now on.
+        let unlisted = log.listing != Listing::Known && !log.leftovers;
+        log.leftovers |= unlisted;
+        let useless = log.producers.is_empty() || log.producers.is_stale();
+        if unlisted {
+            self.removal.leftovers.push(no);
+        }
+        if !useless {
+            self.write_small(
+                no,
+                SmallKind::Producers { segment: next },
+                FileClass::Epochs,
+                path,
+                0,
+                &producers,
+                true,
+                out,
+            );
+        }
+        // A segment whose last whole block was already written needs no more than its cut.
+        self.segment_written(no, base, out);
+        self.queue_write_back(no);
+    }
+
+    /// Writes the table of epochs to its file, if that is due.
+    pub(crate) fn write_epochs(&mut self, no: LogNo, out: &mut Outbox) {
+        let Some(log) = self.log_mut(no) else { return };
+        if !log.epochs_dirty || log.dir != crate::partition::log::DirState::Made {
+            return;
+        }
+        let bytes = encode_checkpoint(log.id, log.epochs.iter());
+        let path = format!("{}/{CHECKPOINT_NAME}", log.dir());
+        if self.small.is_writing(no, SmallKind::Epochs) {
+            return;
+        }
+        if let Some(log) = self.log_mut(no) {
+            log.epochs_dirty = false;
+        }
+        self.write_small(
+            no,
+            SmallKind::Epochs,
+            FileClass::Epochs,
+            path,
+            0,
+            &bytes,
+            true,
+            out,
+        );
+    }
+
+    /// What replay found in segments already may leave memory as if it had been written now.
+    pub(crate) fn adopt_written(&mut self, no: LogNo) {
+        let Some(log) = self.logs.get(no.0 as usize).and_then(Option::as_ref) else {
+            return;
+        };
+        let written = log.segments.iter().filter(|s| s.written > s.tail.start());
+        let runs = written.map(|s| (no, s.base, s.written));
+        self.write_back.cache.extend(runs);
+    }
+
+    /// Memory that tails may take: half of the budget, as the other half is for bytes that are not written yet.
+    fn memory_bound(&self) -> u64 {
+        let half = self.cfg.memory_bytes / 2;
+        half.max(self.write_back.dirty.saturating_add(half / 4))
+    }
+
+    /// Whether tails may have room for more than they hold. *10,000 of them that took 60 KiB each have chunks of 64 KiB next, 640 MB, whatever
+    /// the budget.*
+    pub(crate) fn has_memory_to_spare(&self) -> bool {
+        self.write_back.memory < self.memory_bound() / 8 * 9
+    }
+
+    /// Lets bytes leave memory that are in their segments, oldest first, while the budget is exceeded.
+    fn evict(&mut self) {
+        while self.write_back.memory > self.memory_bound() {
+            let Some((no, base, pos)) = self.write_back.cache.pop_front() else {
+                return;
+            };
+            self.evict_run(no, base, pos);
+        }
+        self.bound_cache();
+    }
+
+    fn evict_run(&mut self, no: LogNo, base: Offset, pos: Pos) {
+        let Some(segment) = self.log_mut(no).and_then(|log| log.segment_mut(base)) else {
+            return;
+        };
+        // A cut may have taken the run back: what was appended there since is in no file yet.
+        let floor = pos.min(segment.written).floor(BLOCK as u64);
+        let freed = segment.tail.evict(floor) + segment.tail.shrink(floor);
+        self.write_back.memory = self.write_back.memory.saturating_sub(freed);
+    }
+
+    /// The list of written runs must not outgrow what it describes.
+    fn bound_cache(&mut self) {
+        const MAX_RUNS: usize = 1 << 16;
+        while self.write_back.cache.len() > MAX_RUNS {
+            let Some((no, base, pos)) = self.write_back.cache.pop_front() else {
+                return;
+            };
+            self.evict_run(no, base, pos);
+        }
+    }
+}
