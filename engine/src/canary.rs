@@ -7,8 +7,6 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::config::StoreConfig;
-
 /// Whether this build can have deliberate bugs. A program that keeps anybody's data must refuse to be built then.
 pub const BUILT_IN: bool = cfg!(feature = "canary");
 
@@ -92,21 +90,6 @@ impl FromStr for Canary {
     fn from_str(text: &str) -> Result<Canary, String> {
         let found = Canary::ALL.into_iter().find(|canary| canary.to_string() == text);
         found.ok_or_else(|| format!("unknown canary {text}: one of {:?}", Canary::ALL))
-    }
-}
-
-impl StoreConfig {
-    /// Whether `canary` is switched on.
-    #[cfg(feature = "canary")]
-    pub(crate) fn has(&self, canary: Canary) -> bool {
-        self.canary == Some(canary)
-    }
-
-    /// Never: this build has no deliberate bugs.
-    #[cfg(not(feature = "canary"))]
-    #[inline(always)]
-    pub(crate) const fn has(&self, _: Canary) -> bool {
-        false
     }
 }
 

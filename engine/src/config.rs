@@ -2,6 +2,7 @@
 
 use thiserror::Error;
 
+use crate::canary::Canary;
 use crate::limits::{BLOCK, MAX_BATCH_BYTES};
 use crate::types::{ShardId, Term};
 
@@ -157,5 +158,20 @@ impl StoreConfig {
             return Err(ConfigError::JournalFiles);
         }
         Ok(())
+    }
+}
+
+impl StoreConfig {
+    /// Whether `canary` is switched on.
+    #[cfg(feature = "canary")]
+    pub(crate) fn has(&self, canary: Canary) -> bool {
+        self.canary == Some(canary)
+    }
+
+    /// Never: this build has no deliberate bugs.
+    #[cfg(not(feature = "canary"))]
+    #[inline(always)]
+    pub(crate) const fn has(&self, _: Canary) -> bool {
+        false
     }
 }

@@ -71,7 +71,7 @@ pub enum AppendError {
         expected: i32,
     },
     /// With a `full` table no new producer is admitted; else it may go on, when nothing before that batch is
-    /// on its way ([`crate::store::AppendRequest`]).
+    /// on its way ([`crate::partition::requests::AppendRequest`]).
     #[error("producer {producer_id} is not known and {}", why_unknown(*found, *full))]
     UnknownProducer {
         producer_id: i64,

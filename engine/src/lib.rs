@@ -39,6 +39,7 @@ pub mod names;
 mod partition;
 mod paths;
 pub mod recovery;
+mod stats;
 pub mod store;
 pub mod types;
 

@@ -1,15 +1,19 @@
 //! The names that the engine creates in a data directory. Any other name belongs to somebody else: it is never read,
 //! followed or deleted.
 
-use crate::maintenance::removal::DELETE_SUFFIX;
-use crate::partition::repair::new_file;
-use crate::partition::snapshot::SNAPSHOT_FILES;
 use crate::types::{Offset, PartitionId};
 
 /// Directory of the journals: `journal/<generation>/<shard>/`.
 pub const JOURNAL: &str = "journal";
 /// Directory of the partitions: `logs/<topic id>-<partition>/`.
 pub const LOGS: &str = "logs";
+/// Ending of every name set aside.
+pub const DELETE_SUFFIX: &str = "-delete";
+/// The snapshot files of a shard, written in turn. While one is written the two before it stay whole: a crash then leaves
+/// two, of which one may rot.
+pub const SNAPSHOT_FILES: [&str; 3] = ["checkpoint-a", "checkpoint-b", "checkpoint-c"];
+/// Extension of a segment file that a repair is still writing.
+pub(crate) const REFILL: &str = "refill";
 
 /// The number of a generation or shard directory.
 #[must_use]
@@ -42,7 +46,7 @@ pub fn is_partition_dir(name: &str) -> bool {
 pub fn is_partition_file(name: &str) -> bool {
     let name = deleted_from(name).unwrap_or(name);
     ["partition.meta", "leader-epoch-checkpoint"].contains(&name)
-        || ["log", "index", "producers", new_file::EXTENSION]
+        || ["log", "index", "producers", REFILL]
             .iter()
             .any(|extension| segment_base(name, extension).is_some())
 }

@@ -13,7 +13,7 @@ pub mod checkpoint {
 
 /// Loading of segment indexes.
 pub mod loading {
-    pub use crate::store::index_loading::{Load, empty_index, newest_time};
+    pub use crate::partition::index_load::{Load, empty_index, newest_time};
 }
 
 /// Has no public items.
@@ -24,7 +24,7 @@ pub mod read {}
 
 /// Rebuilding of producer state after a truncation.
 pub mod rebuild {
-    pub use crate::store::producer_rebuild::Rebuild;
+    pub use crate::partition::producer_rebuild::Rebuild;
 }
 
 /// Repair that replaces a segment file.
@@ -44,7 +44,7 @@ pub mod stall {
 
 /// Truncation.
 pub mod truncate {
-    pub use crate::store::truncate::Reach;
+    pub use crate::partition::log::Reach;
 }
 
 /// Validation of batches from clients, before [`crate::store::Store::append_validated`].

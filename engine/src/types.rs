@@ -178,6 +178,10 @@ impl Now {
     }
 }
 
+/// Number of a log within its store; never reused within a process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct LogNo(pub u32);
+
 #[cfg(test)]
 mod tests {
     use super::*;

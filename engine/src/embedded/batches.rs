@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use super::EngineError;
 use crate::formats::batch::{self, BatchBuilder, NewRecord, Record};
 use crate::io::buf::BufSlice;
-use crate::store::ReadBytes;
+use crate::partition::requests::ReadBytes;
 use crate::types::Offset;
 
 /// Records that are appended together: after a crash the log has all of them or none. Clones share the bytes.

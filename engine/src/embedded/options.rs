@@ -4,7 +4,7 @@ use super::EngineError;
 use crate::config::StoreConfig;
 use crate::io::fault::Fault;
 use crate::limits::{MAX_BATCH_BYTES, MAX_SEGMENT_BYTES};
-use crate::store::LogSettings;
+use crate::partition::settings::LogSettings;
 use crate::types::ShardId;
 
 const MIB: u64 = 1 << 20;

@@ -10,9 +10,10 @@ use crate::canary::Mutant;
 use crate::error::{CommandError, FenceReason, ReadError};
 use crate::formats::epochs::EpochOf;
 use crate::io::{Completion, DiskOp, OpId};
-use crate::store::{
-    AppendRequest, LogSettings, Outbox, PartitionView, ReadBytes, ReadRequest, Store, StoreEvent,
-};
+use crate::partition::log::PartitionView;
+use crate::partition::requests::{AppendRequest, ReadBytes, ReadRequest};
+use crate::partition::settings::LogSettings;
+use crate::store::{Outbox, Store, StoreEvent};
 use crate::types::{LeaderEpoch, Now, Offset, PartitionId, TopicId};
 
 /// Part of the stored data: every log is a partition of this topic.

@@ -7,7 +7,7 @@
 //!
 //! One rule is stricter than Kafka's: a producer id without state may only start at sequence 0. Kafka takes any
 //! sequence then, which lets a later batch in before the first, and a retry in twice when the state has expired. Who
-//! appends may lift the rule for a batch ([`crate::store::AppendRequest`]).
+//! appends may lift the rule for a batch ([`crate::partition::requests::AppendRequest`]).
 //!
 //! Invariants:
 //! - A producer in the table has up to [`CACHED_BATCHES`] batches, contiguous in sequence, rising in offset, all of one

@@ -15,7 +15,7 @@ use crate::journal::{
     frame_len,
 };
 use crate::limits::MAX_FRAMES_IN_FLIGHT;
-use crate::partition::log::LogNo;
+use crate::types::LogNo;
 use crate::types::{Lsn, Now, Offset, Pos};
 
 /// Up to this many frames are issued however small they are; more only when the group is worth a write of its own.

@@ -10,9 +10,10 @@ use crate::formats::index::{SegmentKey, decode_seal};
 use crate::io::{DiskError, DiskOp, Done, FileClass, FileId, OpenHow};
 use crate::limits::BLOCK;
 use crate::names::segment_base;
-use crate::partition::log::{Listing, Log, LogNo, LogState};
+use crate::partition::log::{Listing, Log, LogState};
 use crate::partition::segment::{FileState, IndexState, Segment, SegmentState};
 use crate::store::{Ops, Outbox, Pending, Store};
+use crate::types::LogNo;
 use crate::types::{Now, Offset, Pos};
 
 /// The next step for the partition at the front of the queue.

@@ -11,19 +11,18 @@ use crate::canary::Mutant;
 use crate::error::FenceReason;
 use crate::io::scheduler::IoClass;
 use crate::io::{DirEntry, DiskError, DiskOp, Done, FileClass, FileId, OpenHow};
+pub use crate::names::DELETE_SUFFIX;
 use crate::names::is_partition_file;
-use crate::partition::log::{Listing, LogNo};
+use crate::partition::log::Listing;
 use crate::partition::segment::FileState;
 use crate::store::checkpoint::Phase;
 use crate::store::{Outbox, Pending, Store, StoreEvent};
+use crate::types::LogNo;
 use crate::types::{Now, Offset, PartitionId};
 
 /// After so long a rename that found the disk full is tried again.
 const RENAME_AGAIN_MS: u64 = 500;
 const DROPS_AT_ONCE: usize = 32;
-/// Ending of every name set aside.
-pub const DELETE_SUFFIX: &str = "-delete";
-
 /// A name set aside.
 #[derive(Debug)]
 struct Doomed {

@@ -8,9 +8,11 @@ use std::ops::Range;
 use crate::error::ReadError;
 use crate::journal::commit::Effect;
 use crate::journal::{Body, Record};
-use crate::partition::log::{Listing, Log, LogNo, LogState};
+use crate::partition::append_times::is_past;
+use crate::partition::log::{Listing, Log, LogState};
 use crate::partition::segment::{FileState, Segment, SegmentState};
 use crate::store::{Outbox, Store, StoreEvent};
+use crate::types::LogNo;
 use crate::types::{Now, Offset, PartitionId};
 
 /// Partitions looked at in one tick.
@@ -52,11 +54,6 @@ impl Retention {
     pub(crate) fn next_wake(&self) -> Option<u64> {
         Some(self.due)
     }
-}
-
-/// Whether a time lies more than `keep` milliseconds back.
-pub(crate) fn is_past(keep: u64, time_ms: i64, now: Now) -> bool {
-    u64::try_from(now.wall_ms.saturating_sub(time_ms)).is_ok_and(|age| age > keep)
 }
 
 /// Whether retention applies to the log now.

@@ -22,9 +22,10 @@ use crate::io::{DiskError, DiskOp, Done, FileId};
 use crate::limits::BLOCK;
 use crate::partition::checks::{Checked, batches_are_good, check_bytes};
 use crate::partition::damage::{Cause, Damage};
-use crate::partition::log::{Listing, Log, LogNo, LogState};
+use crate::partition::log::{Listing, Log, LogState};
 use crate::partition::segment::{FileState, IndexState, Segment, SegmentState};
 use crate::store::{Outbox, Pending, Store};
+use crate::types::LogNo;
 use crate::types::{Now, Offset, PartitionId, Pos};
 
 const B: u64 = BLOCK as u64;

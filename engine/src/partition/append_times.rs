@@ -12,7 +12,7 @@ use crate::formats::codec::{Put, Reader};
 use crate::partition::log::Log;
 use crate::partition::segment::Segment;
 use crate::partition::snapshot::SnapshotHeader;
-use crate::types::{Offset, PartitionId, TopicId};
+use crate::types::{Now, Offset, PartitionId, TopicId};
 
 const SEGMENT_BYTES: usize = 33;
 
@@ -138,4 +138,9 @@ fn decode_partition(reader: &mut Reader<'_>) -> Option<(PartitionId, AppendTimes
         Some((base, times))
     });
     Some((id, AppendTimes(segments.collect::<Option<_>>()?)))
+}
+
+/// Whether a time lies more than `keep` milliseconds back.
+pub(crate) fn is_past(keep: u64, time_ms: i64, now: Now) -> bool {
+    u64::try_from(now.wall_ms.saturating_sub(time_ms)).is_ok_and(|age| age > keep)
 }

@@ -13,23 +13,19 @@ use crate::formats::index::SegmentKey;
 use crate::formats::producers::ProducerTable;
 use crate::io::DiskError;
 use crate::limits::BLOCK;
-use crate::maintenance::retention::is_past;
 use crate::partition::append_times::AppendTimes;
+use crate::partition::append_times::is_past;
 use crate::partition::damage::{Damage, GivenUp};
+use crate::partition::held::Held;
+use crate::partition::producer_rebuild::Rebuild;
 use crate::partition::repair::in_place::Restoring;
 use crate::partition::repair::new_file::Refill;
+use crate::partition::requests::Waiting;
 use crate::partition::segment::{FileState, IndexState, Segment, SegmentState};
+use crate::partition::settings::LogSettings;
 use crate::partition::snapshot::Entry;
-use crate::store::append::Waiting;
-use crate::store::extent::Held;
-use crate::store::producer_rebuild::Rebuild;
-use crate::store::truncate::Reach;
-use crate::store::{LogSettings, PartitionView};
+pub use crate::types::LogNo;
 use crate::types::{LeaderEpoch, Now, Offset, PartitionId, Pos};
-
-/// Number of a log within its store; never reused within a process.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct LogNo(pub u32);
 
 /// Whether the segments below the active one are known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,6 +63,32 @@ pub enum LogState {
     },
     /// A drop waits for its record, then for its files.
     Dropping { token: u64 },
+}
+
+/// How far a cut may go.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reach {
+    /// To its offset.
+    Exact,
+    /// Deeper, where its place cannot be read.
+    Readable,
+}
+
+/// Where a partition stands.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PartitionView {
+    /// First readable offset.
+    pub log_start: Offset,
+    /// Next offset to assign (`accepted_end`).
+    pub log_end: Offset,
+    /// End covered by completed journal writes.
+    pub durable_end: Offset,
+    /// What the owner said last to be committed; after a start at least what a snapshot had.
+    pub high_watermark: Offset,
+    /// Current leader epoch (that of the last epoch entry).
+    pub epoch: LeaderEpoch,
+    /// Set when the partition takes no writes.
+    pub fenced: Option<FenceReason>,
 }
 
 /// One partition's log.

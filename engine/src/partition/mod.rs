@@ -3,8 +3,13 @@
 pub(crate) mod append_times;
 pub(crate) mod checks;
 pub mod damage;
+pub(crate) mod held;
+pub(crate) mod index_load;
 pub mod log;
 pub(crate) mod old_epochs;
+pub(crate) mod producer_rebuild;
 pub(crate) mod repair;
+pub(crate) mod requests;
 pub mod segment;
+pub(crate) mod settings;
 pub mod snapshot;

@@ -12,7 +12,7 @@ use crate::formats::index::{IndexBuilder, SegmentIndex, SegmentKey};
 use crate::io::FileId;
 use crate::io::buf::{AppendBuf, BufSlice};
 use crate::limits::BLOCK;
-use crate::store::index_loading::Load;
+use crate::partition::index_load::Load;
 use crate::types::{Offset, PartitionId, Pos};
 
 const B: u64 = BLOCK as u64;
@@ -528,7 +528,7 @@ impl Segment {
     /// Largest timestamp, when the index is loaded.
     #[must_use]
     pub fn max_timestamp(&self) -> Option<i64> {
-        crate::store::index_loading::newest_time(&self.index)
+        crate::partition::index_load::newest_time(&self.index)
     }
 
     /// Whether the times of some of its records are lost or were never given: its largest timestamp then says nothing.

@@ -13,6 +13,7 @@ use crate::formats::epochs::EpochTable;
 use crate::formats::producers::ProducerTable;
 use crate::io::buf::{AppendBuf, BufSlice};
 use crate::limits::{BLOCK, FORMAT_VERSION};
+pub use crate::names::SNAPSHOT_FILES;
 use crate::partition::damage::{Cause, Damage, GivenUp};
 use crate::partition::log::Log;
 use crate::partition::segment::{Segment, SegmentState};
@@ -125,10 +126,6 @@ impl SnapshotHeader {
         })
     }
 }
-
-/// The snapshot files of a shard, written in turn. While one is written the two before it stay whole: a crash then leaves
-/// two, of which one may rot.
-pub const SNAPSHOT_FILES: [&str; 3] = ["checkpoint-a", "checkpoint-b", "checkpoint-c"];
 
 /// What the entries of a checkpoint are seeded with: its number, and the term of the life that wrote it, since the number of
 /// one that a crash broke off is used again.
@@ -413,7 +410,7 @@ fn decode_segment(reader: &mut Reader<'_>) -> Option<SegmentEntry> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::LogSettings;
+    use crate::partition::settings::LogSettings;
     use crate::types::ShardId;
 
     fn snapshot(term: Term, number: u64, offset: u64, partitions: u32) -> (SnapshotHeader, Vec<u8>) {

@@ -2,8 +2,8 @@
 
 use super::{Files, RecoverError};
 use crate::io::{DirEntry, DiskError, DiskOp, Done};
+use crate::names::SNAPSHOT_FILES;
 use crate::names::{self, JOURNAL};
-use crate::partition::snapshot::SNAPSHOT_FILES;
 
 /// Whether any generation has a journal file or snapshot.
 pub(super) fn any_exists(files: &mut Files<'_>) -> Result<bool, RecoverError> {

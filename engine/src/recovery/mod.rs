@@ -23,11 +23,12 @@ use crate::io::{DirEntry, Disk, DiskError, DiskGone, DiskOp, Done, FileClass, Fi
 use crate::journal::commit::{Commit, Effect};
 use crate::journal::{Body, Record};
 use crate::limits::BLOCK;
-use crate::maintenance::removal::DELETE_SUFFIX;
 use crate::names;
+use crate::names::DELETE_SUFFIX;
+use crate::names::SNAPSHOT_FILES;
 use crate::partition::append_times::{self, AppendTimes};
 use crate::partition::log::Log;
-use crate::partition::snapshot::{Entry, SNAPSHOT_FILES, SnapshotHeader, decode_body};
+use crate::partition::snapshot::{Entry, SnapshotHeader, decode_body};
 use crate::store::checkpoint::{Checkpointer, FIRST_PLACE};
 use crate::store::{Ops, Pending, Store};
 use crate::types::{Lsn, Now, PartitionId, Term};

@@ -15,9 +15,10 @@ use crate::formats::meta::JournalSet;
 use crate::io::buf::{AppendBuf, BufSlice};
 use crate::io::{Disk, DiskError, DiskOp, FileClass, FileId, OpenHow};
 use crate::limits::BLOCK;
+use crate::names::SNAPSHOT_FILES;
 use crate::partition::append_times;
 use crate::partition::log::Log;
-use crate::partition::snapshot::{SNAPSHOT_FILES, SnapshotHeader, decode_body, encode_entry, entry_seed};
+use crate::partition::snapshot::{SnapshotHeader, decode_body, encode_entry, entry_seed};
 use crate::store::Ops;
 use crate::types::{Lsn, Now, ShardId, Term};
 

@@ -8,10 +8,11 @@ use crate::formats::meta::PartitionMeta;
 use crate::io::{DiskError, DiskOp, Done, FileClass, FileId, OpenHow};
 use crate::limits::{BLOCK, MAX_SEGMENT_BYTES};
 use crate::partition::damage::{Cause, Damage};
-use crate::partition::log::{DirState, Listing, LogNo, LogState};
+use crate::partition::log::{DirState, Listing, LogState};
 use crate::partition::segment::{FileState, IndexState, Segment, SegmentState};
 use crate::store::small_files::SmallKind;
 use crate::store::{Outbox, Pending, Store};
+use crate::types::LogNo;
 use crate::types::{Now, Offset, Pos};
 
 const B: u64 = BLOCK as u64;

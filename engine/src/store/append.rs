@@ -13,10 +13,13 @@ use crate::io::scheduler::IoClass;
 use crate::journal::commit::Effect;
 use crate::journal::{Blocks, Body, PlacedBatch, Record};
 use crate::limits::BLOCK;
-use crate::partition::log::{Log, LogNo, LogState};
+use crate::partition::log::{Log, LogState};
+use crate::partition::requests::Waiting;
+use crate::partition::requests::{AppendRequest, Appended};
 use crate::partition::segment::{FileState, Tail};
 use crate::store::validation::Validated;
-use crate::store::{AppendRequest, Appended, Outbox, Store, StoreEvent};
+use crate::store::{Outbox, Store, StoreEvent};
+use crate::types::LogNo;
 use crate::types::{LeaderEpoch, Now, Offset, PartitionId, Pos};
 
 /// Bytes of appends that may wait in the store; beyond it they are refused as busy.
@@ -499,17 +502,6 @@ enum Verdict {
     WaitForPlace,
     WaitForRoom,
     WaitForProducers,
-}
-
-/// An append that waits, with its checked header.
-#[derive(Debug)]
-pub(crate) struct Waiting {
-    pub(crate) request: AppendRequest,
-    /// It stands in the leader's log as it is.
-    pub(crate) copied: bool,
-    pub(crate) header: BatchHeader,
-    /// Mono time at which it was asked for.
-    pub(crate) since: u64,
 }
 
 /// A batch with its offset, epoch and time set: all that changes lies in the head, the rest are the producer's bytes.

@@ -11,11 +11,13 @@ use crate::io::buf::AppendBuf;
 use crate::io::scheduler::IoClass;
 use crate::io::{DiskError, DiskOp, Done, FileId};
 use crate::limits::BLOCK;
+use crate::names::SNAPSHOT_FILES;
 use crate::partition::append_times;
-use crate::partition::log::{Log, LogNo};
+use crate::partition::log::Log;
 use crate::partition::segment::{FileState, SegmentState};
-use crate::partition::snapshot::{SNAPSHOT_FILES, SnapshotHeader, encode_entry, entry_seed};
+use crate::partition::snapshot::{SnapshotHeader, encode_entry, entry_seed};
 use crate::store::{Outbox, Pending, Store};
+use crate::types::LogNo;
 use crate::types::{Lsn, Now, Offset};
 
 /// What is new is in a snapshot after so long, however little it is. Journal records do not tell what is committed: *the only replica of three

@@ -14,14 +14,16 @@ use std::collections::VecDeque;
 use crate::canary::Canary;
 use crate::error::FenceReason;
 use crate::formats::batch::HEADER_BYTES;
-use crate::io::buf::{AppendBuf, BufSlice};
+use crate::io::buf::AppendBuf;
 use crate::io::scheduler::IoClass;
 use crate::io::{DiskError, DiskOp, Done};
 use crate::journal::commit::Effect;
 use crate::journal::{Body, ExtentPlace, PlacedBatch, Record};
-use crate::partition::log::LogNo;
+use crate::partition::held::{Held, Straight};
+use crate::partition::requests::AppendRequest;
 use crate::partition::segment::{Extent, FileState, NameState, Segment};
-use crate::store::{AppendRequest, Outbox, Pending, Store};
+use crate::store::{Outbox, Pending, Store};
+use crate::types::LogNo;
 use crate::types::{Now, Offset, Pos};
 
 /// Writes in flight, per shard. First writes of blocks are slower than the journal's overwrites, so there are more of them:
@@ -123,42 +125,6 @@ impl Extents {
     /// Mono time at which the oldest write in flight was issued.
     pub(crate) fn oldest_issue(&self) -> Option<u64> {
         self.flight.iter().map(|(_, issued)| *issued).min()
-    }
-}
-
-/// A record that may not enter the journal yet.
-#[derive(Debug)]
-pub(crate) struct Held {
-    record: Record,
-    body: Body,
-    effect: Effect,
-    /// For a batch on its way to its segment: what the journal gets once it is there.
-    straight: Option<Straight>,
-}
-
-#[derive(Debug)]
-struct Straight {
-    record: Record,
-    /// The batch's header, and the bytes that fill no block.
-    rest: BufSlice,
-    segment: Offset,
-    place: ExtentPlace,
-    written: bool,
-}
-
-impl Held {
-    fn is_ready(&self) -> bool {
-        self.straight.as_ref().is_none_or(|straight| straight.written)
-    }
-
-    /// Bytes that the journal keeps free for it.
-    fn room(&self) -> u64 {
-        (self.record.dir_bytes() + self.body.bytes()) as u64
-    }
-
-    /// The command that waits for it.
-    pub(crate) fn command(&self) -> Option<(LogNo, u64)> {
-        self.effect.command()
     }
 }
 

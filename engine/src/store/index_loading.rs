@@ -3,15 +3,16 @@
 //! An index is derived from the log and never evidence about it: missing or bad parts cost a walk. Full blocks are
 //! written when write-back has passed them; a sealed segment's last block and seal follow its last byte.
 
-use crate::formats::index::{self, IndexBuilder, Resync, SegmentIndex, SegmentKey, Stretch, WalkStop};
+use crate::formats::index::{self, IndexBuilder, Resync, SegmentKey, Stretch, WalkStop};
 use crate::io::scheduler::IoClass;
-use crate::io::{DiskError, DiskOp, Done, FileClass, FileId, OpenHow};
+use crate::io::{DiskError, DiskOp, Done, FileClass, OpenHow};
 use crate::limits::BLOCK;
 use crate::partition::damage::{Cause, Damage, damage_at};
-use crate::partition::log::LogNo;
+use crate::partition::index_load::{Load, Step};
 use crate::partition::segment::{FileState, IndexState, Segment, SegmentState};
 use crate::store::small_files::SmallKind;
 use crate::store::{Outbox, Pending, Store};
+use crate::types::LogNo;
 use crate::types::{Now, Offset, Pos};
 
 const B: u64 = BLOCK as u64;
@@ -22,49 +23,11 @@ const CAREFUL_STEP: u64 = 64 << 10;
 /// No index file of a segment is larger.
 const MAX_INDEX_FILE: u64 = 16 << 20;
 
-/// What a load waits for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Step {
-    Open {
-        file: FileId,
-    },
-    Read {
-        file: FileId,
-    },
-    /// The segment's file is being opened.
-    Segment,
-    /// Bytes of the segment from this block on.
-    Walk {
-        from: Pos,
-    },
-}
-
 /// How far damage reaches.
 enum Reach {
     Until(Damage),
     /// A larger window must tell.
     More,
-}
-
-/// A load under way.
-#[derive(Debug)]
-pub struct Load {
-    builder: IndexBuilder,
-    step: Step,
-    /// Bytes that the next read brings, and must bring at least.
-    window: u64,
-    needed: u64,
-    /// The builder began with what the index file, or the index before a cut, said.
-    from_file: bool,
-    /// Bytes from here on were read, if any were.
-    walked: Option<Pos>,
-}
-
-impl Load {
-    /// End of the window that the next step of the walk looks at.
-    fn window_end(&self, end: Pos) -> Pos {
-        self.builder.end().plus(self.window.max(self.needed)).min(end)
-    }
 }
 
 impl Store {
@@ -624,19 +587,4 @@ impl Store {
             out,
         );
     }
-}
-
-/// The largest timestamp of a segment whose index is loaded.
-#[must_use]
-pub fn newest_time(index: &IndexState) -> Option<i64> {
-    match index {
-        IndexState::Ready(builder) => Some(builder.max_timestamp()),
-        IndexState::Unloaded | IndexState::Loading(_) => None,
-    }
-}
-
-/// An empty index for a new segment.
-#[must_use]
-pub fn empty_index(key: SegmentKey) -> IndexState {
-    IndexState::Ready(IndexBuilder::resume(SegmentIndex::new(key)))
 }

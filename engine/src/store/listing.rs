@@ -5,12 +5,12 @@
 
 use crate::error::FenceReason;
 use crate::io::{DirEntry, DiskError, DiskOp, Done};
-use crate::names::{deleted_from, is_partition_file, segment_base};
+use crate::names::{REFILL, deleted_from, is_partition_file, segment_base};
 use crate::partition::damage::{Cause, Damage};
-use crate::partition::log::{Listing, Log, LogNo};
-use crate::partition::repair::new_file;
+use crate::partition::log::{Listing, Log};
 use crate::partition::segment::Segment;
 use crate::store::{Outbox, Pending, Store};
+use crate::types::LogNo;
 use crate::types::{Now, Offset};
 
 impl Store {
@@ -113,7 +113,7 @@ fn adopt_segments(log: &mut Log, names: &[DirEntry]) -> Vec<String> {
         .filter(|n| {
             let stale = |base| log.stale_indexes.contains(&base);
             segment_base(&n.name, "index").is_some_and(stale)
-                || segment_base(&n.name, new_file::EXTENSION).is_some()
+                || segment_base(&n.name, REFILL).is_some()
                 || ["log", "index", "producers"]
                     .iter()
                     .any(|e| segment_base(&n.name, e).is_some_and(|base| !known(base)))

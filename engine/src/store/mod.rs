@@ -6,6 +6,7 @@
 pub(crate) mod allocation;
 pub(crate) mod append;
 pub(crate) mod checkpoint;
+mod damage;
 pub(crate) mod extent;
 pub(crate) mod index_loading;
 pub(crate) mod listing;
@@ -25,10 +26,8 @@ use foldhash::HashMap;
 
 use crate::config::StoreConfig;
 use crate::error::{AppendError, CommandError, FenceReason, ReadError};
-use crate::formats::batch::TimestampType;
 use crate::formats::epochs::EpochTable;
 use crate::formats::producers::ProducerTable;
-use crate::io::buf::BufSlice;
 use crate::io::scheduler::{DeviceQueue, IoClass, IoScheduler};
 use crate::io::{Completion, DiskError, DiskOp, Done, FileId, OpId};
 use crate::journal::commit::{Commit, Effect};
@@ -37,7 +36,11 @@ use crate::maintenance::inventory::{self, Inventory};
 use crate::maintenance::removal::Removal;
 use crate::maintenance::retention::Retention;
 use crate::maintenance::scrub::Scrub;
-use crate::partition::log::{Log, LogNo, LogState};
+pub use crate::partition::log::PartitionView;
+use crate::partition::log::{Log, LogState};
+pub use crate::partition::requests::{AppendRequest, Appended, ReadBytes, ReadRequest};
+pub use crate::partition::settings::LogSettings;
+pub use crate::stats::{StoreGauges, StoreStats};
 use crate::store::checkpoint::Checkpointer;
 use crate::store::extent::{Extents, Wanted};
 use crate::store::read::Reads;
@@ -45,41 +48,8 @@ use crate::store::shutdown::Stop;
 use crate::store::small_files::SmallFiles;
 use crate::store::stall::{Stalls, Wait};
 use crate::store::writeback::WriteBack;
+use crate::types::LogNo;
 use crate::types::{LeaderEpoch, Now, Offset, PartitionId, Pos};
-
-/// Settings of one partition's log; from the topic's settings under Kafka's names.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LogSettings {
-    /// `segment.bytes`: a segment rolls before it would grow beyond this.
-    pub segment_bytes: u64,
-    /// `segment.ms`: a segment whose first batch is older than this rolls at the next append.
-    pub segment_ms: u64,
-    /// `retention.bytes` per partition; `None` is unlimited.
-    pub retention_bytes: Option<u64>,
-    /// `retention.ms`; `None` is unlimited.
-    pub retention_ms: Option<u64>,
-    /// `max.message.bytes`: the largest batch, header included.
-    pub max_message_bytes: usize,
-    /// `message.timestamp.type`.
-    pub timestamp_type: TimestampType,
-    /// `durability=memory`: readers and acks may run ahead of the journal.
-    pub memory: bool,
-}
-
-impl Default for LogSettings {
-    /// Kafka's defaults.
-    fn default() -> LogSettings {
-        LogSettings {
-            segment_bytes: 1 << 30,
-            segment_ms: 7 * 86_400_000,
-            retention_bytes: None,
-            retention_ms: Some(7 * 86_400_000),
-            max_message_bytes: 1_048_588,
-            timestamp_type: TimestampType::CreateTime,
-            memory: false,
-        }
-    }
-}
 
 /// What the owner must do after a call: execute the operations, look at the events, call again in time.
 #[derive(Debug, Default)]
@@ -88,62 +58,6 @@ pub struct Outbox {
     pub ops: Vec<(OpId, DiskOp)>,
     /// Answers and news for the owner.
     pub events: Vec<StoreEvent>,
-}
-
-/// One batch to append as the leader.
-#[derive(Debug, Clone)]
-pub struct AppendRequest {
-    /// Comes back in [`StoreEvent::Appended`].
-    pub token: u64,
-    /// Where to.
-    pub partition: PartitionId,
-    /// The leader epoch the caller believes in; must be the partition's current one.
-    pub epoch: LeaderEpoch,
-    /// Exactly one record batch (magic 2). Base offset and leader epoch are stamped by the store.
-    pub batch: BufSlice,
-    /// A producer that is not known may begin with it in the middle of its sequence: the caller has made sure that nothing before it is
-    /// on its way.
-    pub begins_anywhere: bool,
-    /// Somebody waits until it is durable. What nobody waits for takes the way that costs the device least.
-    pub is_awaited: bool,
-}
-
-/// A range to read.
-#[derive(Debug, Clone)]
-pub struct ReadRequest {
-    /// Comes back in [`StoreEvent::Read`].
-    pub token: u64,
-    /// Where from.
-    pub partition: PartitionId,
-    /// First offset wanted; the answer may begin with the batch that contains it.
-    pub offset: Offset,
-    /// Batches at or beyond this offset are not served (high watermark for consumers, `log_end` for replicas).
-    pub limit: Offset,
-    /// About how much; at least one whole batch is served.
-    pub max_bytes: usize,
-}
-
-/// A batch that is in memory and on its way to the journal.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Appended {
-    /// Offset of its first record.
-    pub base: Offset,
-    /// Exclusive end; the acknowledgement waits until `durable_end` (or the high watermark) reaches it.
-    pub end: Offset,
-    /// A retry of a batch that is already in the log: nothing was appended, `base` and `end` are the original's.
-    pub duplicate: bool,
-    /// The stamped time (milliseconds) where the topic uses LogAppendTime, else -1.
-    pub log_append_time: i64,
-}
-
-/// Bytes read.
-#[derive(Debug, Clone)]
-pub struct ReadBytes {
-    /// Pieces that, one after the other, are whole batches, contiguous and in order; a piece may begin or end inside a
-    /// batch. Empty when nothing lies below the limit.
-    pub batches: Vec<BufSlice>,
-    /// Offset after the last record served (`offset` of the request when empty).
-    pub next: Offset,
 }
 
 /// News for the owner.
@@ -202,23 +116,6 @@ pub enum StoreEvent {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the epoch has to be read from the segments")]
 pub struct Unread;
-
-/// Where a partition stands.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PartitionView {
-    /// First readable offset.
-    pub log_start: Offset,
-    /// Next offset to assign (`accepted_end`).
-    pub log_end: Offset,
-    /// End covered by completed journal writes.
-    pub durable_end: Offset,
-    /// What the owner said last to be committed; after a start at least what a snapshot had.
-    pub high_watermark: Offset,
-    /// Current leader epoch (that of the last epoch entry).
-    pub epoch: LeaderEpoch,
-    /// Set when the partition takes no writes.
-    pub fenced: Option<FenceReason>,
-}
 
 /// What an operation in flight was for; its completion continues there.
 #[derive(Debug)]
@@ -339,80 +236,6 @@ impl Ops {
     pub(crate) fn free_file(&mut self, file: FileId) {
         self.free_files.push(file);
     }
-}
-
-/// Counters and gauges of a store.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct StoreStats {
-    /// Batches accepted.
-    pub batches: u64,
-    /// Bytes accepted.
-    pub accepted_bytes: u64,
-    /// Bytes written back to segments.
-    pub written_back_bytes: u64,
-    /// Write-back operations completed.
-    pub write_backs: u64,
-    /// Large batches that went straight to their segments, and the bytes of their blocks.
-    pub extents: u64,
-    pub extent_bytes: u64,
-    /// Retries answered from the producer table.
-    pub duplicates: u64,
-    /// Appends refused because the disk is full.
-    pub no_space: u64,
-    /// Appends refused because a budget was used up.
-    pub busy: u64,
-    /// Checkpoints completed.
-    pub checkpoints: u64,
-    /// Bytes of the last snapshot.
-    pub snapshot_bytes: u64,
-    /// Longest slice of checkpoint work, nanoseconds of the driver's clock are not visible here: partitions per slice.
-    pub checkpoint_slices: u64,
-    /// Segment files removed.
-    pub segments_removed: u64,
-    /// Bytes read from segments.
-    pub read_bytes: u64,
-    /// Reads answered from memory.
-    pub memory_reads: u64,
-    /// Reads answered from disk.
-    pub disk_reads: u64,
-    /// Intervals or batches that failed their checks.
-    pub damage_found: u64,
-    /// Bytes of segment files that the scrub read, rounds it completed, and when the last one ended (wall clock, ms).
-    pub scrubbed_bytes: u64,
-    pub scrub_rounds: u64,
-    pub scrub_round_ms: i64,
-    /// Damaged ranges that the scrub found, that it found right again, and wrong bytes that it wrote again from memory.
-    pub scrub_found: u64,
-    pub scrub_healed: u64,
-    pub scrub_mended: u64,
-    /// Damaged ranges that copies from other replicas replaced, and the bytes of those.
-    pub restored_ranges: u64,
-    pub restored_bytes: u64,
-}
-
-/// Gauges of a store, computed when asked.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct StoreGauges {
-    /// Accepted bytes not yet in segments.
-    pub dirty_bytes: u64,
-    /// Bytes of tails in memory.
-    pub memory_bytes: u64,
-    /// Journal writes in flight.
-    pub frames_in_flight: usize,
-    /// Write-backs in flight.
-    pub write_backs_in_flight: usize,
-    /// Bytes of batches the journal can still take.
-    pub journal_room: u64,
-    /// Partitions known; of them not asked for by the owner (strays); of them fenced.
-    pub partitions: usize,
-    pub strays: usize,
-    pub fenced: usize,
-    /// Appends waiting for a place or for room.
-    pub waiting: usize,
-    /// Damaged ranges and their offsets, and offsets that the operator gave up; of the log as it is now.
-    pub damaged_ranges: u64,
-    pub damaged_offsets: u64,
-    pub given_up_offsets: u64,
 }
 
 /// One shard's storage.

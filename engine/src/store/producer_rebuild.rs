@@ -14,11 +14,13 @@
 //! durable. Memory: one table and one read of about [`STEP`] bytes.
 
 use crate::error::{AppendError, ReadError};
-use crate::formats::batch::{self, BatchHeader};
 use crate::formats::producers::{ProducerTable, decode_file};
-use crate::io::{DiskError, DiskOp, Done, FileClass, FileId, OpenHow};
-use crate::partition::log::{Listing, Log, LogNo, LogState};
-use crate::store::{Outbox, Pending, ReadBytes, ReadRequest, Store};
+use crate::io::{DiskError, DiskOp, Done, FileClass, OpenHow};
+use crate::partition::log::{Listing, Log, LogState};
+use crate::partition::producer_rebuild::{Rebuild, Step};
+use crate::partition::requests::{ReadBytes, ReadRequest};
+use crate::store::{Outbox, Pending, Store};
+use crate::types::LogNo;
 use crate::types::{Now, Offset};
 
 /// Bytes of one read of the log.
@@ -27,46 +29,6 @@ const STEP: usize = 1 << 20;
 const MAX_FILE: u64 = 256 << 20;
 /// Files that a log remembers as good; a cut below the oldest of them reads from its first segment on.
 const MAX_TRUSTED: usize = 8;
-
-/// What a rebuild waits for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Step {
-    Open { file: FileId },
-    Read { file: FileId },
-    Batches,
-}
-
-/// A rebuild under way.
-#[derive(Debug)]
-pub struct Rebuild {
-    step: Step,
-    table: ProducerTable,
-    /// Where it began.
-    first: Offset,
-    /// Batches below are in the table.
-    next: Offset,
-    /// It begins at the log's first batch ever or with a good file, and passed over nothing: who is not in it wrote
-    /// nothing that is left.
-    complete: bool,
-    /// What the last read brought, when it was answered while the one before was still being taken in.
-    arrived: Option<Result<ReadBytes, ReadError>>,
-    taking: bool,
-    /// Batches that were restored meanwhile: it may have passed over them.
-    late: Vec<BatchHeader>,
-}
-
-impl Rebuild {
-    /// Whether an operation on a file of it is in flight.
-    #[must_use]
-    pub fn is_in_file(&self) -> bool {
-        self.step != Step::Batches
-    }
-
-    /// A batch was restored, perhaps where this had passed.
-    pub fn missed(&mut self, header: BatchHeader) {
-        self.late.push(header);
-    }
-}
 
 impl Log {
     /// The `.producers` file at `base` was written in full.
@@ -306,30 +268,5 @@ impl Store {
         if let Some(log) = self.log_mut(no) {
             log.rebuild = None;
         }
-    }
-}
-
-impl Rebuild {
-    /// Enters the batches of one read. Damaged ones are passed over: nobody can read them, so nobody's retry of them is
-    /// a second copy.
-    fn take_in(&mut self, now: Now, result: Result<ReadBytes, ReadError>) -> Result<(), ReadError> {
-        let read = match result {
-            Ok(read) if read.next > self.next => read,
-            Ok(_) => return Err(ReadError::Busy),
-            Err(ReadError::Damaged { to, .. }) => {
-                self.next = to.max(self.next.plus(1));
-                self.complete = false;
-                return Ok(());
-            }
-            Err(error) => return Err(error),
-        };
-        let bytes: Vec<u8> = read.batches.iter().flat_map(|b| b.iter().copied()).collect();
-        for (header, _) in batch::batches(&bytes).map_while(Result::ok) {
-            if header.base_offset >= self.next {
-                self.table.record(&header, header.base_offset, now.wall_ms);
-            }
-        }
-        self.next = read.next;
-        Ok(())
     }
 }

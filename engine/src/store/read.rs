@@ -21,10 +21,12 @@ use crate::io::scheduler::IoClass;
 use crate::io::{DiskError, DiskOp, Done};
 use crate::limits::BLOCK;
 use crate::partition::checks::{Checked, check_bytes};
-use crate::partition::log::{LogNo, LogState};
+use crate::partition::log::LogState;
+use crate::partition::requests::{ReadBytes, ReadRequest};
 use crate::partition::segment::{FileState, SegmentState};
 use crate::store::truncate::Edge;
-use crate::store::{Outbox, Pending, ReadBytes, ReadRequest, Store, StoreEvent};
+use crate::store::{Outbox, Pending, Store, StoreEvent};
+use crate::types::LogNo;
 use crate::types::{Now, Offset, PartitionId, Pos};
 
 use plan::{

@@ -8,9 +8,10 @@
 use std::collections::VecDeque;
 
 use crate::io::FileId;
-use crate::partition::log::{Log, LogNo, LogState};
+use crate::partition::log::{Log, LogState};
 use crate::partition::segment::{Segment, SegmentState};
 use crate::store::{Outbox, Store};
+use crate::types::LogNo;
 use crate::types::Now;
 
 /// Logs whose files are finished at the same time.

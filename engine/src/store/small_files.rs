@@ -7,8 +7,9 @@ use std::collections::HashMap;
 
 use crate::io::buf::BufSlice;
 use crate::io::{DiskError, DiskOp, Done, FileClass, FileId, OpenHow};
-use crate::partition::log::{DirState, LogNo};
+use crate::partition::log::DirState;
 use crate::store::{Outbox, Pending, Store};
+use crate::types::LogNo;
 use crate::types::{Now, Offset};
 
 /// What a small file is for.

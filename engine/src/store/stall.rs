@@ -16,8 +16,8 @@
 use std::collections::BTreeSet;
 
 use crate::error::AppendError;
-use crate::partition::log::LogNo;
 use crate::store::{Outbox, Store, StoreEvent};
+use crate::types::LogNo;
 use crate::types::Now;
 
 /// What is waited for.

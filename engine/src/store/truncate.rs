@@ -11,23 +11,16 @@ use crate::io::DiskError;
 use crate::journal::commit::Effect;
 use crate::journal::{Body, Record};
 use crate::limits::BLOCK;
-use crate::partition::log::{Log, LogNo, LogState};
+use crate::partition::log::Reach;
+use crate::partition::log::{Log, LogState};
 use crate::partition::segment::IndexState;
 use crate::store::read::Place;
 use crate::store::{Outbox, Store, StoreEvent};
+use crate::types::LogNo;
 use crate::types::{Now, Offset, PartitionId, Pos};
 
 /// Room in the journal without which no cut is begun on a full disk: its record, and the frame around it.
 const CUT_RECORD_ROOM: u64 = 256 << 10;
-
-/// How far a cut may go.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reach {
-    /// To its offset.
-    Exact,
-    /// Deeper, where its place cannot be read.
-    Readable,
-}
 
 /// Where in the log a cut is to be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

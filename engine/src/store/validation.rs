@@ -15,7 +15,7 @@ use thiserror::Error;
 use crate::formats::batch::scheduler::{Budget, Scan, Scheduler, Turn};
 use crate::formats::batch::stream::RecordStream;
 use crate::formats::batch::{self, BatchError, BatchHeader, TimeRange, TimestampType};
-use crate::store::AppendRequest;
+use crate::partition::requests::AppendRequest;
 use crate::types::PartitionId;
 
 /// What a batch is held against.

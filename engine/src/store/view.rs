@@ -4,8 +4,10 @@ use crate::error::FenceReason;
 use crate::formats::producers::Producer;
 use crate::journal::commit::CommitStats;
 use crate::partition::damage::Cause;
+use crate::partition::log::PartitionView;
 use crate::partition::old_epochs::Missing;
-use crate::store::{PartitionView, Store, StoreGauges, StoreStats, Unread};
+use crate::stats::{StoreGauges, StoreStats};
+use crate::store::{Store, Unread};
 use crate::types::{LeaderEpoch, Offset, PartitionId};
 
 impl Store {

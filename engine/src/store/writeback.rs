@@ -12,11 +12,12 @@ use crate::formats::producers::encode_file;
 use crate::io::scheduler::{IoClass, Pace};
 use crate::io::{DiskError, DiskOp, Done, FileClass, FileId};
 use crate::limits::BLOCK;
-use crate::partition::log::{Listing, Log, LogNo};
+use crate::partition::log::{Listing, Log};
 use crate::partition::segment::{FileState, SegmentState};
 use crate::store::shutdown::Stop;
 use crate::store::small_files::SmallKind;
 use crate::store::{Outbox, Pending, Store};
+use crate::types::LogNo;
 use crate::types::{Now, Offset, Pos};
 
 /// Bytes that may be written back per journal byte while there is time, and when none is left: in between

@@ -26,7 +26,7 @@ use crate::io::buf::{AppendBuf, BufSlice};
 use crate::io::fault::FaultKind;
 use crate::io::file_systems::{Device, directory_used_by};
 use crate::io::{Completion, DiskError, DiskOp, Done, FileClass, FileId, OpId, OpenHow};
-use crate::maintenance::removal::DELETE_SUFFIX;
+use crate::names::DELETE_SUFFIX;
 
 /// Longest vector one write takes (UIO_MAXIOV); longer ones continue like short writes.
 const MAX_IOVECS: usize = 1024;

@@ -19,8 +19,9 @@ use crate::io::scheduler::IoClass;
 use crate::io::{DiskError, DiskOp, Done, FileClass, FileId, OpenHow};
 use crate::partition::checks::batches_are_good;
 use crate::partition::damage::{Cause, Damage};
-use crate::partition::log::{Log, LogNo};
+use crate::partition::log::Log;
 use crate::store::{Outbox, Pending, Store, StoreEvent};
+use crate::types::LogNo;
 use crate::types::{Now, Offset, PartitionId, Pos};
 
 /// Damage that copies from another replica can replace.

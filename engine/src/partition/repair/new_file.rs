@@ -18,17 +18,17 @@ use crate::io::buf::{AppendBuf, BufSlice};
 use crate::io::scheduler::IoClass;
 use crate::io::{DiskError, DiskOp, Done, FileClass, FileId, OpenHow};
 use crate::limits::{BLOCK, MAX_SEGMENT_BYTES};
+use crate::names::REFILL;
 use crate::partition::checks::batches_are_good;
 use crate::partition::damage::{Cause, Damage};
-use crate::partition::log::{Listing, Log, LogNo};
+use crate::partition::log::{Listing, Log};
 use crate::partition::repair::in_place::Wound;
 use crate::partition::segment::{FileState, Segment, SegmentState};
 use crate::store::{Outbox, Pending, Store, StoreEvent};
+use crate::types::LogNo;
 use crate::types::{LeaderEpoch, Now, Offset, Pos};
 
 const B: usize = BLOCK;
-/// Extension of a file on its way.
-pub(crate) const EXTENSION: &str = "refill";
 /// A segment that takes the place of several ends when it spans so many offsets.
 const MOST_OFFSETS: u64 = 1 << 31;
 
@@ -210,7 +210,7 @@ impl Log {
     }
 
     fn refill_path(&self, refill: &Refill) -> String {
-        self.path(refill.base, EXTENSION)
+        self.path(refill.base, REFILL)
     }
 }
 
@@ -373,7 +373,7 @@ impl Store {
                 },
                 Step::Sync => DiskOp::Sync { file },
                 Step::Rename => DiskOp::Rename {
-                    from: format!("{dir}/{:020}.{EXTENSION}", first.0),
+                    from: format!("{dir}/{:020}.{REFILL}", first.0),
                     to: format!("{dir}/{:020}.log", first.0),
                 },
                 Step::SyncDir => DiskOp::SyncDir { path: dir },

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use crate::io::buf::BufSlice;
-use crate::partition::log::LogNo;
+use crate::types::LogNo;
 use crate::types::Offset;
 
 /// With more readers than this, the device is busy without read-ahead.

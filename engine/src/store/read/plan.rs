@@ -8,9 +8,9 @@ use crate::io::buf::{AppendBuf, BufSlice};
 use crate::partition::damage::Damage;
 use crate::partition::log::{Listing, Log};
 use crate::partition::old_epochs::Missing;
+use crate::partition::requests::{ReadBytes, ReadRequest};
 use crate::partition::segment::{IndexState, Segment};
 use crate::store::truncate::Edge;
-use crate::store::{ReadBytes, ReadRequest};
 use crate::types::{Offset, Pos};
 
 pub(super) fn refuse(error: ReadError) -> Next {

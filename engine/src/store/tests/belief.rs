@@ -4,7 +4,8 @@ use super::*;
 use crate::io::DiskError;
 use crate::io::FileClass;
 use crate::io::sim::{Fault, FaultKind, OpKind, When};
-use crate::partition::snapshot::{SNAPSHOT_FILES, SnapshotHeader};
+use crate::names::SNAPSHOT_FILES;
+use crate::partition::snapshot::SnapshotHeader;
 use crate::store::checkpoint::Phase;
 
 const DIR: &str = "journal/1/0";

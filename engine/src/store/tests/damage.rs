@@ -5,8 +5,8 @@ use super::scrub::flip;
 use super::*;
 use crate::formats::index::{IndexBuilder, SegmentKey};
 use crate::journal::{FILE_HEADER_BYTES, FileHeader, FrameHeader};
+use crate::names::SNAPSHOT_FILES;
 use crate::partition::segment::IndexState;
-use crate::partition::snapshot::SNAPSHOT_FILES;
 
 /// A frame on the disk.
 struct OnDisk {

@@ -2,6 +2,7 @@
 
 use super::lifecycle::zero;
 use super::*;
+use crate::formats::batch::TimestampType;
 
 /// Whole batches of `P` from `from` on, as they are served to followers.
 pub(super) fn batches(rig: &mut Rig, from: u64) -> Vec<Vec<u8>> {

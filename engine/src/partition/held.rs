@@ -1,0 +1,42 @@
+//! Journal records that wait in a log for its extents to be written.
+
+use crate::io::buf::BufSlice;
+use crate::journal::commit::Effect;
+use crate::journal::{Body, ExtentPlace, Record};
+use crate::types::{LogNo, Offset};
+
+/// A record that may not enter the journal yet.
+#[derive(Debug)]
+pub(crate) struct Held {
+    pub(crate) record: Record,
+    pub(crate) body: Body,
+    pub(crate) effect: Effect,
+    /// For a batch on its way to its segment: what the journal gets once it is there.
+    pub(crate) straight: Option<Straight>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Straight {
+    pub(crate) record: Record,
+    /// The batch's header, and the bytes that fill no block.
+    pub(crate) rest: BufSlice,
+    pub(crate) segment: Offset,
+    pub(crate) place: ExtentPlace,
+    pub(crate) written: bool,
+}
+
+impl Held {
+    pub(crate) fn is_ready(&self) -> bool {
+        self.straight.as_ref().is_none_or(|straight| straight.written)
+    }
+
+    /// Bytes that the journal keeps free for it.
+    pub(crate) fn room(&self) -> u64 {
+        (self.record.dir_bytes() + self.body.bytes()) as u64
+    }
+
+    /// The command that waits for it.
+    pub(crate) fn command(&self) -> Option<(LogNo, u64)> {
+        self.effect.command()
+    }
+}

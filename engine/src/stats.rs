@@ -1,0 +1,75 @@
+//! Counters and gauges of a store.
+
+/// Counters and gauges of a store.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct StoreStats {
+    /// Batches accepted.
+    pub batches: u64,
+    /// Bytes accepted.
+    pub accepted_bytes: u64,
+    /// Bytes written back to segments.
+    pub written_back_bytes: u64,
+    /// Write-back operations completed.
+    pub write_backs: u64,
+    /// Large batches that went straight to their segments, and the bytes of their blocks.
+    pub extents: u64,
+    pub extent_bytes: u64,
+    /// Retries answered from the producer table.
+    pub duplicates: u64,
+    /// Appends refused because the disk is full.
+    pub no_space: u64,
+    /// Appends refused because a budget was used up.
+    pub busy: u64,
+    /// Checkpoints completed.
+    pub checkpoints: u64,
+    /// Bytes of the last snapshot.
+    pub snapshot_bytes: u64,
+    /// Longest slice of checkpoint work, nanoseconds of the driver's clock are not visible here: partitions per slice.
+    pub checkpoint_slices: u64,
+    /// Segment files removed.
+    pub segments_removed: u64,
+    /// Bytes read from segments.
+    pub read_bytes: u64,
+    /// Reads answered from memory.
+    pub memory_reads: u64,
+    /// Reads answered from disk.
+    pub disk_reads: u64,
+    /// Intervals or batches that failed their checks.
+    pub damage_found: u64,
+    /// Bytes of segment files that the scrub read, rounds it completed, and when the last one ended (wall clock, ms).
+    pub scrubbed_bytes: u64,
+    pub scrub_rounds: u64,
+    pub scrub_round_ms: i64,
+    /// Damaged ranges that the scrub found, that it found right again, and wrong bytes that it wrote again from memory.
+    pub scrub_found: u64,
+    pub scrub_healed: u64,
+    pub scrub_mended: u64,
+    /// Damaged ranges that copies from other replicas replaced, and the bytes of those.
+    pub restored_ranges: u64,
+    pub restored_bytes: u64,
+}
+
+/// Gauges of a store, computed when asked.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct StoreGauges {
+    /// Accepted bytes not yet in segments.
+    pub dirty_bytes: u64,
+    /// Bytes of tails in memory.
+    pub memory_bytes: u64,
+    /// Journal writes in flight.
+    pub frames_in_flight: usize,
+    /// Write-backs in flight.
+    pub write_backs_in_flight: usize,
+    /// Bytes of batches the journal can still take.
+    pub journal_room: u64,
+    /// Partitions known; of them not asked for by the owner (strays); of them fenced.
+    pub partitions: usize,
+    pub strays: usize,
+    pub fenced: usize,
+    /// Appends waiting for a place or for room.
+    pub waiting: usize,
+    /// Damaged ranges and their offsets, and offsets that the operator gave up; of the log as it is now.
+    pub damaged_ranges: u64,
+    pub damaged_offsets: u64,
+    pub given_up_offsets: u64,
+}

@@ -1,0 +1,165 @@
+//! Recording damage, and the operator's decision to give it up.
+
+use std::cmp::Ordering;
+use std::ops::Range;
+
+use crate::error::{CommandError, FenceReason};
+use crate::journal::commit::Effect;
+use crate::journal::{Body, Record};
+use crate::partition::damage::{Cause, Damage, GivenUp};
+use crate::partition::log::Log;
+use crate::partition::segment::SegmentState;
+use crate::store::{Outbox, Store};
+use crate::types::{LogNo, Now, Offset, PartitionId};
+
+/// Damaged ranges of a log that are told one by one in the process's log.
+const TOLD_ONE_BY_ONE: usize = 100;
+
+impl Store {
+    /// Takes note of damage that was found.
+    pub(crate) fn note_damage(&mut self, now: Now, no: LogNo, damage: Damage) {
+        self.stats.damage_found += 1;
+        let damage = Damage {
+            since_ms: now.wall_ms,
+            ..damage
+        };
+        let by_scrub = self.scrub.found(no, &damage);
+        let Some(log) = self.log_mut(no) else { return };
+        if !log.add_damage(damage.clone()) || damage.offsets.end <= log.log_start.0 {
+            return;
+        }
+        match log.damage.len().cmp(&TOLD_ONE_BY_ONE) {
+            Ordering::Less => tracing::error!(
+                partition = %log.id,
+                topic = %log.name,
+                from = damage.offsets.start,
+                to = damage.offsets.end,
+                segment = damage.segment.0,
+                at = damage.bytes.start,
+                end = damage.bytes.end,
+                "damaged offsets: {}", damage.cause
+            ),
+            Ordering::Equal => tracing::error!(
+                partition = %log.id,
+                topic = %log.name,
+                "{TOLD_ONE_BY_ONE} damaged ranges; further ones are not logged, see `ringfence cluster`"
+            ),
+            Ordering::Greater => {}
+        }
+        self.stats.scrub_found += u64::from(by_scrub);
+    }
+
+    /// The file of a sealed segment is not there: its records are lost, the partition goes on. Whether it is such a one.
+    pub(crate) fn note_missing_segment(&mut self, now: Now, no: LogNo, base: Offset) -> bool {
+        let segment = self.log(no).and_then(|log| log.segment(base));
+        let Some(segment) = segment.filter(|s| s.state() == SegmentState::Sealed) else {
+            return false;
+        };
+        let missing = Damage {
+            offsets: base.0..segment.next.0,
+            segment: base,
+            bytes: 0..segment.end().0,
+            cause: Cause::Missing,
+            since_ms: 0,
+        };
+        self.note_damage(now, no, missing);
+        true
+    }
+
+    /// What a partition does not serve as it was written, by offset.
+    #[must_use]
+    pub fn losses(&self, partition: PartitionId) -> Vec<Damage> {
+        let log = self.find_no(partition).and_then(|no| self.log(no));
+        log.map_or_else(Vec::new, Log::losses)
+    }
+
+    /// Of a partition fenced as [`FenceReason::Damaged`]: bytes of the journal that are lost and may have held records
+    /// behind its end. 0 when that is not known either.
+    #[must_use]
+    pub fn unnamed_loss(&self, partition: PartitionId) -> u64 {
+        let log = self.find_no(partition).and_then(|no| self.log(no));
+        log.map_or(0, |log| log.unnamed_loss)
+    }
+
+    /// Whether `offsets` can be given up: they are whole damaged ranges.
+    ///
+    /// # Errors
+    /// [`CommandError::NotDamaged`] says what is damaged.
+    pub fn check_give_up(&self, partition: PartitionId, offsets: &Range<u64>) -> Result<(), CommandError> {
+        let log = self.find_no(partition).and_then(|no| self.log(no));
+        let log = log.ok_or(CommandError::UnknownPartition(partition))?;
+        if log.is_damaged_throughout(offsets) {
+            return Ok(());
+        }
+        let damaged = log.losses().into_iter().filter(|d| d.cause != Cause::GivenUp);
+        Err(CommandError::NotDamaged {
+            asked: offsets.clone(),
+            damaged: damaged.map(|d| d.offsets).collect(),
+        })
+    }
+
+    /// Gives damaged offsets up: readers are led past them from now on, for ever. Only whole damaged ranges can be given up;
+    /// `Done` when that is durable.
+    pub fn give_up(
+        &mut self,
+        now: Now,
+        token: u64,
+        partition: PartitionId,
+        offsets: Range<u64>,
+        out: &mut Outbox,
+    ) {
+        let result = self.command_target(partition).and_then(|no| {
+            self.check_give_up(partition, &offsets)?;
+            let log = self
+                .log_mut(no)
+                .ok_or(CommandError::UnknownPartition(partition))?;
+            let meets = |(_, other): &(u64, GivenUp)| {
+                other.offsets.start < offsets.end && offsets.start < other.offsets.end
+            };
+            let is_busy =
+                log.restoring.is_some() || log.refill.as_ref().is_some_and(|refill| refill.is_busy());
+            if is_busy || log.giving_up.iter().any(meets) {
+                return Err(CommandError::Busy);
+            }
+            let record = Record::GiveUp {
+                partition,
+                from: Offset(offsets.start),
+                to: Offset(offsets.end),
+                wall_ms: now.wall_ms,
+            };
+            let since_ms = now.wall_ms;
+            log.giving_up.push((token, GivenUp { offsets, since_ms }));
+            self.journal(now, no, record, Body::None, Effect::Command { log: no, token });
+            Ok(())
+        });
+        crate::store::answer(token, partition, result, out);
+    }
+
+    /// Lifts the fence of a partition of which recovery could not name what is lost: whatever followed its log end is given
+    /// up, and the next append takes that offset. `Done` when that is durable.
+    pub fn accept_loss(&mut self, now: Now, token: u64, partition: PartitionId, out: &mut Outbox) {
+        let result = self.command_target(partition).and_then(|no| {
+            let log = self
+                .log_mut(no)
+                .ok_or(CommandError::UnknownPartition(partition))?;
+            match log.fenced {
+                Some(FenceReason::Damaged) => {}
+                Some(reason) => return Err(CommandError::Fenced(reason)),
+                None => return Err(CommandError::NotFenced),
+            }
+            log.fenced = None;
+            log.unnamed_loss = 0;
+            let (dirty, leftovers) = (log.counted_dirty(), log.leftovers);
+            // What a fence kept out of write-back and of the bound for dirty bytes counts again.
+            self.write_back.dirty += dirty;
+            if leftovers {
+                self.removal.leftovers.push(no);
+            }
+            let effect = Effect::Command { log: no, token };
+            self.journal(now, no, Record::AcceptLoss { partition }, Body::None, effect);
+            self.queue_write_back(no);
+            Ok(())
+        });
+        crate::store::answer(token, partition, result, out);
+    }
+}
