@@ -6,6 +6,7 @@
 
 pub mod buf;
 pub mod fault;
+mod file_ids;
 mod file_systems;
 pub mod mailbox;
 pub mod probe;
@@ -17,6 +18,7 @@ pub mod uring;
 use std::fmt;
 
 use buf::{AppendBuf, BufSlice};
+pub(crate) use file_ids::FileIds;
 use thiserror::Error;
 
 /// A file as the core names it; the core picks the number, the driver maps it to a descriptor.

@@ -7,14 +7,14 @@
 use std::collections::VecDeque;
 
 use crate::formats::index::{SegmentKey, decode_seal};
-use crate::io::{DiskError, DiskOp, Done, FileClass, FileId, OpenHow};
+use crate::io::{DiskError, DiskOp, Done, FileClass, FileId, FileIds, OpenHow};
 use crate::limits::BLOCK;
 use crate::names::segment_base;
 use crate::partition::log::{Listing, Log, LogState};
 use crate::partition::segment::{FileState, IndexState, Segment, SegmentState};
-use crate::store::{Ops, Outbox, Pending, Store};
+use crate::partition::task::{Purpose, Task};
 use crate::types::LogNo;
-use crate::types::{Now, Offset, Pos};
+use crate::types::{Offset, Pos};
 
 /// The next step for the partition at the front of the queue.
 #[derive(Debug, Clone, Copy, Default)]
@@ -38,17 +38,6 @@ enum Step {
     },
     /// The store examines this segment.
     Examining(Offset),
-}
-
-/// What the inventory asks the store to do.
-#[derive(Debug)]
-enum Request {
-    Disk(DiskOp),
-    Close(FileId),
-    ListSegments,
-    OpenDirectory,
-    OpenSegment(Offset),
-    LoadIndex(Offset),
 }
 
 /// The partitions whose files are still to be checked.
@@ -80,15 +69,19 @@ impl Inventory {
     }
 
     /// Takes one step; `None` while it waits. Everything that it waits for ends with a completion, so it needs no timer.
-    fn advance(&mut self, logs: &[Option<Box<Log>>], ops: &mut Ops) -> Option<(LogNo, Vec<Request>)> {
+    pub(crate) fn advance(
+        &mut self,
+        logs: &[Option<Box<Log>>],
+        files: &mut FileIds,
+    ) -> Option<(LogNo, Vec<Task>)> {
         let no = *self.queue.front().filter(|_| !self.in_flight)?;
-        let requests = match logs[no.0 as usize].as_deref() {
-            None => self.leave(ops),
+        let tasks = match logs[no.0 as usize].as_deref() {
+            None => self.leave(files),
             Some(log) if self.must_wait(log) => return None,
-            Some(log) => self.check(log, ops),
+            Some(log) => self.check(log, files),
         };
-        self.in_flight = matches!(requests[..], [Request::Disk(_)]);
-        Some((no, requests))
+        self.in_flight = matches!(tasks[..], [Task::Disk(..)]);
+        Some((no, tasks))
     }
 
     fn must_wait(&self, log: &Log) -> bool {
@@ -99,58 +92,58 @@ impl Inventory {
             || matches!(self.step, Step::Examining(base) if is_loading(base))
     }
 
-    fn check(&mut self, log: &Log, ops: &mut Ops) -> Vec<Request> {
-        let (step, requests) = match (self.step, self.result.take()) {
+    fn check(&mut self, log: &Log, files: &mut FileIds) -> Vec<Task> {
+        let (step, tasks) = match (self.step, self.result.take()) {
             (Step::List, _) => (
                 Step::Listed,
-                vec![Request::Disk(DiskOp::List { path: log.dir() })],
+                vec![Task::Disk(Purpose::Inventory, DiskOp::List { path: log.dir() })],
             ),
             (Step::Listed, listing) => (Step::Discover, unlisted(log, listing)),
             (Step::Discover, _) if log.oldest < log.segments[0].base => {
-                (Step::Next(Offset(0)), vec![Request::ListSegments])
+                (Step::Next(Offset(0)), vec![Task::ListSegments])
             }
             (Step::Discover, _) => (Step::Next(Offset(0)), Vec::new()),
             (Step::Next(from), _) => match next_unchecked(log, from) {
-                Some(base) => open_index(log, base, ops.file()),
-                None => return self.leave(ops),
+                Some(base) => open_index(log, base, files.take()),
+                None => return self.leave(files),
             },
             (Step::Opened { base, file }, Some(Ok(Done::Opened { len }))) => read_seal(base, file, len),
             (Step::Opened { base, file }, _) => {
-                ops.free_file(file);
-                (Step::Examining(base), vec![Request::LoadIndex(base)])
+                files.release(file);
+                (Step::Examining(base), vec![Task::LoadIndex(base)])
             }
             (Step::Read { base, file, block }, Some(Ok(Done::Read(bytes))))
                 if is_whole(log, base, block, &bytes) =>
             {
-                (Step::Next(base.plus(1)), vec![Request::Close(file)])
+                (Step::Next(base.plus(1)), vec![Task::Close(file)])
             }
             (Step::Read { base, file, .. }, _) => (
                 Step::Examining(base),
-                vec![Request::Close(file), Request::LoadIndex(base)],
+                vec![Task::Close(file), Task::LoadIndex(base)],
             ),
             (Step::Examining(base), _) => (Step::Next(base.plus(1)), Vec::new()),
         };
         self.step = step;
-        requests
+        tasks
     }
 
     /// The partition is checked, or deleted.
-    fn leave(&mut self, ops: &mut Ops) -> Vec<Request> {
+    fn leave(&mut self, files: &mut FileIds) -> Vec<Task> {
         self.queue.pop_front();
         match (std::mem::take(&mut self.step), self.result.take()) {
-            (Step::Opened { file, .. }, Some(Err(_))) => ops.free_file(file),
-            (Step::Opened { file, .. } | Step::Read { file, .. }, _) => return vec![Request::Close(file)],
+            (Step::Opened { file, .. }, Some(Err(_))) => files.release(file),
+            (Step::Opened { file, .. } | Step::Read { file, .. }, _) => return vec![Task::Close(file)],
             _ => {}
         }
         Vec::new()
     }
 }
 
-/// Requests to open what should be in `listing` and is not.
-fn unlisted(log: &Log, listing: Option<Result<Done, DiskError>>) -> Vec<Request> {
+/// Tasks to open what should be in `listing` and is not.
+fn unlisted(log: &Log, listing: Option<Result<Done, DiskError>>) -> Vec<Task> {
     let entries = match listing.filter(|_| log.fenced.is_none()) {
         Some(Ok(Done::Listed(entries))) => entries,
-        Some(Err(DiskError::NotFound)) => return vec![Request::OpenDirectory],
+        Some(Err(DiskError::NotFound)) => return vec![Task::OpenDirectory],
         _ => return Vec::new(),
     };
     let listed: Vec<Offset> = entries
@@ -161,7 +154,7 @@ fn unlisted(log: &Log, listing: Option<Result<Done, DiskError>>) -> Vec<Request>
         .iter()
         .filter(|segment| segment.written > Pos(0) && segment.file == FileState::Closed)
         .filter(|segment| listed.binary_search(&segment.base).is_err())
-        .map(|segment| Request::OpenSegment(segment.base))
+        .map(|segment| Task::OpenSegment(segment.base))
         .collect()
 }
 
@@ -175,7 +168,7 @@ fn next_unchecked(log: &Log, from: Offset) -> Option<Offset> {
         .map(|segment| segment.base)
 }
 
-fn open_index(log: &Log, base: Offset, file: FileId) -> (Step, Vec<Request>) {
+fn open_index(log: &Log, base: Offset, file: FileId) -> (Step, Vec<Task>) {
     let how = OpenHow {
         class: FileClass::Index,
         create: false,
@@ -184,18 +177,21 @@ fn open_index(log: &Log, base: Offset, file: FileId) -> (Step, Vec<Request>) {
     let path = log.path(base, "index");
     (
         Step::Opened { base, file },
-        vec![Request::Disk(DiskOp::Open { file, path, how })],
+        vec![Task::Disk(Purpose::Inventory, DiskOp::Open { file, path, how })],
     )
 }
 
-fn read_seal(base: Offset, file: FileId, index_len: u64) -> (Step, Vec<Request>) {
+fn read_seal(base: Offset, file: FileId, index_len: u64) -> (Step, Vec<Task>) {
     let block = (index_len as usize / BLOCK).saturating_sub(1);
     let read = DiskOp::Read {
         file,
         pos: (block * BLOCK) as u64,
         len: BLOCK,
     };
-    (Step::Read { base, file, block }, vec![Request::Disk(read)])
+    (
+        Step::Read { base, file, block },
+        vec![Task::Disk(Purpose::Inventory, read)],
+    )
 }
 
 /// Whether the seal in `bytes` agrees with the length of the segment and with the base of the next one.
@@ -207,23 +203,4 @@ fn is_whole(log: &Log, base: Offset, block: usize, bytes: &[u8]) -> bool {
     decode_seal(key, block, bytes)
         .zip(log.segment(base))
         .is_some_and(|(seal, segment)| (seal.end, seal.next) == (segment.end(), segment.next))
-}
-
-/// Carries out the inventory's requests until it has to wait.
-pub(crate) fn pump(store: &mut Store, now: Now, out: &mut Outbox) {
-    if store.fenced.is_some() || store.is_stopping() {
-        return;
-    }
-    while let Some((no, requests)) = store.inventory.advance(&store.logs, &mut store.ops) {
-        for request in requests {
-            match request {
-                Request::Disk(op) => out.ops.push((store.ops.id(Pending::Inventory), op)),
-                Request::Close(file) => store.close_file(file, out),
-                Request::ListSegments => store.list_segments(no, out),
-                Request::OpenDirectory => store.advance_active_place(now, no, out),
-                Request::OpenSegment(base) => store.open_segment(no, base, false, out),
-                Request::LoadIndex(base) => store.load_index(no, base, out),
-            }
-        }
-    }
 }

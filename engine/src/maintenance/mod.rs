@@ -4,3 +4,7 @@ pub(crate) mod inventory;
 pub mod removal;
 pub mod retention;
 pub mod scrub;
+
+mod context;
+
+pub(crate) use context::Context;

@@ -13,7 +13,7 @@ use std::ops::Range;
 use crate::formats::batch;
 use crate::partition::log::Log;
 use crate::partition::old_epochs::Missing;
-use crate::types::Offset;
+use crate::types::{Offset, Pos};
 
 /// Why a range is not served as it was written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -135,6 +135,30 @@ impl Log {
             list.insert(at, damage);
         }
         is_new
+    }
+
+    /// These bytes of a segment are right: forgets what was said against them. How many damaged ranges that were.
+    pub(crate) fn heal(&mut self, segment: Offset, bytes: Range<u64>) -> u64 {
+        let is_in =
+            |d: &Damage| d.segment == segment && bytes.start <= d.bytes.start && d.bytes.end <= bytes.end;
+        let given_up = &self.given_up;
+        let healed = |d: &Damage| {
+            let wanted = !given_up
+                .iter()
+                .any(|range| range.offsets.contains(&d.offsets.start));
+            d.cause == Cause::Rotten && is_in(d) && wanted
+        };
+        let before = self.damage.len();
+        self.damage.retain(|d| !healed(d));
+        self.unreadable.retain(|d| !is_in(d));
+        (before - self.damage.len()) as u64
+    }
+
+    /// The damaged range that holds this byte of a segment.
+    pub(crate) fn damage_on_disk(&self, segment: Offset, pos: Pos) -> Option<&Damage> {
+        self.damage
+            .iter()
+            .find(|damage| damage.segment == segment && damage.bytes.contains(&pos.0))
     }
 
     /// Takes note of offsets that are given up.

@@ -509,6 +509,15 @@ impl Log {
         self.append_times.restore(&mut self.segments, self.oldest);
     }
 
+    /// Snapshots of earlier versions have no append times: their records count as written now.
+    pub(crate) fn complete_append_times(&mut self, now: Now) {
+        self.restore_append_times();
+        let last = self.segments.iter_mut().rev().find(|s| s.next > s.base);
+        if let Some(last) = last.filter(|last| last.last_append_ms == 0) {
+            last.last_append_ms = now.wall_ms;
+        }
+    }
+
     /// Adds a new active segment that begins at `base`.
     pub fn push_segment(&mut self, base: Offset) {
         self.segments.push_back(Segment::empty(self.id, base));

@@ -13,3 +13,4 @@ pub(crate) mod requests;
 pub mod segment;
 pub(crate) mod settings;
 pub mod snapshot;
+pub(crate) mod task;

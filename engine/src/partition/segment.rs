@@ -695,6 +695,30 @@ impl Segment {
             && !self.cutting
     }
 
+    /// The bytes `from..to` out of a disk read and, where the range goes on in memory, the tail.
+    pub(crate) fn complete_range(&self, from: Pos, to: Pos, read: &BufSlice) -> Option<BufSlice> {
+        let skip = (from.0 - from.floor(B).0) as usize;
+        let len = (to.0 - from.0) as usize;
+        if to > self.end() {
+            return None;
+        }
+        if read.len() >= skip + len {
+            return Some(read.slice(skip..skip + len));
+        }
+        let have = read.len().checked_sub(skip)?;
+        let rest_at = from.plus(have as u64);
+        if rest_at < self.tail.start() {
+            return None;
+        }
+        let mut whole = AppendBuf::with_capacity(len);
+        whole.append(&read[skip..]);
+        self.tail
+            .slices(rest_at, to)
+            .iter()
+            .for_each(|slice| whole.append(slice));
+        Some(whole.freeze())
+    }
+
     /// The buffers of a write-back of `from..to`; the last one is padded where `to` lies beyond the end.
     #[must_use]
     pub fn write_buffers(&self, from: Pos, to: Pos) -> Vec<BufSlice> {

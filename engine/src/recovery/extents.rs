@@ -226,7 +226,7 @@ impl ExtentFiles {
     fn close_oldest(&mut self, files: &mut Files<'_>) -> Result<(), RecoverError> {
         if let Some((_, file)) = self.open.pop_front() {
             files.one("a segment", DiskOp::Close { file })?;
-            files.ops.free_file(file);
+            files.ops.files.release(file);
         }
         Ok(())
     }

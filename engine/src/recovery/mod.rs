@@ -153,7 +153,7 @@ impl Files<'_> {
 
     /// Opens a file; `None` when it is missing and not to be created.
     pub(crate) fn open(&mut self, path: &str, how: OpenHow) -> Result<Option<(FileId, u64)>, RecoverError> {
-        let file = self.ops.file();
+        let file = self.ops.files.take();
         let open = DiskOp::Open {
             file,
             path: path.to_owned(),
@@ -162,7 +162,7 @@ impl Files<'_> {
         match self.disk.run(vec![open])?.pop() {
             Some(Ok(Done::Opened { len })) => Ok(Some((file, len))),
             Some(Err(DiskError::NotFound)) if !how.create => {
-                self.ops.free_file(file);
+                self.ops.files.release(file);
                 Ok(None)
             }
             Some(Err(error)) => Err(RecoverError::Disk {
@@ -384,7 +384,7 @@ impl Store {
         let leftovers = log.leftovers;
         let no = self.add_log(log);
         if leftovers {
-            self.removal.leftovers.push(no);
+            self.unsettled.leftovers.push(no);
         }
         self.adopt_written(no);
         self.queue_write_back(no);

@@ -209,7 +209,7 @@ fn make_file(files: &mut Files<'_>, dir: &str, number: usize, len: u64) -> Resul
     }
     files.one(&temporary, DiskOp::Sync { file })?;
     files.one(&temporary, DiskOp::Close { file })?;
-    files.ops.free_file(file);
+    files.ops.files.release(file);
     files.one(
         &path,
         DiskOp::Rename {

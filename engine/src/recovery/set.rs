@@ -152,7 +152,7 @@ fn read_set(files: &mut Files<'_>) -> Result<Option<JournalSet>, RecoverError> {
     files.one(JOURNAL_SET, DiskOp::Sync { file })?;
     let bytes = files.read(JOURNAL_SET, file, 0, len.min(2 * BLOCK as u64))?;
     files.one(JOURNAL_SET, DiskOp::Close { file })?;
-    files.ops.free_file(file);
+    files.ops.files.release(file);
     let set = JournalSet::decode(&bytes).map_err(|error| RecoverError::Damaged {
         shard: 0,
         what: format!("{JOURNAL_SET}: {error}"),
@@ -205,7 +205,7 @@ fn write_whole(files: &mut Files<'_>, path: &str, bytes: &[u8]) -> Result<(), Re
         .into_iter()
         .try_for_each(|step| files.one(path, step).map(drop));
     files.one(path, DiskOp::Close { file })?;
-    files.ops.free_file(file);
+    files.ops.files.release(file);
     written
 }
 
@@ -296,7 +296,7 @@ fn close_all(
 ) -> Result<(), RecoverError> {
     for file in open {
         files.one(path, DiskOp::Close { file })?;
-        files.ops.free_file(file);
+        files.ops.files.release(file);
     }
     Ok(())
 }
@@ -383,7 +383,7 @@ fn write_snapshot(
     )?;
     files.one(path, DiskOp::Sync { file })?;
     files.one(path, DiskOp::Close { file })?;
-    files.ops.free_file(file);
+    files.ops.files.release(file);
     Ok(())
 }
 
@@ -409,7 +409,7 @@ fn check_snapshot(
         None => Vec::new(),
     };
     files.one(path, DiskOp::Close { file })?;
-    files.ops.free_file(file);
+    files.ops.files.release(file);
     let good = |h: &SnapshotHeader| h.number == number && decode_body(h, &body, cfg).is_ok();
     match header.filter(good) {
         Some(_) => Ok(()),

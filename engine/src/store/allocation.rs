@@ -53,7 +53,7 @@ impl Store {
         match self.place_need(no, base) {
             Need::Directory => self.make_directory(no, out),
             Need::Listing => self.list_segments(no, out),
-            Need::File { .. } if self.ops.open_files() >= self.cfg.open_files => {
+            Need::File { .. } if self.ops.files.in_use() >= self.cfg.open_files => {
                 self.place_failed(now, no, DiskError::TooManyFiles, out);
             }
             Need::File { create } => self.open_segment(no, base, create, out),
@@ -128,7 +128,7 @@ impl Store {
                     log.listing = Listing::Unknown;
                     log.leftovers = true;
                     log.stale_indexes.extend(log.segments.iter().map(|s| s.base));
-                    self.removal.leftovers.push(no);
+                    self.unsettled.leftovers.push(no);
                 }
                 let Some(log) = self.log_mut(no) else { return };
                 // The owner has not named a stray, or not yet; its bytes go to their place all the same.
@@ -184,7 +184,7 @@ impl Store {
     }
 
     pub(crate) fn open_segment(&mut self, no: LogNo, base: Offset, create: bool, out: &mut Outbox) {
-        let file = self.ops.file();
+        let file = self.ops.files.take();
         let Some(log) = self.log_mut(no) else { return };
         let path = log.path(base, "log");
         if let Some(segment) = log.segment_mut(base) {
@@ -213,7 +213,7 @@ impl Store {
             // The segment went away meanwhile (retention, truncation, drop).
             match result {
                 Ok(_) => self.close_file(file, out),
-                Err(_) => self.ops.free_file(file),
+                Err(_) => self.ops.files.release(file),
             }
             return;
         };
@@ -231,7 +231,7 @@ impl Store {
             }
             Err(error) => {
                 segment.file = FileState::Closed;
-                self.ops.free_file(file);
+                self.ops.files.release(file);
                 self.segment_open_failed(now, no, base, error, out);
             }
         }
@@ -275,7 +275,7 @@ impl Store {
         };
         self.note_damage(now, no, lost);
         self.make_index_anew(no, base);
-        let file = self.ops.file();
+        let file = self.ops.files.take();
         let Some(log) = self.log_mut(no) else { return };
         let path = log.path(base, "log");
         if let Some(segment) = log.segment_mut(base) {
@@ -332,7 +332,7 @@ impl Store {
                 segment.file = FileState::Closed;
                 match is_open {
                     true => self.close_file(file, out),
-                    false => self.ops.free_file(file),
+                    false => self.ops.files.release(file),
                 }
                 self.give_up_load(no, base);
                 self.reads_of_segment_failed(now, no, base, error, out);

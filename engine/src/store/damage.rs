@@ -8,6 +8,7 @@ use crate::journal::commit::Effect;
 use crate::journal::{Body, Record};
 use crate::partition::damage::{Cause, Damage, GivenUp};
 use crate::partition::log::Log;
+use crate::partition::log::LogState;
 use crate::partition::segment::SegmentState;
 use crate::store::{Outbox, Store};
 use crate::types::{LogNo, Now, Offset, PartitionId};
@@ -47,6 +48,17 @@ impl Store {
             Ordering::Greater => {}
         }
         self.stats.scrub_found += u64::from(by_scrub);
+    }
+
+    /// The device does not read a range of a segment. Only a sealed one can be written anew.
+    pub(crate) fn note_unread(&mut self, now: Now, no: LogNo, damage: Damage, out: &mut Outbox) {
+        let base = damage.segment;
+        self.note_damage(now, no, damage);
+        let is_open =
+            |log: &&Log| log.state == LogState::Open && log.fenced.is_none() && log.active().base == base;
+        if self.log(no).filter(is_open).is_some() {
+            self.roll(no, out);
+        }
     }
 
     /// The file of a sealed segment is not there: its records are lost, the partition goes on. Whether it is such a one.
@@ -153,7 +165,7 @@ impl Store {
             // What a fence kept out of write-back and of the bound for dirty bytes counts again.
             self.write_back.dirty += dirty;
             if leftovers {
-                self.removal.leftovers.push(no);
+                self.unsettled.leftovers.push(no);
             }
             let effect = Effect::Command { log: no, token };
             self.journal(now, no, Record::AcceptLoss { partition }, Body::None, effect);

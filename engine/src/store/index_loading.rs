@@ -44,7 +44,7 @@ impl Store {
             return;
         };
         let kept = segment.index_kept.take();
-        let file = self.ops.file();
+        let file = self.ops.files.take();
         let load = Load {
             from_file: kept.is_some(),
             builder: kept.map_or_else(|| IndexBuilder::new(key), IndexBuilder::resume),
@@ -82,6 +82,14 @@ impl Store {
         }
     }
 
+    /// What the index says of some bytes is not, or no longer, true: a walk decides, and the file is written again.
+    pub(crate) fn make_index_anew(&mut self, no: LogNo, base: Offset) {
+        self.drop_index(no, base);
+        if let Some(segment) = self.log_mut(no).and_then(|log| log.segment_mut(base)) {
+            segment.index_sealed = false;
+        }
+    }
+
     /// Takes in the end of a step of a load.
     pub(crate) fn index_step(
         &mut self,
@@ -114,7 +122,7 @@ impl Store {
                 self.walk_on(now, no, base, out);
             }
             (Step::Open { file }, Err(_)) => {
-                self.ops.free_file(file);
+                self.ops.files.release(file);
                 self.walk_on(now, no, base, out);
             }
             (Step::Read { file }, result) => {

@@ -7,9 +7,13 @@ pub(crate) mod allocation;
 pub(crate) mod append;
 pub(crate) mod checkpoint;
 mod damage;
+mod deletion;
 pub(crate) mod extent;
 pub(crate) mod index_loading;
 pub(crate) mod listing;
+mod log_start;
+mod maintenance;
+mod pending;
 pub(crate) mod producer_rebuild;
 pub(crate) mod read;
 pub(crate) mod shutdown;
@@ -29,10 +33,10 @@ use crate::error::{AppendError, CommandError, FenceReason, ReadError};
 use crate::formats::epochs::EpochTable;
 use crate::formats::producers::ProducerTable;
 use crate::io::scheduler::{DeviceQueue, IoClass, IoScheduler};
-use crate::io::{Completion, DiskError, DiskOp, Done, FileId, OpId};
+use crate::io::{Completion, DiskError, DiskOp, Done, OpId};
 use crate::journal::commit::{Commit, Effect};
 use crate::journal::{Body, Record};
-use crate::maintenance::inventory::{self, Inventory};
+use crate::maintenance::inventory::Inventory;
 use crate::maintenance::removal::Removal;
 use crate::maintenance::retention::Retention;
 use crate::maintenance::scrub::Scrub;
@@ -40,6 +44,7 @@ pub use crate::partition::log::PartitionView;
 use crate::partition::log::{Log, LogState};
 pub use crate::partition::requests::{AppendRequest, Appended, ReadBytes, ReadRequest};
 pub use crate::partition::settings::LogSettings;
+use crate::partition::task::Purpose;
 pub use crate::stats::{StoreGauges, StoreStats};
 use crate::store::checkpoint::Checkpointer;
 use crate::store::extent::{Extents, Wanted};
@@ -50,6 +55,8 @@ use crate::store::stall::{Stalls, Wait};
 use crate::store::writeback::WriteBack;
 use crate::types::LogNo;
 use crate::types::{LeaderEpoch, Now, Offset, PartitionId, Pos};
+use deletion::Unsettled;
+pub(crate) use pending::{Ops, Pending};
 
 /// What the owner must do after a call: execute the operations, look at the events, call again in time.
 #[derive(Debug, Default)]
@@ -117,127 +124,6 @@ pub enum StoreEvent {
 #[error("the epoch has to be read from the segments")]
 pub struct Unread;
 
-/// What an operation in flight was for; its completion continues there.
-#[derive(Debug)]
-pub(crate) enum Pending {
-    /// A journal frame or file header.
-    Journal,
-    /// Making a partition's directory.
-    MakeDir { log: LogNo },
-    /// Opening a segment file.
-    OpenSegment { log: LogNo, base: Offset, file: FileId },
-    /// Allocating a segment's place up to `to`.
-    Allocate { log: LogNo, base: Offset, to: Pos },
-    /// Write-back of a segment up to `end`; `then_sync`: the device's cache is to be emptied of it.
-    WriteBack {
-        log: LogNo,
-        base: Offset,
-        end: Pos,
-        bytes: u64,
-        then_sync: bool,
-    },
-    /// The sync behind a write-back, which is in flight until then.
-    SyncWritten {
-        log: LogNo,
-        base: Offset,
-        end: Pos,
-        bytes: u64,
-    },
-    /// A large batch on its way to its blocks; they are written up to `end` then.
-    Extent { extent: Wanted, end: Pos },
-    /// Making the file of an open segment anew, and then its place.
-    Remake {
-        log: LogNo,
-        base: Offset,
-        file: FileId,
-        is_open: bool,
-    },
-    /// Making the name of a segment's file durable.
-    SyncName { log: LogNo, base: Offset },
-    /// Cutting a sealing segment's file to its exact end.
-    CutFile { log: LogNo, base: Offset },
-    /// A step of a small file's writing.
-    Small { file: FileId },
-    /// Closing a descriptor; nothing waits for it.
-    Close { file: FileId },
-    /// A step of a checkpoint.
-    Checkpoint,
-    /// Listing a partition's directory.
-    List { log: LogNo },
-    /// A step of an index load.
-    IndexLoad { log: LogNo, base: Offset },
-    /// A read for a reader.
-    Read { read: u64, log: LogNo, segment: Offset },
-    /// Renaming a file or directory to its `-delete` name.
-    SetAside {
-        log: LogNo,
-        from: String,
-        to: String,
-        is_dir: bool,
-    },
-    /// A step on a `.producers` file for a rebuild of the producer table.
-    Rebuild { log: LogNo },
-    /// A step of the removal of a name set aside.
-    Remove,
-    /// A step of the search for missing files.
-    Inventory,
-    /// A read of the scrub.
-    Scrub {
-        log: LogNo,
-        segment: Offset,
-        from: Pos,
-        to: Pos,
-    },
-    /// A step of a copy from another replica on its way to its segment file.
-    Restore { log: LogNo },
-    /// A step of a segment file that is written anew.
-    Refill { log: LogNo },
-    /// Bytes that a segment file had wrong, written again.
-    WriteAgain { log: LogNo, base: Offset, from: Pos },
-}
-
-/// Operations in flight and the numbers given to operations and files.
-#[derive(Debug, Default)]
-pub(crate) struct Ops {
-    next_op: u64,
-    next_file: u32,
-    free_files: Vec<FileId>,
-    pending: HashMap<OpId, Pending>,
-}
-
-impl Ops {
-    /// An id for an operation that continues with `pending`.
-    pub(crate) fn id(&mut self, pending: Pending) -> OpId {
-        self.next_op += 1;
-        let op = OpId(self.next_op);
-        self.pending.insert(op, pending);
-        op
-    }
-
-    /// Forgets an operation whose end was handled elsewhere.
-    pub(crate) fn forget(&mut self, op: OpId) {
-        self.pending.remove(&op);
-    }
-
-    /// A free file id.
-    pub(crate) fn file(&mut self) -> FileId {
-        self.free_files.pop().unwrap_or_else(|| {
-            self.next_file += 1;
-            FileId(self.next_file - 1)
-        })
-    }
-
-    /// Files that are open, or about to be.
-    pub(crate) fn open_files(&self) -> usize {
-        self.next_file as usize - self.free_files.len()
-    }
-
-    /// Returns a file id after its close (or failed open) completed.
-    pub(crate) fn free_file(&mut self, file: FileId) {
-        self.free_files.push(file);
-    }
-}
-
 /// One shard's storage.
 #[derive(Debug)]
 pub struct Store {
@@ -254,6 +140,7 @@ pub struct Store {
     pub(crate) small: SmallFiles,
     pub(crate) reads: Reads,
     pub(crate) removal: Removal,
+    pub(crate) unsettled: Unsettled,
     pub(crate) retention: Retention,
     pub(crate) scrub: Scrub,
     pub(crate) inventory: Inventory,
@@ -279,7 +166,7 @@ impl Store {
         checkpoint: Checkpointer,
     ) -> Store {
         Store {
-            retention: Retention::new(),
+            retention: Retention::default(),
             stalls: Stalls::new(cfg.stall_ns),
             cfg,
             grain,
@@ -294,6 +181,7 @@ impl Store {
             small: SmallFiles::default(),
             reads: Reads::default(),
             removal: Removal::default(),
+            unsettled: Unsettled::default(),
             scrub: Scrub::default(),
             inventory: Inventory::default(),
             admission: VecDeque::new(),
@@ -531,7 +419,7 @@ impl Store {
                 if let Some(log) = self.log_mut(no) {
                     log.drop_seq = seq;
                 }
-                self.removal.dropping.push(no);
+                self.unsettled.dropping.push(no);
                 self.refuse_waiting(no, &AppendError::UnknownPartition(partition), out);
                 Ok(())
             }
@@ -551,10 +439,12 @@ impl Store {
             return;
         };
         let result = completion.result;
-        if let (Pending::SetAside { .. }, Err(DiskError::NoSpace)) = (&pending, &result) {
-            self.set_aside_later(now, pending);
-            return;
-        }
+        let pending = match (pending, &result) {
+            (Pending::SetAside { log, rename }, Err(DiskError::NoSpace)) => {
+                return self.removal.retry_later(now, log, rename);
+            }
+            (pending, _) => pending,
+        };
         let owner = self.owner_of(&pending);
         match pending {
             Pending::Journal => self.journal_done(now, completion.op, result, out),
@@ -596,29 +486,15 @@ impl Store {
             Pending::SyncName { log, base } => self.name_synced(log, base, result, out),
             Pending::CutFile { log, base } => self.file_cut(log, base, result, out),
             Pending::Small { file } => self.small_step(now, file, result, out),
-            Pending::Close { file } => self.ops.free_file(file),
+            Pending::Close { file } => self.ops.files.release(file),
             Pending::Checkpoint => self.checkpoint_step(now, result, out),
             Pending::List { log } => self.listed(now, log, result, out),
             Pending::IndexLoad { log, base } => self.index_step(now, log, base, result, out),
             Pending::Rebuild { log } => self.rebuild_file_step(now, log, result, out),
             Pending::Read { read, log, segment } => self.read_done(now, read, log, segment, result, out),
-            Pending::SetAside {
-                log,
-                from,
-                to,
-                is_dir,
-            } => self.was_set_aside(now, log, (&from, to), is_dir, result, out),
-            Pending::Inventory => self.inventory.completed(result),
+            Pending::SetAside { log, rename } => self.was_set_aside(now, log, rename, result, out),
             Pending::Remove => self.removal_step(result, out),
-            Pending::Scrub {
-                log,
-                segment,
-                from,
-                to,
-            } => self.scrub_read_done(now, log, segment, from, to, result, out),
-            Pending::Restore { log } => self.restore_step(now, log, result, out),
-            Pending::Refill { log } => self.refill_step(now, log, result, out),
-            Pending::WriteAgain { log, base, from } => self.written_again(log, base, from, result, out),
+            Pending::Task { log, purpose } => self.task_completed(now, log, purpose, result, out),
         }
         // Here and not in each handler: what waits for the end of all of them must not miss one (a rename did).
         if let Some(no) = owner {
@@ -645,18 +521,11 @@ impl Store {
             | Pending::List { log }
             | Pending::IndexLoad { log, .. }
             | Pending::Rebuild { log }
-            | Pending::Restore { log }
-            | Pending::Refill { log }
             | Pending::Read { log, .. }
-            | Pending::Scrub { log, .. }
-            | Pending::WriteAgain { log, .. }
             | Pending::SetAside { log, .. } => Some(*log),
             Pending::Small { file } => self.small.owner(*file),
-            Pending::Journal
-            | Pending::Close { .. }
-            | Pending::Checkpoint
-            | Pending::Remove
-            | Pending::Inventory => None,
+            Pending::Journal | Pending::Close { .. } | Pending::Checkpoint | Pending::Remove => None,
+            Pending::Task { log, purpose } => (*purpose != Purpose::Inventory).then_some(*log),
         }
     }
 
@@ -745,7 +614,7 @@ impl Store {
         self.pump_stop(now, out);
         self.pump_write_back(now, out);
         self.pump_removal(now, out);
-        inventory::pump(self, now, out);
+        self.pump_inventory(now, out);
         self.pump_scrub(now, out);
         self.io.dispatch(&mut out.ops);
     }

@@ -78,7 +78,7 @@ impl Store {
 
     /// Opens the newest good file, or begins with an empty table at the first segment.
     fn rebuild_from_newest_file(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
-        let file = self.ops.file();
+        let file = self.ops.files.take();
         let Some(log) = self.log_mut(no) else { return };
         let first = log.segments[0].base;
         let newest = log.trusted_producers.last().filter(|base| **base > first);
@@ -88,7 +88,7 @@ impl Store {
         };
         let Some(path) = path else {
             rebuild.step = Step::Batches;
-            self.ops.free_file(file);
+            self.ops.files.release(file);
             self.rebuild_read_on(now, no, out);
             return;
         };
@@ -124,7 +124,7 @@ impl Store {
                 out.ops.push((op, DiskOp::Read { file, pos: 0, len }));
                 return;
             }
-            (Step::Open { file }, Err(_)) => self.ops.free_file(file),
+            (Step::Open { file }, Err(_)) => self.ops.files.release(file),
             (Step::Open { file }, Ok(_)) => self.close_file(file, out),
             (Step::Read { file }, read) => {
                 self.close_file(file, out);

@@ -16,7 +16,7 @@ use std::task::Poll;
 use crate::error::ReadError;
 use crate::formats::batch::scheduler::{Budget, Scan, Scheduler, Turn};
 use crate::formats::epochs::EpochOf;
-use crate::io::buf::{AppendBuf, BufSlice};
+use crate::io::buf::BufSlice;
 use crate::io::scheduler::IoClass;
 use crate::io::{DiskError, DiskOp, Done};
 use crate::limits::BLOCK;
@@ -577,7 +577,8 @@ impl Store {
         }
         self.stats.disk_reads += 1;
         self.stats.read_bytes += bytes.len() as u64;
-        let Some(bytes) = self.complete_range(no, segment, from, to, &bytes) else {
+        let in_segment = self.log(no).and_then(|log| log.segment(segment));
+        let Some(bytes) = in_segment.and_then(|segment| segment.complete_range(from, to, &bytes)) else {
             // The segment changed meanwhile: start over.
             self.advance_read(now, id, out);
             return;
@@ -585,39 +586,6 @@ impl Store {
         if self.bytes_arrived(now, id, segment, from, &bytes, out) {
             self.advance_read(now, id, out);
         }
-    }
-
-    /// The bytes `from..to` out of a disk read and, where the range goes on in memory, the tail.
-    pub(crate) fn complete_range(
-        &self,
-        no: LogNo,
-        segment: Offset,
-        from: Pos,
-        to: Pos,
-        read: &BufSlice,
-    ) -> Option<BufSlice> {
-        let segment = self.log(no)?.segment(segment)?;
-        let skip = (from.0 - from.floor(B).0) as usize;
-        let len = (to.0 - from.0) as usize;
-        if to > segment.end() {
-            return None;
-        }
-        if read.len() >= skip + len {
-            return Some(read.slice(skip..skip + len));
-        }
-        let have = read.len().checked_sub(skip)?;
-        let rest_at = from.plus(have as u64);
-        if rest_at < segment.tail.start() {
-            return None;
-        }
-        let mut whole = AppendBuf::with_capacity(len);
-        whole.append(&read[skip..]);
-        segment
-            .tail
-            .slices(rest_at, to)
-            .iter()
-            .for_each(|slice| whole.append(slice));
-        Some(whole.freeze())
     }
 
     /// Checks bytes and ends the job with them. Whether the job should be looked at again.

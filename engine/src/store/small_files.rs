@@ -90,7 +90,7 @@ impl Store {
         exact: bool,
         out: &mut Outbox,
     ) {
-        let file = self.ops.file();
+        let file = self.ops.files.take();
         let bytes = BufSlice::copy_of(bytes);
         let write = SmallWrite {
             log,
@@ -131,7 +131,7 @@ impl Store {
             (Step::Open | Step::Resize | Step::Write, _) if opened => Step::Close,
             _ => {
                 if let Some(write) = self.small.writes.remove(&file) {
-                    self.ops.free_file(file);
+                    self.ops.files.release(file);
                     self.small_written(now, &write, out);
                 }
                 return;

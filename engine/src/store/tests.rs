@@ -24,6 +24,7 @@ mod truncation;
 
 use super::*;
 use crate::formats::batch::{self, BatchBuilder, NewRecord};
+use crate::io::FileId;
 use crate::io::buf::BufSlice;
 use crate::io::sim::{Crash, SimConfig, SimDisk};
 use crate::recovery::{RecoverError, RecoveryReport};

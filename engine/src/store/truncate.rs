@@ -281,7 +281,7 @@ impl Store {
         let record = Record::StartAt { partition, offset };
         self.commit
             .push(now, record, Body::None, Effect::Truncated { log: no });
-        self.removal.cutting.push((no, self.commit.taken()));
+        self.unsettled.cutting.push((no, self.commit.taken()));
     }
 
     #[expect(clippy::too_many_arguments, reason = "the fields of one record")]
@@ -351,7 +351,7 @@ impl Store {
         };
         self.commit
             .push(now, record, Body::None, Effect::Truncated { log: no });
-        self.removal.cutting.push((no, self.commit.taken()));
+        self.unsettled.cutting.push((no, self.commit.taken()));
     }
 
     /// The cut is durable: files above it are set aside, appends go on.
@@ -371,7 +371,7 @@ impl Store {
         log.state = LogState::Open;
         let stale = std::mem::take(&mut log.stale_indexes);
         let stale: Vec<String> = stale.into_iter().map(|base| log.path(base, "index")).collect();
-        self.removal.cutting.retain(|(other, _)| *other != no);
+        self.unsettled.cutting.retain(|(other, _)| *other != no);
         self.set_aside_cut(no, out);
         for path in stale {
             self.set_aside(no, path, false, None, out);

@@ -160,4 +160,11 @@ impl Store {
             Err(_) => Ok(None),
         }
     }
+
+    /// About how many bytes the records in `from..to` take; see [`crate::partition::log::Log::bytes_between`].
+    #[must_use]
+    pub fn bytes_between(&self, partition: PartitionId, from: Offset, to: Offset) -> u64 {
+        let log = self.find_no(partition).and_then(|no| self.log(no));
+        log.map_or(0, |log| log.bytes_between(from, to))
+    }
 }

@@ -367,7 +367,7 @@ impl Store {
         log.leftovers |= unlisted;
         let useless = log.producers.is_empty() || log.producers.is_stale();
         if unlisted {
-            self.removal.leftovers.push(no);
+            self.unsettled.leftovers.push(no);
         }
         if !useless {
             self.write_small(

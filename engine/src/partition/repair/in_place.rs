@@ -12,6 +12,7 @@
 
 use std::ops::Range;
 
+use super::Repair;
 use crate::error::CommandError;
 use crate::formats::batch;
 use crate::io::buf::BufSlice;
@@ -20,9 +21,8 @@ use crate::io::{DiskError, DiskOp, Done, FileClass, FileId, OpenHow};
 use crate::partition::checks::batches_are_good;
 use crate::partition::damage::{Cause, Damage};
 use crate::partition::log::Log;
-use crate::store::{Outbox, Pending, Store, StoreEvent};
-use crate::types::LogNo;
-use crate::types::{Now, Offset, PartitionId, Pos};
+use crate::partition::task::{Purpose, Task};
+use crate::types::{Now, Offset, Pos};
 
 /// Damage that copies from another replica can replace.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -80,7 +80,7 @@ impl Log {
     }
 
     /// What copies from another replica can replace.
-    fn wounds(&self) -> impl Iterator<Item = Wound> {
+    pub(crate) fn wounds(&self) -> impl Iterator<Item = Wound> {
         let in_place = self.restorable().map(|damage| Wound {
             offsets: damage.offsets.start.max(self.log_start.0)..damage.offsets.end,
             bytes: Some(damage.bytes.end - damage.bytes.start),
@@ -171,111 +171,63 @@ impl Log {
     }
 }
 
-impl Store {
-    /// Partitions with damage that copies from another replica can replace.
-    #[must_use]
-    pub fn wounded(&self) -> Vec<PartitionId> {
-        let served = self.logs.iter().flatten().filter(|log| log.served);
-        let hurt = served.filter(|log| !log.damage.is_empty() || !log.unreadable.is_empty());
-        hurt.filter(|log| log.wounds().next().is_some())
-            .map(|log| log.id)
-            .collect()
-    }
-
-    /// One of a partition's wounds that end at or below `limit`; behind the last one comes the first again.
-    #[must_use]
-    pub fn wound(&self, partition: PartitionId, nth: usize, limit: Offset) -> Option<Wound> {
-        let log = self.log(self.find_no(partition)?)?;
-        let wounds = || log.wounds().filter(|wound| wound.offsets.end <= limit.0);
-        wounds().nth(nth.checked_rem(wounds().count())?)
-    }
-
-    /// Replaces the beginning of a damaged range, or all of it, by `batches` from another replica; `Done` when they are where
-    /// they belong. They are served from then on; those of a segment that is written anew when the last one came.
-    ///
-    /// The caller answers for it that they are committed; everything else about them is looked at here.
-    pub fn restore(
+impl Repair<'_> {
+    pub(crate) fn begin_in_place(
         &mut self,
         now: Now,
         token: u64,
-        partition: PartitionId,
         batches: &BufSlice,
-        out: &mut Outbox,
-    ) {
-        let result = self.command_target(partition).and_then(|no| {
-            match self.begin_refill(now, no, token, batches, out) {
-                Some(result) => result,
-                None => self.begin_restore(now, no, token, batches, out),
-            }
-        });
-        crate::store::answer(token, partition, result, out);
-    }
-
-    fn begin_restore(
-        &mut self,
-        now: Now,
-        no: LogNo,
-        token: u64,
-        batches: &BufSlice,
-        out: &mut Outbox,
     ) -> Result<(), CommandError> {
-        let Some(log) = self.log_mut(no).filter(|log| log.restoring.is_none()) else {
+        if self.log.restoring.is_some() {
             return Err(CommandError::Busy);
-        };
-        let copy = log.judge_copy(batches).ok_or(CommandError::NoCopy)?;
-        let path = log.path(copy.segment, "log");
-        let segment = log.segment_mut(copy.segment).ok_or(CommandError::NoCopy)?;
+        }
+        let copy = self.log.judge_copy(batches).ok_or(CommandError::NoCopy)?;
+        let path = self.log.path(copy.segment, "log");
+        let segment = self.log.segment_mut(copy.segment).ok_or(CommandError::NoCopy)?;
         let is_writing = !segment.in_flight.is_empty() || !segment.extents.is_empty();
         if (copy.to > segment.written && is_writing) || segment.is_loading() {
             // What is on its way to the file, or from it to the index, has the old bytes.
             return Err(CommandError::Busy);
         }
-        let memory = segment.tail.memory();
+        let before = segment.tail.memory();
         let held = copy.from.max(segment.tail.start());
         if held < copy.to {
             let skip = (held.0 - copy.from.0) as usize;
             segment.tail.replace(held, &batches[skip..]);
         }
-        let in_file = copy.to.min(segment.written).0.saturating_sub(copy.from.0);
-        let memory_after = segment.tail.memory();
-        if in_file > 0 {
-            segment.readers += 1;
-        }
-        self.write_back.memory = (self.write_back.memory + memory_after).saturating_sub(memory);
+        self.tasks.push(Task::TailResized {
+            before,
+            after: segment.tail.memory(),
+        });
+        let in_file = copy.to.min(segment.written).0.saturating_sub(copy.from.0) as usize;
         if in_file == 0 {
-            self.end_restore(now, no, token, &copy, batches, Ok(()), out);
+            self.end_in_place(now, token, &copy, batches, Ok(()));
             return Ok(());
         }
-        let file = self.ops.file();
-        if let Some(log) = self.log_mut(no) {
-            log.restoring = Some(Box::new(Restoring {
-                token,
-                file,
-                step: Step::Open,
-                copy,
-                batches: batches.clone(),
-                in_file: in_file as usize,
-            }));
-        }
+        segment.readers += 1;
+        let file = self.files.take();
+        self.log.restoring = Some(Box::new(Restoring {
+            token,
+            file,
+            step: Step::Open,
+            copy,
+            batches: batches.clone(),
+            in_file,
+        }));
         let how = OpenHow {
             class: FileClass::Meta,
             create: false,
             write: true,
         };
-        let op = self.ops.id(Pending::Restore { log: no });
-        out.ops.push((op, DiskOp::Open { file, path, how }));
+        self.tasks.push(Task::Disk(
+            Purpose::RepairInPlace,
+            DiskOp::Open { file, path, how },
+        ));
         Ok(())
     }
 
-    /// A step on the way to the file came to its end.
-    pub(crate) fn restore_step(
-        &mut self,
-        now: Now,
-        no: LogNo,
-        result: Result<Done, DiskError>,
-        out: &mut Outbox,
-    ) {
-        let Some(mut restoring) = self.log_mut(no).and_then(|log| log.restoring.take()) else {
+    pub(crate) fn in_place_completed(&mut self, now: Now, result: Result<Done, DiskError>) {
+        let Some(mut restoring) = self.log.restoring.take() else {
             return;
         };
         let file = restoring.file;
@@ -288,59 +240,50 @@ impl Store {
                     bufs: vec![restoring.batches.slice(0..restoring.in_file)],
                     sync: true,
                 };
-                if let Some(log) = self.log_mut(no) {
-                    log.restoring = Some(restoring);
-                }
-
-                self.schedule(IoClass::CatchUp, Pending::Restore { log: no }, write, out);
-                return;
+                self.log.restoring = Some(restoring);
+                return self
+                    .tasks
+                    .push(Task::Schedule(IoClass::CatchUp, Purpose::RepairInPlace, write));
             }
-            (Step::Open, Err(_)) => self.ops.free_file(file),
-            (Step::Write, _) => self.close_file(file, out),
+            (Step::Open, Err(_)) => self.files.release(file),
+            (Step::Write, _) => self.tasks.push(Task::Close(file)),
         }
         let Restoring {
             token, copy, batches, ..
         } = *restoring;
-        if let Some(segment) = self.log_mut(no).and_then(|log| log.segment_mut(copy.segment)) {
+        if let Some(segment) = self.log.segment_mut(copy.segment) {
             segment.readers = segment.readers.saturating_sub(1);
         }
-        let result = result.map(|_| ()).map_err(CommandError::Disk);
-        self.end_restore(now, no, token, &copy, &batches, result, out);
+        self.end_in_place(
+            now,
+            token,
+            &copy,
+            &batches,
+            result.map(drop).map_err(CommandError::Disk),
+        );
     }
 
-    #[expect(
-        clippy::too_many_arguments,
-        reason = "what a restore was about, and how it ended"
-    )]
-    fn end_restore(
+    fn end_in_place(
         &mut self,
         now: Now,
-        no: LogNo,
         token: u64,
         copy: &Placed,
         bytes: &[u8],
         result: Result<(), CommandError>,
-        out: &mut Outbox,
     ) {
-        let Some(log) = self.log_mut(no) else { return };
-        let partition = log.id;
         if result.is_ok() {
-            log.tell_producers(bytes, now);
-            let whole = log.is_restored(copy);
+            self.log.tell_producers(bytes, now);
             self.stats.restored_bytes += copy.to.0 - copy.from.0;
-            if whole {
+            if self.log.is_restored(copy) {
                 self.stats.restored_ranges += 1;
-                self.make_index_anew(no, copy.segment);
-                self.load_index(no, copy.segment, out);
                 // Until a snapshot forgets the damage too, a start would refuse the range again.
-                self.request_checkpoint();
+                self.tasks.extend([
+                    Task::InvalidateIndex(copy.segment),
+                    Task::LoadIndex(copy.segment),
+                    Task::Checkpoint,
+                ]);
             }
         }
-        out.events.push(StoreEvent::Done {
-            token,
-            partition,
-            result,
-        });
-        self.truncate_may_go_on(now, no, out);
+        self.tasks.push(Task::Done(token, result));
     }
 }

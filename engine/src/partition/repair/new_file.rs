@@ -12,6 +12,8 @@
 //! No replica serves what lies below the log start. So a segment in which the log starts is replaced by a shorter one, which begins with the
 //! batch that holds the log start.
 
+use super::Repair;
+use super::in_place::Wound;
 use crate::error::CommandError;
 use crate::formats::batch::{self, BatchHeader};
 use crate::io::buf::{AppendBuf, BufSlice};
@@ -22,10 +24,8 @@ use crate::names::REFILL;
 use crate::partition::checks::batches_are_good;
 use crate::partition::damage::{Cause, Damage};
 use crate::partition::log::{Listing, Log};
-use crate::partition::repair::in_place::Wound;
 use crate::partition::segment::{FileState, Segment, SegmentState};
-use crate::store::{Outbox, Pending, Store, StoreEvent};
-use crate::types::LogNo;
+use crate::partition::task::{Purpose, Task};
 use crate::types::{LeaderEpoch, Now, Offset, Pos};
 
 const B: usize = BLOCK;
@@ -214,300 +214,6 @@ impl Log {
     }
 }
 
-impl Store {
-    /// Takes the next batches of a segment that is written anew. `None` when they are for none.
-    pub(crate) fn begin_refill(
-        &mut self,
-        now: Now,
-        no: LogNo,
-        token: u64,
-        batches: &BufSlice,
-        out: &mut Outbox,
-    ) -> Option<Result<(), CommandError>> {
-        let header = batch::peek(batches)?;
-        let first = header.base_offset;
-        // One that was begun at an earlier log start may have the same file name.
-        self.forget_stale_refills(no, out);
-        let log = self.log(no)?;
-        let is_next = |lost: &Lost| match log.refills().find(|refill| refill.lost == *lost) {
-            Some(refill) if refill.end > Pos(0) => refill.next == first,
-            _ if lost.first == log.log_start => {
-                (first..header.next_offset()).contains(&lost.first)
-                    && lost.known.is_none_or(|(base, _)| base <= first)
-            }
-            _ => lost.first == first,
-        };
-        let lost = log.lost_segments().find(is_next)?;
-        // What an earlier try left may be on its way out under the same name.
-        if log.refill.as_ref().is_some_and(|refill| refill.is_busy()) || log.renaming > 0 {
-            return Some(Err(CommandError::Busy));
-        }
-        self.log_mut(no)?.take_up_refill(lost, first);
-        Some(self.begin_piece(now, no, token, batches, out))
-    }
-
-    fn begin_piece(
-        &mut self,
-        now: Now,
-        no: LogNo,
-        token: u64,
-        batches: &BufSlice,
-        out: &mut Outbox,
-    ) -> Result<(), CommandError> {
-        let Some(log) = self.log(no) else {
-            return Err(CommandError::Busy);
-        };
-        let refill = log.refill.as_deref().ok_or(CommandError::Busy)?;
-        let (next, epoch, end) = log.judge_piece(refill, batches).ok_or(CommandError::NoCopy)?;
-        let most = log.settings.segment_bytes.min(MAX_SEGMENT_BYTES / 2);
-        let is_full = end.0 >= most || next.0 - refill.base.0 >= MOST_OFFSETS;
-        let is_last = next == refill.lost.next || (refill.lost.known.is_none() && is_full);
-        if is_last && !self.let_go_of_file(no, out) {
-            return Err(CommandError::Busy);
-        }
-        let Some(log) = self.log_mut(no) else {
-            return Err(CommandError::Busy);
-        };
-        // Producers of what a start had lost were not in their table.
-        log.tell_producers(batches, now);
-        let path = log.refill.as_deref().map(|refill| log.refill_path(refill));
-        let file = self.ops.file();
-        let refill = self.log_mut(no).and_then(|log| log.refill.as_deref_mut());
-        let (Some(refill), Some(path)) = (refill, path) else {
-            return Err(CommandError::Busy);
-        };
-        let (blocks, rest) = whole_blocks(&refill.rest, batches, is_last);
-        refill.piece = Some(Piece {
-            token,
-            file,
-            step: Step::Open,
-            blocks,
-            rest,
-            next,
-            epoch,
-            end,
-            is_last,
-        });
-        let how = OpenHow {
-            class: FileClass::Segment,
-            create: true,
-            write: true,
-        };
-        let op = self.ops.id(Pending::Refill { log: no });
-        out.ops.push((op, DiskOp::Open { file, path, how }));
-        Ok(())
-    }
-
-    /// Closes the file that is about to be replaced; readers wait from now on. Whether that can be.
-    fn let_go_of_file(&mut self, no: LogNo, out: &mut Outbox) -> bool {
-        let Some(segment) = self.refilled_segment(no) else {
-            return true;
-        };
-        if segment.readers > 0 || segment.is_loading() || segment.file == FileState::Opening {
-            return false;
-        }
-        let (base, file) = (segment.base, segment.file);
-        segment.file = FileState::Opening;
-        if let FileState::Open(file) = file {
-            self.reads.is_closed(no, base);
-            self.close_file(file, out);
-        }
-        true
-    }
-
-    /// The segment that is written anew, when the log knows it; or one whose file is there and empty.
-    fn refilled_segment(&mut self, no: LogNo) -> Option<&mut Segment> {
-        let log = self.log_mut(no)?;
-        let refill = log.refill.as_ref()?;
-        let base = refill.lost.known.map_or(refill.base, |(base, _)| base);
-        log.segment_mut(base)
-    }
-
-    /// A step on the way into the file came to its end.
-    pub(crate) fn refill_step(
-        &mut self,
-        now: Now,
-        no: LogNo,
-        result: Result<Done, DiskError>,
-        out: &mut Outbox,
-    ) {
-        let Some(log) = self.log_mut(no) else { return };
-        let dir = log.dir();
-        let Some(refill) = log.refill.as_deref_mut() else {
-            return;
-        };
-        let (first, end) = (refill.base, refill.end);
-        let Some(piece) = refill.piece.as_mut() else {
-            return;
-        };
-        let (file, done) = (piece.file, piece.step);
-        // Somebody took away what was written so far.
-        let is_short = matches!(&result, Ok(Done::Opened { len }) if Pos(*len) < end.floor(B as u64));
-        let result = if is_short {
-            Err(DiskError::NotFound)
-        } else {
-            result
-        };
-        let step = match (&result, done) {
-            (Err(_), _) | (Ok(_), Step::SyncDir) => None,
-            (Ok(_), Step::Open) if end == Pos(0) => Some(Step::Empty),
-            (Ok(_), Step::Open | Step::Empty) if !piece.blocks.is_empty() => Some(Step::Write),
-            (Ok(_), Step::Open | Step::Empty | Step::Write) => piece.is_last.then_some(Step::Cut),
-            (Ok(_), Step::Cut) => Some(Step::Sync),
-            (Ok(_), Step::Sync) => Some(Step::Rename),
-            (Ok(_), Step::Rename) => Some(Step::SyncDir),
-        };
-        let op = step.map(|step| {
-            piece.step = step;
-            match step {
-                Step::Empty => DiskOp::Resize { file, len: 0 },
-                Step::Open | Step::Write => DiskOp::Write {
-                    file,
-                    pos: end.floor(B as u64).0,
-                    bufs: vec![piece.blocks.clone()],
-                    sync: false,
-                },
-                Step::Cut => DiskOp::Resize {
-                    file,
-                    len: piece.end.0,
-                },
-                Step::Sync => DiskOp::Sync { file },
-                Step::Rename => DiskOp::Rename {
-                    from: format!("{dir}/{:020}.{REFILL}", first.0),
-                    to: format!("{dir}/{:020}.log", first.0),
-                },
-                Step::SyncDir => DiskOp::SyncDir { path: dir },
-            }
-        });
-        match (done, &result) {
-            (Step::Open, Err(_)) if !is_short => self.ops.free_file(file),
-            // Its last operation in this piece.
-            (Step::Rename | Step::SyncDir, _) => {}
-            _ if matches!(step, None | Some(Step::Rename)) => self.close_file(file, out),
-            _ => {}
-        }
-        match op {
-            Some(op) => self.schedule(IoClass::CatchUp, Pending::Refill { log: no }, op, out),
-            None => self.end_piece(now, no, result.map(|_| ()), out),
-        }
-    }
-
-    /// A piece is in the file, or failed: then it may be brought again.
-    fn end_piece(&mut self, now: Now, no: LogNo, result: Result<(), DiskError>, out: &mut Outbox) {
-        let Some(log) = self.log_mut(no) else { return };
-        let partition = log.id;
-        let Some(refill) = log.refill.as_deref_mut() else {
-            return;
-        };
-        let Some(piece) = refill.piece.take() else { return };
-        if result.is_ok() {
-            let from = refill.end;
-            refill.next = piece.next;
-            refill.epoch = piece.epoch;
-            refill.end = piece.end;
-            refill.rest = piece.rest;
-            self.stats.restored_bytes += piece.end.0 - from.0;
-        }
-        if piece.is_last {
-            match result.is_ok() {
-                true => self.take_refilled(now, no, out),
-                false => self.reopen_refilled(no, out),
-            }
-            // What a sync that failed left of the file is not known: it begins anew.
-            let is_over = result.is_ok() || matches!(piece.step, Step::Sync | Step::Rename | Step::SyncDir);
-            if let Some(log) = self.log_mut(no).filter(|_| is_over) {
-                log.refill = None;
-            }
-        }
-        if result == Err(DiskError::NotFound) {
-            self.forget_refill(no, out);
-        }
-        out.events.push(StoreEvent::Done {
-            token: piece.token,
-            partition,
-            result: result.map_err(CommandError::Disk),
-        });
-        self.truncate_may_go_on(now, no, out);
-    }
-
-    /// The new file is where it belongs: the log has the segment again.
-    fn take_refilled(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
-        let Some(log) = self.log_mut(no) else { return };
-        let Some((lost, base, next, end)) = log.refill.as_ref().map(|r| (r.lost, r.base, r.next, r.end))
-        else {
-            return;
-        };
-        let partition = log.id;
-        let replaced = lost.known.map(|(old, _)| old).filter(|old| *old < base);
-        if log.segment(replaced.unwrap_or(base)).is_none() && log.log_start >= next {
-            // Nobody wants it any more, and retention does not know of it.
-            let path = log.path(base, "log");
-            self.set_aside(no, path, false, None, out);
-            return;
-        }
-        match lost.known {
-            Some((old, _)) if old < base => log.replace_segment(old, base, next, end),
-            Some(_) => log.damage.retain(|damage| {
-                let is_in = base.0 < damage.offsets.end && damage.offsets.start < next.0;
-                damage.segment != base || !is_in
-            }),
-            None => log.add_found_segment(lost, base, next, end),
-        }
-        log.unreadable.retain(|damage| damage.segment != base);
-        self.stats.restored_ranges += 1;
-        tracing::info!(%partition, from = base.0, to = next.0, bytes = end.0, "rebuilt a segment file");
-        let replaced = replaced.and_then(|old| self.log_mut(no)?.segment_mut(old));
-        match replaced.filter(|old| !old.is_loading()) {
-            Some(old) => {
-                old.file = FileState::Closed;
-                self.set_aside_below(now, no, out);
-                self.reads_were_cut(now, no, out);
-            }
-            None => {
-                self.reopen_refilled(no, out);
-                self.make_index_anew(no, base);
-            }
-        }
-        self.request_checkpoint();
-    }
-
-    /// Readers of a segment whose file was let go may go on, with whatever is there.
-    fn reopen_refilled(&mut self, no: LogNo, out: &mut Outbox) {
-        if let Some(base) = self.refilled_segment(no).map(|segment| segment.base) {
-            self.open_segment(no, base, false, out);
-        }
-    }
-
-    /// Lets files on their way go, unless they are still wanted.
-    pub(crate) fn forget_stale_refills(&mut self, no: LogNo, out: &mut Outbox) {
-        let Some(log) = self.log_mut(no) else { return };
-        if log.refill.is_none() && log.waiting_refills.is_empty() {
-            return;
-        }
-        let wanted: Vec<Lost> = log.lost_segments().collect();
-        let stale = |refill: &Refill| !refill.is_busy() && !wanted.contains(&refill.lost);
-        let waiting = std::mem::take(&mut log.waiting_refills);
-        let (gone, kept) = waiting.into_iter().partition(stale);
-        log.waiting_refills = kept;
-        let mut gone: Vec<Refill> = gone;
-        if log.refill.as_deref().is_some_and(stale) {
-            gone.extend(log.refill.take().map(|refill| *refill));
-        }
-        let paths: Vec<String> = gone.iter().map(|refill| log.refill_path(refill)).collect();
-        for path in paths {
-            self.set_aside(no, path, false, None, out);
-        }
-    }
-
-    fn forget_refill(&mut self, no: LogNo, out: &mut Outbox) {
-        let Some(log) = self.log_mut(no) else { return };
-        if let Some(refill) = log.refill.take() {
-            let path = log.refill_path(&refill);
-            self.set_aside(no, path, false, None, out);
-        }
-    }
-}
-
 impl Log {
     /// Goes on with this file, or begins it; the one before it waits.
     fn take_up_refill(&mut self, lost: Lost, first: Offset) {
@@ -578,4 +284,259 @@ fn whole_blocks(rest: &[u8], more: &[u8], is_last: bool) -> (BufSlice, Vec<u8>) 
     let mut left = rest[from_rest..].to_vec();
     left.extend_from_slice(&more[in_blocks - from_rest..]);
     (blocks.freeze(), left)
+}
+
+impl Piece {
+    /// The step after the one that succeeded, for a file that ends at `end` without this piece.
+    fn next_step(&self, end: Pos) -> Option<Step> {
+        match self.step {
+            Step::Open if end == Pos(0) => Some(Step::Empty),
+            Step::Open | Step::Empty if !self.blocks.is_empty() => Some(Step::Write),
+            Step::Open | Step::Empty | Step::Write => self.is_last.then_some(Step::Cut),
+            Step::Cut => Some(Step::Sync),
+            Step::Sync => Some(Step::Rename),
+            Step::Rename => Some(Step::SyncDir),
+            Step::SyncDir => None,
+        }
+    }
+
+    fn op(&self, dir: String, base: Offset, end: Pos) -> DiskOp {
+        let file = self.file;
+        match self.step {
+            Step::Empty => DiskOp::Resize { file, len: 0 },
+            Step::Open | Step::Write => DiskOp::Write {
+                file,
+                pos: end.floor(B as u64).0,
+                bufs: vec![self.blocks.clone()],
+                sync: false,
+            },
+            Step::Cut => DiskOp::Resize {
+                file,
+                len: self.end.0,
+            },
+            Step::Sync => DiskOp::Sync { file },
+            Step::Rename => DiskOp::Rename {
+                from: format!("{dir}/{:020}.{REFILL}", base.0),
+                to: format!("{dir}/{:020}.log", base.0),
+            },
+            Step::SyncDir => DiskOp::SyncDir { path: dir },
+        }
+    }
+}
+
+impl Repair<'_> {
+    /// Takes the next batches of a segment that is being replaced. `None` when they are for none.
+    pub(crate) fn begin_new_file(
+        &mut self,
+        now: Now,
+        token: u64,
+        batches: &BufSlice,
+    ) -> Option<Result<(), CommandError>> {
+        let (header, log) = (batch::peek(batches)?, &*self.log);
+        let first = header.base_offset;
+        let is_next = |lost: &Lost| match log.refills().find(|refill| refill.lost == *lost) {
+            Some(refill) if refill.end > Pos(0) => refill.next == first,
+            _ if lost.first == log.log_start => {
+                (first..header.next_offset()).contains(&lost.first)
+                    && lost.known.is_none_or(|(base, _)| base <= first)
+            }
+            _ => lost.first == first,
+        };
+        let lost = log.lost_segments().find(is_next)?;
+        // What an earlier try left may be on its way out under the same name.
+        if log.refill.as_ref().is_some_and(|refill| refill.is_busy()) || log.renaming > 0 {
+            return Some(Err(CommandError::Busy));
+        }
+        self.log.take_up_refill(lost, first);
+        Some(self.begin_piece(now, token, batches))
+    }
+
+    fn begin_piece(&mut self, now: Now, token: u64, batches: &BufSlice) -> Result<(), CommandError> {
+        let refill = self.log.refill.as_deref().ok_or(CommandError::Busy)?;
+        let (next, epoch, end) = self
+            .log
+            .judge_piece(refill, batches)
+            .ok_or(CommandError::NoCopy)?;
+        let most = self.log.settings.segment_bytes.min(MAX_SEGMENT_BYTES / 2);
+        let is_full = end.0 >= most || next.0 - refill.base.0 >= MOST_OFFSETS;
+        let is_last = next == refill.lost.next || (refill.lost.known.is_none() && is_full);
+        let path = self.log.refill_path(refill);
+        if is_last && !self.close_replaced() {
+            return Err(CommandError::Busy);
+        }
+        // Producers of what a start had lost were not in their table.
+        self.log.tell_producers(batches, now);
+        let refill = self.log.refill.as_deref_mut().ok_or(CommandError::Busy)?;
+        let (file, (blocks, rest)) = (self.files.take(), whole_blocks(&refill.rest, batches, is_last));
+        refill.piece = Some(Piece {
+            token,
+            file,
+            step: Step::Open,
+            blocks,
+            rest,
+            next,
+            epoch,
+            end,
+            is_last,
+        });
+        let how = OpenHow {
+            class: FileClass::Segment,
+            create: true,
+            write: true,
+        };
+        self.tasks.push(Task::Disk(
+            Purpose::RepairNewFile,
+            DiskOp::Open { file, path, how },
+        ));
+        Ok(())
+    }
+
+    /// Closes the file that is about to be replaced; readers wait from now on. Whether that can be.
+    fn close_replaced(&mut self) -> bool {
+        let Some(segment) = self.replaced_segment() else {
+            return true;
+        };
+        if segment.readers > 0 || segment.is_loading() || segment.file == FileState::Opening {
+            return false;
+        }
+        let base = segment.base;
+        if let FileState::Open(file) = std::mem::replace(&mut segment.file, FileState::Opening) {
+            self.tasks.push(Task::CloseSegment(base, file));
+        }
+        true
+    }
+
+    /// The segment that is being replaced, when the log knows it; or one whose file is there and empty.
+    fn replaced_segment(&mut self) -> Option<&mut Segment> {
+        let refill = self.log.refill.as_ref()?;
+        self.log
+            .segment_mut(refill.lost.known.map_or(refill.base, |(base, _)| base))
+    }
+
+    pub(crate) fn new_file_completed(&mut self, result: Result<Done, DiskError>) {
+        let dir = self.log.dir();
+        let Some(Refill {
+            base,
+            end,
+            piece: Some(piece),
+            ..
+        }) = self.log.refill.as_deref_mut()
+        else {
+            return;
+        };
+        // Somebody took away what was written so far.
+        let is_short = matches!(&result, Ok(Done::Opened { len }) if Pos(*len) < end.floor(B as u64));
+        let result = if is_short {
+            Err(DiskError::NotFound)
+        } else {
+            result.map(drop)
+        };
+        let next = piece.next_step(*end).filter(|_| result.is_ok());
+        match (piece.step, result) {
+            (Step::Open, Err(_)) if !is_short => self.files.release(piece.file),
+            (Step::Rename | Step::SyncDir, _) => {}
+            // That was the file's last operation in this piece.
+            _ if matches!(next, None | Some(Step::Rename)) => self.tasks.push(Task::Close(piece.file)),
+            _ => {}
+        }
+        let Some(next) = next else {
+            return self.end_piece(result);
+        };
+        piece.step = next;
+        self.tasks.push(Task::Schedule(
+            IoClass::CatchUp,
+            Purpose::RepairNewFile,
+            piece.op(dir, *base, *end),
+        ));
+    }
+
+    /// A piece is in the file, or failed: then it may be brought again.
+    fn end_piece(&mut self, result: Result<(), DiskError>) {
+        let Some(refill) = self.log.refill.as_deref_mut() else {
+            return;
+        };
+        let Some(piece) = refill.piece.take() else { return };
+        if result.is_ok() {
+            self.stats.restored_bytes += piece.end.0 - refill.end.0;
+            (refill.next, refill.epoch, refill.end, refill.rest) =
+                (piece.next, piece.epoch, piece.end, piece.rest);
+        }
+        if piece.is_last {
+            match result {
+                Ok(()) => self.adopt_new_file(),
+                Err(_) => self.reopen_replaced(),
+            }
+            // What a failed sync left of the file is not known: it starts over.
+            if result.is_ok() || matches!(piece.step, Step::Sync | Step::Rename | Step::SyncDir) {
+                self.log.refill = None;
+            }
+        }
+        if let Some(refill) = self.log.refill.take_if(|_| result == Err(DiskError::NotFound)) {
+            self.tasks.push(Task::SetAside(self.log.refill_path(&refill)));
+        }
+        self.tasks
+            .push(Task::Done(piece.token, result.map_err(CommandError::Disk)));
+    }
+
+    /// The new file is where it belongs: the log has the segment again.
+    fn adopt_new_file(&mut self) {
+        let log = &mut *self.log;
+        let Some((lost, base, next, end)) = log.refill.as_ref().map(|r| (r.lost, r.base, r.next, r.end))
+        else {
+            return;
+        };
+        let replaced = lost.known.map(|(old, _)| old).filter(|old| *old < base);
+        if log.segment(replaced.unwrap_or(base)).is_none() && log.log_start >= next {
+            // Nobody wants it any more, and retention does not know of it.
+            return self.tasks.push(Task::SetAside(log.path(base, "log")));
+        }
+        match lost.known {
+            Some((old, _)) if old < base => log.replace_segment(old, base, next, end),
+            Some(_) => log.damage.retain(|damage| {
+                let is_in = base.0 < damage.offsets.end && damage.offsets.start < next.0;
+                damage.segment != base || !is_in
+            }),
+            None => log.add_found_segment(lost, base, next, end),
+        }
+        log.unreadable.retain(|damage| damage.segment != base);
+        self.stats.restored_ranges += 1;
+        tracing::info!(partition = %log.id, from = base.0, to = next.0, bytes = end.0, "rebuilt a segment file");
+        match replaced
+            .and_then(|old| log.segment_mut(old))
+            .filter(|old| !old.is_loading())
+        {
+            Some(old) => {
+                old.file = FileState::Closed;
+                self.tasks.push(Task::SegmentSuperseded);
+            }
+            None => {
+                self.reopen_replaced();
+                self.tasks.push(Task::InvalidateIndex(base));
+            }
+        }
+        self.tasks.push(Task::Checkpoint);
+    }
+
+    /// Readers of a segment whose file was closed may go on, with whatever is there.
+    fn reopen_replaced(&mut self) {
+        let base = self.replaced_segment().map(|segment| segment.base);
+        self.tasks.extend(base.map(Task::OpenSegment));
+    }
+
+    /// Sets unfinished files aside that are no longer wanted.
+    pub(crate) fn discard_stale_files(&mut self) {
+        let log = &mut *self.log;
+        if log.refill.is_none() && log.waiting_refills.is_empty() {
+            return;
+        }
+        let wanted: Vec<Lost> = log.lost_segments().collect();
+        let stale = |refill: &Refill| !refill.is_busy() && !wanted.contains(&refill.lost);
+        let mut gone: Vec<Refill> = log
+            .waiting_refills
+            .extract_if(.., |refill| stale(refill))
+            .collect();
+        gone.extend(log.refill.take_if(|refill| stale(refill)).map(|refill| *refill));
+        self.tasks
+            .extend(gone.iter().map(|refill| Task::SetAside(log.refill_path(refill))));
+    }
 }

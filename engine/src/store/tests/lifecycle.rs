@@ -248,7 +248,10 @@ fn leaked_by_mass_deletion(turns: usize, crash: Crash) -> usize {
     rig.store.request_checkpoint();
     for _ in 0..turns {
         rig.turn();
-        assert!(rig.store.removal.renaming <= 1, "one at a time beside a producer");
+        assert!(
+            rig.store.removal.renaming() <= 1,
+            "one at a time beside a producer"
+        );
     }
     let mut rig = rig.restart(crash);
     rig.pass(3_000);
@@ -467,7 +470,7 @@ fn without_files_to_open_new_partitions_are_refused() {
     rig.append_durably(&value(0));
     rig.settle();
     assert!(rig.appended().is_ok());
-    rig.store.cfg.open_files = rig.store.ops.open_files();
+    rig.store.cfg.open_files = rig.store.ops.files.in_use();
     rig.append_to(Q, &small(1));
     let refused = rig.appended().expect_err("no file for it");
     assert_eq!(refused, AppendError::Place(DiskError::TooManyFiles));

@@ -1,0 +1,28 @@
+//! Hands out the numbers by which the core names open files.
+
+use super::FileId;
+
+#[derive(Debug, Default)]
+pub(crate) struct FileIds {
+    next: u32,
+    free: Vec<FileId>,
+}
+
+impl FileIds {
+    pub(crate) fn take(&mut self) -> FileId {
+        self.free.pop().unwrap_or_else(|| {
+            self.next += 1;
+            FileId(self.next - 1)
+        })
+    }
+
+    /// Files that are open, or about to be.
+    pub(crate) fn in_use(&self) -> usize {
+        self.next as usize - self.free.len()
+    }
+
+    /// Only after the file's close, or its failed open, has completed.
+    pub(crate) fn release(&mut self, file: FileId) {
+        self.free.push(file);
+    }
+}

@@ -1,0 +1,57 @@
+//! What inventory, scrub and repair ask the store to do with a log. The store does it at once, in order.
+
+use crate::error::CommandError;
+use crate::io::scheduler::IoClass;
+use crate::io::{DiskOp, FileId};
+use crate::partition::damage::Damage;
+use crate::types::{Offset, Pos};
+
+/// Who gets the completion of a disk operation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Inventory,
+    ScrubRead {
+        segment: Offset,
+        from: Pos,
+        to: Pos,
+    },
+    /// The scrub rewrites corrupt bytes from memory.
+    ScrubWrite {
+        segment: Offset,
+        from: Pos,
+    },
+    RepairInPlace,
+    RepairNewFile,
+}
+
+#[derive(Debug)]
+pub(crate) enum Task {
+    /// Goes to the device at once.
+    Disk(Purpose, DiskOp),
+    /// Goes through the I/O scheduler.
+    Schedule(IoClass, Purpose, DiskOp),
+    Close(FileId),
+    /// The same for the file of a segment.
+    CloseSegment(Offset, FileId),
+    ListSegments,
+    OpenDirectory,
+    OpenSegment(Offset),
+    LoadIndex(Offset),
+    /// The index is no longer true: a scan replaces it.
+    InvalidateIndex(Offset),
+    NoteDamage(Damage),
+    NoteUnreadable(Damage),
+    /// A write to a segment failed at this position.
+    WriteFailed(Offset, Pos),
+    SetAside(String),
+    /// A segment lies wholly below the log start now.
+    SegmentSuperseded,
+    /// The memory of a segment's tail has changed.
+    TailResized {
+        before: u64,
+        after: u64,
+    },
+    Checkpoint,
+    /// Ends the owner's command.
+    Done(u64, Result<(), CommandError>),
+}

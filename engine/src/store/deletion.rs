@@ -1,0 +1,228 @@
+//! Sets the files of truncated, expired and dropped logs aside, and drives their [removal](crate::maintenance::removal).
+//!
+//! The `LogStart`, `Truncate` or `Drop` record is durable before a file is renamed, and the rename ends before a snapshot
+//! forgets the file.
+
+use crate::canary::Mutant;
+use crate::error::{FenceReason, ReadError};
+use crate::io::scheduler::IoClass;
+use crate::io::{DiskError, Done};
+use crate::maintenance::removal::{Need, Rename, Waiter};
+use crate::partition::log::{Listing, LogState};
+use crate::partition::segment::{FileState, Segment};
+use crate::store::checkpoint::Phase;
+use crate::store::{Outbox, Pending, Store, StoreEvent};
+use crate::types::{LogNo, Now, Offset};
+
+/// Extensions of the files that belong to a segment.
+const EXTENSIONS: [&str; 3] = ["log", "index", "producers"];
+
+/// Changes whose effect on files is outstanding; a checkpoint waits for them.
+#[derive(Debug, Default)]
+pub(crate) struct Unsettled {
+    /// Partitions whose drop was accepted and whose directory is not set aside yet.
+    pub(super) dropping: Vec<LogNo>,
+    /// Logs whose directories may hold files that recovery let go, until they were listed.
+    pub(crate) leftovers: Vec<LogNo>,
+    /// Truncations whose record is not durable yet, and the number of the record.
+    pub(super) cutting: Vec<(LogNo, u64)>,
+    /// The segments that they removed.
+    cut: Vec<(LogNo, Offset, FileState)>,
+}
+
+impl Store {
+    /// Renames a file or directory to a unique `-delete` name.
+    pub(crate) fn set_aside(
+        &mut self,
+        no: LogNo,
+        path: String,
+        is_dir: bool,
+        waiter: Option<Waiter>,
+        out: &mut Outbox,
+    ) {
+        let Some(rename) = self.removal.begin_rename(path, is_dir, waiter, self.cfg.term) else {
+            return;
+        };
+        if let Some(log) = self.log_mut(no) {
+            log.renaming += 1;
+            log.relist |= log.listing == Listing::Pending;
+        }
+        self.submit_rename(no, rename, out);
+    }
+
+    fn submit_rename(&mut self, log: LogNo, rename: Rename, out: &mut Outbox) {
+        let op = rename.op();
+        out.ops.push((self.ops.id(Pending::SetAside { log, rename }), op));
+    }
+
+    /// A rename came to its end. A missing name was never made, or its rename survived an earlier run.
+    pub(crate) fn was_set_aside(
+        &mut self,
+        now: Now,
+        no: LogNo,
+        rename: Rename,
+        result: Result<Done, DiskError>,
+        out: &mut Outbox,
+    ) {
+        let (waiters, path, is_dir) = self.removal.end_rename(rename);
+        if let Some(log) = self.log_mut(no) {
+            log.renaming -= 1;
+        }
+        match result {
+            Ok(_) | Err(DiskError::NotFound) => {}
+            // Under its old name it could be taken for a live segment once a later one lies above it.
+            Err(_) => self.fence_partition(no, FenceReason::SegmentFailed, out),
+        }
+        self.list_again(no, out);
+        if self.log(no).is_some_and(|log| log.renaming == 0) {
+            self.write_seals(no, out);
+        }
+        self.advance_open_segments(now, no, out);
+        if result.is_ok() {
+            self.doom(path, is_dir, now.after_ms(self.cfg.delete_delay_ms));
+        }
+        out.events
+            .extend(waiters.into_iter().map(|(token, partition)| StoreEvent::Done {
+                token,
+                partition,
+                result: Ok(()),
+            }));
+        while let Some(no) = self.removal.next_drop(self.io.is_gentle()) {
+            self.drop_may_go_on(now, no, out);
+        }
+    }
+
+    /// Queues a `-delete` name for removal.
+    pub(crate) fn doom(&mut self, path: String, is_dir: bool, not_before: u64) {
+        self.removal
+            .doom(path, is_dir, not_before, self.checkpoint.begun());
+    }
+
+    pub(crate) fn pump_removal(&mut self, now: Now, out: &mut Outbox) {
+        while let Some((no, rename)) = self.removal.next_retry(now) {
+            self.submit_rename(no, rename, out);
+        }
+        match self
+            .removal
+            .poll(now, self.checkpoint.completed(), &mut self.ops.files)
+        {
+            Some(Need::Disk(op)) => self.schedule(IoClass::Deletion, Pending::Remove, op, out),
+            Some(Need::Checkpoint) if self.checkpoint.phase() == Phase::Idle => self.request_checkpoint(),
+            Some(Need::Checkpoint) | None => {}
+        }
+    }
+
+    pub(crate) fn removal_step(&mut self, result: Result<Done, DiskError>, out: &mut Outbox) {
+        if let Some(op) = self
+            .removal
+            .completed(result, self.io.shrink_bytes(), &mut self.ops.files)
+        {
+            self.schedule(IoClass::Deletion, Pending::Remove, op, out);
+        }
+    }
+
+    /// Sets aside what recovery let go, before a checkpoint may forget the segments around it: between two live ones an
+    /// old file would later be taken for a live one. Whether any is still to be done.
+    pub(crate) fn clear_leftovers(&mut self, out: &mut Outbox) -> bool {
+        let mut left = std::mem::take(&mut self.unsettled.leftovers);
+        left.retain(|no| {
+            let pending = self
+                .log(*no)
+                .is_some_and(|log| log.leftovers && log.fenced.is_none() && !log.is_dropping());
+            if pending {
+                self.list_segments(*no, out);
+            }
+            pending
+        });
+        self.unsettled.leftovers = left;
+        if Mutant::CheckpointAheadOfDrops.is_on() && self.removal.has_deferred_drops() {
+            return false;
+        }
+        // A drop that the snapshot holds takes effect on the files first: the next start will not replay it. One that is
+        // in no frame yet may wait for the space that this checkpoint frees; it will be replayed.
+        let issued = |no: &LogNo| {
+            self.log(*no)
+                .is_some_and(|log| self.commit.is_issued(log.drop_seq))
+        };
+        // So with a cut: what it takes must be set aside before a snapshot holds it.
+        let recorded = |(_, seq): &(LogNo, u64)| self.commit.is_issued(*seq);
+        !self.unsettled.leftovers.is_empty()
+            || self.removal.renaming() > 0
+            || self.unsettled.dropping.iter().any(issued)
+            || self.unsettled.cutting.iter().any(recorded)
+    }
+
+    pub(super) fn rename_segment(&mut self, no: LogNo, base: Offset, out: &mut Outbox) {
+        self.stats.segments_removed += 1;
+        for extension in EXTENSIONS {
+            let Some(path) = self.log(no).map(|log| log.path(base, extension)) else {
+                return;
+            };
+            self.set_aside(no, path, false, None, out);
+        }
+    }
+
+    /// Remembers the segments that a cut removed; their files go when the cut is durable.
+    pub(crate) fn set_aside_after(&mut self, no: LogNo, gone: Vec<Segment>) {
+        self.unsettled
+            .cut
+            .extend(gone.into_iter().map(|segment| (no, segment.base, segment.file)));
+    }
+
+    /// The cut of `no` is durable: its segments' files go.
+    pub(crate) fn set_aside_cut(&mut self, no: LogNo, out: &mut Outbox) {
+        let all = std::mem::take(&mut self.unsettled.cut);
+        for (owner, base, file) in all {
+            if owner != no {
+                self.unsettled.cut.push((owner, base, file));
+                continue;
+            }
+            if let FileState::Open(file) = file {
+                self.close_file(file, out);
+            }
+            self.rename_segment(no, base, out);
+        }
+    }
+
+    /// The drop is durable: the partition's directory is set aside as soon as nothing of it is in flight.
+    pub(crate) fn drop_durable(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
+        if let Some(log) = self.log_mut(no) {
+            log.dropped = true;
+        }
+        self.drop_may_go_on(now, no, out);
+    }
+
+    /// Goes on with a drop once its record is durable and nothing of the partition is in flight.
+    pub(crate) fn drop_may_go_on(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
+        let Some(log) = self.log(no) else { return };
+        let LogState::Dropping { token } = log.state else {
+            return;
+        };
+        if !log.dropped || log.is_busy_on_disk() || self.small.is_writing_any(no) {
+            return;
+        }
+        if !self.removal.admits_drop(self.io.is_gentle()) {
+            return self.removal.defer_drop(no);
+        }
+        let (partition, dir) = (log.id, log.dir());
+        self.fail_reads(now, no, &ReadError::UnknownPartition(partition), out);
+        if let Some(log) = self.log_mut(no)
+            && log.pin.take().is_some()
+        {
+            self.checkpoint.release_pin();
+        }
+        let Some(log) = self.logs[no.0 as usize].take() else {
+            return;
+        };
+        self.by_id.remove(&partition);
+        self.write_back.dirty = self.write_back.dirty.saturating_sub(log.counted_dirty());
+        self.write_back.memory = self.write_back.memory.saturating_sub(log.memory());
+        for segment in &log.segments {
+            if let FileState::Open(file) = segment.file {
+                self.close_file(file, out);
+            }
+        }
+        self.unsettled.dropping.retain(|other| *other != no);
+        self.set_aside(no, dir, true, Some((token, partition)), out);
+    }
+}

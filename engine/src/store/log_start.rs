@@ -1,0 +1,83 @@
+//! Raising the log start, for retention or a command. Its record is durable before a file is set aside.
+
+use crate::journal::commit::Effect;
+use crate::journal::{Body, Record};
+use crate::partition::segment::{FileState, SegmentState};
+use crate::store::{Outbox, Store, StoreEvent};
+use crate::types::{LogNo, Now, Offset};
+
+impl Store {
+    /// Raises the log start in memory and in the journal; files follow when the record is durable.
+    pub(crate) fn raise_log_start(&mut self, now: Now, no: LogNo, start: Offset, token: Option<u64>) {
+        let Some(log) = self.log_mut(no) else { return };
+        log.raise_start(start);
+        let record = Record::LogStart {
+            partition: log.id,
+            offset: start,
+        };
+        self.journal(
+            now,
+            no,
+            record,
+            Body::None,
+            Effect::LogStart {
+                log: no,
+                start,
+                token,
+            },
+        );
+    }
+
+    pub(crate) fn log_start_durable(
+        &mut self,
+        now: Now,
+        no: LogNo,
+        start: Offset,
+        token: Option<u64>,
+        out: &mut Outbox,
+    ) {
+        let Some(log) = self.log_mut(no) else { return };
+        // A later raise may be under way, and a cut may have come between.
+        log.durable_start = log.durable_start.max(start.min(log.log_start));
+        let (partition, start) = (log.id, log.durable_start);
+        out.events.push(StoreEvent::LogStart { partition, start });
+        if let Some(token) = token {
+            out.events.push(StoreEvent::Done {
+                token,
+                partition,
+                result: Ok(()),
+            });
+        }
+        self.set_aside_below(now, no, out);
+    }
+
+    /// Sets the files of segments aside that lie wholly below the log start.
+    pub(crate) fn set_aside_below(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
+        loop {
+            let Some(log) = self.log_mut(no) else { return };
+            let start = log.durable_start;
+            let gone = log.segments.len() > 1
+                && log.segments.front().is_some_and(|s| {
+                    s.next <= start
+                        && s.state() == SegmentState::Sealed
+                        && s.in_flight.is_empty()
+                        && s.file != FileState::Opening
+                        && s.readers == 0
+                        && !s.is_loading()
+                });
+            if !gone {
+                return;
+            }
+            let Some(segment) = log.segments.pop_front() else {
+                return;
+            };
+            log.oldest = segment.next;
+            self.write_back.memory = self.write_back.memory.saturating_sub(segment.tail.memory());
+            self.reads_were_cut(now, no, out);
+            if let FileState::Open(file) = segment.file {
+                self.close_file(file, out);
+            }
+            self.rename_segment(no, segment.base, out);
+        }
+    }
+}

@@ -1,0 +1,257 @@
+//! Wires retention, inventory, scrub and repair to the store, and carries out their tasks.
+
+use crate::error::{CommandError, FenceReason};
+use crate::formats::batch;
+use crate::io::buf::BufSlice;
+use crate::io::{DiskError, Done};
+use crate::maintenance::Context;
+use crate::maintenance::retention::{NeedsIndex, RetainedLog};
+use crate::maintenance::scrub::{Scrub, ScrubView};
+use crate::partition::repair::Repair;
+use crate::partition::repair::in_place::Wound;
+use crate::partition::segment::SegmentState;
+use crate::partition::task::{Purpose, Task};
+use crate::store::{Outbox, Pending, Store, StoreEvent, answer};
+use crate::types::{LogNo, Now, Offset, PartitionId};
+
+/// Indexes of active segments that one slice of retention starts to load.
+const LOADS_PER_SLICE: usize = 16;
+
+impl Store {
+    /// Asks for a scrub of a partition, unless one that began at `since_ms` (wall clock) or later is done; tells how far
+    /// it is. `None` when the partition is unknown.
+    pub fn scrub(&mut self, partition: PartitionId, since_ms: i64) -> Option<ScrubView> {
+        let view = self.scrub_view(partition, since_ms)?;
+        if !view.done {
+            self.scrub.request(self.find_no(partition)?, since_ms);
+        }
+        Some(view)
+    }
+
+    /// How far the scrub of a partition is that began at `since_ms` or later.
+    #[must_use]
+    pub fn scrub_view(&self, partition: PartitionId, since_ms: i64) -> Option<ScrubView> {
+        let no = self.find_no(partition)?;
+        Some(self.scrub.progress(no, self.log(no)?, since_ms))
+    }
+
+    /// Partitions with damage that copies from another replica can replace.
+    #[must_use]
+    pub fn wounded(&self) -> Vec<PartitionId> {
+        let served = self.logs.iter().flatten().filter(|log| log.served);
+        let hurt = served.filter(|log| !log.damage.is_empty() || !log.unreadable.is_empty());
+        hurt.filter(|log| log.wounds().next().is_some())
+            .map(|log| log.id)
+            .collect()
+    }
+
+    /// One of a partition's wounds that end at or below `limit`; behind the last one comes the first again.
+    #[must_use]
+    pub fn wound(&self, partition: PartitionId, nth: usize, limit: Offset) -> Option<Wound> {
+        let log = self.log(self.find_no(partition)?)?;
+        let wounds = || log.wounds().filter(|wound| wound.offsets.end <= limit.0);
+        wounds().nth(nth.checked_rem(wounds().count())?)
+    }
+
+    /// Replaces the beginning of a damaged range, or all of it, by `batches` from another replica; `Done` when they are where
+    /// they belong. They are served from then on; those of a segment that is written anew when the last one came.
+    ///
+    /// The caller answers for it that they are committed; everything else about them is looked at here.
+    pub fn restore(
+        &mut self,
+        now: Now,
+        token: u64,
+        partition: PartitionId,
+        batches: &BufSlice,
+        out: &mut Outbox,
+    ) {
+        let result = self.command_target(partition).and_then(|no| {
+            if batch::peek(batches).is_some() {
+                // A file that was begun at an earlier log start may have the same name.
+                self.with_repair(now, no, out, |repair| repair.discard_stale_files());
+            }
+            let begun = self.with_repair(now, no, out, |repair| {
+                repair
+                    .begin_new_file(now, token, batches)
+                    .unwrap_or_else(|| repair.begin_in_place(now, token, batches))
+            });
+            begun.unwrap_or(Err(CommandError::Busy))
+        });
+        answer(token, partition, result, out);
+    }
+
+    pub(super) fn run_retention(&mut self, now: Now, out: &mut Outbox) {
+        if self.fenced.is_some() {
+            return;
+        }
+        let Some(slice) = self.retention.poll(now, self.logs.len(), &self.cfg) else {
+            return;
+        };
+        let logs = slice.logs.map(|no| LogNo(no as u32));
+        for no in logs.clone() {
+            self.with_repair(now, no, out, |repair| repair.discard_stale_files());
+            if slice.expires_producers {
+                self.expire_producers(now, no, out);
+            }
+            self.apply_retention(now, no, out);
+        }
+        let unloaded = logs.filter_map(|no| Some((no, self.retained(no)?.needs_active_index(now)?)));
+        for (no, NeedsIndex(base)) in unloaded.take(LOADS_PER_SLICE).collect::<Vec<_>>() {
+            self.load_index(no, base, out);
+        }
+    }
+
+    fn retained(&self, no: LogNo) -> Option<RetainedLog<'_>> {
+        RetainedLog::of(self.log(no)?)
+    }
+
+    fn expire_producers(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
+        let expiry = self.cfg.producer_expiry_ms;
+        if self
+            .log_mut(no)
+            .is_some_and(|log| log.producers.expire(now.wall_ms, expiry) > 0)
+        {
+            // Appends may be waiting for a rebuild of the table that is no longer needed.
+            self.drain_waiting(now, no, out);
+        }
+    }
+
+    fn apply_retention(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
+        let Some(log) = self.log_mut(no) else { return };
+        log.complete_append_times(now);
+        let Some(log) = self.retained(no) else { return };
+        if log.needs_listing() {
+            return self.list_segments(no, out);
+        }
+        if log.needs_roll(now) {
+            self.roll(no, out);
+        }
+        match self.retained(no).map(|log| log.new_start(now)) {
+            Some(Err(NeedsIndex(base))) => self.load_index(no, base, out),
+            Some(Ok(Some(start))) if self.commit.has_command_room() => {
+                self.raise_log_start(now, no, start, None);
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn pump_inventory(&mut self, now: Now, out: &mut Outbox) {
+        if self.fenced.is_some() || self.is_stopping() {
+            return;
+        }
+        while let Some((no, tasks)) = self.inventory.advance(&self.logs, &mut self.ops.files) {
+            tasks
+                .into_iter()
+                .for_each(|task| self.perform(now, no, task, out));
+        }
+    }
+
+    pub(super) fn pump_scrub(&mut self, now: Now, out: &mut Outbox) {
+        if self.fenced.is_none() && !self.is_stopping() {
+            self.with_scrub(now, out, |scrub, cx| scrub.poll(now, cx));
+        }
+    }
+
+    pub(super) fn task_completed(
+        &mut self,
+        now: Now,
+        no: LogNo,
+        purpose: Purpose,
+        result: Result<Done, DiskError>,
+        out: &mut Outbox,
+    ) {
+        match purpose {
+            Purpose::Inventory => self.inventory.completed(result),
+            Purpose::ScrubRead { segment, from, to } => {
+                self.with_scrub(now, out, |scrub, cx| {
+                    scrub.read_done((no, segment), (from, to), result, cx);
+                });
+            }
+            Purpose::ScrubWrite { segment, from } => {
+                self.with_scrub(now, out, |scrub, cx| {
+                    scrub.write_done((no, segment), from, &result, cx);
+                });
+            }
+            Purpose::RepairInPlace => {
+                _ = self.with_repair(now, no, out, |repair| repair.in_place_completed(now, result));
+            }
+            Purpose::RepairNewFile => {
+                _ = self.with_repair(now, no, out, |repair| repair.new_file_completed(result));
+            }
+        }
+    }
+
+    fn with_scrub(&mut self, now: Now, out: &mut Outbox, step: impl FnOnce(&mut Scrub, &mut Context<'_>)) {
+        let mut cx = Context::new(&self.cfg, &mut self.logs, &mut self.stats);
+        step(&mut self.scrub, &mut cx);
+        for (no, task) in cx.into_tasks() {
+            self.perform(now, no, task, out);
+        }
+    }
+
+    /// `None` when the log is gone.
+    fn with_repair<T>(
+        &mut self,
+        now: Now,
+        no: LogNo,
+        out: &mut Outbox,
+        step: impl FnOnce(&mut Repair<'_>) -> T,
+    ) -> Option<T> {
+        let log = self.logs.get_mut(no.0 as usize)?.as_deref_mut()?;
+        let mut repair = Repair::new(log, &mut self.ops.files, &mut self.stats);
+        let result = step(&mut repair);
+        for task in repair.into_tasks() {
+            self.perform(now, no, task, out);
+        }
+        Some(result)
+    }
+
+    fn perform(&mut self, now: Now, no: LogNo, task: Task, out: &mut Outbox) {
+        match task {
+            Task::Disk(purpose, op) => out
+                .ops
+                .push((self.ops.id(Pending::Task { log: no, purpose }), op)),
+            Task::Schedule(class, purpose, op) => {
+                self.schedule(class, Pending::Task { log: no, purpose }, op, out);
+            }
+            Task::Close(file) => self.close_file(file, out),
+            Task::CloseSegment(base, file) => {
+                self.reads.is_closed(no, base);
+                self.close_file(file, out);
+            }
+            Task::ListSegments => self.list_segments(no, out),
+            Task::OpenDirectory => self.advance_active_place(now, no, out),
+            Task::OpenSegment(base) => self.open_segment(no, base, false, out),
+            Task::LoadIndex(base) => self.load_index(no, base, out),
+            Task::InvalidateIndex(base) => self.make_index_anew(no, base),
+            Task::NoteDamage(damage) => self.note_damage(now, no, damage),
+            Task::NoteUnreadable(damage) => self.note_unread(now, no, damage, out),
+            Task::WriteFailed(base, from) => {
+                self.fence_partition(no, FenceReason::SegmentFailed, out);
+                // So that snapshots carry the bytes from memory.
+                let segment = self.log_mut(no).and_then(|log| log.segment_mut(base));
+                if let Some(segment) = segment.filter(|segment| segment.state() != SegmentState::Sealed) {
+                    segment.written = segment.written.min(from);
+                }
+            }
+            Task::SetAside(path) => self.set_aside(no, path, false, None, out),
+            Task::SegmentSuperseded => {
+                self.set_aside_below(now, no, out);
+                self.reads_were_cut(now, no, out);
+            }
+            Task::TailResized { before, after } => {
+                self.write_back.memory = (self.write_back.memory + after).saturating_sub(before);
+            }
+            Task::Checkpoint => self.request_checkpoint(),
+            Task::Done(token, result) => {
+                let done = self.log(no).map(|log| StoreEvent::Done {
+                    token,
+                    partition: log.id,
+                    result,
+                });
+                out.events.extend(done);
+                self.truncate_may_go_on(now, no, out);
+            }
+        }
+    }
+}
