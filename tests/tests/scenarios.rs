@@ -16,6 +16,19 @@ fn told(scenario: Scenario, seeds: u64) {
 }
 
 #[test]
+fn a_run_depends_only_on_its_seed() {
+    // Seed 5 includes a graceful stop with several connections open.
+    for (seed, groups) in [(4, false), (5, false), (1, true), (2, true)] {
+        let plan = Plan {
+            groups,
+            ..Plan::new(seed, 12)
+        };
+        let summary = || format!("{:?}", run(plan).expect("no violation"));
+        assert_eq!(summary(), summary(), "seed {seed}");
+    }
+}
+
+#[test]
 fn an_outage_costs_nothing_that_was_acknowledged() {
     told(Scenario::Outage, 20);
 }

@@ -918,7 +918,9 @@ impl Listener {
 
     /// Closes every connection: `abort` at once, else when its answers are sent.
     pub fn close_all(&mut self, abort: bool, net: &mut Vec<NetOp>) {
-        let ids: Vec<ConnId> = self.conns.keys().copied().collect();
+        let mut ids: Vec<ConnId> = self.conns.keys().copied().collect();
+        // The map's order is random, and a simulated run must depend on its seed alone.
+        ids.sort_unstable();
         for id in ids {
             self.close(id, abort, net);
         }
