@@ -10,7 +10,7 @@
 //! - Two epochs never start at one offset: an epoch that starts where an empty one starts replaces it, so that crash
 //!   loops do not grow the table.
 //! - At most `max_entries` entries. When the bound drops the oldest, the table remembers that ([`EpochTable::bounded`])
-//!   and says "older than I know" instead of answering for an epoch it dropped; segments keep the answer ([`older`]). Below
+//!   and says "older than I know" instead of answering for an epoch it dropped; segments keep the answer ([`crate::partition::old_epochs`]). Below
 //!   the start of its first entry there may then be older records of the same epoch.
 //!
 //! Example: entries (1, 0) (3, 10) (4, 25), log_end 30. Epoch 1 ends at 10; 2 was never seen here, the largest below

@@ -7,7 +7,7 @@ use crate::types::{LeaderEpoch, Offset, PartitionId};
 /// One batch to append as the leader.
 #[derive(Debug, Clone)]
 pub struct AppendRequest {
-    /// Comes back in [`StoreEvent::Appended`].
+    /// Comes back in [`crate::store::StoreEvent::Appended`].
     pub token: u64,
     /// Where to.
     pub partition: PartitionId,
@@ -25,7 +25,7 @@ pub struct AppendRequest {
 /// A range to read.
 #[derive(Debug, Clone)]
 pub struct ReadRequest {
-    /// Comes back in [`StoreEvent::Read`].
+    /// Comes back in [`crate::store::StoreEvent::Read`].
     pub token: u64,
     /// Where from.
     pub partition: PartitionId,
