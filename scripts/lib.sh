@@ -85,6 +85,14 @@ need_cargo_tool() {
             --config 'profile.dev.package."*".opt-level=0' "${@:3}"
 }
 
+need_cargo_deb() {
+    need_cargo_tool cargo-deb 3.8.0 --no-default-features
+}
+
+need_semver_checks() {
+    need_cargo_tool cargo-semver-checks 0.46.0 --config profile.dev.package.trustfall_core.opt-level=1
+}
+
 # is_open HOST PORT: whether somebody listens there.
 is_open() {
     (exec 3<>"/dev/tcp/$1/$2") 2>/dev/null
