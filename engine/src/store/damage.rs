@@ -50,7 +50,7 @@ impl Store {
         self.stats.scrub_found += u64::from(by_scrub);
     }
 
-    /// The device does not read a range of a segment. Only a sealed one can be written anew.
+    /// The device does not read a range of a segment. Only a sealed one can get a new file.
     pub(crate) fn note_unread(&mut self, now: Now, no: LogNo, damage: Damage, out: &mut Outbox) {
         let base = damage.segment;
         self.note_damage(now, no, damage);

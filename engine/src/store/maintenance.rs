@@ -54,7 +54,7 @@ impl Store {
     }
 
     /// Replaces the beginning of a damaged range, or all of it, by `batches` from another replica; `Done` when they are where
-    /// they belong. They are served from then on; those of a segment that is written anew when the last one came.
+    /// they belong. They are served from then on; those of a segment that gets a new file when the last one came.
     ///
     /// The caller answers for it that they are committed; everything else about them is looked at here.
     pub fn restore(

@@ -36,7 +36,7 @@ pub(crate) enum Pending {
     },
     /// A large batch on its way to its blocks; they are written up to `end` then.
     Extent { extent: Wanted, end: Pos },
-    /// Making the file of an open segment anew, and then its place.
+    /// Recreating the file of an open segment, and then allocating its space.
     Remake {
         log: LogNo,
         base: Offset,

@@ -16,7 +16,7 @@ pub(super) enum Doubt {
     Nothing,
     /// They were read once.
     Once,
-    /// They were read twice, and then walked anew or written again.
+    /// They were read twice, and then scanned again or rewritten.
     Judged,
 }
 
@@ -154,7 +154,7 @@ fn first_wanted(log: &Log, segment: &Segment, index: &SegmentIndex) -> Pos {
         .map_or(index.end(), |first| first.pos)
 }
 
-/// Where the next damage of the segment begins that the disk may have mended.
+/// Where the next damage of the segment begins that may be readable again.
 fn next_damage(log: &Log, scan: &Scan, end: Pos) -> Option<Pos> {
     let ahead = |d: &&Damage| d.segment == scan.segment && (scan.pos.0 + 1..end.0).contains(&d.bytes.start);
     let ahead = log

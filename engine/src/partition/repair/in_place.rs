@@ -67,7 +67,7 @@ struct Placed {
 impl Log {
     /// Damaged ranges that a copy can replace where they are: their place is known, and nobody was led past them. Not beside sectors that
     /// the device cannot read: the page cache has to read a block before it writes a part of it, and a write that fails there makes the
-    /// next sync of the whole file system fail, which ends the shards. Such a segment is written anew.
+    /// next sync of the whole file system fail, which ends the shards. Such a segment gets a new file.
     fn restorable(&self) -> impl Iterator<Item = &Damage> {
         self.damage.iter().filter(|damage| {
             let is_beside = |other: &Damage| other.segment == damage.segment;

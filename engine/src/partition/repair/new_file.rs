@@ -1,4 +1,4 @@
-//! Segment files written anew: those that are gone, and those that the device cannot read in places. The owner brings the batches, of
+//! Replaces segment files: those that are gone, and those that the device cannot read in places. The owner brings the batches, of
 //! another replica or what is left of its own, from the front and in pieces.
 //!
 //! The new file grows beside the old one under a name of its own (`<base offset>.refill`) and replaces it when it is whole, so nothing
@@ -32,7 +32,7 @@ const B: usize = BLOCK;
 /// A segment that takes the place of several ends when it spans so many offsets.
 const MOST_OFFSETS: u64 = 1 << 31;
 
-/// A segment that has to be written anew.
+/// A segment that needs a new file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Lost {
     /// Its base, or the log start if that is higher.
@@ -118,7 +118,7 @@ impl Refill {
 }
 
 impl Log {
-    /// Segments to be written anew: gone, or with ranges that the device does not read.
+    /// Segments that need a new file: gone, or with ranges that the device does not read.
     fn lost_segments(&self) -> impl Iterator<Item = Lost> {
         let missing = self.damage.iter().filter(|damage| damage.cause == Cause::Missing);
         let unreadable = self.unreadable.chunk_by(|a, b| a.segment == b.segment);
@@ -174,7 +174,7 @@ impl Log {
         self.refill.as_deref().into_iter().chain(&self.waiting_refills)
     }
 
-    /// What is wanted next for each segment to be written anew.
+    /// What is wanted next for each segment that needs a new file.
     pub(crate) fn wanted_for_refill(&self) -> impl Iterator<Item = Wound> {
         self.lost_segments().map(|lost| {
             let under_way = self.refills().find(|refill| refill.lost == lost);
