@@ -244,6 +244,15 @@ async function compressed() {
   }
 }
 
+/** The client reads what the broker compressed, in several blocks. */
+async function recompressed(codec) {
+  const topic = name(`stores-${codec}`)
+  await create(topic, 1, { 'compression.type': codec.toLowerCase().replace('none', 'uncompressed') })
+  const wide = [{ key: null, value: Buffer.from('wide '.repeat(40000)), headers: {}, timestamp: String(Date.now()) }]
+  equal(await write(topic, 0, wide, { codec: codec === 'None' ? 'GZIP' : 'None' }), 0, 'the offset')
+  equal(await read(topic, 0, 0), numbered(wide), 'what was read')
+}
+
 async function acks() {
   const topic = name('acks')
   await create(topic)
@@ -354,6 +363,7 @@ async function everything() {
     await check(each.toLowerCase(), () => codec(each, 2 * number + 1, false))
   }
   await check('compressed', compressed)
+  for (const codec of CODECS) await check(`recompressed-${codec.toLowerCase()}`, () => recompressed(codec))
   await check('acks', acks)
   await check('times', times)
   await check('large', large)

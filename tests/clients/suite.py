@@ -233,6 +233,8 @@ class Everything:
             check(f"{codec}-idempotent", self.codec, codec, 2 * number, True)
             check(f"{codec}", self.codec, codec, 2 * number + 1, False)
         check("compressed", self.compressed)
+        for codec in self.client.codecs:
+            check(f"recompressed-{codec}", self.recompressed, codec)
         check("acks", self.acks)
         check("offsets", self.offsets)
         check("times", self.times)
@@ -283,6 +285,14 @@ class Everything:
         for number, codec in enumerate(codecs):
             equal(self.client.write(topic, 0, wide, codec), [number], f"offsets with {codec}")
         equal(self.client.read(topic, {0: 0})[0], numbered(wide * len(codecs)), "what was read")
+
+    def recompressed(self, codec):
+        """The client reads what the broker compressed, in several blocks."""
+        topic = self.topic(f"stores-{codec}")
+        self.create(topic, compression_type=codec.replace("none", "uncompressed"))
+        records = [Record(b"k", b"wide %d " % number * 30000, [], now()) for number in range(2)]
+        equal(self.client.write(topic, 0, records, "gzip" if codec == "none" else "none"), [0, 1], "offsets")
+        equal(self.client.read(topic, {0: 0})[0], numbered(records), "what was read")
 
     def acks(self):
         topic = self.topic("acks")

@@ -37,7 +37,7 @@ pub(super) const INERT_KEYS: &[InertKey] = &[
     // Everything is synced before it is acknowledged.
     key("flush.messages", UNLIMITED, Allowed::LongFrom(1)),
     key("flush.ms", UNLIMITED, Allowed::LongFrom(0)),
-    // Topics are not compacted, and records are not recompressed.
+    // Topics are not compacted, and recompression uses each codec's default level.
     key("delete.retention.ms", "86400000", Allowed::LongFrom(0)),
     key("min.cleanable.dirty.ratio", "0.5", Allowed::Ratio),
     key("min.compaction.lag.ms", "0", Allowed::LongFrom(0)),

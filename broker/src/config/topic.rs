@@ -21,6 +21,11 @@ pub(super) const MAX_TOPIC_NAME: usize = 249;
 /// Kafka's own topics: whoever made one now would be in the way of it.
 const RESERVED: [&str; 2] = ["__consumer_offsets", "__transaction_state"];
 
+const COMPRESSION_TYPE: &str = "compression.type";
+
+/// Values of `compression.type`, in the order of the codecs' numbers in a batch.
+const CODECS: [&str; 5] = ["uncompressed", "gzip", "snappy", "lz4", "zstd"];
+
 /// Why a topic name is refused.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum TopicNameError {
@@ -224,7 +229,7 @@ const TOPIC_KEYS: &[TopicKey] = &[
         },
         show: |s| s.timestamp_bounds.1.to_string(),
     },
-    // Two that tools of Kafka set and look for, with the only value that each has here.
+    // Tools of Kafka set it and look for it.
     TopicKey {
         name: "cleanup.policy",
         doc: "Only delete is supported.",
@@ -232,9 +237,10 @@ const TOPIC_KEYS: &[TopicKey] = &[
         show: |_| "delete".to_owned(),
     },
     TopicKey {
-        name: "compression.type",
-        doc: "Only producer is supported.",
-        set: |_, v| only(v, "producer", "records stay as their producer compressed them"),
+        name: COMPRESSION_TYPE,
+        doc: "producer keeps each batch's codec; with uncompressed, gzip, snappy, lz4 or zstd the leader recompresses.",
+        // `TopicSettings` cannot get another field without breaking programs, so `TopicConfig::codec` reads it.
+        set: |_, v| codec(v).map(drop),
         show: |_| "producer".to_owned(),
     },
     TopicKey {
@@ -332,6 +338,11 @@ impl TopicConfig {
         self.overrides.iter().map(|(k, v)| (k.as_str(), v.as_str()))
     }
 
+    /// The codec of `compression.type`; `None` keeps the producer's.
+    pub(crate) fn codec(&self) -> Option<u16> {
+        codec(self.overrides.get(COMPRESSION_TYPE)?).ok()?
+    }
+
     /// The complete settings over the node's `defaults`.
     #[must_use]
     pub fn over(&self, defaults: &TopicSettings) -> TopicSettings {
@@ -351,6 +362,9 @@ impl TopicConfig {
     #[must_use]
     pub fn describe(&self, settings: &TopicSettings) -> BTreeMap<&str, String> {
         let mut all: BTreeMap<&str, String> = settings.describe();
+        if let Some(codec) = self.codec() {
+            all.insert(COMPRESSION_TYPE, CODECS[usize::from(codec)].to_owned());
+        }
         for (key, value) in self.overrides() {
             all.entry(key).or_insert_with(|| value.to_owned());
         }
@@ -407,6 +421,13 @@ fn show_timestamp_type(kind: TimestampType) -> &'static str {
     match kind {
         TimestampType::CreateTime => "CreateTime",
         TimestampType::LogAppendTime => "LogAppendTime",
+    }
+}
+
+fn codec(text: &str) -> Result<Option<u16>, String> {
+    match (0..).zip(CODECS).find(|(_, name)| *name == text) {
+        None if text != "producer" => Err(format!("expected producer, {}", CODECS.join(", "))),
+        found => Ok(found.map(|(codec, _)| codec)),
     }
 }
 
@@ -490,6 +511,7 @@ mod tests {
             ("message.timestamp.type", "createtime"),
             ("message.timestamp.after.max.ms", "-1"),
             ("durability", "fsync"),
+            ("compression.type", "none"),
             ("remote.storage.enable", "true"),
             ("unclean.leader.election.enable", "perhaps"),
         ] {

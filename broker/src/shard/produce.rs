@@ -73,7 +73,7 @@ fn rejection_code(rejection: &Rejection) -> WireError {
     match rejection {
         Rejection::Invalid(error) => error.into(),
         Rejection::Timestamp { .. } | Rejection::TimestampType => WireError::InvalidTimestamp,
-        Rejection::ExpandsTooFar => WireError::MessageTooLarge,
+        Rejection::ExpandsTooFar | Rejection::TooLargeRecompressed { .. } => WireError::MessageTooLarge,
         Rejection::Busy => WireError::Overloaded,
         _ => WireError::InvalidRecord,
     }
@@ -168,6 +168,8 @@ impl Shard {
         rules.decompress = self.validates_compressed;
         if let Some(topic) = self.metadata.topic(partition.topic) {
             let (before, after) = topic.settings.timestamp_bounds;
+            rules.codec = topic.config.codec();
+            rules.max_recompressed_bytes = topic.settings.max_message_bytes;
             rules.timestamp_type = topic.settings.timestamp_type;
             rules.timestamps = now.wall_ms.saturating_sub(before)..=now.wall_ms.saturating_add(after);
         }

@@ -6,7 +6,7 @@
 //!   a correct CRC-32C, one offset per record without gaps, and (uncompressed) records that fill it exactly.
 //! - [`stamp`] changes only the fields a leader owns: base offset, leader epoch, maximum timestamp and the timestamp
 //!   type bit. The first two lie outside the CRC; the others cost a new CRC.
-//! - Compressed payloads are stored and served as they are; [`crate::store::validation`] checks their records.
+//! - Compressed payloads are opaque here; [`crate::store::validation`] checks their records and may recompress them.
 //!
 //! All integers of a batch are big-endian. The layout is Kafka's, published in its protocol guide; field positions
 //! are in [`field`], the table is in `docs/formats.md`.
@@ -14,6 +14,8 @@
 mod builder;
 mod compression;
 mod decoder;
+mod encoder;
+pub(crate) mod recompress;
 mod records;
 pub(crate) mod scheduler;
 pub(crate) mod stream;

@@ -1,4 +1,4 @@
-//! Validates every record of a producer's batch, compressed or not, before it is appended.
+//! Validates every record of a producer's batch, compressed or not, before it is appended, and recompresses it if asked.
 //!
 //! Compressed batches are read in slices between other work. The valid batches of a partition leave in the order in which
 //! they were submitted; partitions take turns.
@@ -12,9 +12,12 @@ use std::task::{Poll, ready};
 
 use thiserror::Error;
 
+use crate::formats::batch::recompress::{Recompressor, Target};
 use crate::formats::batch::scheduler::{Budget, Scan, Scheduler, Turn};
 use crate::formats::batch::stream::RecordStream;
 use crate::formats::batch::{self, BatchError, BatchHeader, TimeRange, TimestampType};
+use crate::io::buf::BufSlice;
+use crate::limits::MAX_BATCH_BYTES;
 use crate::partition::requests::AppendRequest;
 use crate::types::PartitionId;
 
@@ -28,6 +31,10 @@ pub struct Rules {
     pub timestamps: RangeInclusive<i64>,
     /// When false, the header of a compressed batch is trusted, unless it states no maximum timestamp.
     pub decompress: bool,
+    /// A batch with another codec (see [`batch::attribute::CODEC`]) is checked and recompressed. `None` keeps the producer's.
+    pub codec: Option<u16>,
+    /// The size that a recompressed batch may have.
+    pub max_recompressed_bytes: usize,
 }
 
 impl Default for Rules {
@@ -36,7 +43,19 @@ impl Default for Rules {
             timestamp_type: TimestampType::CreateTime,
             timestamps: i64::MIN..=i64::MAX,
             decompress: true,
+            codec: None,
+            max_recompressed_bytes: MAX_BATCH_BYTES,
         }
+    }
+}
+
+impl Rules {
+    fn target(&self, header: &BatchHeader) -> Option<Target> {
+        let codec = self.codec.filter(|codec| *codec != header.codec())?;
+        Some(Target {
+            codec,
+            max_bytes: self.max_recompressed_bytes,
+        })
     }
 }
 
@@ -60,6 +79,11 @@ pub enum Rejection {
     ExpandsTooFar,
     #[error("too many batches are waiting for validation; retry")]
     Busy,
+    #[error(
+        "with the topic's compression.type the batch exceeds max.message.bytes {max}; send smaller batches, or change \
+         either setting"
+    )]
+    TooLargeRecompressed { max: usize },
 }
 
 /// An append that passed, for [`crate::store::Store::append_validated`].
@@ -122,7 +146,7 @@ impl Validator {
         };
         let is_full = self.running.bytes() + self.queued_bytes > self.max_bytes;
         match self.queued.get_mut(&partition) {
-            None if !validation.needs_scan => return Some(validation.finish(Ok(()))),
+            None if validation.is_immediate() => return Some(validation.finish(Ok(()))),
             _ if is_full => return rejected(Rejection::Busy),
             None => {
                 self.queued.insert(partition, VecDeque::new());
@@ -173,12 +197,17 @@ struct Validation {
     times: TimeRange,
     needs_scan: bool,
     stream: Option<Box<RecordStream>>,
+    /// Bytes of the records without compression; known after the scan.
+    expanded: usize,
+    recompressor: Option<Box<Recompressor>>,
+    recompressed: Option<(BatchHeader, BufSlice)>,
 }
 
 impl Validation {
     fn new(request: AppendRequest, rules: Rules) -> Result<Validation, Rejection> {
         let (header, mut times) = batch::inspect(&request.batch)?;
-        let needs_scan = header.codec() != 0 && (rules.decompress || header.max_timestamp < 0);
+        let is_trusted = !rules.decompress && header.max_timestamp >= 0 && rules.target(&header).is_none();
+        let needs_scan = header.codec() != 0 && !is_trusted;
         if needs_scan {
             batch::check_framing(&header, &request.batch)?;
             times = TimeRange::EMPTY;
@@ -190,7 +219,51 @@ impl Validation {
             times,
             needs_scan,
             stream: None,
+            expanded: header.size - batch::HEADER_BYTES,
+            recompressor: None,
+            recompressed: None,
         })
+    }
+
+    fn is_immediate(&self) -> bool {
+        !self.needs_scan && self.rules.target(&self.header).is_none()
+    }
+
+    fn scan(&mut self, budget: &mut Budget) -> Poll<Result<(), BatchError>> {
+        let stream = match &mut self.stream {
+            Some(stream) => stream,
+            none => none.insert(Box::new(RecordStream::new(
+                self.header,
+                self.request.batch.clone(),
+            )?)),
+        };
+        while let Some((_, timestamp)) = ready!(stream.next(budget))? {
+            self.times.add(timestamp);
+        }
+        (self.expanded, self.needs_scan) = (stream.expanded(), false);
+        self.stream = None;
+        Poll::Ready(Ok(()))
+    }
+
+    fn recompress(&mut self, target: Target, budget: &mut Budget) -> Poll<Result<(), Rejection>> {
+        let recompressor = match &mut self.recompressor {
+            Some(recompressor) => recompressor,
+            none => {
+                let batch = self.request.batch.clone();
+                none.insert(Box::new(Recompressor::new(
+                    self.header,
+                    batch,
+                    self.expanded,
+                    target,
+                )?))
+            }
+        };
+        let too_large = Rejection::TooLargeRecompressed {
+            max: target.max_bytes,
+        };
+        let batch = ready!(recompressor.advance(budget))?.ok_or(too_large)?;
+        self.recompressed = Some((BatchHeader::parse(&batch)?, BufSlice::copy_of(&batch)));
+        Poll::Ready(Ok(()))
     }
 
     fn check_times(&self) -> Result<(), Rejection> {
@@ -205,12 +278,11 @@ impl Validation {
         }
     }
 
-    fn finish(self, scanned: Result<(), BatchError>) -> Outcome {
-        let checked = match scanned {
-            Ok(()) => self.check_times(),
-            Err(BatchError::TooLarge { .. }) => Err(Rejection::ExpandsTooFar),
-            Err(error) => Err(error.into()),
-        };
+    fn finish(mut self, scanned: Result<(), Rejection>) -> Outcome {
+        let checked = scanned.and_then(|()| self.check_times());
+        if let Some(recompressed) = self.recompressed.take() {
+            (self.header, self.request.batch) = recompressed;
+        }
         Outcome {
             token: self.request.token,
             partition: self.request.partition,
@@ -223,32 +295,30 @@ impl Validation {
 }
 
 impl Scan for Validation {
-    type Output = Result<(), BatchError>;
+    type Output = Result<(), Rejection>;
 
     fn compressed_bytes(&self) -> usize {
         self.header.size
     }
 
     fn advance(&mut self, budget: &mut Budget) -> Poll<Self::Output> {
-        if !self.needs_scan {
+        if self.is_immediate() {
             // Appending copies the batch, so a backlog is released in slices too.
             budget.spend(self.header.size);
-            return Poll::Ready(Ok(()));
         }
-        let stream = match &mut self.stream {
-            Some(stream) => stream,
-            none => none.insert(Box::new(RecordStream::new(
-                self.header,
-                self.request.batch.clone(),
-            )?)),
-        };
-        while let Some((_, timestamp)) = ready!(stream.next(budget))? {
-            self.times.add(timestamp);
+        if self.needs_scan {
+            ready!(self.scan(budget)).map_err(|error| match error {
+                BatchError::TooLarge { .. } => Rejection::ExpandsTooFar,
+                error => error.into(),
+            })?;
         }
-        Poll::Ready(Ok(()))
+        match self.rules.target(&self.header) {
+            Some(target) if self.check_times().is_ok() => self.recompress(target, budget),
+            _ => Poll::Ready(Ok(())),
+        }
     }
 
     fn rewind(&mut self) {
-        self.stream = None;
+        (self.stream, self.recompressor) = (None, None);
     }
 }

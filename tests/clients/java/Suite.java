@@ -131,6 +131,9 @@ public final class Suite {
             report.check(codec, () -> codec(codec, partition + 1, false));
         }
         report.check("compressed", this::compressed);
+        for (String codec : CODECS) {
+            report.check("recompressed-" + codec, () -> recompressed(codec));
+        }
         report.check("acks", this::acks);
         report.check("offsets", this::offsets);
         report.check("times", this::times);
@@ -326,6 +329,14 @@ public final class Suite {
             write(topic, 0, number - 1, List.of(wide), Map.of("compression.type", CODECS.get(number)));
         }
         Report.equal(read(topic, 0), numbered(List.of(wide, wide, wide, wide), 0), "what was read");
+    }
+
+    /** The client reads what the broker compressed, in several blocks. */
+    private void recompressed(String codec) throws Exception {
+        String topic = create("stores-" + codec, 1, Map.of("compression.type", codec.replace("none", "uncompressed")));
+        List<Item> items = List.of(item("wide ".repeat(40000)), item("narrow"));
+        write(topic, 0, 0, items, Map.of("compression.type", codec.equals("none") ? "gzip" : "none"));
+        Report.equal(read(topic, 0), numbered(items, 0), "what was read");
     }
 
     private void acks() throws Exception {

@@ -221,3 +221,65 @@ fn the_producer_limit_names_its_setting_and_expiry_makes_room() {
         kafka(&fixture).produce("t", 0, &from_producer(2, 0)).error_code == 0
     });
 }
+
+#[test]
+fn a_topic_stores_its_own_codec() {
+    const TYPES: [&str; 5] = ["uncompressed", "gzip", "snappy", "lz4", "zstd"];
+    let mut fixture = Fixture::new();
+    let mut client = kafka(&fixture);
+    for name in TYPES {
+        assert_eq!(
+            client
+                .create_topic(name, 1, 1, &[("compression.type", name)])
+                .error_code,
+            0
+        );
+        let id = client.init_producer_id().producer_id.0;
+        // Twice: a retry is recognized after recompression too.
+        for codec in [0, 0, 1, 1, 2, 2, 3, 3, 4, 4] {
+            let bytes = compress(&from_producer(id, codec.into()), codec).expect("a known codec");
+            let response = client.produce(name, 0, &bytes);
+            assert_eq!(
+                (response.error_code, response.base_offset),
+                (0, codec.into()),
+                "{name}"
+            );
+        }
+    }
+    fixture.broker.kill_and_restart();
+    let mut client = kafka(&fixture);
+    for (codec, name) in (0..).zip(TYPES) {
+        let served = client.fetch(name, 0, 0).records.expect("records");
+        let batches = batch::split(&served);
+        assert_eq!(batches.len(), 5, "{name}");
+        for bytes in batches {
+            assert_eq!(bytes[at::ATTRIBUTES + 1], codec, "{name}");
+            let opened = ringfence_engine::batch::plain(bytes, 1000).expect("a valid batch");
+            assert_eq!(opened[HEADER_BYTES..], from_producer(0, 0)[HEADER_BYTES..]);
+        }
+        let settings = fixture.broker.cli(&["topics", "describe", name], b"").stdout;
+        let settings = String::from_utf8_lossy(&settings);
+        let shown = settings.lines().find(|line| line.contains("compression.type"));
+        assert!(shown.is_some_and(|line| line.contains(name)), "{settings}");
+    }
+}
+
+#[test]
+fn a_batch_that_outgrows_the_limit_by_recompression_is_refused() {
+    let fixture = Fixture::new();
+    let mut client = kafka(&fixture);
+    let settings = [
+        ("compression.type", "uncompressed"),
+        ("max.message.bytes", "2000"),
+    ];
+    assert_eq!(client.create_topic("t", 1, 1, &settings).error_code, 0);
+    let gzipped = |len| compress(&plain(&[&vec![0; len]]), 1).expect("a known codec");
+    let refused = client.produce("t", 0, &gzipped(2000));
+    assert_eq!(refused.error_code, WireError::MessageTooLarge.code());
+    assert!(
+        refused
+            .error_message
+            .is_some_and(|text| text.contains("compression.type"))
+    );
+    assert_eq!(client.produce("t", 0, &gzipped(1900)).base_offset, 0);
+}

@@ -1,14 +1,14 @@
-//! Compresses and decompresses whole batches, for clients and tools. The broker stores and serves them as they arrive.
+//! Compresses and decompresses whole batches, for clients and tools. The broker works in slices instead.
 
 use std::borrow::Cow;
-use std::io::{self, Write};
+use std::io;
 
-use super::decoder::{Decoder, GZIP, LZ4, SNAPPY, ZSTD, lz4_frame_len};
+use super::decoder::{Decoder, LZ4, SNAPPY, ZSTD, lz4_frame_len};
+use super::encoder::Encoder;
 use super::{BatchError, BatchHeader, HEADER_BYTES, LENGTH_OVERHEAD, attribute, batch_crc, field, put};
 
 /// Output per call of the decoder.
 const STEP: usize = 32 << 10;
-const ZSTD_LEVEL: i32 = 3;
 
 /// The batch as it was before its producer compressed it, but for its checksum, which stays that of the compressed one. One that is not
 /// compressed comes back as it is.
@@ -53,21 +53,22 @@ pub fn compress(batch: &[u8], codec: u16) -> Result<Vec<u8>, BatchError> {
         return Err(BatchError::Compressed(header.codec()));
     }
     let (head, records) = batch.split_at(HEADER_BYTES);
-    let body = match codec {
-        0 => Ok(records.to_vec()),
-        GZIP => gzip(records),
-        SNAPPY => snap::raw::Encoder::new()
-            .compress_vec(records)
-            .map_err(io::Error::from),
-        LZ4 => lz4(records),
-        ZSTD => zstd(records),
+    let encoded = match codec {
+        SNAPPY => bare_snappy(head, records),
+        0..=ZSTD => Encoder::new(codec, head, records.len()).and_then(|mut encoder| {
+            encoder.write(records)?;
+            encoder.finish()
+        }),
         other => return Err(BatchError::Codec(other)),
     };
-    let mut out = [head, &body.map_err(|_| BatchError::Packed(codec))?].concat();
-    relabel(&mut out, header.attributes | codec);
-    let crc = batch_crc(&out);
-    put(&mut out, field::CRC, crc.to_be_bytes());
+    let mut out = encoded.map_err(|_| BatchError::Packed(codec))?;
+    seal(&mut out, header.attributes | codec);
     Ok(out)
+}
+
+/// One block without framing, as librdkafka writes it.
+fn bare_snappy(head: &[u8], records: &[u8]) -> io::Result<Vec<u8>> {
+    Ok([head, &snap::raw::Encoder::new().compress_vec(records)?].concat())
 }
 
 /// Refuses framing that the decoder tolerates but consumers do not.
@@ -86,28 +87,17 @@ fn relabel(batch: &mut [u8], attributes: u16) {
     put(batch, field::ATTRIBUTES, attributes.to_be_bytes());
 }
 
-fn gzip(records: &[u8]) -> io::Result<Vec<u8>> {
-    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
-    encoder.write_all(records)?;
-    encoder.finish()
-}
-
-fn lz4(records: &[u8]) -> io::Result<Vec<u8>> {
-    use lz4_flex::frame::{BlockSize, FrameEncoder, FrameInfo};
-    let mut encoder =
-        FrameEncoder::with_frame_info(FrameInfo::new().block_size(BlockSize::Max64KB), Vec::new());
-    encoder.write_all(records)?;
-    Ok(encoder.finish()?)
-}
-
-fn zstd(records: &[u8]) -> io::Result<Vec<u8>> {
-    let mut out = Vec::with_capacity(zstd_safe::compress_bound(records.len()));
-    zstd_safe::compress(&mut out, records, ZSTD_LEVEL).map_err(|_| io::ErrorKind::Other)?;
-    Ok(out)
+/// The same, and its checksum.
+pub(super) fn seal(batch: &mut [u8], attributes: u16) {
+    relabel(batch, attributes);
+    let crc = batch_crc(batch);
+    put(batch, field::CRC, crc.to_be_bytes());
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write;
+
     use super::super::decoder::XERIAL;
     use super::super::{BatchBuilder, NewRecord, batches, records};
     use super::*;
@@ -153,7 +143,7 @@ mod tests {
             xerial.extend((block.len() as u32).to_be_bytes());
             xerial.extend(block);
         }
-        let zstd = zstd(body).expect("memory");
+        let zstd = compress(&batch, ZSTD).expect("memory").split_off(HEADER_BYTES);
         vec![
             (1, gzip.finish().expect("memory")),
             (2, bare(body)),

@@ -18,7 +18,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// Covers the longest run of varints that is parsed in one step.
 const LOOKAHEAD: usize = 32;
 /// Charged for each call of the decoder, on top of its bytes.
-const CALL_COST: usize = 1 << 10;
+pub(super) const CALL_COST: usize = 1 << 10;
 
 /// The next thing to parse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -159,6 +159,11 @@ impl RecordStream {
                 ))));
             }
         }
+    }
+
+    /// Bytes decompressed so far.
+    pub(crate) fn expanded(&self) -> usize {
+        self.expanded
     }
 
     fn check_end(&self) -> Result<(), BatchError> {

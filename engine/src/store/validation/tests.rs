@@ -296,3 +296,121 @@ proptest! {
         }
     }
 }
+
+fn recompressing(codec: u16) -> Rules {
+    Rules {
+        codec: Some(codec),
+        ..Rules::default()
+    }
+}
+
+/// The outcomes in the order in which they finish, and the turns that they took.
+fn run_all(batches: &[(u32, &[u8])], rules: &Rules) -> (Vec<Outcome>, usize) {
+    let (mut validator, mut outcomes, mut turns) = (Validator::new(usize::MAX), Vec::new(), 0);
+    for (token, (index, batch)) in (0..).zip(batches) {
+        outcomes.extend(validator.submit(request(token, *index, batch), rules.clone()));
+    }
+    while !validator.is_idle() {
+        outcomes.extend(validator.run());
+        turns += 1;
+    }
+    (outcomes, turns)
+}
+
+#[track_caller]
+fn assert_recompressed(outcome: &Outcome, uncompressed: &[u8], codec: u16) {
+    let Validated { request, header } = outcome.result.as_ref().unwrap();
+    assert_eq!(header.codec(), codec);
+    assert_eq!(validate(&request.batch, &Rules::default()), Ok(*header));
+    let opened = batch::plain(&request.batch, usize::MAX).unwrap();
+    assert!(seal(opened.into_owned()) == uncompressed, "the batch changed");
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+
+    #[test]
+    fn recompression_changes_only_the_codec(values in vec((any::<u64>(), 0..40_000usize), 1..8)) {
+        let mut builder = BatchBuilder::new();
+        for (seed, len) in values {
+            let mut rng = crate::io::rng::Rng::new(seed);
+            let value = Vec::from_iter((0..len).map(|_| rng.below(1 + seed % 256) as u8));
+            builder.push(NewRecord { timestamp: len as i64, value: Some(&value), ..NewRecord::default() }).unwrap();
+        }
+        // With producer id 7, epoch 1 and sequence 9.
+        let producer = [0, 0, 0, 0, 0, 0, 0, 7, 0, 1, 0, 0, 0, 9];
+        let uncompressed = patch(builder.finish().unwrap(), field::PRODUCER_ID, &producer);
+        for (from, to) in CODECS.flat_map(|from| CODECS.map(move |to| (from, to))) {
+            let (outcomes, _) = run_all(&[(0, &compress(&uncompressed, from).unwrap())], &recompressing(to));
+            assert_recompressed(&outcomes[0], &uncompressed, to);
+        }
+    }
+}
+
+#[test]
+fn recompression_handles_records_that_end_with_a_buffer() {
+    let overhead = build(0, &[1], 32_000).len() - HEADER_BYTES - 32_000;
+    for records in [32_767, 32_768, 32_769, 65_536, 131_072] {
+        let uncompressed = build(0, &[1], records - overhead);
+        assert_eq!(uncompressed.len() - HEADER_BYTES, records);
+        for (from, to) in CODECS.flat_map(|from| CODECS.map(move |to| (from, to))) {
+            let (outcomes, _) = run_all(
+                &[(0, &compress(&uncompressed, from).unwrap())],
+                &recompressing(to),
+            );
+            assert_recompressed(&outcomes[0], &uncompressed, to);
+        }
+    }
+}
+
+#[test]
+fn long_recompressions_take_turns_and_keep_their_partitions_order() {
+    let (large, small) = (build(0, &[1; 15], 100_000), build(0, &[1], 10));
+    let (slow, ready) = (compress(&large, ZSTD).unwrap(), compress(&small, GZIP).unwrap());
+    // The second one is rewound in the middle of its recompression, because the slow queue is taken.
+    let batches = [(0, &slow[..]), (1, &slow), (0, &ready), (2, &small)];
+    let (outcomes, turns) = run_all(&batches, &recompressing(GZIP));
+    assert_eq!(
+        Vec::from_iter(outcomes.iter().map(|outcome| outcome.token)),
+        [3, 0, 2, 1]
+    );
+    for (outcome, uncompressed) in outcomes.iter().zip([&small, &large, &small, &large]) {
+        assert_recompressed(outcome, uncompressed, GZIP);
+    }
+    assert!(turns > 30, "{turns}");
+}
+
+#[test]
+fn the_size_limit_applies_after_recompression() {
+    let (batch, size) = (build(ZSTD, &[1; 20], 10_000), build(0, &[1; 20], 10_000).len());
+    let limited = |max| Rules {
+        max_recompressed_bytes: max,
+        ..recompressing(0)
+    };
+    assert_eq!(validate(&batch, &limited(size)).unwrap().size, size);
+    for max in [size - 1, 1000] {
+        assert_eq!(
+            validate(&batch, &limited(max)),
+            Err(Rejection::TooLargeRecompressed { max })
+        );
+    }
+}
+
+#[test]
+fn a_batch_that_is_recompressed_is_never_trusted() {
+    let miscounted = patch(
+        build(GZIP, &[1, 2], 10),
+        field::LAST_OFFSET_DELTA,
+        &2u32.to_be_bytes(),
+    );
+    let miscounted = patch(miscounted, HEADER_BYTES - 4, &3u32.to_be_bytes());
+    let trusting = |codec| Rules {
+        decompress: false,
+        ..recompressing(codec)
+    };
+    assert!(validate(&miscounted, &trusting(GZIP)).is_ok());
+    assert!(matches!(
+        validate(&miscounted, &trusting(LZ4)),
+        Err(Rejection::Invalid(_))
+    ));
+}

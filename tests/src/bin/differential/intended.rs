@@ -40,7 +40,7 @@ pub(crate) const INTENDED: &[Intended] = &[
         evidence: Evidence::Matches(|e, d| e.request.api == "ApiVersions" && d.ringfence.is_null()),
     },
     Intended {
-        reason: "Transactions, group settings, compaction and recompression are not implemented, so they are refused rather than ignored",
+        reason: "Transactions, group settings and compaction are not implemented, so they are refused rather than ignored",
         evidence: Evidence::Examples(|topic| {
             vec![
                 (
@@ -60,7 +60,6 @@ pub(crate) const INTENDED: &[Intended] = &[
                     json!([0, 42]),
                 ),
                 (validate(2, topic, "cleanup.policy", "compact"), json!([0, 40])),
-                (validate(2, topic, "compression.type", "lz4"), json!([0, 40])),
             ]
         }),
     },
