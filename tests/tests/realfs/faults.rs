@@ -166,8 +166,8 @@ fn a_failed_read_is_an_error_and_not_a_loss() {
         return;
     };
     let mut native = f.connect();
-    // So much that the first segments have left memory.
-    assert_eq!(f.stream.work(&mut native, 6_000), Ok(()));
+    // Twice what it takes for the first segments to leave memory.
+    assert_eq!(f.stream.work(&mut native, 12_000), Ok(()));
     let partition = f.stream.writers[0].partition();
     for effect in [EIO, Effect::FlipBit] {
         f.ground
@@ -178,8 +178,9 @@ fn a_failed_read_is_an_error_and_not_a_loss() {
         let typed = [WireError::StorageError, WireError::DamagedRange];
         assert!(
             read.error.is_some_and(|error| typed.contains(&error)),
-            "{effect:?}: {:?}",
-            read.error
+            "{effect:?}: {:?}, with {} bytes",
+            read.error,
+            read.records.iter().map(|bytes| bytes.len()).sum::<usize>()
         );
         f.ground.board().clear();
         // What is not served now is served after the next start; nothing wrong is served before it.
