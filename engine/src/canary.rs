@@ -109,6 +109,20 @@ pub enum Mutant {
     EmbeddedAckBeforeSync,
     /// A checkpoint does not wait for the deletions that wait for their turn, so a crash leaves their directories behind.
     CheckpointAheadOfDrops,
+    /// Records above the high watermark supersede committed ones.
+    CleansUncommitted,
+    /// A record that survives compaction gets another offset.
+    CleanerRenumbers,
+    /// A cleaned segment gets its name before its bytes are synced.
+    SwapBeforeSync,
+    /// A cleaned segment replaces segments that replay may still write to.
+    SwapBeforeCheckpoints,
+    /// The cleaner takes a damaged range for an empty one.
+    CleanerSkipsDamage,
+    /// A truncation keeps a cleaned log, although it removes the records that justified the cleaning.
+    TruncatesBelowHorizon,
+    /// Repair mixes the batches of replicas whatever tombstones they have purged.
+    SpliceIgnoresHorizon,
 }
 
 #[cfg(any(test, feature = "canary"))]

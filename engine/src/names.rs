@@ -1,6 +1,9 @@
 //! The names that the engine creates in a data directory. Any other name belongs to somebody else: it is never read,
 //! followed or deleted.
 
+use std::fmt;
+use std::ops::Range;
+
 use crate::types::{Offset, PartitionId};
 
 /// Directory of the journals: `journal/<generation>/<shard>/`.
@@ -14,6 +17,80 @@ pub const DELETE_SUFFIX: &str = "-delete";
 pub const SNAPSHOT_FILES: [&str; 3] = ["checkpoint-a", "checkpoint-b", "checkpoint-c"];
 /// Extension of a segment file that a repair is still writing.
 pub(crate) const REFILL: &str = "refill";
+
+/// Extension of a segment file that the cleaner is still writing.
+pub const CLEANING: &str = "cleaning";
+
+/// The name of a segment's log and index without the extension: `<base>`, or `<base>.<next>.<generation>` once it is cleaned.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SegmentName {
+    base: Offset,
+    /// The offset after its last batch, and its generation.
+    cleaned: Option<(Offset, u64)>,
+}
+
+impl SegmentName {
+    pub(crate) fn plain(base: Offset) -> SegmentName {
+        SegmentName { base, cleaned: None }
+    }
+
+    pub(crate) fn cleaned(offsets: &Range<Offset>, generation: u64) -> SegmentName {
+        SegmentName {
+            base: offsets.start,
+            cleaned: Some((offsets.end, generation)),
+        }
+    }
+
+    /// Reads the name of a file with this extension.
+    #[must_use]
+    pub fn parse(name: &str, extension: &str) -> Option<SegmentName> {
+        let mut parts = name.strip_suffix(extension)?.strip_suffix('.')?.split('.');
+        let base = offset(parts.next()?)?;
+        match (parts.next(), parts.next(), parts.next()) {
+            (None, ..) => Some(SegmentName::plain(base)),
+            (Some(next), Some(generation), None) => {
+                let (next, generation) = (offset(next)?, number(generation)?);
+                (base < next && generation > 0).then(|| SegmentName::cleaned(&(base..next), generation))
+            }
+            _ => None,
+        }
+    }
+
+    /// The segment's first offset.
+    #[must_use]
+    pub fn base(self) -> Offset {
+        self.base
+    }
+
+    /// The offset after a cleaned segment's last batch.
+    #[must_use]
+    pub fn next(self) -> Option<Offset> {
+        self.cleaned.map(|(next, _)| next)
+    }
+
+    /// Higher than that of every segment that it was made from; 0 if it was never cleaned.
+    #[must_use]
+    pub fn generation(self) -> u64 {
+        self.cleaned.map_or(0, |(_, generation)| generation)
+    }
+
+    /// Whether this segment replaced `other`, whose file a crash has left behind.
+    #[must_use]
+    pub fn supersedes(self, other: SegmentName) -> bool {
+        self.cleaned.is_some_and(|(next, generation)| {
+            (self.base..next).contains(&other.base) && generation > other.generation()
+        })
+    }
+}
+
+impl fmt::Display for SegmentName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:020}", self.base.0)?;
+        self.cleaned.map_or(Ok(()), |(next, generation)| {
+            write!(f, ".{:020}.{generation}", next.0)
+        })
+    }
+}
 
 /// The number of a generation or shard directory.
 #[must_use]
@@ -46,7 +123,10 @@ pub fn is_partition_dir(name: &str) -> bool {
 pub fn is_partition_file(name: &str) -> bool {
     let name = deleted_from(name).unwrap_or(name);
     ["partition.meta", "leader-epoch-checkpoint"].contains(&name)
-        || ["log", "index", "producers", REFILL]
+        || ["log", "index", CLEANING]
+            .iter()
+            .any(|extension| SegmentName::parse(name, extension).is_some())
+        || ["producers", REFILL]
             .iter()
             .any(|extension| segment_base(name, extension).is_some())
 }
@@ -66,7 +146,10 @@ pub(crate) fn deleted_from(name: &str) -> Option<&str> {
 
 /// Base offset of a file named `<20 digits>.<extension>`.
 pub(crate) fn segment_base(name: &str, extension: &str) -> Option<Offset> {
-    let digits = name.strip_suffix(extension)?.strip_suffix('.')?;
+    offset(name.strip_suffix(extension)?.strip_suffix('.')?)
+}
+
+fn offset(digits: &str) -> Option<Offset> {
     digits.parse().ok().filter(|_| is_digits(digits, 20)).map(Offset)
 }
 

@@ -11,6 +11,13 @@ pub mod checkpoint {
     pub use crate::store::checkpoint::{Checkpointer, Phase};
 }
 
+/// Compaction: see [`crate::store::Store::set_compaction`].
+pub mod compaction {
+    pub use crate::maintenance::cleaner::CleanerStats;
+    pub use crate::partition::compaction::{CompactionPolicy, Horizon};
+    pub use crate::store::compaction::MustResync;
+}
+
 /// Loading of segment indexes.
 pub mod loading {
     pub use crate::partition::index_load::{Load, empty_index, newest_time};

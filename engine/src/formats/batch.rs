@@ -14,7 +14,9 @@
 mod builder;
 mod compression;
 mod decoder;
+pub(crate) mod empty;
 mod encoder;
+pub(crate) mod filter;
 pub(crate) mod recompress;
 mod records;
 pub(crate) mod scheduler;
@@ -24,10 +26,10 @@ mod tests;
 
 use thiserror::Error;
 
-pub(crate) use builder::empty;
 pub use builder::{BatchBuilder, NewRecord};
 pub(crate) use compression::check_framing;
 pub use compression::{compress, plain};
+pub use empty::clip;
 pub(crate) use records::TimeRange;
 pub use records::{Headers, Record, RecordFault, Records, records};
 
@@ -224,6 +226,17 @@ impl BatchHeader {
         }
     }
 
+    /// Whether it stands for offsets that were given up. Other batches without records are what compaction left.
+    #[must_use]
+    pub fn is_given_up(&self) -> bool {
+        self.count == 0 && self.max_timestamp < 0
+    }
+
+    /// Offsets in its range that have no record, because compaction removed it.
+    pub(crate) fn removed_records(&self) -> u32 {
+        (self.last_offset_delta + 1).saturating_sub(self.count)
+    }
+
     /// Whether an idempotent producer sent it.
     #[must_use]
     pub fn has_producer(&self) -> bool {
@@ -332,7 +345,7 @@ pub fn validate_copy(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
         return Err(BatchError::TrailingBytes(bytes.len() - header.size));
     }
     check_crc(bytes, header.crc)?;
-    // One without records stands for a range that was given up.
+
     if header.leader_epoch.is_none() {
         return Err(BatchError::Count(0));
     }

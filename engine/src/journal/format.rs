@@ -224,7 +224,8 @@ pub enum Record {
     LogStart { partition: PartitionId, offset: Offset },
     /// The partition is gone.
     Drop { partition: PartitionId },
-    /// The operator gave the damaged offsets `from..to` up, at that wall time (ms since 1970).
+    /// The operator gave the damaged offsets `from..to` up, at that wall time (ms since 1970). With `from >= to` it
+    /// holds the horizon of a compacted log instead: `removed`, `purged`, and the epoch of the leader that it was copied from.
     GiveUp {
         partition: PartitionId,
         from: Offset,

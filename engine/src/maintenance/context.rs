@@ -2,17 +2,37 @@
 
 use std::ops::Range;
 
+use crate::canary::Mutant;
 use crate::config::StoreConfig;
+use crate::io::FileIds;
+use crate::partition::compaction::Compaction;
 use crate::partition::damage::Damage;
 use crate::partition::log::Log;
 use crate::partition::segment::Segment;
 use crate::partition::task::Task;
 use crate::stats::StoreStats;
-use crate::types::{LogNo, Offset};
+use crate::types::{LogNo, Now, Offset};
+
+/// How the store stands at this moment.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Conditions {
+    /// The shard is fenced or stopping.
+    pub(crate) is_halted: bool,
+    pub(crate) has_journal_room: bool,
+    /// Producers are waiting for the device and the core.
+    pub(crate) is_contended: bool,
+    /// The largest write that the I/O scheduler wants now.
+    pub(crate) write_bytes: usize,
+    pub(crate) max_batch_bytes: usize,
+    pub(crate) checkpoints_begun: u64,
+    pub(crate) checkpoints_completed: u64,
+}
 
 pub(crate) struct Context<'a> {
     pub(super) cfg: &'a StoreConfig,
     pub(super) stats: &'a mut StoreStats,
+    pub(super) files: &'a mut FileIds,
+    pub(super) store: Conditions,
     logs: &'a mut [Option<Box<Log>>],
     tasks: Vec<(LogNo, Task)>,
 }
@@ -22,9 +42,13 @@ impl<'a> Context<'a> {
         cfg: &'a StoreConfig,
         logs: &'a mut [Option<Box<Log>>],
         stats: &'a mut StoreStats,
+        files: &'a mut FileIds,
+        store: Conditions,
     ) -> Context<'a> {
         Context {
             cfg,
+            files,
+            store,
             stats,
             logs,
             tasks: Vec::new(),
@@ -71,6 +95,37 @@ impl<'a> Context<'a> {
         if let Some(log) = self.log_mut(no) {
             log.damage.retain(|known| known != damage);
         }
+    }
+
+    pub(super) fn compaction(&mut self, no: LogNo) -> Option<&mut Compaction> {
+        Some(&mut self.log_mut(no)?.compaction)
+    }
+
+    /// A batch from another replica replaces a damaged one.
+    pub(super) fn note_restored(&mut self, now: Now, no: LogNo, batch: &[u8]) {
+        self.stats.restored_bytes += batch.len() as u64;
+        if let Some(log) = self.log_mut(no) {
+            log.tell_producers(batch, now);
+        }
+    }
+
+    /// After so many checkpoints, both snapshots that recovery could use hold what is true now.
+    pub(super) fn checkpoints_from_now(&self) -> u64 {
+        self.store.checkpoints_begun + 2
+    }
+
+    /// Whether so many are complete; asks for the next one if not.
+    pub(super) fn has_checkpoints(&mut self, no: LogNo, count: u64) -> bool {
+        let Conditions {
+            checkpoints_begun: begun,
+            checkpoints_completed: completed,
+            ..
+        } = self.store;
+        let has_them = completed >= count || Mutant::SwapBeforeCheckpoints.is_on();
+        if !has_them && begun == completed && !self.store.is_halted {
+            self.push(no, Task::Checkpoint);
+        }
+        has_them
     }
 
     fn log_mut(&mut self, no: LogNo) -> Option<&mut Log> {

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use crate::formats::index::{SegmentKey, decode_seal};
 use crate::io::{DiskError, DiskOp, Done, FileClass, FileId, FileIds, OpenHow};
 use crate::limits::BLOCK;
-use crate::names::segment_base;
+use crate::names::SegmentName;
 use crate::partition::log::{Listing, Log, LogState};
 use crate::partition::segment::{FileState, IndexState, Segment, SegmentState};
 use crate::partition::task::{Purpose, Task};
@@ -148,7 +148,7 @@ fn unlisted(log: &Log, listing: Option<Result<Done, DiskError>>) -> Vec<Task> {
     };
     let listed: Vec<Offset> = entries
         .iter()
-        .filter_map(|entry| segment_base(&entry.name, "log"))
+        .filter_map(|entry| SegmentName::parse(&entry.name, "log").map(SegmentName::base))
         .collect();
     log.segments
         .iter()

@@ -1,5 +1,6 @@
 //! Background work on logs. Each job is a type with private state that decides; the store carries its tasks out.
 
+pub(crate) mod cleaner;
 pub(crate) mod inventory;
 pub mod removal;
 pub mod retention;
@@ -7,4 +8,4 @@ pub mod scrub;
 
 mod context;
 
-pub(crate) use context::Context;
+pub(crate) use context::{Conditions, Context};

@@ -13,6 +13,7 @@ mod scan;
 mod verify;
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use super::Context;
 use crate::io::scheduler::IoClass;
@@ -93,6 +94,15 @@ impl Scrub {
         let ns = u128::from(bytes) * 1_000_000_000 / u128::from(rate.max(1));
         let ns = u64::try_from(ns).unwrap_or(u64::MAX);
         self.due = self.due.max(now.mono).saturating_add(ns.max(1));
+    }
+
+    /// One new segment has replaced those with these offsets, so positions in them mean nothing any more.
+    pub(crate) fn restart_in(&mut self, no: LogNo, offsets: &Range<Offset>) {
+        let scans = self.scan.iter_mut().chain(&mut self.aside);
+        for scan in scans.filter(|scan| scan.log == no && offsets.contains(&scan.segment)) {
+            (scan.opened, scan.loaded) = (None, false);
+            scan.enter(offsets.start);
+        }
     }
 
     /// Queues a scan, unless one that began at `since_ms` or later is under way.

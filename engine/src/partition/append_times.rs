@@ -6,9 +6,11 @@
 //! largest timestamp, u8 1 when a batch has no timestamp. Replay takes later times from the journal's frame headers.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::ops::Range;
 
 use crate::canary::Mutant;
 use crate::formats::codec::{Put, Reader};
+use crate::partition::compaction::SECTION;
 use crate::partition::log::Log;
 use crate::partition::segment::Segment;
 use crate::partition::snapshot::SnapshotHeader;
@@ -70,6 +72,22 @@ impl AppendTimes {
         }
     }
 
+    /// The segments within `offsets` have become one; `known` are those that were in memory.
+    pub(crate) fn merge(&mut self, offsets: &Range<Offset>, known: &[Segment]) {
+        for segment in known {
+            self.0.insert(segment.base, self.of(segment));
+        }
+        let parts = self.0.range(offsets.clone()).map(|(_, times)| *times);
+        let merged = parts.reduce(|merged, later| SegmentTimes {
+            first_append: merged.first_append,
+            last_append: merged.last_append.max(later.last_append),
+            max_timestamp: 0,
+            has_untimed_batch: merged.has_untimed_batch || later.has_untimed_batch,
+        });
+        self.0.retain(|base, _| !offsets.contains(base));
+        self.0.extend(merged.map(|times| (offsets.start, times)));
+    }
+
     /// The log was truncated to end at `end`, in the segment at `base`.
     pub(crate) fn truncate(&mut self, base: Offset, end: Offset) {
         self.0.retain(|other, _| *other < end);
@@ -115,11 +133,17 @@ pub(crate) fn encode(log: &Log, out: &mut Vec<u8>) {
     }
 }
 
-/// Reads the section of a snapshot whose body was checked. Snapshots of earlier versions have none.
-pub(crate) fn decode(header: &SnapshotHeader, body: &[u8]) -> HashMap<PartitionId, AppendTimes> {
+/// Reads the section of a snapshot whose body was checked. Snapshots of earlier versions have none. Also returns the
+/// content of the section on compaction, which follows it.
+pub(crate) fn decode<'a>(
+    header: &SnapshotHeader,
+    body: &'a [u8],
+) -> (HashMap<PartitionId, AppendTimes>, &'a [u8]) {
     let section = (0..header.count).try_fold(body, |rest, _| rest.get(Reader::new(rest).u32()? as usize..));
     let mut reader = Reader::new(section.unwrap_or_default());
-    std::iter::from_fn(|| decode_partition(&mut reader)).collect()
+    let times = std::iter::from_fn(|| decode_partition(&mut reader));
+    let times = times.take_while(|(id, _)| *id != SECTION).collect();
+    (times, reader.rest())
 }
 
 fn decode_partition(reader: &mut Reader<'_>) -> Option<(PartitionId, AppendTimes)> {

@@ -133,6 +133,7 @@ impl Log {
             list.retain(|known| !damage.contains(known));
             let at = list.partition_point(|known| known.offsets.start < damage.offsets.start);
             list.insert(at, damage);
+            self.compaction.damage_found += 1;
         }
         is_new
     }
@@ -166,6 +167,7 @@ impl Log {
         if !offsets.is_empty() && self.given_up_at(Offset(offsets.start)).is_none() {
             self.given_up.push(GivenUp { offsets, since_ms });
             self.given_up.sort_by_key(|range| range.offsets.start);
+            self.compaction.revision += 1;
         }
     }
 
@@ -253,10 +255,17 @@ impl Log {
         apart
     }
 
+    /// The losses that are not given up.
+    pub(crate) fn open_damage(&self) -> Vec<Damage> {
+        let mut losses = self.losses();
+        losses.retain(|damage| damage.cause != Cause::GivenUp);
+        losses
+    }
+
     /// Whether `offsets` are damaged from end to end and cut no damaged range in two.
     pub(crate) fn is_damaged_throughout(&self, offsets: &Range<u64>) -> bool {
         let mut reached = offsets.start;
-        for damage in self.losses().iter().filter(|d| d.cause != Cause::GivenUp) {
+        for damage in self.open_damage() {
             if damage.offsets.start == reached && damage.offsets.end <= offsets.end {
                 reached = damage.offsets.end;
             }
@@ -269,7 +278,6 @@ impl Log {
     /// may end within the range. None spans two epochs: a copy of it would have the later one begin elsewhere than here, and be
     /// cut for ever.
     pub(crate) fn filler(&self, offset: Offset) -> Result<Option<(Vec<u8>, Offset)>, Missing> {
-        const MOST: u64 = i32::MAX as u64;
         let Some(GivenUp { offsets, .. }) = self.given_up_at(offset) else {
             return Ok(None);
         };
@@ -277,7 +285,7 @@ impl Log {
         let mut epochs = self.epochs.slice(offset, Offset(offsets.end));
         let later = epochs.find(|entry| entry.start > offset);
         let end = later.map_or(offsets.end, |entry| entry.start.0);
-        let next = Offset(end.min(offset.0 + MOST));
-        Ok(Some((batch::empty(offset, next, epoch), next)))
+        let next = Offset(end.min(offset.0 + batch::empty::MAX_SPAN));
+        Ok(Some((batch::empty::given_up(offset, next, epoch), next)))
     }
 }

@@ -5,6 +5,7 @@
 //! seal in order: sealed ones, then sealing ones, then the active one.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
 
 use crate::error::FenceReason;
 use crate::formats::batch::BatchHeader;
@@ -13,8 +14,10 @@ use crate::formats::index::SegmentKey;
 use crate::formats::producers::ProducerTable;
 use crate::io::DiskError;
 use crate::limits::BLOCK;
+use crate::names::SegmentName;
 use crate::partition::append_times::AppendTimes;
 use crate::partition::append_times::is_past;
+use crate::partition::compaction::Compaction;
 use crate::partition::damage::{Damage, GivenUp};
 use crate::partition::held::Held;
 use crate::partition::producer_rebuild::Rebuild;
@@ -109,6 +112,9 @@ pub struct Log {
     /// Nobody waited for its last batch, so nobody is about to read it.
     pub(crate) is_catching_up: bool,
     pub(crate) append_times: AppendTimes,
+    pub(crate) compaction: Compaction,
+    /// The truncation under way removes everything.
+    pub(crate) is_clearing: bool,
     pub listing: Listing,
     /// Recovery let segments go whose files may still be there under their own names; a listing sets them aside.
     pub leftovers: bool,
@@ -207,6 +213,8 @@ impl Log {
             segments: VecDeque::from([Segment::empty(id, Offset(0))]),
             is_catching_up: false,
             append_times: AppendTimes::default(),
+            compaction: Compaction::default(),
+            is_clearing: false,
             listing: Listing::Known,
             leftovers: false,
             vouched: Vec::new(),
@@ -324,6 +332,37 @@ impl Log {
             .filter(|segment| segment.base == base)
     }
 
+    /// The segments that begin within `offsets`.
+    pub(crate) fn segments_in(&self, offsets: &Range<Offset>) -> impl Iterator<Item = &Segment> {
+        self.segments.range(self.positions_of(offsets))
+    }
+
+    fn positions_of(&self, offsets: &Range<Offset>) -> Range<usize> {
+        let position = |offset| self.segments.partition_point(|segment| segment.base < offset);
+        position(offsets.start)..position(offsets.end)
+    }
+
+    /// Puts a cleaned segment in the place of those with its offsets, and returns them. Their damage goes with them.
+    pub(crate) fn replace_segments(&mut self, segment: Segment) -> Vec<Segment> {
+        let offsets = segment.base..segment.next;
+        let positions = self.positions_of(&offsets);
+        let replaced: Vec<Segment> = self.segments.drain(positions.clone()).collect();
+        self.segments.insert(positions.start, segment);
+        self.append_times.merge(&offsets, &replaced);
+        self.restore_append_times();
+        let is_outside = |d: &Damage| d.offsets.end <= offsets.start.0 || offsets.end.0 <= d.offsets.start;
+        self.damage.retain(is_outside);
+        self.unreadable.retain(is_outside);
+        self.trusted_producers
+            .retain(|base| *base == offsets.start || !offsets.contains(base));
+        replaced
+    }
+
+    /// Whether a copy from another replica is on its way into a file.
+    pub(crate) fn is_being_repaired(&self) -> bool {
+        self.restoring.is_some() || self.refill.as_ref().is_some_and(|refill| refill.is_busy())
+    }
+
     /// Recovery: lets segments go that lie wholly below the log start. Their files may have been set aside already.
     fn forget_below_start(&mut self) {
         let active = self.active();
@@ -400,6 +439,7 @@ impl Log {
         let busy = |s: &Segment| s.file == FileState::Opening || s.readers > 0 || s.cutting || s.is_loading();
         self.is_writing()
             || self.renaming > 0
+            || self.compaction.swapping.is_some()
             || self.dir == DirState::Making
             || self.listing == Listing::Pending
             || self.rebuild.as_ref().is_some_and(|r| r.is_in_file())
@@ -588,6 +628,7 @@ impl Log {
         self.epochs.truncate_from_end(Offset(0));
         self.epochs_dirty = true;
         self.append_times = AppendTimes::default();
+        self.compaction.truncate(Offset(0));
         self.producers.clear();
         self.trusted_producers.clear();
         self.vouched.clear();
@@ -613,7 +654,17 @@ impl Log {
     /// Path of a file that belongs to the segment at `base`.
     #[must_use]
     pub fn path(&self, base: Offset, extension: &str) -> String {
-        format!("{}/{:020}.{extension}", self.dir(), base.0)
+        let segment = self
+            .segment(base)
+            .filter(|_| matches!(extension, "log" | "index"));
+        self.path_of(
+            segment.map_or(SegmentName::plain(base), Segment::file_name),
+            extension,
+        )
+    }
+
+    pub(crate) fn path_of(&self, name: SegmentName, extension: &str) -> String {
+        format!("{}/{name}.{extension}", self.dir())
     }
 
     /// Applies a replayed or decided cut to memory. `pos` is the byte of `offset` in the segment at `segment`;
@@ -646,6 +697,7 @@ impl Log {
         // Of what a running checkpoint captured only what is left can be written. Replay finds the cut behind it.
         self.pin = self.pin.map(|pin| pin.min((segment, pos.floor(BLOCK as u64))));
         self.producers.truncate(offset);
+        self.compaction.truncate(offset);
         self.trusted_producers.retain(|base| *base <= segment);
         self.vouched.retain(|base| *base <= segment);
         self.oldest = self.oldest.min(segment);

@@ -12,6 +12,7 @@ use crate::formats::index::{IndexBuilder, SegmentIndex, SegmentKey};
 use crate::io::FileId;
 use crate::io::buf::{AppendBuf, BufSlice};
 use crate::limits::BLOCK;
+use crate::names::SegmentName;
 use crate::partition::index_load::Load;
 use crate::types::{Offset, PartitionId, Pos};
 
@@ -350,6 +351,7 @@ pub struct Segment {
     pub file: FileState,
     /// Active, sealing or sealed.
     state: SegmentState,
+    file_name: SegmentName,
     /// Wall clock (ms) of the first append in this life, for `segment.ms`; 0 when there was none.
     pub first_append_ms: i64,
     /// Wall time of the last append since the start, or 0.
@@ -409,6 +411,7 @@ impl Segment {
             allocating: None,
             file: FileState::Closed,
             state: SegmentState::Active,
+            file_name: SegmentName::plain(base),
             first_append_ms: 0,
             last_append_ms: 0,
             index,
@@ -452,6 +455,27 @@ impl Segment {
         segment.written = end;
         segment.submitted = end;
         segment
+    }
+
+    /// A sealed segment that a listing found under `name`.
+    pub(crate) fn listed(name: SegmentName, next: Offset, len: u64) -> Segment {
+        Segment {
+            file_name: name,
+            ..Segment::sealed(name.base(), next, len)
+        }
+    }
+
+    /// A segment that the cleaner has written.
+    pub(crate) fn cleaned(name: SegmentName, index: IndexBuilder) -> Segment {
+        let segment = Segment::listed(name, index.next_offset(), index.end().0);
+        Segment {
+            index: IndexState::Ready(index),
+            ..segment
+        }
+    }
+
+    pub(crate) fn file_name(&self) -> SegmentName {
+        self.file_name
     }
 
     /// Carries out a cut in memory: the segment ends at `pos` (offset `next`) and is active again. `prefix` holds the

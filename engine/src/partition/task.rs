@@ -1,9 +1,11 @@
-//! What inventory, scrub and repair ask the store to do with a log. The store does it at once, in order.
+//! What inventory, scrub, repair and the cleaner ask the store to do with a log. The store does it at once, in order.
 
-use crate::error::CommandError;
+use crate::error::{CommandError, FenceReason};
 use crate::io::scheduler::IoClass;
 use crate::io::{DiskOp, FileId};
 use crate::partition::damage::Damage;
+use crate::partition::requests::ReadRequest;
+use crate::partition::segment::Segment;
 use crate::types::{Offset, Pos};
 
 /// Who gets the completion of a disk operation.
@@ -22,6 +24,14 @@ pub(crate) enum Purpose {
     },
     RepairInPlace,
     RepairNewFile,
+    Cleaner(Job),
+}
+
+/// The two things that the cleaner may be doing at once.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Job {
+    Pass,
+    Splice,
 }
 
 #[derive(Debug)]
@@ -52,6 +62,15 @@ pub(crate) enum Task {
         after: u64,
     },
     Checkpoint,
+    /// Checked batches for the cleaner.
+    Read(Job, ReadRequest),
+    Roll,
+    Scrub,
+    RecordHorizon,
+    /// With the new segment, if its file is committed.
+    EndSwap(Option<Box<Segment>>),
+    Fence(FenceReason),
+    FenceShard(FenceReason),
     /// Ends the owner's command.
     Done(u64, Result<(), CommandError>),
 }

@@ -27,6 +27,7 @@ use crate::names;
 use crate::names::DELETE_SUFFIX;
 use crate::names::SNAPSHOT_FILES;
 use crate::partition::append_times::{self, AppendTimes};
+use crate::partition::compaction::Progress;
 use crate::partition::log::Log;
 use crate::partition::snapshot::{Entry, SnapshotHeader, decode_body};
 use crate::store::checkpoint::{Checkpointer, FIRST_PLACE};
@@ -240,6 +241,7 @@ pub(crate) struct Snapshots {
     pub(crate) keep: Lsn,
     pub(crate) entries: Vec<Entry>,
     pub(crate) append_times: HashMap<PartitionId, AppendTimes>,
+    pub(crate) compaction: HashMap<PartitionId, Progress>,
     pub(crate) older_used: bool,
 }
 
@@ -260,6 +262,7 @@ fn open_snapshots(files: &mut Files<'_>, cfg: &StoreConfig) -> Result<Snapshots,
         keep: Lsn(0),
         entries: Vec::new(),
         append_times: HashMap::new(),
+        compaction: HashMap::new(),
         older_used: false,
     };
     let mut headers = Vec::new();
@@ -295,7 +298,8 @@ fn open_snapshots(files: &mut Files<'_>, cfg: &StoreConfig) -> Result<Snapshots,
                 snapshots.term = header.term;
                 snapshots.keep = lsns.get(at + 1).copied().unwrap_or(header.lsn).min(header.lsn);
                 snapshots.entries = entries;
-                snapshots.append_times = append_times::decode(&header, &body);
+                let (times, compaction) = append_times::decode(&header, &body);
+                (snapshots.append_times, snapshots.compaction) = (times, Progress::decode_all(compaction));
                 return Ok(snapshots);
             }
             Err(error) => {

@@ -754,6 +754,7 @@ impl State {
                 let mut log = Log::restored(&entry);
                 log.append_times = snapshots.append_times.get(&entry.id).cloned().unwrap_or_default();
                 log.restore_append_times();
+                log.compaction.progress = snapshots.compaction.get(&entry.id).cloned().unwrap_or_default();
                 (entry.id, (log, entry.applied))
             })
             .collect();
@@ -855,7 +856,10 @@ impl State {
             Record::GiveUp {
                 from, to, wall_ms, ..
             } => {
-                log.give_up(from.0..to.0, *wall_ms);
+                match from < to {
+                    true => log.give_up(from.0..to.0, *wall_ms),
+                    false => log.compaction.progress.replay(*from, *to, *wall_ms),
+                }
                 if doubted {
                     self.doubted.insert(id);
                 }
@@ -881,7 +885,9 @@ impl State {
             log.epochs.drop_above(end);
             log.durable_end = end;
             log.recovered();
-            log.high_watermark = log.high_watermark.clamp(log.log_start, end);
+            // Only committed records are compacted.
+            let compacted = log.compaction.progress.horizon().removed;
+            log.high_watermark = log.high_watermark.max(compacted).clamp(log.log_start, end);
             if doubted.contains(&log.id) {
                 log.fenced = Some(FenceReason::Damaged);
             }

@@ -338,6 +338,10 @@ fn write_snapshot(
     logs.iter()
         .for_each(|log| encode_entry(log, seed, Lsn(0), true, &mut body));
     logs.iter().for_each(|log| append_times::encode(log, &mut body));
+    let mut compaction = Vec::new();
+    logs.iter()
+        .for_each(|log| log.compaction.progress.encode(log.id, &mut compaction));
+    body.append(&mut compaction);
     let header = SnapshotHeader {
         node: cfg.node,
         generation: cfg.generation,

@@ -84,8 +84,9 @@ pub struct Checkpointer {
     newer_carried: u64,
     phase: Phase,
     body: Vec<u8>,
-    /// Joins `body` when all entries are captured.
+    /// These join `body` when all entries are captured.
     append_times: Vec<u8>,
+    compaction: Vec<u8>,
     count: u32,
     lsn: Lsn,
     applied: Lsn,
@@ -140,6 +141,7 @@ impl Checkpointer {
             phase: Phase::Idle,
             body: Vec::new(),
             append_times: Vec::new(),
+            compaction: Vec::new(),
             count: 0,
             lsn,
             applied: lsn,
@@ -193,7 +195,8 @@ impl Checkpointer {
 
     /// Whether the snapshot has place for the bytes of a log that have none of their own.
     fn can_carry(&self, log: &Log) -> bool {
-        let with_it = (BLOCK + self.body.len() + self.append_times.len()) as u64 + log.dirty();
+        let with_it =
+            (BLOCK + self.body.len() + self.append_times.len() + self.compaction.len()) as u64 + log.dirty();
         log.is_displaced && with_it < self.allocated[self.target()]
     }
 
@@ -329,6 +332,7 @@ impl Store {
         checkpoint.carried = self.commit.carried();
         checkpoint.body.clear();
         checkpoint.append_times.clear();
+        checkpoint.compaction.clear();
         checkpoint.count = 0;
         checkpoint.lsn = lsn;
         checkpoint.applied = lsn;
@@ -348,6 +352,7 @@ impl Store {
         let done = last == self.logs.len();
         if done {
             self.checkpoint.body.append(&mut self.checkpoint.append_times);
+            self.checkpoint.body.append(&mut self.checkpoint.compaction);
         }
         self.checkpoint.drained_at = self.stats.written_back_bytes + self.write_back.dirty;
         self.checkpoint.set_phase(if done {
@@ -373,6 +378,9 @@ impl Store {
         let told = carry && !(log.is_displaced && self.cfg.has(Canary::DisplacedLeftOut));
         encode_entry(log, seed, applied, told, &mut self.checkpoint.body);
         append_times::encode(log, &mut self.checkpoint.append_times);
+        log.compaction
+            .progress
+            .encode(log.id, &mut self.checkpoint.compaction);
         self.checkpoint.count += 1;
         if !carry && !log.is_dropping() && !log.is_written() {
             log.pin = Some((log.active().base, log.active().end().floor(BLOCK as u64)));

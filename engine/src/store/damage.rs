@@ -26,6 +26,10 @@ impl Store {
         };
         let by_scrub = self.scrub.found(no, &damage);
         let Some(log) = self.log_mut(no) else { return };
+        // Its segment is about to be replaced, and a snapshot must not name bytes of the old file.
+        if log.compaction.is_swapping(Offset(damage.offsets.start)) {
+            return;
+        }
         if !log.add_damage(damage.clone()) || damage.offsets.end <= log.log_start.0 {
             return;
         }
@@ -103,7 +107,7 @@ impl Store {
         if log.is_damaged_throughout(offsets) {
             return Ok(());
         }
-        let damaged = log.losses().into_iter().filter(|d| d.cause != Cause::GivenUp);
+        let damaged = log.open_damage().into_iter();
         Err(CommandError::NotDamaged {
             asked: offsets.clone(),
             damaged: damaged.map(|d| d.offsets).collect(),
@@ -128,9 +132,8 @@ impl Store {
             let meets = |(_, other): &(u64, GivenUp)| {
                 other.offsets.start < offsets.end && offsets.start < other.offsets.end
             };
-            let is_busy =
-                log.restoring.is_some() || log.refill.as_ref().is_some_and(|refill| refill.is_busy());
-            if is_busy || log.giving_up.iter().any(meets) {
+            if log.is_being_repaired() || log.compaction.swapping.is_some() || log.giving_up.iter().any(meets)
+            {
                 return Err(CommandError::Busy);
             }
             let record = Record::GiveUp {

@@ -8,14 +8,12 @@ use crate::error::{FenceReason, ReadError};
 use crate::io::scheduler::IoClass;
 use crate::io::{DiskError, Done};
 use crate::maintenance::removal::{Need, Rename, Waiter};
+use crate::names::SegmentName;
 use crate::partition::log::{Listing, LogState};
 use crate::partition::segment::{FileState, Segment};
 use crate::store::checkpoint::Phase;
 use crate::store::{Outbox, Pending, Store, StoreEvent};
-use crate::types::{LogNo, Now, Offset};
-
-/// Extensions of the files that belong to a segment.
-const EXTENSIONS: [&str; 3] = ["log", "index", "producers"];
+use crate::types::{LogNo, Now};
 
 /// Changes whose effect on files is outstanding; a checkpoint waits for them.
 #[derive(Debug, Default)]
@@ -27,7 +25,7 @@ pub(crate) struct Unsettled {
     /// Truncations whose record is not durable yet, and the number of the record.
     pub(super) cutting: Vec<(LogNo, u64)>,
     /// The segments that they removed.
-    cut: Vec<(LogNo, Offset, FileState)>,
+    cut: Vec<(LogNo, SegmentName, FileState)>,
 }
 
 impl Store {
@@ -152,35 +150,45 @@ impl Store {
             || self.unsettled.cutting.iter().any(recorded)
     }
 
-    pub(super) fn rename_segment(&mut self, no: LogNo, base: Offset, out: &mut Outbox) {
+    /// Sets a segment's files aside. Its producer snapshot stays if another segment takes over its base.
+    pub(super) fn rename_segment(
+        &mut self,
+        no: LogNo,
+        name: SegmentName,
+        with_producers: bool,
+        out: &mut Outbox,
+    ) {
         self.stats.segments_removed += 1;
-        for extension in EXTENSIONS {
-            let Some(path) = self.log(no).map(|log| log.path(base, extension)) else {
-                return;
-            };
+        let Some(log) = self.log(no) else { return };
+        let producers = with_producers.then(|| log.path(name.base(), "producers"));
+        for path in [log.path_of(name, "log"), log.path_of(name, "index")]
+            .into_iter()
+            .chain(producers)
+        {
             self.set_aside(no, path, false, None, out);
         }
     }
 
     /// Remembers the segments that a cut removed; their files go when the cut is durable.
     pub(crate) fn set_aside_after(&mut self, no: LogNo, gone: Vec<Segment>) {
-        self.unsettled
-            .cut
-            .extend(gone.into_iter().map(|segment| (no, segment.base, segment.file)));
+        self.unsettled.cut.extend(
+            gone.into_iter()
+                .map(|segment| (no, segment.file_name(), segment.file)),
+        );
     }
 
     /// The cut of `no` is durable: its segments' files go.
     pub(crate) fn set_aside_cut(&mut self, no: LogNo, out: &mut Outbox) {
         let all = std::mem::take(&mut self.unsettled.cut);
-        for (owner, base, file) in all {
+        for (owner, name, file) in all {
             if owner != no {
-                self.unsettled.cut.push((owner, base, file));
+                self.unsettled.cut.push((owner, name, file));
                 continue;
             }
             if let FileState::Open(file) = file {
                 self.close_file(file, out);
             }
-            self.rename_segment(no, base, out);
+            self.rename_segment(no, name, true, out);
         }
     }
 

@@ -5,7 +5,9 @@
 
 use crate::error::FenceReason;
 use crate::io::{DirEntry, DiskError, DiskOp, Done};
-use crate::names::{REFILL, deleted_from, is_partition_file, segment_base};
+use std::cmp::Reverse;
+
+use crate::names::{CLEANING, REFILL, SegmentName, deleted_from, is_partition_file, segment_base};
 use crate::partition::damage::{Cause, Damage};
 use crate::partition::log::{Listing, Log};
 use crate::partition::segment::Segment;
@@ -66,7 +68,9 @@ impl Store {
         log.listing = Listing::Known;
         log.leftovers = false;
         let dir = log.dir();
-        let leftovers = adopt_segments(log, &names);
+        let superseded = adopt_segments(log, &names);
+        let leftovers = leftovers(log, &names, &superseded);
+        let superseded = superseded.iter().map(|name| log.path_of(*name, "log")).collect();
         let missing = missing_below(log);
         log.look_after_epochs();
         log.stale_indexes.clear();
@@ -81,6 +85,9 @@ impl Store {
         {
             self.set_aside(no, format!("{dir}/{name}"), false, None, out);
         }
+        if self.fenced.is_none() {
+            self.retire_superseded(no, superseded, out);
+        }
         if let Some(missing) = missing {
             self.note_damage(now, no, missing);
         }
@@ -90,35 +97,50 @@ impl Store {
     }
 }
 
-/// Adds the segments found on disk below the first one known; returns files that belong to none (what a rename that
-/// the last crash undid would have set aside).
-fn adopt_segments(log: &mut Log, names: &[DirEntry]) -> Vec<String> {
+/// Adds the segments found on disk below the first one known. Returns those that a cleaned one among them supersedes.
+fn adopt_segments(log: &mut Log, names: &[DirEntry]) -> Vec<SegmentName> {
     let first_known = log.segments[0].base;
     let vouched = std::mem::take(&mut log.vouched);
-    let is_live = |base: &Offset| vouched.first().is_none_or(|first| base < first) || vouched.contains(base);
-    let mut found: Vec<(Offset, u64)> = names
+    let is_live = |base: Offset| vouched.first().is_none_or(|first| base < *first) || vouched.contains(&base);
+    let mut found: Vec<(SegmentName, u64)> = names
         .iter()
-        .filter_map(|n| Some((segment_base(&n.name, "log")?, n.len)))
-        .filter(|(base, _)| *base < first_known && *base >= log.oldest && is_live(base))
+        .filter_map(|n| Some((SegmentName::parse(&n.name, "log")?, n.len)))
+        .filter(|(name, _)| (log.oldest..first_known).contains(&name.base()) && is_live(name.base()))
         .collect();
-    found.sort_unstable();
+    found.sort_unstable_by_key(|(name, _)| (name.base(), Reverse(name.generation())));
+    let mut superseded = Vec::new();
+    found.dedup_by(|(later, _), (kept, _)| {
+        let is_superseded = kept.supersedes(*later) || kept.base() == later.base();
+        superseded.extend(is_superseded.then_some(*later));
+        is_superseded
+    });
     let mut next = first_known;
-    for (base, len) in found.into_iter().rev() {
-        log.segments.push_front(Segment::sealed(base, next, len));
-        next = base;
+    for (name, len) in found.into_iter().rev() {
+        if let Some(end) = name.next() {
+            log.append_times.merge(&(name.base()..end), &[]);
+        }
+        log.segments.push_front(Segment::listed(name, next, len));
+        next = name.base();
     }
-    let known = |base: Offset| log.segments.iter().any(|s| s.base == base);
+    superseded
+}
+
+/// Files that belong to no segment: what a rename that the last crash undid would have set aside.
+fn leftovers(log: &Log, names: &[DirEntry], superseded: &[SegmentName]) -> Vec<String> {
+    let is_known = |name: SegmentName| log.segment(name.base()).is_some_and(|s| s.file_name() == name);
+    let is_leftover = |name: &&String| {
+        SegmentName::parse(name, "log").is_some_and(|name| !is_known(name) && !superseded.contains(&name))
+            || SegmentName::parse(name, "index")
+                .is_some_and(|name| !is_known(name) || log.stale_indexes.contains(&name.base()))
+            || segment_base(name, "producers").is_some_and(|base| log.segment(base).is_none())
+            || segment_base(name, REFILL).is_some()
+            || SegmentName::parse(name, CLEANING).is_some()
+    };
     names
         .iter()
-        .filter(|n| {
-            let stale = |base| log.stale_indexes.contains(&base);
-            segment_base(&n.name, "index").is_some_and(stale)
-                || segment_base(&n.name, REFILL).is_some()
-                || ["log", "index", "producers"]
-                    .iter()
-                    .any(|e| segment_base(&n.name, e).is_some_and(|base| !known(base)))
-        })
-        .map(|n| n.name.clone())
+        .map(|entry| &entry.name)
+        .filter(is_leftover)
+        .cloned()
         .collect()
 }
 

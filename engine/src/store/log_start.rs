@@ -57,6 +57,7 @@ impl Store {
             let Some(log) = self.log_mut(no) else { return };
             let start = log.durable_start;
             let gone = log.segments.len() > 1
+                && log.compaction.swapping.is_none()
                 && log.segments.front().is_some_and(|s| {
                     s.next <= start
                         && s.state() == SegmentState::Sealed
@@ -77,7 +78,7 @@ impl Store {
             if let FileState::Open(file) = segment.file {
                 self.close_file(file, out);
             }
-            self.rename_segment(no, segment.base, out);
+            self.rename_segment(no, segment.file_name(), true, out);
         }
     }
 }

@@ -1,12 +1,14 @@
-//! Wires retention, inventory, scrub and repair to the store, and carries out their tasks.
+//! Wires retention, inventory, scrub, repair and the cleaner to the store, and carries out their tasks.
 
 use crate::error::{CommandError, FenceReason};
 use crate::formats::batch;
 use crate::io::buf::BufSlice;
 use crate::io::{DiskError, Done};
-use crate::maintenance::Context;
+use crate::maintenance::cleaner::Cleaner;
 use crate::maintenance::retention::{NeedsIndex, RetainedLog};
 use crate::maintenance::scrub::{Scrub, ScrubView};
+use crate::maintenance::{Conditions, Context};
+use crate::partition::compaction::Horizon;
 use crate::partition::repair::Repair;
 use crate::partition::repair::in_place::Wound;
 use crate::partition::segment::SegmentState;
@@ -16,6 +18,7 @@ use crate::types::{LogNo, Now, Offset, PartitionId};
 
 /// Indexes of active segments that one slice of retention starts to load.
 const LOADS_PER_SLICE: usize = 16;
+const MAX_WRITE_BYTES: usize = 2 << 20;
 
 impl Store {
     /// Asks for a scrub of a partition, unless one that began at `since_ms` (wall clock) or later is done; tells how far
@@ -65,7 +68,37 @@ impl Store {
         batches: &BufSlice,
         out: &mut Outbox,
     ) {
+        self.restore_from(now, token, partition, (batches, Horizon::default()), out);
+    }
+
+    /// Whether compaction, here or at `source`, keeps batches from `offset` on from being restored byte for byte.
+    #[must_use]
+    pub fn needs_splice(&self, partition: PartitionId, offset: Offset, source: Horizon) -> bool {
+        let is_spliced =
+            |no| self.cleaner.is_splicing(no) || self.log(no).is_some_and(|log| log.needs_splice(offset));
+        offset < source.removed || self.find_no(partition).is_some_and(is_spliced)
+    }
+
+    /// Like [`Store::restore`], with the horizon at which the other replica read them. Where either log is compacted, `Done` means that they were
+    /// taken: the damage is gone once the whole segment is rewritten.
+    pub fn restore_from(
+        &mut self,
+        now: Now,
+        token: u64,
+        partition: PartitionId,
+        (batches, source): (&BufSlice, Horizon),
+        out: &mut Outbox,
+    ) {
         let result = self.command_target(partition).and_then(|no| {
+            if batch::peek(batches)
+                .is_some_and(|first| self.needs_splice(partition, first.base_offset, source))
+            {
+                self.with_cleaner(now, out, |cleaner, cx| {
+                    cleaner.splice(now, no, (batches, source), cx)
+                })?;
+                self.perform(now, no, Task::Done(token, Ok(())), out);
+                return Ok(());
+            }
             if batch::peek(batches).is_some() {
                 // A file that was begun at an earlier log start may have the same name.
                 self.with_repair(now, no, out, |repair| repair.discard_stale_files());
@@ -95,6 +128,9 @@ impl Store {
             }
             self.apply_retention(now, no, out);
         }
+        self.with_cleaner(now, out, |cleaner, cx| {
+            logs.clone().for_each(|no| cleaner.examine(now, no, cx));
+        });
         let unloaded = logs.filter_map(|no| Some((no, self.retained(no)?.needs_active_index(now)?)));
         for (no, NeedsIndex(base)) in unloaded.take(LOADS_PER_SLICE).collect::<Vec<_>>() {
             self.load_index(no, base, out);
@@ -152,6 +188,12 @@ impl Store {
         }
     }
 
+    pub(super) fn pump_cleaner(&mut self, now: Now, out: &mut Outbox) {
+        if !self.cleaner.is_idle() {
+            self.with_cleaner(now, out, |cleaner, cx| cleaner.poll(now, cx));
+        }
+    }
+
     pub(super) fn task_completed(
         &mut self,
         now: Now,
@@ -172,6 +214,9 @@ impl Store {
                     scrub.write_done((no, segment), from, &result, cx);
                 });
             }
+            Purpose::Cleaner(job) => {
+                self.with_cleaner(now, out, |cleaner, cx| cleaner.disk_completed(job, &result, cx));
+            }
             Purpose::RepairInPlace => {
                 _ = self.with_repair(now, no, out, |repair| repair.in_place_completed(now, result));
             }
@@ -182,10 +227,50 @@ impl Store {
     }
 
     fn with_scrub(&mut self, now: Now, out: &mut Outbox, step: impl FnOnce(&mut Scrub, &mut Context<'_>)) {
-        let mut cx = Context::new(&self.cfg, &mut self.logs, &mut self.stats);
+        let conditions = self.conditions();
+        let mut cx = Context::new(
+            &self.cfg,
+            &mut self.logs,
+            &mut self.stats,
+            &mut self.ops.files,
+            conditions,
+        );
         step(&mut self.scrub, &mut cx);
         for (no, task) in cx.into_tasks() {
             self.perform(now, no, task, out);
+        }
+    }
+
+    fn with_cleaner<T>(
+        &mut self,
+        now: Now,
+        out: &mut Outbox,
+        step: impl FnOnce(&mut Cleaner, &mut Context<'_>) -> T,
+    ) -> T {
+        let conditions = self.conditions();
+        let mut cx = Context::new(
+            &self.cfg,
+            &mut self.logs,
+            &mut self.stats,
+            &mut self.ops.files,
+            conditions,
+        );
+        let result = step(&mut self.cleaner, &mut cx);
+        for (no, task) in cx.into_tasks() {
+            self.perform(now, no, task, out);
+        }
+        result
+    }
+
+    fn conditions(&self) -> Conditions {
+        Conditions {
+            is_halted: self.fenced.is_some() || self.is_stopping(),
+            has_journal_room: self.commit.has_command_room(),
+            is_contended: self.io.is_contended(),
+            write_bytes: MAX_WRITE_BYTES.min(self.io.piece() as usize),
+            max_batch_bytes: self.cfg.max_batch_bytes(self.grain),
+            checkpoints_begun: self.checkpoint.begun(),
+            checkpoints_completed: self.checkpoint.completed(),
         }
     }
 
@@ -243,6 +328,13 @@ impl Store {
                 self.write_back.memory = (self.write_back.memory + after).saturating_sub(before);
             }
             Task::Checkpoint => self.request_checkpoint(),
+            Task::Read(job, request) => self.read_for_cleaner(now, job, request, out),
+            Task::Roll => self.roll(no, out),
+            Task::Scrub => self.scrub.request(no, now.wall_ms),
+            Task::RecordHorizon => self.record_horizon(now, no),
+            Task::EndSwap(segment) => self.end_swap(now, no, segment.map(|segment| *segment), out),
+            Task::Fence(reason) => self.fence_partition(no, reason, out),
+            Task::FenceShard(reason) => self.fence_shard(reason, out),
             Task::Done(token, result) => {
                 let done = self.log(no).map(|log| StoreEvent::Done {
                     token,

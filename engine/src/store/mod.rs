@@ -6,6 +6,7 @@
 pub(crate) mod allocation;
 pub(crate) mod append;
 pub(crate) mod checkpoint;
+pub(crate) mod compaction;
 mod damage;
 mod deletion;
 pub(crate) mod extent;
@@ -36,6 +37,7 @@ use crate::io::scheduler::{DeviceQueue, IoClass, IoScheduler};
 use crate::io::{Completion, DiskError, DiskOp, Done, OpId};
 use crate::journal::commit::{Commit, Effect};
 use crate::journal::{Body, Record};
+use crate::maintenance::cleaner::Cleaner;
 use crate::maintenance::inventory::Inventory;
 use crate::maintenance::removal::Removal;
 use crate::maintenance::retention::Retention;
@@ -143,6 +145,7 @@ pub struct Store {
     pub(crate) unsettled: Unsettled,
     pub(crate) retention: Retention,
     pub(crate) scrub: Scrub,
+    pub(crate) cleaner: Cleaner,
     pub(crate) inventory: Inventory,
     pub(crate) stalls: Stalls,
     /// Logs whose waiting appends wait for room in the journal or in memory, in order.
@@ -168,6 +171,7 @@ impl Store {
         Store {
             retention: Retention::default(),
             stalls: Stalls::new(cfg.stall_ns),
+            cleaner: Cleaner::new(cfg.memory_bytes),
             cfg,
             grain,
             logs: Vec::new(),
@@ -183,6 +187,7 @@ impl Store {
             removal: Removal::default(),
             unsettled: Unsettled::default(),
             scrub: Scrub::default(),
+
             inventory: Inventory::default(),
             admission: VecDeque::new(),
             cuts: Vec::new(),
@@ -327,6 +332,10 @@ impl Store {
             });
         }
         log.epochs_dirty = true;
+        // An unclean election has chosen a partial copy of a compacted log.
+        if log.compaction.progress.end_at(start) {
+            self.record_horizon(now, no);
+        }
         let record = Record::EpochStart {
             partition,
             epoch,
@@ -336,7 +345,7 @@ impl Store {
         Ok(())
     }
 
-    fn check_command_room(&self) -> Result<(), CommandError> {
+    pub(crate) fn check_command_room(&self) -> Result<(), CommandError> {
         match self.commit.has_command_room() {
             true => Ok(()),
             false if self.is_out_of_space() => Err(CommandError::NoSpace),
@@ -494,6 +503,7 @@ impl Store {
             Pending::Read { read, log, segment } => self.read_done(now, read, log, segment, result, out),
             Pending::SetAside { log, rename } => self.was_set_aside(now, log, rename, result, out),
             Pending::Remove => self.removal_step(result, out),
+            Pending::Superseded { log, paths } => self.superseded_synced(log, paths, &result, out),
             Pending::Task { log, purpose } => self.task_completed(now, log, purpose, result, out),
         }
         // Here and not in each handler: what waits for the end of all of them must not miss one (a rename did).
@@ -522,6 +532,7 @@ impl Store {
             | Pending::IndexLoad { log, .. }
             | Pending::Rebuild { log }
             | Pending::Read { log, .. }
+            | Pending::Superseded { log, .. }
             | Pending::SetAside { log, .. } => Some(*log),
             Pending::Small { file } => self.small.owner(*file),
             Pending::Journal | Pending::Close { .. } | Pending::Checkpoint | Pending::Remove => None,
@@ -616,6 +627,7 @@ impl Store {
         self.pump_removal(now, out);
         self.pump_inventory(now, out);
         self.pump_scrub(now, out);
+        self.pump_cleaner(now, out);
         self.io.dispatch(&mut out.ops);
     }
 
@@ -680,6 +692,7 @@ impl Store {
             self.retention.next_wake().filter(|_| self.fenced.is_none()),
             self.removal.next_wake(),
             self.reads.next_wake(),
+            self.cleaner.next_wake(),
             self.scrub
                 .next_wake()
                 .filter(|_| self.fenced.is_none() && !self.is_stopping()),

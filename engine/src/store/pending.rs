@@ -65,7 +65,9 @@ pub(crate) enum Pending {
     Rebuild { log: LogNo },
     /// A step of the removal of a name set aside.
     Remove,
-    /// A step of inventory, scrub or repair.
+    /// The sync of a directory, before the files that a cleaned segment supersedes are set aside.
+    Superseded { log: LogNo, paths: Vec<String> },
+    /// A step of inventory, scrub, repair or the cleaner.
     Task { log: LogNo, purpose: Purpose },
 }
 

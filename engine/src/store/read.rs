@@ -24,6 +24,7 @@ use crate::partition::checks::{Checked, check_bytes};
 use crate::partition::log::LogState;
 use crate::partition::requests::{ReadBytes, ReadRequest};
 use crate::partition::segment::{FileState, SegmentState};
+use crate::partition::task;
 use crate::store::truncate::Edge;
 use crate::store::{Outbox, Pending, Store, StoreEvent};
 use crate::types::LogNo;
@@ -57,6 +58,7 @@ enum Want {
     Ahead(ReadRequest),
     /// Whole batches from any offset that is still there, for a rebuild of the producer table.
     Batches(ReadRequest),
+    Cleaner(task::Job, ReadRequest),
     Time {
         token: u64,
         target: Target,
@@ -80,8 +82,14 @@ enum Blocked {
     Listing,
     Index(Offset),
     File(Offset),
-    Disk { segment: Offset, from: Pos, to: Pos },
+    Disk {
+        segment: Offset,
+        from: Pos,
+        to: Pos,
+    },
     Search,
+    /// The cleaner is replacing the segment.
+    Swap,
 }
 
 #[derive(Debug)]
@@ -210,6 +218,16 @@ enum Answer {
     Refused(ReadError),
 }
 
+impl Answer {
+    fn into_bytes(self) -> Option<Result<ReadBytes, ReadError>> {
+        match self {
+            Answer::Bytes(bytes) => Some(Ok(bytes)),
+            Answer::Refused(error) => Some(Err(error)),
+            Answer::Time(_) | Answer::Cut(_) | Answer::Epochs => None,
+        }
+    }
+}
+
 impl Store {
     /// Reads whole batches; answered by [`StoreEvent::Read`], at once when the bytes are in memory.
     pub fn read(&mut self, now: Now, request: ReadRequest, out: &mut Outbox) {
@@ -330,6 +348,22 @@ impl Store {
         self.start_job(now, partition, Want::Batches(request), out);
     }
 
+    pub(crate) fn read_for_cleaner(
+        &mut self,
+        now: Now,
+        job: task::Job,
+        request: ReadRequest,
+        out: &mut Outbox,
+    ) {
+        self.start_job_as(
+            now,
+            IoClass::Compaction,
+            request.partition,
+            Want::Cleaner(job, request),
+            out,
+        );
+    }
+
     /// Looks up where a cut at `edge` falls.
     pub(crate) fn locate(&mut self, now: Now, no: LogNo, edge: Edge, out: &mut Outbox) {
         if let Some(partition) = self.log(no).map(|log| log.id) {
@@ -433,7 +467,7 @@ impl Store {
                     self.open_segment(no, base, false, out);
                 }
             }
-            Blocked::Nothing | Blocked::Disk { .. } | Blocked::Search => {}
+            Blocked::Nothing | Blocked::Disk { .. } | Blocked::Search | Blocked::Swap => {}
         }
     }
 
@@ -441,8 +475,8 @@ impl Store {
         let Some(log) = self.log(job.log) else {
             return Next::Answer(Answer::Refused(ReadError::UnknownPartition(job.partition)));
         };
-        match &job.want {
-            Want::Bytes(request) | Want::Ahead(request) => {
+        let next = match &job.want {
+            Want::Bytes(request) | Want::Ahead(request) | Want::Cleaner(_, request) => {
                 next_for_bytes(log, request, job.wanted(request.max_bytes))
             }
             Want::Batches(request) => match log.given_up_at(request.offset) {
@@ -455,6 +489,14 @@ impl Store {
             Want::Time { target, limit, .. } => next_for_time(log, job.searched, *target, *limit),
             Want::Epochs { of, .. } => next_for_epochs(log, *of),
             Want::Cut { edge } => next_for_offset(log, edge.offset(), job.wanted(1)),
+        };
+        match next {
+            Next::Range { segment, .. } | Next::Wait(Blocked::Index(segment))
+                if log.compaction.is_swapping(segment) =>
+            {
+                Next::Wait(Blocked::Swap)
+            }
+            next => next,
         }
     }
 
@@ -483,13 +525,14 @@ impl Store {
             };
             let Some(log) = self.log(no) else { return false };
             let answer = match &job.want {
-                Want::Bytes(request) | Want::Ahead(request) | Want::Batches(request) => {
-                    match memory_bytes(log, segment, from, request) {
-                        Some(bytes) => Answer::Bytes(bytes),
-                        None if !job.reindexed => return self.reindex(id, no, segment),
-                        None => Answer::Refused(not_found(log, segment, request.offset)),
-                    }
-                }
+                Want::Bytes(request)
+                | Want::Ahead(request)
+                | Want::Batches(request)
+                | Want::Cleaner(_, request) => match memory_bytes(log, segment, from, request) {
+                    Some(bytes) => Answer::Bytes(bytes),
+                    None if !job.reindexed => return self.reindex(id, no, segment),
+                    None => Answer::Refused(not_found(log, segment, request.offset)),
+                },
                 _ => {
                     let bytes = copy_range(in_tail(log, segment), from, to);
                     return self.bytes_arrived(now, id, segment, from, &bytes, out);
@@ -629,9 +672,10 @@ impl Store {
         };
         let bytes = bytes.slice(0..good);
         let answer = match &mut job.want {
-            Want::Bytes(request) | Want::Ahead(request) | Want::Batches(request) => {
-                disk_bytes(log, request, &bytes)
-            }
+            Want::Bytes(request)
+            | Want::Ahead(request)
+            | Want::Batches(request)
+            | Want::Cleaner(_, request) => disk_bytes(log, request, &bytes),
             Want::Cut { edge } => cut_place(log, segment, from, *edge, &bytes, &job.lead),
             // Answered from indexes: no bytes are read for it.
             Want::Epochs { .. } => Answer::Epochs,
@@ -717,11 +761,7 @@ impl Store {
         let partition = job.partition;
         match &job.want {
             Want::Bytes(request) => {
-                let result = match answer {
-                    Answer::Bytes(bytes) => Ok(bytes),
-                    Answer::Refused(error) => Err(error),
-                    Answer::Time(_) | Answer::Cut(_) | Answer::Epochs => return,
-                };
+                let Some(result) = answer.into_bytes() else { return };
                 out.events.push(StoreEvent::Read {
                     token: request.token,
                     partition,
@@ -731,12 +771,13 @@ impl Store {
             }
             Want::Ahead(_) => self.truncate_may_go_on(now, job.log, out),
             Want::Batches(_) => {
-                let result = match answer {
-                    Answer::Bytes(bytes) => Ok(bytes),
-                    Answer::Refused(error) => Err(error),
-                    Answer::Time(_) | Answer::Cut(_) | Answer::Epochs => return,
-                };
+                let Some(result) = answer.into_bytes() else { return };
                 self.rebuild_read_done(now, job.log, result, out);
+            }
+            Want::Cleaner(reader, _) => {
+                let Some(result) = answer.into_bytes() else { return };
+                self.cleaner.read_completed(*reader, result);
+                self.truncate_may_go_on(now, job.log, out);
             }
             Want::Time { token, .. } => {
                 let result = match answer {

@@ -4,7 +4,7 @@
 //! lowered ends are published; the `Truncate` record with the cut block's prefix becomes durable; only then are
 //! segments above set aside and appends taken again (`docs/storage.md`).
 
-use crate::canary::Canary;
+use crate::canary::{Canary, Mutant};
 use crate::error::{CommandError, FenceReason, ReadError};
 use crate::formats::batch::BatchHeader;
 use crate::io::DiskError;
@@ -62,6 +62,13 @@ impl Log {
         Some((end, begins(end)))
     }
 
+    /// Whether a truncation to `end` removes records in whose favour compaction has removed earlier ones. What would be left
+    /// could lack the latest value of a key, so nothing is kept.
+    fn must_clear(&self, end: Offset) -> bool {
+        let removed = self.compaction.progress.horizon().removed;
+        end < removed.min(self.log_end()) && !Mutant::TruncatesBelowHorizon.is_on()
+    }
+
     /// First offset of what is read at once for `offset`.
     fn interval_start(&self, offset: Offset) -> Option<Offset> {
         let segment = &self.segments[self.segment_at(offset)?];
@@ -76,7 +83,7 @@ impl Log {
 
 impl Store {
     /// Cuts the log at `offset` (moved down to the start of the batch that contains it); `Done` when the cut is
-    /// durable. Until then appends wait.
+    /// durable. Until then appends wait. Below the [horizon](Store::horizon) of a compacted log it [clears](Store::clear) the log.
     pub fn truncate(
         &mut self,
         now: Now,
@@ -111,7 +118,7 @@ impl Store {
         reach: Reach,
         out: &mut Outbox,
     ) {
-        let is_within = |log: &Log| offset >= log.log_start && offset <= log.log_end();
+        let is_within = |log: &mut Log| offset >= log.log_start && offset <= log.log_end();
         self.begin_cut(now, token, partition, offset, reach, is_within, out);
     }
 
@@ -125,8 +132,18 @@ impl Store {
         offset: Offset,
         out: &mut Outbox,
     ) {
-        let is_outside = |log: &Log| log.lies_outside(offset);
+        let is_outside = |log: &mut Log| log.lies_outside(offset);
         self.begin_cut(now, token, partition, offset, Reach::Exact, is_outside, out);
+    }
+
+    /// Removes all records, and continues at the log start; `Done` when that is durable.
+    pub fn clear(&mut self, now: Now, token: u64, partition: PartitionId, out: &mut Outbox) {
+        let start = self.view(partition).map_or(Offset(0), |view| view.log_start);
+        let clears = |log: &mut Log| {
+            log.is_clearing = true;
+            true
+        };
+        self.begin_cut(now, token, partition, start, Reach::Exact, clears, out);
     }
 
     #[expect(clippy::too_many_arguments, reason = "a command, and what it may do")]
@@ -137,7 +154,7 @@ impl Store {
         partition: PartitionId,
         to: Offset,
         reach: Reach,
-        is_within: impl FnOnce(&Log) -> bool,
+        is_within: impl FnOnce(&mut Log) -> bool,
         out: &mut Outbox,
     ) {
         let result = self.command_target(partition).and_then(|no| {
@@ -147,6 +164,7 @@ impl Store {
             if let Some(reason) = log.fenced {
                 return Err(CommandError::Fenced(reason));
             }
+            log.is_clearing = false;
             if !is_within(log) {
                 return Err(CommandError::OutOfRange {
                     asked: to,
@@ -201,6 +219,8 @@ impl Store {
         if drained {
             if log.lies_outside(to) {
                 self.record_start_at(now, no, to, out);
+            } else if log.is_clearing || log.must_clear(to) {
+                self.record_start_at(now, no, log.log_start, out);
             } else if to == log.log_end() {
                 let (segment, pos) = (log.active().base, log.active().end());
                 self.record_cut(now, no, to, segment, pos, &[], out);
@@ -270,6 +290,10 @@ impl Store {
         let partition = log.id;
         let (dirty, memory) = (log.dirty(), log.memory());
         let awaited = log.pin.take();
+        // An older segment of this name may not be listed yet.
+        if !log.lies_outside(offset) && log.segment(offset).is_none() {
+            log.stale_indexes.insert(offset);
+        }
         let gone = log.begin_at(offset);
         self.write_back.dirty = self.write_back.dirty.saturating_sub(dirty);
         self.write_back.memory = self.write_back.memory.saturating_sub(memory);
@@ -295,6 +319,9 @@ impl Store {
         prefix: &[u8],
         out: &mut Outbox,
     ) {
+        if let Some(log) = self.log(no).filter(|log| log.must_clear(offset)) {
+            return self.record_start_at(now, no, log.log_start, out);
+        }
         let forgets = !self.cfg.has(Canary::ProducersOutliveCut);
         let minds = !self.cfg.has(Canary::CutIgnoresCheckpoint);
         let Some(log) = self.log_mut(no) else { return };

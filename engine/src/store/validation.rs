@@ -35,6 +35,8 @@ pub struct Rules {
     pub codec: Option<u16>,
     /// The size that a recompressed batch may have.
     pub max_recompressed_bytes: usize,
+    /// The log is compacted: every record needs a key, and a batch may expand to [`MAX_BATCH_BYTES`] at most.
+    pub is_compacted: bool,
 }
 
 impl Default for Rules {
@@ -45,6 +47,7 @@ impl Default for Rules {
             decompress: true,
             codec: None,
             max_recompressed_bytes: MAX_BATCH_BYTES,
+            is_compacted: false,
         }
     }
 }
@@ -84,6 +87,10 @@ pub enum Rejection {
          either setting"
     )]
     TooLargeRecompressed { max: usize },
+    #[error("a record has no key, which a compacted topic needs; give it one, or set cleanup.policy=delete")]
+    NullKey,
+    #[error("the batch expands to more than 64 MiB, the limit of a compacted topic; send smaller batches")]
+    TooLargeToCompact,
 }
 
 /// An append that passed, for [`crate::store::Store::append_validated`].
@@ -206,7 +213,18 @@ struct Validation {
 impl Validation {
     fn new(request: AppendRequest, rules: Rules) -> Result<Validation, Rejection> {
         let (header, mut times) = batch::inspect(&request.batch)?;
-        let is_trusted = !rules.decompress && header.max_timestamp >= 0 && rules.target(&header).is_none();
+        if rules.is_compacted
+            && header.codec() == 0
+            && batch::records(&request.batch)?
+                .flatten()
+                .any(|record| record.key.is_none())
+        {
+            return Err(Rejection::NullKey);
+        }
+        let is_trusted = !rules.decompress
+            && !rules.is_compacted
+            && header.max_timestamp >= 0
+            && rules.target(&header).is_none();
         let needs_scan = header.codec() != 0 && !is_trusted;
         if needs_scan {
             batch::check_framing(&header, &request.batch)?;
@@ -229,7 +247,7 @@ impl Validation {
         !self.needs_scan && self.rules.target(&self.header).is_none()
     }
 
-    fn scan(&mut self, budget: &mut Budget) -> Poll<Result<(), BatchError>> {
+    fn scan(&mut self, budget: &mut Budget) -> Poll<Result<(), Rejection>> {
         let stream = match &mut self.stream {
             Some(stream) => stream,
             none => none.insert(Box::new(RecordStream::new(
@@ -237,7 +255,20 @@ impl Validation {
                 self.request.batch.clone(),
             )?)),
         };
-        while let Some((_, timestamp)) = ready!(stream.next(budget))? {
+        loop {
+            let record = stream.next(budget).map_err(|error| match error {
+                BatchError::TooLarge { .. } => Rejection::ExpandsTooFar,
+                error => error.into(),
+            })?;
+            if self.rules.is_compacted && stream.has_null_key() {
+                return Poll::Ready(Err(Rejection::NullKey));
+            }
+            if self.rules.is_compacted && stream.expanded() > MAX_BATCH_BYTES {
+                return Poll::Ready(Err(Rejection::TooLargeToCompact));
+            }
+            let Some((_, timestamp)) = ready!(record) else {
+                break;
+            };
             self.times.add(timestamp);
         }
         (self.expanded, self.needs_scan) = (stream.expanded(), false);
@@ -307,10 +338,7 @@ impl Scan for Validation {
             budget.spend(self.header.size);
         }
         if self.needs_scan {
-            ready!(self.scan(budget)).map_err(|error| match error {
-                BatchError::TooLarge { .. } => Rejection::ExpandsTooFar,
-                error => error.into(),
-            })?;
+            ready!(self.scan(budget))?;
         }
         match self.rules.target(&self.header) {
             Some(target) if self.check_times().is_ok() => self.recompress(target, budget),

@@ -2,32 +2,6 @@
 
 use super::{BatchError, HEADER_BYTES, LENGTH_OVERHEAD, MAGIC, batch_crc, field, put};
 use crate::limits::MAX_BATCH_BYTES;
-use crate::types::{LeaderEpoch, Offset};
-
-/// A batch without records over the offsets `base..next`, at most `i32::MAX` of them: what Kafka's brokers leave where all
-/// records of a batch are gone, so that offsets stay unbroken.
-#[must_use]
-pub(crate) fn empty(base: Offset, next: Offset, epoch: LeaderEpoch) -> Vec<u8> {
-    let last = i32::try_from(next.0.saturating_sub(base.0 + 1)).unwrap_or(i32::MAX);
-    let mut bytes = vec![0; HEADER_BYTES];
-    put(&mut bytes, field::BASE_OFFSET, base.0.to_be_bytes());
-    put(
-        &mut bytes,
-        field::BATCH_LENGTH,
-        ((HEADER_BYTES - LENGTH_OVERHEAD) as u32).to_be_bytes(),
-    );
-    put(&mut bytes, field::LEADER_EPOCH, epoch.0.to_be_bytes());
-    put(&mut bytes, field::MAGIC, [MAGIC]);
-    put(&mut bytes, field::LAST_OFFSET_DELTA, last.to_be_bytes());
-    for at in [field::BASE_TIMESTAMP, field::MAX_TIMESTAMP, field::PRODUCER_ID] {
-        put(&mut bytes, at, (-1i64).to_be_bytes());
-    }
-    put(&mut bytes, field::PRODUCER_EPOCH, (-1i16).to_be_bytes());
-    put(&mut bytes, field::BASE_SEQUENCE, (-1i32).to_be_bytes());
-    let crc = batch_crc(&bytes);
-    put(&mut bytes, field::CRC, crc.to_be_bytes());
-    bytes
-}
 
 /// A record to add to a batch.
 #[derive(Debug, Clone, Copy, Default)]

@@ -23,8 +23,8 @@ pub(crate) struct Target {
 
 impl Target {
     /// Compressing is slower than decompressing, in which budgets are counted.
-    fn cost(self, bytes: usize) -> usize {
-        match self.codec {
+    pub(super) fn cost(codec: u16, bytes: usize) -> usize {
+        match codec {
             GZIP => 8 * bytes,
             ZSTD => 3 * bytes,
             _ => bytes,
@@ -96,7 +96,7 @@ impl Recompressor {
             is_last = ready!(self.fill(budget))?;
             let records = &self.buffer[..mem::take(&mut self.filled)];
             // A small batch pays for a whole buffer, which covers setting the codec up.
-            budget.spend(self.target.cost(BUFFER_BYTES));
+            budget.spend(Target::cost(codec, BUFFER_BYTES));
             self.encoder
                 .write(records)
                 .map_err(|_| BatchError::Packed(codec))?;

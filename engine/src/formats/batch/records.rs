@@ -39,7 +39,7 @@ pub enum RecordFault {
 /// One record of an uncompressed batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record<'a> {
-    /// Its offset: base offset of the batch plus its number.
+    /// Its offset. Those of a batch rise; only compaction leaves gaps between them.
     pub offset: Offset,
     /// Milliseconds since 1970, -1 for none; the append time where the batch has one.
     pub timestamp: i64,
@@ -97,6 +97,41 @@ pub struct Records<'a> {
     append_time: Option<i64>,
     index: u32,
     count: u32,
+    deltas: Deltas,
+}
+
+/// The offset deltas that the next record may have. Without compaction that is its number alone.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Deltas {
+    next: u32,
+    removed: u32,
+}
+
+impl Deltas {
+    pub(super) fn of(header: &BatchHeader) -> Deltas {
+        Deltas {
+            next: 0,
+            removed: header.removed_records(),
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn take(&mut self, index: u32, delta: i64) -> Result<u32, RecordFault> {
+        if delta < i64::from(self.next) || delta > i64::from(index) + i64::from(self.removed) {
+            return Err(RecordFault::OffsetDelta(delta));
+        }
+        self.next = delta as u32 + 1;
+        Ok(delta as u32)
+    }
+}
+
+/// Where a walk over the records of a batch has paused.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Cursor {
+    /// Bytes of the records before it.
+    pub(super) pos: usize,
+    index: u32,
+    next_delta: u32,
 }
 
 impl<'a> Records<'a> {
@@ -108,15 +143,32 @@ impl<'a> Records<'a> {
                 bytes: rest.len(),
             });
         }
-        Ok(Records {
-            rest,
+        Ok(Records::resume(rest, header, Cursor::default()))
+    }
+
+    /// `body` is the uncompressed batch without its header.
+    pub(super) fn resume(body: &'a [u8], header: &BatchHeader, cursor: Cursor) -> Records<'a> {
+        Records {
+            rest: &body[cursor.pos..],
             base_offset: header.base_offset,
             base_timestamp: header.base_timestamp,
             append_time: (header.timestamp_type() == TimestampType::LogAppendTime)
                 .then_some(header.max_timestamp),
-            index: 0,
+            index: cursor.index,
             count: header.count,
-        })
+            deltas: Deltas {
+                next: cursor.next_delta,
+                ..Deltas::of(header)
+            },
+        }
+    }
+
+    pub(super) fn cursor(&self, body: &[u8]) -> Cursor {
+        Cursor {
+            pos: body.len() - self.rest.len(),
+            index: self.index,
+            next_delta: self.deltas.next,
+        }
     }
 
     /// The next record, which there must be. Inlined, so that whoever only checks pays for no more.
@@ -140,15 +192,12 @@ impl<'a> Records<'a> {
         // The attributes of a record are unused; Kafka ignores the byte, so do we.
         *record = record.get(1..).ok_or(RecordFault::Field)?;
         let timestamp = self.base_timestamp.wrapping_add(varlong(record)?);
-        let delta = varint(record)?;
-        if delta != i64::from(index) {
-            return Err(RecordFault::OffsetDelta(delta));
-        }
+        let delta = self.deltas.take(index, varint(record)?)?;
         let key = field(record)?;
         let value = field(record)?;
         let headers = headers(record)?;
         Ok(Record {
-            offset: self.base_offset.plus(u64::from(index)),
+            offset: self.base_offset.plus(u64::from(delta)),
             timestamp: self.append_time.unwrap_or(timestamp),
             key,
             value,
@@ -248,6 +297,16 @@ fn walk_to(
         times.add(records.advance()?.timestamp);
     }
     Ok((records, times))
+}
+
+/// [`crate::canary::Mutant::CleanerRenumbers`]: moves the first record to the batch's base offset.
+pub(super) fn renumber_first(body: &mut [u8]) {
+    let mut rest = &*body;
+    let is_read = varint(&mut rest).is_ok() && rest.split_off_first().is_some() && varlong(&mut rest).is_ok();
+    let at = body.len() - rest.len();
+    if let Some(delta @ ..0x80) = body.get_mut(at).filter(|_| is_read) {
+        *delta = 0;
+    }
 }
 
 /// Checks the headers at the end of a record and returns an iterator over them.

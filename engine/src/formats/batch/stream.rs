@@ -6,7 +6,7 @@ use std::fmt;
 use std::task::{Poll, ready};
 
 use super::decoder::Decoder;
-use super::records::{varint, varlong};
+use super::records::{Deltas, varint, varlong};
 use super::scheduler::Budget;
 use super::{BatchError, BatchHeader, RecordFault};
 use crate::io::buf::BufSlice;
@@ -41,6 +41,9 @@ struct Parser {
     expect: Expect,
     index: u32,
     timestamp_delta: i64,
+    offset_delta: u32,
+    deltas: Deltas,
+    has_null_key: bool,
     /// Bytes of the current record behind `skip`.
     record_left: usize,
     /// Bytes of a key or value to pass before the next step.
@@ -58,7 +61,9 @@ impl Parser {
         let (next, field_len) = match self.expect {
             Expect::Record => {
                 self.record_head(input)?;
-                (Expect::Value, field_len(input)?)
+                let key_len = field_len(input)?;
+                self.has_null_key |= key_len.is_none();
+                (Expect::Value, key_len)
             }
             Expect::Value => (Expect::HeaderCount, field_len(input)?),
             Expect::HeaderCount => {
@@ -84,10 +89,8 @@ impl Parser {
     fn record_head(&mut self, input: &mut &[u8]) -> Result<(), RecordFault> {
         let _attributes = input.split_off_first().ok_or(RecordFault::Field)?;
         self.timestamp_delta = varlong(input)?;
-        match varint(input)? {
-            delta if delta == i64::from(self.index) => Ok(()),
-            delta => Err(RecordFault::OffsetDelta(delta)),
-        }
+        self.offset_delta = self.deltas.take(self.index, varint(input)?)?;
+        Ok(())
     }
 }
 
@@ -127,6 +130,9 @@ impl RecordStream {
                 expect: Expect::Record,
                 index: 0,
                 timestamp_delta: 0,
+                offset_delta: 0,
+                deltas: Deltas::of(&header),
+                has_null_key: false,
                 record_left: 0,
                 skip: 0,
             },
@@ -154,11 +160,16 @@ impl RecordStream {
                     .base_timestamp
                     .wrapping_add(self.parser.timestamp_delta);
                 return Poll::Ready(Ok(Some((
-                    self.header.base_offset.plus(u64::from(index)),
+                    self.header.base_offset.plus(u64::from(self.parser.offset_delta)),
                     timestamp,
                 ))));
             }
         }
+    }
+
+    /// Whether a record so far has no key.
+    pub(crate) fn has_null_key(&self) -> bool {
+        self.parser.has_null_key
     }
 
     /// Bytes decompressed so far.

@@ -59,10 +59,11 @@ pub enum IoClass {
     CatchUp,
     Scrub,
     Deletion,
+    Compaction,
 }
 
 /// By class: bytes that it may move for each byte of a busy journal, and its part of what the classes share.
-const WEIGHTS: [f64; 6] = [0.0, 1.0, 1.0, 0.5, 0.125, 0.25];
+const WEIGHTS: [f64; 7] = [0.0, 1.0, 1.0, 0.5, 0.125, 0.25, 0.5];
 
 #[derive(Debug, Default)]
 struct Class {

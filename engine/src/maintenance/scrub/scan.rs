@@ -192,7 +192,7 @@ pub(super) fn look(log: Option<&Log>, scan: &Scan) -> Look {
     let Some(log) = log.filter(|log| log.served && !log.is_dropping()) else {
         return Look::Leave;
     };
-    if log.state != LogState::Open {
+    if log.state != LogState::Open || log.compaction.swapping.is_some() {
         return Look::Wait;
     }
     match log.listing {

@@ -1,6 +1,6 @@
 //! Damaged ranges restored from another replica: the owner brings the bytes, the store judges them and puts them where they were.
 //!
-//! Replicas of a log hold the same batches byte for byte, so what was damaged has its exact place. Only bytes that fit it are
+//! Above what compaction has changed, replicas of a log hold the same batches byte for byte, so what was damaged has its exact place. Only bytes that fit it are
 //! taken: whole batches with good checksums, unbroken from the first damaged offset on, of epochs that this log has there, and as
 //! long as what they replace. They may come in pieces, from the front. Of damage that begins below the log start no replica serves the front:
 //! the rest comes in one piece, and is placed from the end.
@@ -81,6 +81,35 @@ impl Log {
 
     /// What copies from another replica can replace.
     pub(crate) fn wounds(&self) -> impl Iterator<Item = Wound> {
+        let spliced = match &self.compaction.wanted {
+            Some(wanted) => vec![wanted.clone()],
+            None if !self.needs_splice(self.log_start) => Vec::new(),
+            None => {
+                let all = self.open_damage().into_iter().map(|damage| damage.offsets);
+                all.filter(|offsets| self.needs_splice(Offset(offsets.start)))
+                    .collect()
+            }
+        };
+        let spliced = spliced.into_iter().map(|offsets| Wound {
+            offsets,
+            bytes: None,
+            ask_yourself: false,
+        });
+        let is_exact = |wound: &Wound| {
+            self.compaction.wanted.is_none() && !self.needs_splice(Offset(wound.offsets.start))
+        };
+        spliced.chain(self.exact_wounds().filter(is_exact))
+    }
+
+    /// Whether compaction may have changed the segment that holds `offset`, so that another replica has other bytes there.
+    pub(crate) fn needs_splice(&self, offset: Offset) -> bool {
+        let base = self
+            .segment_at(offset)
+            .map_or(offset, |at| self.segments[at].base);
+        base < self.compaction.progress.horizon().removed
+    }
+
+    fn exact_wounds(&self) -> impl Iterator<Item = Wound> {
         let in_place = self.restorable().map(|damage| Wound {
             offsets: damage.offsets.start.max(self.log_start.0)..damage.offsets.end,
             bytes: Some(damage.bytes.end - damage.bytes.start),

@@ -47,14 +47,14 @@ impl Search {
     }
 
     fn in_batch(&mut self, header: BatchHeader, budget: &mut Budget) -> Poll<Hit> {
-        if header.max_timestamp < self.timestamp || header.next_offset() <= self.from {
+        if header.count == 0 || header.max_timestamp < self.timestamp || header.next_offset() <= self.from {
             return Poll::Ready(None);
         }
         let first = Some((header.base_offset.max(self.from), header.max_timestamp));
         match header.timestamp_type() {
-            TimestampType::LogAppendTime => Poll::Ready(first),
+            TimestampType::LogAppendTime if header.removed_records() == 0 => Poll::Ready(first),
             // A batch that was stored without validation may be unreadable. Starting at its first record skips nothing.
-            TimestampType::CreateTime => self.in_records(header, budget).map(|hit| hit.unwrap_or(first)),
+            _ => self.in_records(header, budget).map(|hit| hit.unwrap_or(first)),
         }
     }
 
@@ -74,7 +74,10 @@ impl Search {
             none => none.insert(Box::new(RecordStream::new(header, bytes)?)),
         };
         loop {
-            let record = ready!(stream.next(budget))?;
+            let mut record = ready!(stream.next(budget))?;
+            if header.timestamp_type() == TimestampType::LogAppendTime {
+                record = record.map(|(offset, _)| (offset, header.max_timestamp));
+            }
             if record.as_ref().is_none_or(is_hit) {
                 return Poll::Ready(Ok(record));
             }

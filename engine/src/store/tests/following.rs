@@ -152,7 +152,7 @@ fn a_log_begins_anew_far_behind_its_end() {
 fn a_gap_can_be_copied() {
     let mut leader = leader();
     let log = batches(&mut leader, 0);
-    let gap = batch::empty(Offset(1), Offset(9), LeaderEpoch(6));
+    let gap = batch::empty::given_up(Offset(1), Offset(9), LeaderEpoch(6));
     let mut follower = Rig::new();
     for batch in [&log[0], &gap, &log[9]] {
         follower.copy(batch).expect("it continues the log");

@@ -137,7 +137,7 @@ fn bytes_that_are_not_what_stood_there_are_refused() {
     other_epoch[15] ^= 2;
     let mut elsewhere = log[12].clone();
     elsewhere[7] = 11;
-    let given_up = batch::empty(Offset(11), Offset(12), LeaderEpoch(1));
+    let given_up = batch::empty::given_up(Offset(11), Offset(12), LeaderEpoch(1));
     let too_much = log[11..13].concat();
     let cut_short = log[11][..log[11].len() - 1].to_vec();
     for bytes in [

@@ -1,0 +1,360 @@
+//! One pass over a log: it maps the keys of the uncleaned part, then rewrites the segments without what those supersede.
+//!
+//! Segments are swapped oldest first, so a tombstone outlives every record that it deletes wherever a crash ends the pass.
+use std::ops::ControlFlow;
+use std::task::{Poll, ready};
+
+use super::input::Input;
+use super::keys::KeyMap;
+use super::plan::{self, Plan};
+use super::swap::Swap;
+use super::{CleanerStats, Failure};
+use crate::error::ReadError;
+use crate::formats::batch::filter::{Filter, Filtered, Walker};
+use crate::formats::batch::scheduler::Budget;
+use crate::formats::batch::{BatchHeader, Record, empty};
+use crate::io::buf::BufSlice;
+use crate::io::{DiskError, Done};
+use crate::maintenance::Context;
+use crate::partition::log::Log;
+use crate::partition::requests::ReadBytes;
+use crate::partition::task::Job;
+use crate::types::{LogNo, Offset};
+
+/// Charged for a batch, and for its bytes when it is copied or skipped unopened.
+const BATCH_COST: usize = 256;
+const COPIED_BYTES_PER_COST: usize = 4;
+
+/// Decides which records stay.
+#[derive(Debug)]
+struct Judge {
+    plan: Plan,
+    keys: KeyMap,
+    /// The records in `mapped_from..mapped_to` are in the map.
+    mapped_from: Offset,
+    mapped_to: Offset,
+    last_tombstone: Option<Offset>,
+    /// Number of the next mapped record that the second reading meets.
+    next_record: u32,
+    removed: u64,
+    purged: u64,
+}
+
+impl Judge {
+    fn map(&mut self, record: &Record<'_>) -> ControlFlow<()> {
+        if record.offset < self.mapped_from {
+            return ControlFlow::Continue(());
+        }
+        let added = match record.key {
+            Some(key) => self.keys.add(key),
+            None => self.keys.add_keyless(record.offset >= self.plan.last),
+        };
+        if added.is_err() {
+            self.mapped_to = record.offset;
+            return ControlFlow::Break(());
+        }
+        if record.key.is_some() && record.value.is_none() {
+            self.last_tombstone = Some(record.offset);
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// Whether all records of a batch stay or all go, where that is known without opening it.
+    fn keeps_batch(&mut self, header: &BatchHeader) -> Option<bool> {
+        let is_mapped = self.mapped_from <= header.base_offset && header.next_offset() <= self.mapped_to;
+        if !is_mapped {
+            let is_untouched = self.keys.is_empty() && header.base_offset >= self.plan.purge_below;
+            return (is_untouched || header.base_offset >= self.mapped_to).then_some(true);
+        }
+        let records = self.next_record..self.next_record + header.count;
+        let survivors = self.keys.survivors(records.clone());
+        if survivors != 0 && survivors != records.len() {
+            return None;
+        }
+        self.next_record = records.end;
+        self.removed += (records.len() - survivors) as u64;
+        Some(survivors > 0)
+    }
+
+    fn keeps(&mut self, record: &Record<'_>) -> bool {
+        let keeps = match record.key {
+            _ if record.offset >= self.mapped_to => true,
+            _ if record.offset >= self.mapped_from => {
+                self.next_record += 1;
+                self.keys.survives(self.next_record - 1)
+            }
+            None => record.offset >= self.plan.last,
+            Some(_) if record.value.is_none() && record.offset < self.plan.purge_below => {
+                self.purged += 1;
+                false
+            }
+            Some(key) => !self.keys.contains(key),
+        };
+        self.removed += u64::from(!keeps);
+        keeps
+    }
+}
+
+#[derive(Debug)]
+enum Phase {
+    Mapping(Option<(Offset, Box<Walker>)>),
+    /// The next group begins with the segment that holds this offset.
+    Between(Offset),
+    Rewriting(Box<Swap>, Option<(BatchHeader, Box<Filter>)>),
+}
+
+/// How a pass ended.
+#[derive(Debug)]
+pub(super) struct Outcome {
+    pub(super) cleaned_to: Offset,
+    pub(super) last_tombstone: Option<Offset>,
+}
+
+#[derive(Debug)]
+pub(super) struct Pass {
+    log: LogNo,
+    /// A swap needs so many completed checkpoints.
+    checkpoints: u64,
+    /// The log start when it began.
+    start: Offset,
+    judge: Judge,
+    input: Input,
+    phase: Phase,
+}
+
+impl Pass {
+    pub(super) fn new(no: LogNo, log: &Log, plan: Plan, checkpoints: u64, memory: usize) -> Pass {
+        let from = plan::first_dirty(log).min(plan.limit);
+        Pass {
+            log: no,
+            checkpoints,
+            start: log.durable_start,
+            judge: Judge {
+                plan,
+                keys: KeyMap::new(memory, plan.limit.0 - from.0),
+                mapped_from: from,
+                mapped_to: plan.limit,
+                last_tombstone: None,
+                next_record: 0,
+                removed: 0,
+                purged: 0,
+            },
+            input: Input::new(no, Job::Pass, from, plan.limit),
+            phase: Phase::Mapping(None),
+        }
+    }
+
+    pub(super) fn read_completed(&mut self, result: Result<ReadBytes, ReadError>) {
+        self.input.completed(result);
+    }
+
+    pub(super) fn disk_completed(&mut self, result: &Result<Done, DiskError>, cx: &mut Context<'_>) {
+        if let Phase::Rewriting(swap, _) = &mut self.phase {
+            swap.completed(result, cx);
+        }
+    }
+
+    /// Works until `budget` is spent or it has to wait. After an error it must be [discarded](Pass::discard).
+    pub(super) fn poll(
+        &mut self,
+        budget: &mut Budget,
+        stats: &mut CleanerStats,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Outcome, Failure>> {
+        let is_committing = matches!(&self.phase, Phase::Rewriting(swap, _) if swap.is_committing());
+        let is_valid =
+            !cx.store.is_halted && cx.log(self.log).is_some_and(|log| self.judge.plan.holds_for(log));
+        if !is_valid && !is_committing {
+            return Poll::Ready(Err(Failure::Stale));
+        }
+        match self.phase {
+            Phase::Mapping(_) => {
+                let mapped = self.map(budget, cx);
+                if mapped.is_pending() {
+                    self.input.read_ahead(cx);
+                }
+                ready!(mapped)?;
+                stats.map_bytes = self.judge.keys.bytes();
+                self.phase = Phase::Between(self.start);
+            }
+            Phase::Between(_) if !self.input.is_idle() => return Poll::Pending,
+            Phase::Between(from) if from >= self.end() => {
+                return Poll::Ready(Ok(Outcome {
+                    cleaned_to: self.judge.mapped_to,
+                    last_tombstone: self.judge.last_tombstone,
+                }));
+            }
+            Phase::Between(from) => self.begin_group(from, cx)?,
+            Phase::Rewriting(..) => ready!(self.rewrite_group(budget, stats, cx))?,
+        }
+        // The store has to carry this step's tasks out before the next one.
+        *budget = Budget(0);
+        Poll::Pending
+    }
+
+    pub(super) fn discard(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        match &mut self.phase {
+            _ if !self.input.is_idle() => Poll::Pending,
+            Phase::Rewriting(swap, _) => swap.discard(cx),
+            Phase::Mapping(_) | Phase::Between(_) => Poll::Ready(()),
+        }
+    }
+
+    /// Segments from here on have nothing to remove.
+    fn end(&self) -> Offset {
+        match self.judge.keys.is_empty() {
+            true => self.judge.plan.purge_below,
+            false => self.judge.mapped_to,
+        }
+    }
+
+    fn map(&mut self, budget: &mut Budget, cx: &Context<'_>) -> Poll<Result<(), Failure>> {
+        let Phase::Mapping(current) = &mut self.phase else {
+            return Poll::Ready(Ok(()));
+        };
+        while !budget.is_spent() {
+            let Some((at, walker)) = current else {
+                let Some((header, bytes)) = ready!(self.input.next(cx))? else {
+                    return Poll::Ready(Ok(()));
+                };
+                budget.spend(BATCH_COST);
+                let at = header.base_offset;
+                let walker = Walker::new(header, bytes).map_err(|error| Failure::Batch { at, error })?;
+                *current = Some((at, Box::new(walker)));
+                continue;
+            };
+            let walked = ready!(walker.advance(budget, |record, _| self.judge.map(record)));
+            if walked
+                .map_err(|error| Failure::Batch { at: *at, error })?
+                .is_break()
+            {
+                return Poll::Ready(Ok(()));
+            }
+            *current = None;
+        }
+        Poll::Pending
+    }
+
+    fn begin_group(&mut self, from: Offset, cx: &mut Context<'_>) -> Result<(), Failure> {
+        let log = cx.log(self.log).ok_or(Failure::Stale)?;
+        // The second reading must meet every mapped record.
+        if log.log_start > from {
+            return Err(Failure::Stale);
+        }
+        let group = plan::next_group(log, from, self.end()).ok_or(Failure::Stale)?;
+        self.input = Input::new(self.log, Job::Pass, from.max(group.start), group.end);
+        self.phase = Phase::Rewriting(Box::new(Swap::new(self.log, log, Job::Pass, group)), None);
+        Ok(())
+    }
+
+    fn rewrite_group(
+        &mut self,
+        budget: &mut Budget,
+        stats: &mut CleanerStats,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(), Failure>> {
+        let Phase::Rewriting(swap, current) = &mut self.phase else {
+            return Poll::Ready(Ok(()));
+        };
+        if !swap.is_finished() {
+            let mut rewriter = Rewriter {
+                log: cx.log(self.log).ok_or(Failure::Stale)?,
+                judge: &mut self.judge,
+                swap,
+                cx,
+            };
+            match rewriter.run(&mut self.input, current, budget)? {
+                Poll::Ready(()) => swap.finish(self.checkpoints)?,
+                Poll::Pending => self.input.read_ahead(cx),
+            }
+        }
+        ready!(swap.poll(cx))?;
+        let next = Phase::Between(swap.offsets().end);
+        if let Phase::Rewriting(swap, _) = std::mem::replace(&mut self.phase, next) {
+            stats.written_bytes += swap.switch(cx);
+            stats.removed_records += std::mem::take(&mut self.judge.removed);
+            stats.purged_tombstones += std::mem::take(&mut self.judge.purged);
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+/// One slice of the second reading.
+struct Rewriter<'a> {
+    log: &'a Log,
+    judge: &'a mut Judge,
+    swap: &'a mut Swap,
+    cx: &'a Context<'a>,
+}
+
+impl Rewriter<'_> {
+    fn run(
+        &mut self,
+        input: &mut Input,
+        current: &mut Option<(BatchHeader, Box<Filter>)>,
+        budget: &mut Budget,
+    ) -> Poll<Result<(), Failure>> {
+        while !budget.is_spent() && !self.swap.is_congested(self.cx) {
+            let Some((header, filter)) = current else {
+                let Some((header, bytes)) = ready!(input.next(self.cx))? else {
+                    return Poll::Ready(Ok(()));
+                };
+                budget.spend(BATCH_COST + header.size / COPIED_BYTES_PER_COST);
+                *current = self.take(header, bytes)?;
+                continue;
+            };
+            let at = header.base_offset;
+            let filtered = ready!(filter.advance(budget, |record| self.judge.keeps(record)));
+            self.write(header, filtered.map_err(|error| Failure::Batch { at, error })?)?;
+            *current = None;
+        }
+        Poll::Pending
+    }
+
+    /// Writes a batch, unless its records have to be judged one by one.
+    fn take(
+        &mut self,
+        header: BatchHeader,
+        bytes: BufSlice,
+    ) -> Result<Option<(BatchHeader, Box<Filter>)>, Failure> {
+        let keeps = match header.count {
+            0 => Some(header.is_given_up()),
+            _ => self.judge.keeps_batch(&header),
+        };
+        match keeps {
+            Some(true) => self.write(&header, Filtered::Unchanged(bytes))?,
+            Some(false) => self.write(&header, Filtered::Empty)?,
+            None => {
+                let at = header.base_offset;
+                let filter = Filter::new(header, bytes).map_err(|error| Failure::Batch { at, error })?;
+                return Ok(Some((header, Box::new(filter))));
+            }
+        }
+        Ok(None)
+    }
+
+    fn write(&mut self, header: &BatchHeader, filtered: Filtered) -> Result<(), Failure> {
+        let writer = &mut self.swap.writer;
+        match filtered {
+            Filtered::Unchanged(bytes) => writer.keep(header, &bytes),
+            // A follower has to take it into its journal.
+            Filtered::Rebuilt(bytes) if bytes.len() > self.cx.store.max_batch_bytes.max(header.size) => {
+                Err(Failure::BatchGrew(header.base_offset))
+            }
+            Filtered::Rebuilt(bytes) => writer.keep_bytes(&bytes),
+            Filtered::Empty if is_cached(self.log, header) => writer.keep_bytes(&empty::emptied(header)),
+            Filtered::Empty => writer.remove(header),
+        }
+    }
+}
+
+/// Whether a retry of the batch is still recognised. Replicas and rebuilds learn that from its header.
+fn is_cached(log: &Log, header: &BatchHeader) -> bool {
+    let producer = log.producers.get(header.producer_id);
+    producer.is_some_and(|known| {
+        known
+            .batches()
+            .first()
+            .is_none_or(|oldest| oldest.base <= header.base_offset)
+    })
+}

@@ -1,0 +1,313 @@
+//! Repairs a segment of a compacted log. Replicas are cleaned differently, so another one's batches do not fit the damaged bytes:
+//! the segment is written anew from its own intact batches and the other's, and swapped like a cleaned one.
+use std::task::{Poll, ready};
+
+use super::Failure;
+use super::input::{Input, within};
+use super::plan::is_writable;
+use super::swap::Swap;
+use crate::canary::Mutant;
+use crate::error::{CommandError, ReadError};
+use crate::formats::batch::scheduler::Budget;
+use crate::formats::batch::{self, BatchHeader};
+use crate::io::buf::BufSlice;
+use crate::io::{DiskError, Done};
+use crate::maintenance::Context;
+use crate::partition::checks::batches_are_good;
+use crate::partition::compaction::Horizon;
+use crate::partition::log::{Listing, Log};
+use crate::partition::requests::ReadBytes;
+use crate::partition::segment::SegmentState;
+use crate::partition::task::{Job, Task};
+use crate::types::{LogNo, Now, Offset};
+
+/// Without a usable copy for so long, other damage gets its turn.
+const PATIENCE_MS: u64 = 5_000;
+/// Copies are refused while so much waits for the device.
+const MAX_QUEUED: usize = 8 << 20;
+
+/// The horizon that a log will have with the copies so far.
+#[derive(Debug, Clone, Copy)]
+struct Mixture {
+    horizon: Horizon,
+    first_copy: Option<Offset>,
+}
+
+impl Mixture {
+    /// With the offsets `from..to` of `source`, unless that could bring a deleted key back.
+    fn with(self, (from, to): (Offset, Offset), log_start: Offset, source: Horizon) -> Option<Mixture> {
+        let own = self.horizon;
+        // Tombstones that the copy may lack; they can only delete records before them.
+        let lacks_to = Some(source.purged.min(to))
+            .filter(|end| *end > from)
+            .unwrap_or_default();
+        let has_no_victims = lacks_to <= own.clean || from <= log_start;
+        let brings_no_victims = own.purged.max(lacks_to) <= source.clean.max(from);
+        let is_safe = (has_no_victims && brings_no_victims) || Mutant::SpliceIgnoresHorizon.is_on();
+        is_safe.then(|| Mixture {
+            horizon: Horizon::new(
+                own.removed.max(source.removed),
+                own.purged.max(lacks_to),
+                own.clean.max(lacks_to).min(source.clean.max(from)),
+            ),
+            first_copy: self.first_copy.or(Some(from)),
+        })
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Splice {
+    log: LogNo,
+    revision: u64,
+    input: Input,
+    swap: Swap,
+    mixture: Mixture,
+    /// While it waits for a copy: until when, in mono time.
+    deadline: Option<u64>,
+}
+
+impl Splice {
+    /// Begins with the first damaged segment that ends above `offset`.
+    pub(super) fn begin(
+        now: Now,
+        no: LogNo,
+        offset: Offset,
+        cx: &mut Context<'_>,
+    ) -> Result<Splice, CommandError> {
+        let log = cx
+            .log(no)
+            .filter(|log| is_writable(log))
+            .ok_or(CommandError::NoCopy)?;
+        let damage = log
+            .open_damage()
+            .into_iter()
+            .find(|damage| damage.offsets.end > offset.0);
+        let damaged = Offset(damage.ok_or(CommandError::NoCopy)?.offsets.start);
+        if log.listing != Listing::Known {
+            cx.push(no, Task::ListSegments);
+            return Err(CommandError::Busy);
+        }
+        let offsets = match log.segment_at(damaged).map(|at| &log.segments[at]) {
+            None => log.oldest.min(log.durable_start)..log.segments[0].base,
+            Some(segment) if segment.state() == SegmentState::Sealed => segment.base..segment.next,
+            Some(segment) => {
+                if segment.state() == SegmentState::Active {
+                    cx.push(no, Task::Roll);
+                }
+                return Err(CommandError::Busy);
+            }
+        };
+        if offsets.end > log.high_watermark || log.is_being_repaired() || log.log_start != log.durable_start {
+            return Err(CommandError::Busy);
+        }
+        let mut splice = Splice {
+            log: no,
+            revision: log.compaction.revision,
+            input: Input::new(no, Job::Splice, offsets.start.max(log.log_start), offsets.end),
+            mixture: Mixture {
+                horizon: log.compaction.progress.horizon(),
+                first_copy: None,
+            },
+            swap: Swap::new(no, log, Job::Splice, offsets),
+            deadline: None,
+        };
+        splice.want_known_damage(now, cx);
+        Ok(splice)
+    }
+
+    pub(super) fn log(&self) -> LogNo {
+        self.log
+    }
+
+    pub(super) fn next_wake(&self) -> Option<u64> {
+        self.deadline
+    }
+
+    pub(super) fn read_completed(&mut self, result: Result<ReadBytes, ReadError>) {
+        self.input.completed(result);
+    }
+
+    pub(super) fn disk_completed(&mut self, result: &Result<Done, DiskError>, cx: &mut Context<'_>) {
+        self.swap.completed(result, cx);
+    }
+
+    /// Takes batches of another replica, if they are the ones that it waits for.
+    pub(super) fn offer(
+        &mut self,
+        now: Now,
+        batches: &BufSlice,
+        source: Horizon,
+        cx: &mut Context<'_>,
+    ) -> Result<(), CommandError> {
+        let log = cx
+            .log(self.log)
+            .filter(|log| self.holds_for(log))
+            .ok_or(CommandError::Busy)?;
+        let (from, end) = (self.input.position(), self.swap.offsets().end);
+        // What justified the source's removals must be committed here too.
+        let is_ready = self.deadline.is_some() && source.removed <= log.high_watermark;
+        if !is_ready || self.swap.writer.queued() > MAX_QUEUED || !holds(batches, from) {
+            return Err(CommandError::Busy);
+        }
+        let usable = usable(log, batches, from, end);
+        let to = usable.last().ok_or(CommandError::NoCopy)?.0.next_offset();
+        self.mixture = self
+            .mixture
+            .with((from, to), log.log_start, source)
+            .ok_or(CommandError::NoCopy)?;
+        for (header, bytes) in &usable {
+            if self.swap.writer.keep(header, bytes).is_err() {
+                self.deadline = Some(now.mono);
+                return Err(CommandError::NoCopy);
+            }
+            cx.note_restored(now, self.log, bytes);
+        }
+        (self.input, self.deadline) = (Input::new(self.log, Job::Splice, to, end), None);
+        self.want_known_damage(now, cx);
+        Ok(())
+    }
+
+    /// Works until `budget` is spent or it has to wait. Ready when the log can [switch](Splice::switch).
+    pub(super) fn poll(
+        &mut self,
+        now: Now,
+        budget: &mut Budget,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(), Failure>> {
+        let is_valid = !cx.store.is_halted && cx.log(self.log).is_some_and(|log| self.holds_for(log));
+        if (!is_valid && !self.swap.is_committing()) || self.deadline.is_some_and(|at| at <= now.mono) {
+            self.deadline = None;
+            return Poll::Ready(Err(Failure::Stale));
+        }
+        if !self.swap.is_finished() && self.deadline.is_none() {
+            match self.copy_own(budget, cx) {
+                Poll::Pending => self.input.read_ahead(cx),
+                Poll::Ready(Ok(())) => self.finish(cx)?,
+                Poll::Ready(Err(Failure::Read(_))) => self.want(now, self.swap.offsets().end, cx),
+                Poll::Ready(Err(failure)) => return Poll::Ready(Err(failure)),
+            }
+        }
+        self.swap.poll(cx)
+    }
+
+    pub(super) fn switch(self, cx: &mut Context<'_>) {
+        let (no, offsets) = (self.log, self.swap.offsets().clone());
+        let bytes = self.swap.switch(cx);
+        if let Some(log) = cx.log(no) {
+            tracing::info!(partition = %log.id, from = offsets.start.0, to = offsets.end.0, bytes, "rebuilt a segment of a compacted log");
+        }
+        cx.stats.restored_ranges += 1;
+        // Until a snapshot forgets the damage too, a start would refuse the range again.
+        cx.push(no, Task::Checkpoint);
+    }
+
+    pub(super) fn discard(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.deadline = None;
+        match self.input.is_idle() {
+            true => self.swap.discard(cx),
+            false => Poll::Pending,
+        }
+    }
+
+    fn holds_for(&self, log: &Log) -> bool {
+        is_writable(log) && log.compaction.revision == self.revision
+    }
+
+    fn copy_own(&mut self, budget: &mut Budget, cx: &Context<'_>) -> Poll<Result<(), Failure>> {
+        while !budget.is_spent() && !self.swap.is_congested(cx) {
+            let Some((header, bytes)) = ready!(self.input.next(cx))? else {
+                return Poll::Ready(Ok(()));
+            };
+            budget.spend(header.size);
+            self.swap.writer.keep(&header, &bytes)?;
+        }
+        Poll::Pending
+    }
+
+    /// The horizon is in both snapshots before the file has its name.
+    fn finish(&mut self, cx: &mut Context<'_>) -> Result<(), Failure> {
+        let Mixture { horizon, first_copy } = self.mixture;
+        let progress = &mut cx.compaction(self.log).ok_or(Failure::Stale)?.progress;
+        progress.dirty_from(first_copy.unwrap_or(Offset(u64::MAX)));
+        if progress.raise(horizon.removed.max(self.swap.offsets().end), horizon.purged) {
+            cx.push(self.log, Task::RecordHorizon);
+        }
+        self.swap.finish(cx.checkpoints_from_now())
+    }
+
+    fn want_known_damage(&mut self, now: Now, cx: &mut Context<'_>) {
+        let (at, end) = (self.input.position(), self.swap.offsets().end);
+        let is_wanted = |log: &Log| log.damage_at(at).is_some() && log.given_up_at(at).is_none();
+        if at < end && cx.log(self.log).is_some_and(is_wanted) {
+            self.want(now, end, cx);
+        }
+    }
+
+    fn want(&mut self, now: Now, end: Offset, cx: &mut Context<'_>) {
+        let at = self.input.position();
+        let known = cx.log(self.log).and_then(|log| log.damage_at(at));
+        let end = known.map_or(end.0, |damage| damage.offsets.end.min(end.0));
+        self.deadline = Some(now.after_ms(PATIENCE_MS));
+        if let Some(state) = cx.compaction(self.log) {
+            state.wanted = Some(at.0..end);
+        }
+    }
+}
+
+fn holds(batches: &[u8], offset: Offset) -> bool {
+    batch::peek(batches).is_some_and(|first| (first.base_offset..first.next_offset()).contains(&offset))
+}
+
+/// The leading batches that are intact, belong to this log and lie within `from..end`.
+fn usable(log: &Log, batches: &BufSlice, mut from: Offset, end: Offset) -> Vec<(BatchHeader, BufSlice)> {
+    let (mut usable, mut pos) = (Vec::new(), 0);
+    while from < end
+        && let Ok(header) = BatchHeader::parse(&batches[pos..])
+        && batch::verify_crc(&batches[pos..pos + header.size])
+        && let Ok((part, bytes)) = within(header, batches.slice(pos..pos + header.size), from, end)
+        && !part.is_given_up()
+        && part.next_offset() <= end
+        && batches_are_good(log, &bytes, part.base_offset, None)
+    {
+        (from, pos) = (part.next_offset(), pos + header.size);
+        usable.push((part, bytes));
+    }
+    usable
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn mix(own: [u64; 2], source: [u64; 2], from: u64) -> Option<[u64; 2]> {
+        let horizon = |[purged, clean]: [u64; 2]| Horizon::new(Offset(100), Offset(purged), Offset(clean));
+        let own = Mixture {
+            horizon: horizon(own),
+            first_copy: None,
+        };
+        let mixed = own.with((Offset(from), Offset(from + 10)), Offset(0), horizon(source))?;
+        Some([mixed.horizon.purged.0, mixed.horizon.clean.0])
+    }
+
+    #[test]
+    fn a_copy_without_its_tombstones_needs_a_log_without_their_victims() {
+        assert_eq!(mix([0, 15], [50, 60], 10), None);
+        assert_eq!(mix([0, 20], [50, 60], 10), Some([20, 20]));
+        assert_eq!(
+            mix([0, 0], [50, 60], 0),
+            Some([10, 10]),
+            "nothing precedes the log start"
+        );
+    }
+
+    #[test]
+    fn a_copy_must_not_hold_what_a_purged_tombstone_deleted() {
+        assert_eq!(mix([50, 60], [0, 40], 10), None);
+        assert_eq!(mix([50, 60], [0, 50], 10), Some([50, 50]));
+        assert_eq!(
+            mix([50, 60], [0, 0], 50),
+            Some([50, 50]),
+            "the tombstones precede the copy"
+        );
+    }
+}

@@ -1,0 +1,269 @@
+//! What a log knows of its own compaction, and the rules for copying between replicas that are cleaned differently.
+//!
+//! The horizon is journaled as a `GiveUp` record with an empty range, which releases without compaction ignore. Snapshots hold
+//! the whole state behind the append times. Formats: `docs/formats.md`; the reasons for the rules: `docs/compaction.md`.
+use std::collections::HashMap;
+use std::ops::Range;
+
+use crate::formats::codec::{Put, Reader};
+use crate::journal::Record;
+use crate::partition::append_times::is_past;
+use crate::types::{LeaderEpoch, Now, Offset, PartitionId, TopicId};
+
+/// More marks are merged into the last one, which only delays purging.
+const MAX_MARKS: usize = 16;
+/// Opens the snapshot's section. It reads as the append times of a partition that cannot exist.
+pub(crate) const SECTION: PartitionId = PartitionId {
+    topic: TopicId([0; 16]),
+    index: u32::MAX,
+};
+
+/// When a log is compacted; from the topic's settings under Kafka's names.
+#[derive(Debug, Clone, Copy, PartialEq)]
+#[non_exhaustive]
+pub struct CompactionPolicy {
+    /// `min.cleanable.dirty.ratio`: a pass begins when this share of the cleanable bytes is not cleaned yet.
+    pub min_dirty_ratio: f64,
+    /// `min.compaction.lag.ms`: segments with a younger record are left alone.
+    pub min_lag_ms: u64,
+    /// `max.compaction.lag.ms`: an older record is cleaned whatever the ratio.
+    pub max_lag_ms: u64,
+    /// `delete.retention.ms`: how long a tombstone stays after the pass that first reached it.
+    pub delete_retention_ms: u64,
+}
+
+impl Default for CompactionPolicy {
+    /// Kafka's defaults.
+    fn default() -> CompactionPolicy {
+        CompactionPolicy {
+            min_dirty_ratio: 0.5,
+            min_lag_ms: 0,
+            max_lag_ms: i64::MAX as u64,
+            delete_retention_ms: 86_400_000,
+        }
+    }
+}
+
+/// How far compaction has changed one replica. All zero for a log that was never cleaned.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct Horizon {
+    /// Records below may have been removed, in favour of committed records that also lie below.
+    pub removed: Offset,
+    /// Tombstones below may have been removed. No record that they delete is left.
+    pub purged: Offset,
+    /// No record is left that a tombstone below this deletes; at least `purged`.
+    pub clean: Offset,
+}
+
+impl Horizon {
+    /// A horizon as another replica reports it.
+    #[must_use]
+    pub fn new(removed: Offset, purged: Offset, clean: Offset) -> Horizon {
+        Horizon {
+            removed: removed.max(purged),
+            purged,
+            clean,
+        }
+    }
+}
+
+/// The tombstones below `end` have been cleaned up to since this wall time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Mark {
+    end: Offset,
+    cleaned_ms: i64,
+}
+
+/// The part that survives a restart.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(crate) struct Progress {
+    removed: Offset,
+    purged: Offset,
+    /// While the log ends below `removed`: the epoch of the leader that it is copied from.
+    source_epoch: LeaderEpoch,
+    /// Every key occurs at most once below this.
+    deduplicated: Offset,
+    marks: Vec<Mark>,
+}
+
+impl Progress {
+    pub(crate) fn horizon(&self) -> Horizon {
+        Horizon::new(self.removed, self.purged, self.deduplicated.max(self.purged))
+    }
+
+    pub(crate) fn deduplicated(&self) -> Offset {
+        self.deduplicated
+    }
+
+    /// Whether the horizon changed, and has to be journaled.
+    pub(crate) fn raise(&mut self, removed: Offset, purged: Offset) -> bool {
+        self.set(
+            self.removed.max(removed),
+            self.purged.max(purged),
+            self.source_epoch,
+        )
+    }
+
+    fn set(&mut self, removed: Offset, purged: Offset, source_epoch: LeaderEpoch) -> bool {
+        let before = (self.removed, self.purged, self.source_epoch);
+        (self.removed, self.purged, self.source_epoch) = (removed, purged, source_epoch);
+        before != (removed, purged, source_epoch)
+    }
+
+    /// Whether `offsets` are a partial copy from a leader of another epoch, whose justification this one may not have.
+    pub(crate) fn is_orphaned(&self, offsets: &Range<Offset>, epoch: LeaderEpoch) -> bool {
+        !offsets.is_empty() && offsets.end < self.removed && self.source_epoch != epoch
+    }
+
+    /// Whether `offsets` may hold a record whose tombstone `source` has purged.
+    pub(crate) fn misses_tombstones(&self, offsets: &Range<Offset>, source: Horizon) -> bool {
+        !offsets.is_empty() && offsets.end < source.purged && self.purged != source.purged
+    }
+
+    /// A log with `offsets` is about to append batches of a leader. Whether the horizon changed.
+    pub(crate) fn inherit(&mut self, offsets: &Range<Offset>, epoch: LeaderEpoch, source: Horizon) -> bool {
+        match (offsets.is_empty(), offsets.end < source.removed) {
+            (true, true) => self.set(source.removed, source.purged, epoch),
+            (false, true) => self.set(self.removed.max(source.removed), self.purged, epoch),
+            (true, false) => self.end_at(offsets.end),
+            (false, false) => false,
+        }
+    }
+
+    /// New records follow `end` that owe nothing to the source of a partial copy. Whether the horizon changed.
+    pub(crate) fn end_at(&mut self, end: Offset) -> bool {
+        self.set(self.removed.min(end), self.purged.min(end), self.source_epoch)
+    }
+
+    /// Records from `offset` on are not the ones that were cleaned.
+    pub(crate) fn dirty_from(&mut self, offset: Offset) {
+        self.deduplicated = self.deduplicated.min(offset);
+        if self.marks.last().is_some_and(|mark| mark.end > offset) {
+            // The first of them also stands for tombstones below the offset.
+            self.marks
+                .truncate(1 + self.marks.partition_point(|mark| mark.end < offset));
+            self.marks
+                .iter_mut()
+                .for_each(|mark| mark.end = mark.end.min(offset));
+            self.marks.retain(|mark| mark.end > Offset(0));
+        }
+    }
+
+    /// Where the tombstones end that have been kept for `retention_ms`.
+    pub(crate) fn expired_tombstones(&self, retention_ms: u64, now: Now) -> Offset {
+        let expired = self
+            .marks
+            .iter()
+            .take_while(|mark| is_past(retention_ms, mark.cleaned_ms, now));
+        expired.last().map_or(Offset(0), |mark| mark.end)
+    }
+
+    /// A pass has cleaned up to `end` and purged below `purged`; `tombstone` is the last one that it met for the first time.
+    pub(crate) fn finish_pass(&mut self, end: Offset, purged: Offset, tombstone: Option<Offset>, now: Now) {
+        self.deduplicated = self.deduplicated.max(end);
+        self.marks.retain(|mark| mark.end > purged);
+        if let Some(last) = tombstone {
+            self.marks.truncate(MAX_MARKS - 1);
+            self.marks.push(Mark {
+                end: last.plus(1),
+                cleaned_ms: now.wall_ms,
+            });
+        }
+    }
+
+    pub(crate) fn record(&self, partition: PartitionId) -> Record {
+        Record::GiveUp {
+            partition,
+            from: self.removed,
+            to: self.purged,
+            wall_ms: self.source_epoch.0.into(),
+        }
+    }
+
+    /// Applies the fields of [`Progress::record`].
+    pub(crate) fn replay(&mut self, removed: Offset, purged: Offset, source_epoch: i64) {
+        self.set(removed, purged, LeaderEpoch(source_epoch as u32));
+    }
+
+    /// Appends the log's part of a snapshot's section, and begins the section if `out` is empty.
+    pub(crate) fn encode(&self, id: PartitionId, out: &mut Vec<u8>) {
+        if *self == Progress::default() {
+            return;
+        }
+        if out.is_empty() {
+            out.put(SECTION.topic.0);
+            out.put_u32(SECTION.index);
+            out.put_u32(0);
+        }
+        out.put(id.topic.0);
+        out.put_u32(id.index);
+        out.put_u64(self.removed.0);
+        out.put_u64(self.purged.0);
+        out.put_u32(self.source_epoch.0);
+        out.put_u64(self.deduplicated.0);
+        out.put_u32(self.marks.len() as u32);
+        for mark in &self.marks {
+            out.put_u64(mark.end.0);
+            out.put_i64(mark.cleaned_ms);
+        }
+    }
+
+    /// Reads what follows the opening of the section.
+    pub(crate) fn decode_all(section: &[u8]) -> HashMap<PartitionId, Progress> {
+        let mut reader = Reader::new(section);
+        std::iter::from_fn(|| Progress::decode(&mut reader)).collect()
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Option<(PartitionId, Progress)> {
+        let id = PartitionId {
+            topic: TopicId(reader.array()?),
+            index: reader.u32()?,
+        };
+        let mut progress = Progress {
+            removed: Offset(reader.u64()?),
+            purged: Offset(reader.u64()?),
+            source_epoch: LeaderEpoch(reader.u32()?),
+            deduplicated: Offset(reader.u64()?),
+            marks: Vec::new(),
+        };
+        for _ in 0..reader.count(16)? {
+            progress.marks.push(Mark {
+                end: Offset(reader.u64()?),
+                cleaned_ms: reader.i64()?,
+            });
+        }
+        Some((id, progress))
+    }
+}
+
+/// What the cleaner and the rest of the store tell each other about one log.
+#[derive(Debug, Default)]
+pub(crate) struct Compaction {
+    pub(crate) policy: Option<CompactionPolicy>,
+    pub(crate) progress: Progress,
+    /// A follower that is still copying needs the tombstones from here on.
+    pub(crate) purge_limit: Option<Offset>,
+    /// Counts truncations and ranges given up. Work that began at another count is stale.
+    pub(crate) revision: u64,
+    /// Counts damage found. Snapshots name its bytes, so they have to forget it before those bytes move.
+    pub(crate) damage_found: u64,
+    /// A new file is replacing the segments with these offsets: readers wait, and so do truncation and deletion.
+    pub(crate) swapping: Option<Range<Offset>>,
+    /// While a segment is being spliced: the offsets that are wanted from another replica.
+    pub(crate) wanted: Option<Range<u64>>,
+}
+
+impl Compaction {
+    pub(crate) fn is_swapping(&self, offset: Offset) -> bool {
+        self.swapping
+            .as_ref()
+            .is_some_and(|range| range.contains(&offset))
+    }
+
+    /// The log now ends at `end`, or starts anew (0).
+    pub(crate) fn truncate(&mut self, end: Offset) {
+        self.revision += 1;
+        self.progress.dirty_from(end);
+    }
+}

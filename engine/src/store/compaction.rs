@@ -1,0 +1,168 @@
+//! Wires the [cleaner](crate::maintenance::cleaner) to the store, and lets the owner exchange horizons between replicas.
+use crate::error::{CommandError, FenceReason};
+use crate::io::{DiskError, DiskOp, Done};
+use crate::journal::Body;
+use crate::journal::commit::Effect;
+use crate::maintenance::cleaner::CleanerStats;
+use crate::partition::compaction::{CompactionPolicy, Horizon};
+use crate::partition::log::Log;
+use crate::partition::segment::{FileState, Segment};
+use crate::store::{Outbox, Pending, Store};
+use crate::types::{LeaderEpoch, LogNo, Now, Offset, PartitionId};
+
+/// Why a follower must [clear](Store::clear) its log before it copies more.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum MustResync {
+    #[error("the leader has purged tombstones that this replica never received")]
+    MissedTombstones,
+    #[error("the leader changed while this replica was copying a compacted log")]
+    PartialCopy,
+}
+
+impl Store {
+    /// Compacts a partition from the next retention check on, or no longer. Like its settings, this is not stored.
+    pub fn set_compaction(&mut self, partition: PartitionId, policy: Option<CompactionPolicy>) {
+        if let Some(log) = self.served_mut(partition) {
+            log.compaction.policy = policy;
+        }
+    }
+
+    /// Bounds the key map of a pass; by default an eighth of `memory_bytes`, up to 128 MiB.
+    pub fn set_cleaner_memory(&mut self, bytes: usize) {
+        self.cleaner.set_memory(bytes);
+    }
+
+    /// Keeps the tombstones from `limit` on, for a follower that would otherwise have to start over.
+    pub fn limit_purge(&mut self, partition: PartitionId, limit: Option<Offset>) {
+        if let Some(log) = self.served_mut(partition) {
+            log.compaction.purge_limit = limit;
+        }
+    }
+
+    /// How far compaction has changed a partition.
+    #[must_use]
+    pub fn horizon(&self, partition: PartitionId) -> Horizon {
+        let log = self.find(partition);
+        log.map(|log| log.compaction.progress.horizon())
+            .unwrap_or_default()
+    }
+
+    /// Walks the partitions.
+    #[must_use]
+    pub fn cleaner_stats(&self) -> CleanerStats {
+        let logs = (0..).map(LogNo).zip(&self.logs);
+        self.cleaner
+            .stats(logs.filter_map(|(no, log)| Some((no, log.as_deref()?))))
+    }
+
+    /// Whether a partition may continue with batches that the leader of `epoch` read at the horizon `source`.
+    ///
+    /// # Errors
+    /// Why it may not.
+    pub fn check_source(
+        &self,
+        partition: PartitionId,
+        epoch: LeaderEpoch,
+        source: Horizon,
+    ) -> Result<(), MustResync> {
+        let Ok(log) = self.find(partition) else {
+            return Ok(());
+        };
+        let (progress, offsets) = (&log.compaction.progress, log.log_start..log.log_end());
+        if progress.is_orphaned(&offsets, epoch) {
+            return Err(MustResync::PartialCopy);
+        }
+        match progress.misses_tombstones(&offsets, source) {
+            true => Err(MustResync::MissedTombstones),
+            false => Ok(()),
+        }
+    }
+
+    /// To be called before such batches are [copied](Store::copy). The journal keeps the order.
+    ///
+    /// # Errors
+    /// When the partition takes no commands now; the batches must not be copied then.
+    pub fn inherit_horizon(
+        &mut self,
+        now: Now,
+        partition: PartitionId,
+        epoch: LeaderEpoch,
+        source: Horizon,
+    ) -> Result<(), CommandError> {
+        if source == Horizon::default() && self.horizon(partition) == source {
+            return Ok(());
+        }
+        let no = self.command_target(partition)?;
+        self.check_command_room()?;
+        let inherit = |log: &mut Log| {
+            let offsets = log.log_start..log.log_end();
+            log.compaction.progress.inherit(&offsets, epoch, source)
+        };
+        if self.log_mut(no).is_some_and(inherit) {
+            self.record_horizon(now, no);
+        }
+        Ok(())
+    }
+
+    fn served_mut(&mut self, partition: PartitionId) -> Option<&mut Log> {
+        self.log_mut(self.find_no(partition)?)
+    }
+
+    pub(super) fn record_horizon(&mut self, now: Now, no: LogNo) {
+        if let Some(record) = self.log(no).map(|log| log.compaction.progress.record(log.id)) {
+            self.journal(now, no, record, Body::None, Effect::None);
+        }
+    }
+
+    /// Switches a log to a segment whose file is committed, or lets it go on with the old ones.
+    pub(super) fn end_swap(&mut self, now: Now, no: LogNo, segment: Option<Segment>, out: &mut Outbox) {
+        let Some(log) = self.log_mut(no) else { return };
+        log.compaction.swapping = None;
+        if let Some(segment) = segment {
+            let offsets = segment.base..segment.next;
+            let replaced = log.replace_segments(segment);
+            self.scrub.restart_in(no, &offsets);
+            self.write_seal(no, offsets.start, out);
+            for old in replaced {
+                self.write_back.memory = self.write_back.memory.saturating_sub(old.tail.memory());
+                self.reads.is_closed(no, old.base);
+                if let FileState::Open(file) = old.file {
+                    self.close_file(file, out);
+                }
+                self.rename_segment(no, old.file_name(), old.base != offsets.start, out);
+            }
+        }
+        self.reads_were_cut(now, no, out);
+        self.something_ended(now, no, out);
+    }
+
+    /// A listing found the inputs of a swap beside its output, whose name may not be durable yet.
+    pub(super) fn retire_superseded(&mut self, no: LogNo, paths: Vec<String>, out: &mut Outbox) {
+        let Some(log) = self.log_mut(no).filter(|_| !paths.is_empty()) else {
+            return;
+        };
+        log.renaming += 1;
+        let sync = DiskOp::SyncDir { path: log.dir() };
+        out.ops
+            .push((self.ops.id(Pending::Superseded { log: no, paths }), sync));
+    }
+
+    pub(super) fn superseded_synced(
+        &mut self,
+        no: LogNo,
+        paths: Vec<String>,
+        result: &Result<Done, DiskError>,
+        out: &mut Outbox,
+    ) {
+        if let Some(log) = self.log_mut(no) {
+            log.renaming -= 1;
+        }
+        match result {
+            Ok(_) => paths
+                .into_iter()
+                .for_each(|path| self.set_aside(no, path, false, None, out)),
+            Err(_) => self.fence_shard(FenceReason::SyncFailed, out),
+        }
+    }
+}
