@@ -131,6 +131,8 @@ pub enum Mutant {
     GroupForgetsGeneration,
     /// A KIP-848 member gets a partition that another one has not released.
     GroupAssignsUnreleased,
+    /// A follower keeps its log although its leader has purged tombstones that it never received.
+    FollowerMissesTombstones,
 }
 
 #[cfg(feature = "canary")]

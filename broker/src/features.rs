@@ -12,7 +12,9 @@ pub(crate) struct FeatureLevel(u64);
 impl FeatureLevel {
     /// The broker coordinates groups and protects `__consumer_offsets`.
     pub(crate) const GROUPS: FeatureLevel = FeatureLevel(1);
-    const CURRENT: FeatureLevel = FeatureLevel::GROUPS;
+    /// The broker compacts topics. One that does not would apply retention to them.
+    pub(crate) const COMPACTION: FeatureLevel = FeatureLevel(2);
+    const CURRENT: FeatureLevel = FeatureLevel::COMPACTION;
 
     pub(crate) fn of(incarnation: u64) -> FeatureLevel {
         FeatureLevel(incarnation >> RANDOM_BITS)

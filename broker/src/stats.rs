@@ -271,6 +271,16 @@ figures! {
     Counter tls_handshakes "Completed TLS handshakes on the Kafka and native ports.";
     Counter tls_failures "Connections to those ports that were closed by a TLS error.";
     Counter connections_drained "Connections whose peer closed them while requests were still to be processed.";
+    Counter cleaner_passes "Completed passes of the cleaner over a compacted partition.";
+    Counter cleaner_failures "Passes that ended with an error; the broker's log has it.";
+    Counter cleaner_read_bytes "Bytes that the cleaner read.";
+    Counter cleaner_written_bytes "Bytes of the segments that the cleaner swapped in.";
+    Counter cleaner_removed_records "Records that compaction removed.";
+    Counter cleaner_purged_tombstones "Tombstones removed after delete.retention.ms.";
+    Counter cleaner_busy_ms "Time during which a pass was running, waits included.";
+    Gauge cleaner_backlog_bytes "Sealed bytes of compacted partitions that no pass has reached.";
+    Gauge cleaner_blocked_partitions "Compacted partitions that are not cleaned, because of damage or a failed pass.";
+    Gauge cleaner_map_bytes "Memory of the key map of the current or last pass.";
     Gauge journal_write_mean_us by shard "Mean duration of journal writes in the last 5 to 10 s; 0 without any.";
     Gauge journal_write_p99_us by shard "99th percentile of journal writes in the last 5 to 10 s, estimated from the histogram.";
 }
@@ -390,6 +400,24 @@ impl Histogram {
 }
 
 impl ShardStats {
+    fn publish_cleaner(&self, store: &Store) {
+        let (metrics, stats) = (self.private(), store.cleaner_stats());
+        for (metric, value) in [
+            (&metrics.cleaner_passes, stats.passes),
+            (&metrics.cleaner_failures, stats.failures),
+            (&metrics.cleaner_read_bytes, stats.read_bytes),
+            (&metrics.cleaner_written_bytes, stats.written_bytes),
+            (&metrics.cleaner_removed_records, stats.removed_records),
+            (&metrics.cleaner_purged_tombstones, stats.purged_tombstones),
+            (&metrics.cleaner_busy_ms, stats.busy_ns / 1_000_000),
+            (&metrics.cleaner_backlog_bytes, stats.backlog_bytes),
+            (&metrics.cleaner_blocked_partitions, stats.blocked_logs),
+            (&metrics.cleaner_map_bytes, stats.map_bytes),
+        ] {
+            metric.set(value);
+        }
+    }
+
     pub(crate) fn private(&self) -> &PrivateStats {
         &self.followers.1
     }
@@ -457,6 +485,7 @@ impl ShardStats {
 
     /// Takes the store's figures over.
     pub fn publish_store(&self, store: &Store, gauges: &StoreGauges) {
+        self.publish_cleaner(store);
         let (stats, commit) = (store.stats(), store.commit_stats());
         for (figure, value) in [
             (&self.partitions_fenced, gauges.fenced as u64),

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use super::compaction::TUNING;
 use super::inert::{INERT_KEYS, InertKey, UNLIMITED};
 use super::{Draft, KEYS, Key, TopicConfig, TopicSettings};
-use ValueType::{Boolean, Int, List, Long, Password, Text};
+use ValueType::{Boolean, Double, Int, List, Long, Password, Text};
 
 /// The type of a value, with Kafka's numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -115,6 +116,12 @@ const BROKER_KEYS: &[(&str, ValueType, Option<&str>)] = &[
     ("log.message.timestamp.before.max.ms", Long, Some(UNLIMITED)),
     ("log.message.timestamp.after.max.ms", Long, Some(UNLIMITED)),
     ("log.cleanup.policy", List, Some("delete")),
+    ("log.cleaner.min.cleanable.ratio", Double, Some("0.5")),
+    ("log.cleaner.min.compaction.lag.ms", Long, Some("0")),
+    ("log.cleaner.max.compaction.lag.ms", Long, Some(UNLIMITED)),
+    ("log.cleaner.delete.retention.ms", Long, Some("86400000")),
+    ("log.cleaner.dedupe.buffer.size", Long, None),
+    ("log.retention.check.interval.ms", Long, Some("5000")),
     ("compression.type", Text, Some("producer")),
     ("unclean.leader.election.enable", Boolean, Some("false")),
     ("log.durability", Text, Some("sync")),
@@ -178,6 +185,10 @@ const INHERITED: &[(&str, &[&str])] = &[
     ("message.timestamp.before.max.ms", &["log.message.timestamp.before.max.ms"]),
     ("message.timestamp.after.max.ms", &["log.message.timestamp.after.max.ms"]),
     ("cleanup.policy", &["log.cleanup.policy"]),
+    (TUNING[0].0, &[TUNING[0].1]),
+    (TUNING[1].0, &[TUNING[1].1]),
+    (TUNING[2].0, &[TUNING[2].1]),
+    (TUNING[3].0, &[TUNING[3].1]),
     ("compression.type", &["compression.type"]),
     ("unclean.leader.election.enable", &["unclean.leader.election.enable"]),
     ("durability", &["log.durability"]),
@@ -250,9 +261,22 @@ impl<'a> Describer<'a> {
         described.collect()
     }
 
+    /// [`TopicConfig::describe`] with this broker's defaults for compaction, which `settings` cannot hold.
+    pub(crate) fn values<'c>(
+        self,
+        config: &'c TopicConfig,
+        settings: &TopicSettings,
+    ) -> BTreeMap<&'c str, String> {
+        let mut values = config.describe(settings);
+        for (key, broker_key) in TUNING.into_iter().filter(|(key, _)| config.get(key).is_none()) {
+            values.extend(self.given.get(broker_key).map(|value| (key, value.clone())));
+        }
+        values
+    }
+
     /// Every setting of a topic whose own are `config` and whose effective ones are `settings`.
     pub(crate) fn topic(self, config: &TopicConfig, settings: &TopicSettings) -> Vec<Described> {
-        let mut values = config.describe(settings);
+        let mut values = self.values(config, settings);
         for key in INERT_KEYS {
             values.entry(key.name).or_insert_with(|| key.default.to_owned());
         }

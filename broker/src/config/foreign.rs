@@ -29,7 +29,7 @@ pub(super) fn is_ignorable(key: &str, value: &str) -> Result<bool, String> {
     let refusal = match key {
         "sasl.mechanism.inter.broker.protocol" | "ssl.endpoint.identification.algorithm" => return Ok(true),
         "log.cleanup.policy" if value != "delete" => {
-            "only delete is supported, and would remove records that you expect to keep"
+            "the default is always delete, which would remove records that you expect to keep; set cleanup.policy per topic"
         }
         "process.roles" if !value.contains("broker") => {
             "there are no dedicated controllers; run etcd on this host instead"

@@ -8,7 +8,6 @@ use super::keys::truth;
 enum Allowed {
     Int(i32, i32),
     LongFrom(i64),
-    Ratio,
     Boolean,
     Replicas,
     /// Any other value would promise a feature that does not exist.
@@ -37,11 +36,7 @@ pub(super) const INERT_KEYS: &[InertKey] = &[
     // Everything is synced before it is acknowledged.
     key("flush.messages", UNLIMITED, Allowed::LongFrom(1)),
     key("flush.ms", UNLIMITED, Allowed::LongFrom(0)),
-    // Topics are not compacted, and recompression uses each codec's default level.
-    key("delete.retention.ms", "86400000", Allowed::LongFrom(0)),
-    key("min.cleanable.dirty.ratio", "0.5", Allowed::Ratio),
-    key("min.compaction.lag.ms", "0", Allowed::LongFrom(0)),
-    key("max.compaction.lag.ms", UNLIMITED, Allowed::LongFrom(1)),
+    // Recompression uses each codec's default level.
     key("compression.gzip.level", "-1", Allowed::Int(-1, 9)),
     key("compression.lz4.level", "9", Allowed::Int(1, 17)),
     key("compression.zstd.level", "3", Allowed::Int(-131_072, 22)),
@@ -76,7 +71,7 @@ impl InertKey {
         match self.allowed {
             Allowed::Int(..) => ValueType::Int,
             Allowed::LongFrom(_) => ValueType::Long,
-            Allowed::Ratio => ValueType::Double,
+
             Allowed::Boolean => ValueType::Boolean,
             Allowed::Replicas => ValueType::List,
             Allowed::DefaultOnly(value_type) => value_type,
@@ -93,10 +88,7 @@ impl InertKey {
                 value.parse().is_ok_and(|number: i64| number >= least),
                 format!("a whole number of at least {least}"),
             ),
-            Allowed::Ratio => (
-                value.parse().is_ok_and(|ratio: f64| (0.0..=1.0).contains(&ratio)),
-                "a number between 0 and 1".to_owned(),
-            ),
+
             Allowed::Boolean => return truth(value).map(drop),
             Allowed::Replicas => (
                 is_replica_list(value),

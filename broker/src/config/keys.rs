@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use super::listeners::{set_advertised, set_listeners};
-use super::{Cores, Draft, MetadataChoice, security, topic};
+use super::{Cores, Draft, MetadataChoice, compaction, security, topic};
 use crate::metadata::etcd::CompactionMode;
 use crate::security::sasl::Mechanism;
 
@@ -131,6 +131,18 @@ keys! {
         |d, v| topic::set_default(&mut d.config.topic_defaults, "retention.ms", &times(v, 60_000)?);
     "log.retention.hours", "Default of retention.ms, in hours.",
         |d, v| topic::set_default(&mut d.config.topic_defaults, "retention.ms", &times(v, 3_600_000)?);
+    "log.retention.check.interval.ms", "How often retention and the cleaner look at each partition; at least every 5 s.",
+        |_, v| number(v, 1, i64::MAX as u64).map(drop);
+    "log.cleaner.min.cleanable.ratio", "Default of min.cleanable.dirty.ratio.",
+        |_, v| compaction::check(compaction::DIRTY_RATIO, v);
+    "log.cleaner.min.compaction.lag.ms", "Default of min.compaction.lag.ms.",
+        |_, v| compaction::check(compaction::MIN_LAG, v);
+    "log.cleaner.max.compaction.lag.ms", "Default of max.compaction.lag.ms.",
+        |_, v| compaction::check(compaction::MAX_LAG, v);
+    "log.cleaner.delete.retention.ms", "Default of delete.retention.ms.",
+        |_, v| compaction::check(compaction::DELETE_RETENTION, v);
+    "log.cleaner.dedupe.buffer.size", "Memory for the cleaner's keys, over all shards. Default: an eighth of each shard's memory, up to 128 MiB.",
+        |_, v| number(v, 1, i64::MAX as u64).map(drop);
     "message.max.bytes", "Default of max.message.bytes: the largest record batch.",
         |d, v| topic::set_default(&mut d.config.topic_defaults, "max.message.bytes", v);
     "min.insync.replicas", "Default of the topic setting.",

@@ -4,6 +4,7 @@
 //! environment and flags are layers of (key, value) text, a later layer wins. Reading a file or the
 //! environment is the caller's work.
 
+pub(crate) mod compaction;
 pub(crate) mod describe;
 pub(crate) mod file;
 mod foreign;

@@ -12,7 +12,8 @@ use ringfence_engine::store::LogSettings;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::inert::InertKey;
+use super::compaction::{self, Cleanup};
+use super::inert::{InertKey, UNLIMITED};
 use super::keys::put;
 
 /// Longest topic name, as in Kafka.
@@ -229,17 +230,41 @@ const TOPIC_KEYS: &[TopicKey] = &[
         },
         show: |s| s.timestamp_bounds.1.to_string(),
     },
-    // Tools of Kafka set it and look for it.
+    // `TopicSettings` cannot get more fields without breaking programs, so `TopicConfig` reads the next six.
     TopicKey {
-        name: "cleanup.policy",
-        doc: "Only delete is supported.",
-        set: |_, v| only(v, "delete", "topics are not compacted"),
+        name: compaction::POLICY,
+        doc: "delete applies retention, compact keeps the latest record of each key, compact,delete does both.",
+        set: |_, v| Cleanup::parse(v).map(drop),
         show: |_| "delete".to_owned(),
+    },
+    TopicKey {
+        name: compaction::DIRTY_RATIO,
+        doc: "Share of a compacted log that is not cleaned yet at which cleaning begins.",
+        set: |_, v| compaction::check(compaction::DIRTY_RATIO, v),
+        show: |_| "0.5".to_owned(),
+    },
+    TopicKey {
+        name: compaction::MIN_LAG,
+        doc: "Age below which a record is not compacted.",
+        set: |_, v| compaction::check(compaction::MIN_LAG, v),
+        show: |_| "0".to_owned(),
+    },
+    TopicKey {
+        name: compaction::MAX_LAG,
+        doc: "Age at which a record's segment is rolled and cleaned, whatever the ratio.",
+        set: |_, v| compaction::check(compaction::MAX_LAG, v),
+        show: |_| UNLIMITED.to_owned(),
+    },
+    TopicKey {
+        name: compaction::DELETE_RETENTION,
+        doc: "How long a tombstone stays after it was first cleaned.",
+        set: |_, v| compaction::check(compaction::DELETE_RETENTION, v),
+        show: |_| "86400000".to_owned(),
     },
     TopicKey {
         name: COMPRESSION_TYPE,
         doc: "producer keeps each batch's codec; with uncompressed, gzip, snappy, lz4 or zstd the leader recompresses.",
-        // `TopicSettings` cannot get another field without breaking programs, so `TopicConfig::codec` reads it.
+
         set: |_, v| codec(v).map(drop),
         show: |_| "producer".to_owned(),
     },
@@ -338,9 +363,13 @@ impl TopicConfig {
         self.overrides.iter().map(|(k, v)| (k.as_str(), v.as_str()))
     }
 
+    pub(super) fn get(&self, key: &str) -> Option<&str> {
+        self.overrides.get(key).map(String::as_str)
+    }
+
     /// The codec of `compression.type`; `None` keeps the producer's.
     pub(crate) fn codec(&self) -> Option<u16> {
-        codec(self.overrides.get(COMPRESSION_TYPE)?).ok()?
+        codec(self.get(COMPRESSION_TYPE)?).ok()?
     }
 
     /// The complete settings over the node's `defaults`.
@@ -364,6 +393,13 @@ impl TopicConfig {
         let mut all: BTreeMap<&str, String> = settings.describe();
         if let Some(codec) = self.codec() {
             all.insert(COMPRESSION_TYPE, CODECS[usize::from(codec)].to_owned());
+        }
+        for key in compaction::TUNING
+            .map(|(key, _)| key)
+            .into_iter()
+            .chain([compaction::POLICY])
+        {
+            all.extend(self.get(key).map(|value| (key, value.to_owned())));
         }
         for (key, value) in self.overrides() {
             all.entry(key).or_insert_with(|| value.to_owned());
@@ -396,13 +432,6 @@ fn limit(text: &str) -> Result<Option<u64>, String> {
 
 fn show_limit(limit: Option<u64>) -> String {
     limit.map_or_else(|| "-1".to_owned(), |value| value.to_string())
-}
-
-fn only(text: &str, value: &str, why: &str) -> Result<(), String> {
-    match text == value {
-        true => Ok(()),
-        false => Err(format!("only {value}: {why}")),
-    }
 }
 
 fn within(text: &str, least: u64, most: u64) -> Result<u64, String> {

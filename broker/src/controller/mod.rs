@@ -41,6 +41,7 @@ use ringfence_engine::types::{Now, PartitionId, TopicId};
 
 use crate::canary::{self, Canary};
 use crate::config::TopicSettings;
+use crate::config::compaction::Cleanup;
 use crate::features::FeatureLevel;
 use crate::metadata::catalog::{Topic, TopicLimits};
 use crate::metadata::records::{
@@ -525,6 +526,16 @@ impl Controller {
         self.settings.session_ms * MS
     }
 
+    /// A feature in use that a broker at `level` lacks.
+    fn feature_above(&self, level: FeatureLevel) -> Option<&'static str> {
+        if level < FeatureLevel::GROUPS && self.names.contains_key(crate::group::topic::NAME) {
+            return Some("consumer groups");
+        }
+        let mut policies = self.topics.values().map(|held| held.topic.config.cleanup());
+        (level < FeatureLevel::COMPACTION && policies.any(|policy| policy != Cleanup::DELETE))
+            .then_some("compaction")
+    }
+
     fn on_session(&mut self, now: u64, call: u64, request: Box<SessionRequest>, out: &mut Outbox) {
         let node = request.broker.node.0;
         if self.is_outgrown_by(&request) {
@@ -534,10 +545,9 @@ impl Controller {
             return;
         }
         let level = FeatureLevel::of(request.lives.last().copied().unwrap_or(0));
-        if level < FeatureLevel::GROUPS && self.names.contains_key(crate::group::topic::NAME) {
-            let message = format!(
-                "the cluster uses consumer groups, which the release on node {node} lacks; upgrade it"
-            );
+        if let Some(feature) = self.feature_above(level) {
+            let message =
+                format!("the cluster uses {feature}, which the release on node {node} lacks; upgrade it");
             let refusal = Refusal::because(crate::error::WireError::UnsupportedVersion, message);
             return answer(call, Response::Refused(refusal), out);
         }

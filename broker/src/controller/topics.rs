@@ -17,6 +17,7 @@ use super::unclean::Among;
 use super::writes::{Parcel, Waiter, Write, chunk_bytes};
 use super::{ChunkId, Controller, Held, Outbox, answer, chunk_of};
 use crate::config::TopicConfig;
+use crate::config::compaction::Cleanup;
 use crate::error::WireError;
 use crate::features::FeatureLevel;
 use crate::group::topic::{NAME as OFFSETS_TOPIC, check_stored_name};
@@ -209,13 +210,8 @@ impl Controller {
         if self.names.contains_key(&request.name) {
             return Err(refused(TopicError::Exists(request.name.clone())));
         }
-        if request.name == OFFSETS_TOPIC
-            && let Some(node) = self.brokers.first_below(FeatureLevel::GROUPS)
-        {
-            let message = format!(
-                "broker {node} runs a release without consumer groups; upgrade it, or remove it with `ringfence cluster forget`"
-            );
-            return Err(Refusal::because(WireError::InvalidTopic, message));
+        if request.name == OFFSETS_TOPIC {
+            self.require(FeatureLevel::GROUPS, "consumer groups", WireError::InvalidTopic)?;
         }
         let homes = self.homes();
         let chosen = of_new(request, &nodes(&homes)).map_err(refused)?;
@@ -226,6 +222,7 @@ impl Controller {
             .iter()
             .map(|setting| (&*setting.key, &*setting.value));
         let mut config = TopicConfig::new(pairs).map_err(|error| refused(error.into()))?;
+        self.check_cleanup(&config)?;
         self.name_minimum(&mut config, factor)?;
         let settings = config.over(self.defaults.agreed());
         self.settings.limits.check_settings(&config).map_err(refused)?;
@@ -257,6 +254,21 @@ impl Controller {
         let steps = steps_of(&held, 0);
         self.begin(call, steps, Finish::Create(Box::new(held)), out);
         Ok(Outcome::Begun)
+    }
+
+    /// Refuses a feature that a registered broker lacks.
+    fn require(&self, level: FeatureLevel, feature: &str, error: WireError) -> Result<()> {
+        self.brokers.first_below(level).map_or(Ok(()), |node| {
+            let message = format!("broker {node} runs a release without {feature}; upgrade it, or remove it with `ringfence cluster forget`");
+            Err(Refusal::because(error, message))
+        })
+    }
+
+    fn check_cleanup(&self, config: &TopicConfig) -> Result<()> {
+        match config.cleanup() {
+            Cleanup::DELETE => Ok(()),
+            _ => self.require(FeatureLevel::COMPACTION, "compaction", WireError::InvalidConfig),
+        }
     }
 
     /// Partitions and replicas of each: what the request says, else the defaults.
@@ -358,6 +370,7 @@ impl Controller {
             set.map_err(|error| refused(error.into()))?;
         }
         let factor = topic.replication_factor();
+        self.check_cleanup(&topic.config)?;
         self.name_minimum(&mut topic.config, factor)?;
         topic.settings = topic.config.over(self.defaults.agreed());
         self.settings

@@ -105,6 +105,7 @@ impl TopicLimits {
     /// Checks what a topic sets itself; a default may be more than a small journal takes.
     pub(crate) fn check_settings(self, config: &TopicConfig) -> Result<(), TopicError> {
         const KEY: &str = "max.message.bytes";
+        config.check_lags()?;
         let settings = config.over(&TopicSettings::default());
         let (asked, most) = (settings.max_message_bytes, self.message_bytes);
         match asked <= most || !config.overrides().any(|(key, _)| key == KEY) {

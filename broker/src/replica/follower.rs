@@ -173,6 +173,14 @@ impl Follower {
         self.shrank(offset);
     }
 
+    /// The own log is emptied and continues at `start`, whether or not a fetch is pending.
+    pub(crate) fn clear(&mut self, start: Offset) {
+        if self.stage == Stage::Ready {
+            self.enter(Stage::Asking(start));
+        }
+        self.cut(start);
+    }
+
     /// The own log ends at `log_end`, which may be below what was to be kept.
     pub fn shrank(&mut self, log_end: Offset) {
         self.high_watermark = self.high_watermark.min(log_end);

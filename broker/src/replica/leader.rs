@@ -451,6 +451,15 @@ impl Leader {
         })
     }
 
+    /// The lowest offset at which a follower that spoke within `lag` nanoseconds is fetching.
+    pub(crate) fn slowest_fetch(&self, now: u64, lag: u64) -> Option<Offset> {
+        let live = self
+            .followers
+            .values()
+            .filter(|progress| now.saturating_sub(progress.seen_at) <= lag);
+        live.map(|progress| progress.position).min()
+    }
+
     /// Whether replicas are missing in the in-sync set.
     #[must_use]
     pub fn is_under_replicated(&self) -> bool {

@@ -13,11 +13,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ringfence_engine::batch;
+
 use ringfence_engine::error::ReadError;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::scheduler::IoClass;
 use ringfence_engine::store::{ReadBytes, ReadRequest};
-use ringfence_engine::types::{Now, PartitionId};
+use ringfence_engine::types::{Now, Offset, PartitionId};
 
 use super::epochs::Curious;
 use super::fetch::FetchPart;
@@ -26,6 +27,7 @@ use super::{Life, Shard, StoreCall};
 use crate::error::WireError;
 use crate::event::Outbox;
 use crate::native::{Ack, FetchPartition, FetchedPartition};
+use crate::replica::horizon;
 use crate::replica::leader::Asker;
 use crate::replica::log_start::REPORT_EPOCH;
 use crate::replica::throttle::Throttle;
@@ -51,6 +53,8 @@ pub(super) struct FeedRead {
     slot: u32,
     max_bytes: usize,
     outside: bool,
+    /// Of the log's horizon, when the read began.
+    purged: Offset,
 }
 
 /// Bytes that a read brought, or may bring.
@@ -561,6 +565,7 @@ impl Shard {
             slot,
             max_bytes,
             outside,
+            purged: self.store.horizon(part.partition).purged,
         };
         let request = ReadRequest {
             token: self.store_calls.insert(StoreCall::Feed(read)),
@@ -605,10 +610,14 @@ impl Shard {
         feed.weight.add(question.weight);
         // With nothing to say it stands on until the partition moves.
         question.state = State::Standing;
+        let horizon = self.store.horizon(question.part.partition);
         match result {
             Err(error) => question.part.error = Some(WireError::from(&error)),
             Ok(_) if bytes == 0 => return,
+            // The batches may hold records whose tombstones are purged by now.
+            Ok(_) if horizon.purged != read.purged => return feed.moved.push(read.slot),
             Ok(read) => {
+                question.part.horizon = horizon;
                 question.part.next = read.next;
                 question.part.records = read.batches;
             }
@@ -677,7 +686,10 @@ impl Shard {
         }
         let bytes: usize = part.records.iter().map(|piece| piece.len()).sum();
         self.stats.fetched_bytes.add(bytes as u64);
-        self.fetched(part)
+        let source = part.horizon;
+        let mut fetched = self.fetched(part);
+        horizon::put_for_follower(&mut fetched, source);
+        fetched
     }
 }
 

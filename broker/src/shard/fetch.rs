@@ -5,6 +5,10 @@
 //! `max_bytes` is spent in the order of the ranges; the first one with records gets a whole batch, however large.
 //! A fetch that a limit cuts short does not wait. [`crate::frontend::fetch_plan`] applies the limits across shards.
 
+use std::borrow::Cow;
+
+use ringfence_engine::batch::{self, BatchHeader};
+use ringfence_engine::compaction::Horizon;
 use ringfence_engine::epochs::EpochOf;
 use ringfence_engine::error::ReadError;
 use ringfence_engine::io::buf::BufSlice;
@@ -66,6 +70,8 @@ pub(super) struct FetchPart {
     pub(super) error: Option<WireError>,
     diverging: Option<(LeaderEpoch, Offset)>,
     pub(super) records: Vec<BufSlice>,
+    /// For a follower: the horizon at which they were read.
+    pub(super) horizon: Horizon,
 }
 
 impl FetchPart {
@@ -85,7 +91,38 @@ impl FetchPart {
             error: None,
             diverging: None,
             records: Vec::new(),
+            horizon: Horizon::default(),
         }
+    }
+
+    /// Passes over a first read that holds only batches which compaction has emptied. One filler stands for all such reads, so
+    /// that offsets stay contiguous.
+    fn skips(&mut self, read: &ReadBytes) -> bool {
+        let Some(last) = (self.got == 0)
+            .then(|| last_if_all_emptied(&read.batches))
+            .flatten()
+        else {
+            return false;
+        };
+        let before = self.records.last().and_then(|filler| batch::peek(filler));
+        let before = before
+            .map(|filler| filler.base_offset)
+            .filter(|base| read.next.0 - base.0 <= i32::MAX as u64);
+        let base_offset = before.unwrap_or(self.next);
+        let Ok(span) = i32::try_from(read.next.0 - base_offset.0) else {
+            return false;
+        };
+        let spanning = BatchHeader {
+            base_offset,
+            last_offset_delta: span as u32 - 1,
+            ..last
+        };
+        self.records
+            .truncate(self.records.len() - usize::from(before.is_some()));
+        self.records
+            .extend(batch::clip(&spanning, base_offset, read.next).map(|filler| BufSlice::copy_of(&filler)));
+        self.next = read.next;
+        true
     }
 
     /// A question that cannot be answered.
@@ -95,6 +132,21 @@ impl FetchPart {
             ..FetchPart::new(0, asked)
         }
     }
+}
+
+fn last_if_all_emptied(pieces: &[BufSlice]) -> Option<BatchHeader> {
+    if batch::peek(pieces.first()?).is_some_and(|first| first.count > 0) {
+        return None;
+    }
+    // A read from memory comes in pieces that split batches.
+    let joined: Cow<'_, [u8]> = match pieces {
+        [whole] => Cow::Borrowed(whole),
+        _ => pieces.iter().flat_map(|piece| piece.iter().copied()).collect(),
+    };
+    batch::batches(&joined).try_fold(None, |_, batch| {
+        let (header, _) = batch.ok()?;
+        (header.count == 0 && !header.is_given_up()).then_some(Some(header))
+    })?
 }
 
 impl FetchTask {
@@ -377,8 +429,8 @@ impl Shard {
             self.store.scrub(partition, now.wall_ms - LOOKED_AT_MS);
         }
         let (key, at) = match self.store_calls.remove(token) {
-            Some(StoreCall::Lend { call, index }) => {
-                return self.on_lent(now, (call, index), partition, result, out);
+            Some(StoreCall::Lend { call, index, horizon }) => {
+                return self.on_lent(now, (call, index), (partition, horizon), result, out);
             }
             Some(StoreCall::OwnCopy) => return self.on_own_copy(now, partition, result, out),
             Some(StoreCall::Read { task, part }) => (task, part),
@@ -407,6 +459,8 @@ impl Shard {
         self.fetch_bytes -= reserved;
         match result {
             Err(error) => self.fail_part(key, at, error),
+            // Some clients never get past a response without a record, so these bytes do not count and the next read is a first one.
+            Ok(read) if Some(read.next) < end && task.parts[at].skips(&read) => {}
             Ok(read) => {
                 let bytes: usize = read.batches.iter().map(|piece| piece.len()).sum();
                 let part = &mut task.parts[at];
@@ -421,7 +475,7 @@ impl Shard {
                     let batch = read
                         .batches
                         .first()
-                        .and_then(|bytes| ringfence_engine::batch::peek(bytes))
+                        .and_then(|bytes| batch::peek(bytes))
                         .map_or(0, |header| header.size);
                     part.rest = bytes >= LEAST_READ
                         && Some(read.next) < end

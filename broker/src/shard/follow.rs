@@ -13,6 +13,7 @@ mod apply;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
+use ringfence_engine::compaction::Horizon;
 use ringfence_engine::epochs::EpochOf;
 use ringfence_engine::error::FenceReason;
 use ringfence_engine::io::buf::{AppendBuf, BufSlice};
@@ -208,6 +209,7 @@ impl Shard {
     /// Follows the leader that a record names.
     pub(super) fn follow(&mut self, now: Now, id: PartitionId, record: &PartitionRecord, out: &mut Outbox) {
         self.forget_link(id);
+        self.store.limit_purge(id, None);
         let (stored, start) = self.store.view(id).map_or((Offset(0), Offset(0)), |view| {
             (view.high_watermark, view.log_start)
         });
@@ -442,6 +444,10 @@ impl Shard {
             if view.fenced.is_some() {
                 // It can take nothing, so it must not look as if it kept up: *its leader would ask for it, be refused, and ask again*.
                 self.ask_later(now, id);
+                continue;
+            }
+            // Before the fetch, which could take it into the ISR.
+            if self.must_resync(now, id, Horizon::default(), out) {
                 continue;
             }
             let Ok(last_fetched_epoch) = self.store.last_record_epoch(id) else {
@@ -755,6 +761,7 @@ impl Shard {
             return;
         };
         leader.listens(|asker| self.feeds.heard_at(asker));
+        self.store.limit_purge(id, leader.slowest_fetch(now.mono, lag));
         if leader.is_under_replicated()
             && let Some(view) = self.store.view(id)
         {

@@ -8,6 +8,8 @@
 //! And the store takes only batches of the epoch that its own log has at that place. So a lender needs no session and no epoch of
 //! its leader, and a deposed leader, or a follower that has not heard of the newest one, lends the right bytes or none.
 //!
+//! Compacted logs differ between replicas, so a lender sends its horizon along and the store decides whether the two can be mixed.
+//!
 //! A segment file that the device cannot read in places is written anew. What can still be read of it comes from the log itself: then two
 //! replicas whose disks fail in different places make each other whole.
 
@@ -15,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use ringfence_engine::batch;
+use ringfence_engine::compaction::Horizon;
 use ringfence_engine::error::{CommandError, ReadError};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::restore::Wound;
@@ -29,6 +32,7 @@ use crate::error::WireError;
 use crate::event::{CallRef, Outbox, WorkResult};
 use crate::native::{FetchPartition, FetchRequest, FetchedPartition, Isolation, Request};
 use crate::replica::follower::Follower;
+use crate::replica::horizon;
 
 /// Partitions that are healed at once.
 const MOST: usize = 4;
@@ -261,7 +265,7 @@ impl Shard {
         attempt.stage = Stage::Resting(0);
         attempt.asked_myself = true;
         match copy.filter(|copy| !copy.is_empty()) {
-            Some(copy) => self.put_copy(now, id, &copy, out),
+            Some(copy) => self.put_copy(now, id, (&copy, Horizon::default()), out),
             None => self.heal(now, out),
         }
     }
@@ -274,23 +278,23 @@ impl Shard {
             start > 0 && wound.offsets.start == start && fits && !wound.ask_yourself
         });
         let (Some(wound), Some(attempt)) = (at_start, self.healing.attempts.get_mut(&id)) else {
-            return self.put_copy(now, id, piece, out);
+            return self.put_copy(now, id, (piece, Horizon::default()), out);
         };
         attempt.stage = Stage::Resting(0);
         match attempt.gather(piece, Offset(wound.offsets.end)) {
-            Some(whole) => self.put_copy(now, id, &whole, out),
+            Some(whole) => self.put_copy(now, id, (&whole, Horizon::default()), out),
             None => self.heal(now, out),
         }
     }
 
-    fn put_copy(&mut self, now: Now, id: PartitionId, copy: &[u8], out: &mut Outbox) {
+    fn put_copy(&mut self, now: Now, id: PartitionId, (copy, source): (&[u8], Horizon), out: &mut Outbox) {
         if let Some(attempt) = self.healing.attempts.get_mut(&id) {
             attempt.stage = Stage::Writing;
             attempt.gathered = None;
         }
         let token = self.store_calls.insert(StoreCall::Restore);
         self.store
-            .restore(now, token, id, &BufSlice::copy_of(copy), &mut out.disk);
+            .restore_from(now, token, id, (&BufSlice::copy_of(copy), source), &mut out.disk);
     }
 
     /// The connection on which a replica was asked is gone. Another one may have been asked since.
@@ -346,6 +350,15 @@ impl Shard {
         {
             self.give_up_too(now, id, wound.offsets.clone(), out);
             return;
+        }
+        let source = horizon::of_lender(part);
+
+        if let Some(copy) = part
+            .records
+            .first()
+            .filter(|_| self.store.needs_splice(id, attempt.first, source))
+        {
+            return self.put_copy(now, id, (copy, source), out);
         }
         let is_barren = attempt.barren.contains(&attempt.first);
         let copy = wound.map(|wound| {
@@ -424,7 +437,11 @@ impl Shard {
         };
         match limit {
             Ok(limit) => {
-                let token = self.store_calls.insert(StoreCall::Lend { call, index });
+                let token = self.store_calls.insert(StoreCall::Lend {
+                    call,
+                    index,
+                    horizon: self.store.horizon(partition),
+                });
                 let request = ReadRequest {
                     token,
                     partition,
@@ -442,11 +459,14 @@ impl Shard {
         &mut self,
         now: Now,
         (call, index): (CallRef, u32),
-        partition: PartitionId,
+        (partition, before): (PartitionId, Horizon),
         result: Result<ReadBytes, ReadError>,
         out: &mut Outbox,
     ) {
-        let result = result.map_err(|error| WireError::from(&error));
+        let horizon = horizon::spanning(before, self.store.horizon(partition));
+        let result = result
+            .map(|read| (read, horizon))
+            .map_err(|error| WireError::from(&error));
         self.lent(now, call, index, partition, result, out);
     }
 
@@ -456,14 +476,14 @@ impl Shard {
         call: CallRef,
         index: u32,
         partition: PartitionId,
-        result: Result<ReadBytes, WireError>,
+        result: Result<(ReadBytes, Horizon), WireError>,
         out: &mut Outbox,
     ) {
         let answer = match result {
             Err(error) => FetchedPartition::failed(partition, error),
-            Ok(read) => {
+            Ok((read, source)) => {
                 let view = self.store.view(partition);
-                FetchedPartition {
+                let mut part = FetchedPartition {
                     partition,
                     error: None,
                     epoch: None,
@@ -473,7 +493,9 @@ impl Shard {
                     diverging_epoch: None,
                     diverging_end: None,
                     records: read.batches,
-                }
+                };
+                horizon::put_for_repair(&mut part, source);
+                part
             }
         };
         self.finish(now, call, WorkResult::Fetch(vec![(index, answer)]), out);
@@ -484,7 +506,7 @@ impl Shard {
 fn is_given_up(records: &[BufSlice], wound: &Wound) -> bool {
     let first = records.first().and_then(|piece| batch::peek(piece));
     first.is_some_and(|first| {
-        first.count == 0
+        first.is_given_up()
             && first.base_offset.0 <= wound.offsets.start
             && first.next_offset().0 >= wound.offsets.end
     })

@@ -28,6 +28,7 @@ mod watches;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use ringfence_engine::compaction::{CompactionPolicy, Horizon};
 use ringfence_engine::error::FenceReason;
 use ringfence_engine::io::{NetEvent, NetOp};
 use ringfence_engine::stall::Wait;
@@ -35,8 +36,8 @@ use ringfence_engine::store::{Store, StoreEvent};
 use ringfence_engine::types::{LeaderEpoch, Now, PartitionId, ShardId};
 use ringfence_engine::validation::Validator;
 
-use crate::config::Limits;
 use crate::config::produce::validates_compressed;
+use crate::config::{Limits, compaction};
 use crate::error::WireError;
 use crate::event::{CallRef, Event, Mail, News, Outbox, Peer, Work, WorkDone, WorkKind, WorkResult};
 pub use crate::frontend::KAFKA_LISTENER;
@@ -102,7 +103,11 @@ enum StoreCall {
     /// Epochs that the table no longer holds.
     Epochs(epochs::Curious),
     /// Records for another replica that has them damaged.
-    Lend { call: CallRef, index: u32 },
+    Lend {
+        call: CallRef,
+        index: u32,
+        horizon: Horizon,
+    },
     /// What the own log still has of a segment file that is written anew.
     OwnCopy,
     /// Another replica's records in place of damaged ones.
@@ -155,6 +160,7 @@ pub struct Shard {
     strangers: Strangers,
     validator: Validator,
     validates_compressed: bool,
+    compaction_defaults: CompactionPolicy,
     /// (partition slot, fetch task), of parked fetches.
     waiters: BTreeSet<(u32, u64)>,
     /// (fetch task, partition slot) to be looked at again in this step.
@@ -207,7 +213,16 @@ impl Shard {
 
     /// A shard over a recovered store; it leads nothing until it is ordered to.
     #[must_use]
-    pub fn new(id: ShardId, node: NodeInfo, limits: Limits, store: Store, stats: Arc<ShardStats>) -> Shard {
+    pub fn new(
+        id: ShardId,
+        node: NodeInfo,
+        limits: Limits,
+        mut store: Store,
+        stats: Arc<ShardStats>,
+    ) -> Shard {
+        if let Some(bytes) = compaction::cleaner_memory(&node.settings, node.shards) {
+            store.set_cleaner_memory(bytes);
+        }
         let feeds = Feeds::new(feed::share_of(limits.catch_up_rate, node.shards));
         Shard {
             id,
@@ -223,6 +238,7 @@ impl Shard {
                     .saturating_add(limits.max_forward_bytes.saturating_mul(node.shards.into())),
             ),
             validates_compressed: validates_compressed(&node.settings),
+            compaction_defaults: compaction::defaults(&node.settings),
             session: None,
             is_leaving: false,
             metadata: MetadataCache::new(node),

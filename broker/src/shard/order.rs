@@ -108,8 +108,9 @@ impl Shard {
             if let Some(known) = &known {
                 self.record_changes(now, known, &topic);
             }
-            let known =
-                known.filter(|known| (&known.name, &known.settings) == (&topic.name, &topic.settings));
+            let known = known.filter(|known| {
+                (&known.name, &known.settings, &known.config) == (&topic.name, &topic.settings, &topic.config)
+            });
             // First, so that whoever is refused for it hears who leads now.
             self.metadata.put_topic(Arc::clone(&topic));
             let owned: Vec<PartitionId> = self.owned(topic.id, 0..topic.partitions.len() as u32).collect();
@@ -200,12 +201,12 @@ impl Shard {
             Some((_, ordered)) if ordered > epoch => return,
             Some((Role::Dropping, _)) => return,
             Some((Role::Leading, ordered)) if ordered == epoch => {
-                self.store.alter(id, topic.settings.log());
+                self.configure_log(id, topic);
                 self.update_leader(now, id, record, topic, out);
                 return;
             }
             Some((Role::Following, ordered)) if ordered == epoch && record.leader != Some(me) => {
-                self.store.alter(id, topic.settings.log());
+                self.configure_log(id, topic);
                 let follower = self
                     .partitions
                     .get_mut(&id)
@@ -226,7 +227,7 @@ impl Shard {
                 self.know(id);
             }
         }
-        self.store.create(id, &topic.name, topic.settings.log());
+        self.configure_log(id, topic);
         if record.leader != Some(me) {
             self.follow(now, id, record, out);
             return;
@@ -240,6 +241,14 @@ impl Shard {
             progress.left += 1;
         }
         self.store.begin_epoch(now, call, id, epoch, &mut out.disk);
+    }
+
+    /// Makes a partition known to the store, with its topic's settings.
+    fn configure_log(&mut self, id: PartitionId, topic: &Topic) {
+        self.store
+            .create(id, &topic.name, topic.config.log(&topic.settings));
+        self.store
+            .set_compaction(id, topic.config.compaction(self.compaction_defaults));
     }
 
     /// A partition that was not known; its slot.

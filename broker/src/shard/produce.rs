@@ -73,7 +73,9 @@ fn rejection_code(rejection: &Rejection) -> WireError {
     match rejection {
         Rejection::Invalid(error) => error.into(),
         Rejection::Timestamp { .. } | Rejection::TimestampType => WireError::InvalidTimestamp,
-        Rejection::ExpandsTooFar | Rejection::TooLargeRecompressed { .. } => WireError::MessageTooLarge,
+        Rejection::ExpandsTooFar | Rejection::TooLargeToCompact | Rejection::TooLargeRecompressed { .. } => {
+            WireError::MessageTooLarge
+        }
         Rejection::Busy => WireError::Overloaded,
         _ => WireError::InvalidRecord,
     }
@@ -169,6 +171,7 @@ impl Shard {
         if let Some(topic) = self.metadata.topic(partition.topic) {
             let (before, after) = topic.settings.timestamp_bounds;
             rules.codec = topic.config.codec();
+            rules.is_compacted = topic.config.cleanup().compacts;
             rules.max_recompressed_bytes = topic.settings.max_message_bytes;
             rules.timestamp_type = topic.settings.timestamp_type;
             rules.timestamps = now.wall_ms.saturating_sub(before)..=now.wall_ms.saturating_add(after);

@@ -719,6 +719,8 @@ fn store_config(config: &Config, shard: ShardId) -> StoreConfig {
     store.stall_ns = config.stall_limit_ms.saturating_mul(1_000_000);
     store.delete_delay_ms = config.delete_delay_ms;
     set_producer_limits(&config.given, &mut store);
+    let check_ms = crate::config::number_or_default(&config.given, "log.retention.check.interval.ms");
+    store.retention_check_ms = store.retention_check_ms.min(check_ms);
     store.epoch_entries = config.epoch_entries;
     store.scrub_interval_ms = config.scrub_interval_ms;
     let bytes = config

@@ -82,6 +82,10 @@ pub(crate) enum TruncationCause {
     Failed {
         reason: String,
     },
+    /// The replica cannot continue its leader's compacted log.
+    Compacted {
+        reason: String,
+    },
 }
 
 /// A replica removed the offsets `to..from`.

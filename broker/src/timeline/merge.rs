@@ -302,6 +302,7 @@ fn truncation_cause(truncation: &Truncation) -> String {
             format!("it fell behind the leader's log start, {leader_start}")
         }
         TruncationCause::Failed { reason } => format!("the replica failed ({reason})"),
+        TruncationCause::Compacted { reason } => reason.clone(),
     }
 }
 

@@ -1,6 +1,7 @@
 //! Applies a leader's fetch response to the follower's log: appends, truncations, the log start.
 
 use ringfence_engine::batch;
+use ringfence_engine::compaction::{Horizon, MustResync};
 use ringfence_engine::epochs::EpochOf;
 use ringfence_engine::error::{AppendError, CommandError};
 use ringfence_engine::io::buf::BufSlice;
@@ -12,6 +13,7 @@ use crate::canary::Mutant;
 use crate::event::{Mail, News, Outbox, Peer};
 use crate::native::FetchedPartition;
 use crate::replica::follower::{Follower, Stage, Step};
+use crate::replica::horizon;
 use crate::shard::epochs::Curious;
 use crate::shard::{Shard, StoreCall};
 use crate::stats::CutCause;
@@ -73,7 +75,62 @@ impl Shard {
         if step == Step::Take && oldest.is_some_and(|epoch| epoch < view.epoch) {
             step = Step::Cut(view.log_end);
         }
+        if step == Step::Take && !part.records.is_empty() {
+            let (epoch, source) = (follower.epoch(), horizon::of_leader(&part));
+            if self.must_resync(now, id, source, out) {
+                return;
+            }
+            if self.store.inherit_horizon(now, id, epoch, source).is_err() {
+                step = Step::Rest;
+            }
+        }
         self.take_step(now, from, step, part, out);
+    }
+
+    /// Whether a followed log cannot continue with batches that its leader read at `source`. It is cleared then, once no clean
+    /// election can choose it.
+    pub(super) fn must_resync(
+        &mut self,
+        now: Now,
+        id: PartitionId,
+        source: Horizon,
+        out: &mut Outbox,
+    ) -> bool {
+        let follower = self.partitions.get(&id).and_then(|state| state.follower());
+        let (Some(follower), Some(view)) = (follower, self.store.view(id)) else {
+            return false;
+        };
+        let reason = match self.store.check_source(id, follower.epoch(), source) {
+            Err(MustResync::MissedTombstones) if Mutant::FollowerMissesTombstones.is_on() => return false,
+            Err(reason) => reason,
+            Ok(()) => return false,
+        };
+        if !follower.may_cut_deeper() || !matches!(follower.stage(), Stage::Ready | Stage::Asking(_)) {
+            out.mail.extend(withdrawal(id, follower));
+            self.ask_later(now, id);
+            return true;
+        }
+        let bytes = self.store.bytes_between(id, view.log_start, view.log_end);
+        tracing::info!(partition = %id, from = view.log_end.0, to = view.log_start.0, bytes, cause = CutCause::BegunAnew.name(), "{reason}; truncating fully and resyncing");
+        self.stats.cut(CutCause::BegunAnew, bytes);
+        self.record_truncation(
+            now,
+            id,
+            view.log_start,
+            TruncationCause::Compacted {
+                reason: reason.to_string(),
+            },
+        );
+        if let Some(state) = self.partitions.get_mut(&id) {
+            state.last_report.invalidate();
+            state
+                .follower_mut()
+                .into_iter()
+                .for_each(|follower| follower.clear(view.log_start));
+        }
+        let token = self.begin_cut(id);
+        self.store.clear(now, token, id, &mut out.disk);
+        true
     }
 
     /// Does what a leader's answer means for the own log.
@@ -219,17 +276,23 @@ impl Shard {
             let mut at = 0;
             for (header, bytes) in batch::batches(piece).map_while(Result::ok) {
                 let end = at + bytes.len();
-                if next.is_some_and(|next| header.base_offset >= next) {
+                let batch = next.and_then(|next| match header.base_offset >= next {
+                    true => Some(piece.slice(at..end)),
+                    // The log ends inside a run of batches that the leader has removed.
+                    false => {
+                        batch::clip(&header, next, header.next_offset()).map(|rest| BufSlice::copy_of(&rest))
+                    }
+                });
+                if let Some(batch) = batch {
                     taken = true;
                     self.count_pending(id);
                     let token = self.store_calls.insert(StoreCall::Copy);
-                    let batch = piece.slice(at..end);
                     self.store.copy(now, token, id, batch, is_awaited, &mut out.disk);
                 }
                 at = end;
             }
         }
-        // A range that was given up there may begin below this log's end: asked at once, it would be sent again and again.
+        // A batch that begins below this log's end would be sent again and again, if it were fetched at once.
         if let Some(state) = self.partitions.get_mut(&id).filter(|_| !taken) {
             state.failed = true;
         }

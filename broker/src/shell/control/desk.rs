@@ -12,6 +12,7 @@ use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId, TopicId};
 
 use super::Asker;
 use crate::config::TopicConfig;
+use crate::config::describe::Describer;
 use crate::controller::records::Records;
 use crate::controller::suspects::Suspects;
 use crate::error::WireError;
@@ -641,7 +642,7 @@ impl<S: MetadataStore> Desk<S> {
     fn describe(&self, name: &str) -> Result<Response<BufSlice>, TopicError> {
         let topic = self.topic(name)?;
         let own: BTreeSet<&str> = topic.config.overrides().map(|(key, _)| key).collect();
-        let settings = topic.config.describe(&topic.settings);
+        let settings = Describer::new(&self.node.settings).values(&topic.config, &topic.settings);
         Ok(Response::DescribeTopic(TopicDescription {
             name: topic.name.clone(),
             id: topic.id,
