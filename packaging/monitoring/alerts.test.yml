@@ -310,3 +310,15 @@ tests:
         eval_time: 6m
         exp_samples:
           - { labels: '{alertname="RingfenceDataDamaged", job="a", instance="1"}', value: 1 }
+
+  - name: compaction stays blocked, or resumes in time
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_cleaner_blocked_partitions{job="a", instance="1"}', values: 1x20 }
+      - { series: 'ringfence_cleaner_blocked_partitions{job="a", instance="2"}', values: 1x5 0x14 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 5m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 16m
+        exp_samples:
+          - { labels: '{alertname="RingfenceCompactionBlocked", job="a", instance="1"}', value: 1 }

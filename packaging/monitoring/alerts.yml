@@ -200,3 +200,12 @@ groups:
         annotations:
           summary: '{{ $value }} offset ranges on {{ $labels.instance }} are damaged'
           runbook_url: docs/troubleshooting.md#ringfencedatadamaged
+
+      - alert: RingfenceCompactionBlocked
+        expr: ringfence_cleaner_blocked_partitions > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $value }} compacted partitions on {{ $labels.instance }} are not being cleaned'
+          runbook_url: docs/troubleshooting.md#ringfencecompactionblocked

@@ -71,7 +71,9 @@ pub fn normalize(key: &str, value: &str) -> Result<String, String> {
         Some("seconds") => duration::<u64, 1_000_000>,
         Some("minutes") => duration::<u64, 60_000_000>,
         Some("hours") => duration::<u64, 3_600_000_000>,
-        _ if key.contains(".bytes") || key.ends_with(".throttled.rate") => size::<u64, 1>,
+        _ if key.contains(".bytes") || key.ends_with(".throttled.rate") || key.ends_with(".buffer.size") => {
+            size::<u64, 1>
+        }
         _ => return Ok(value.to_owned()),
     };
     Ok(convert(value.trim())?.to_string())
