@@ -73,8 +73,9 @@ impl FileClass {
     pub fn of_path(path: &str) -> Option<FileClass> {
         let name = path.rsplit('/').next().unwrap_or(path);
         let in_journal = path.starts_with("journal/");
-        match name.split('.').nth(1) {
-            Some("log") => return Some(FileClass::Segment),
+        // A cleaned segment has more numbers before its extension.
+        match name.split('.').skip(1).find(|part| part.parse::<u64>().is_err()) {
+            Some("log" | crate::names::CLEANING) => return Some(FileClass::Segment),
             Some("index") => return Some(FileClass::Index),
             Some("producers") => return Some(FileClass::Epochs),
             _ => {}

@@ -3,6 +3,7 @@
 
 mod ageing;
 mod belief;
+mod compaction;
 mod damage;
 mod extents;
 mod faults;

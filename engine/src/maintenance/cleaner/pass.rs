@@ -161,6 +161,9 @@ impl Pass {
         stats: &mut CleanerStats,
         cx: &mut Context<'_>,
     ) -> Poll<Result<Outcome, Failure>> {
+        if let Phase::Rewriting(swap, _) = &self.phase {
+            swap.check()?;
+        }
         let is_committing = matches!(&self.phase, Phase::Rewriting(swap, _) if swap.is_committing());
         let is_valid =
             !cx.store.is_halted && cx.log(self.log).is_some_and(|log| self.judge.plan.holds_for(log));

@@ -128,14 +128,16 @@ impl Swap {
         }
     }
 
+    pub(super) fn check(&self) -> Result<(), Failure> {
+        self.error.map_or(Ok(()), |error| Err(Failure::Disk(error)))
+    }
+
     /// Issues the next operation. Ready when the log can switch, with [`Swap::switch`].
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Failure>> {
         if self.in_flight {
             return Poll::Pending;
         }
-        if let Some(error) = self.error {
-            return Poll::Ready(Err(Failure::Disk(error)));
-        }
+        self.check()?;
         let log = cx.log(self.log).ok_or(Failure::Stale)?;
         match (self.step, self.file) {
             // A file of the same name may be on its way out.

@@ -70,6 +70,48 @@ fn max_timestamp(batch: &[u8]) -> Result<i64, Rejection> {
 }
 
 #[test]
+fn a_compacted_log_refuses_a_null_key_in_every_codec() {
+    let rules = Rules {
+        is_compacted: true,
+        decompress: false,
+        ..Rules::default()
+    };
+    for (codec, key) in CODECS.flat_map(|codec| [(codec, None), (codec, Some(&b""[..]))]) {
+        let mut builder = BatchBuilder::new();
+        for key in [Some(&b"first"[..]), key] {
+            builder
+                .push(NewRecord {
+                    key,
+                    ..NewRecord::default()
+                })
+                .unwrap();
+        }
+        let batch = compress(&builder.finish().unwrap(), codec).unwrap();
+        assert_eq!(
+            validate(&batch, &rules).err(),
+            key.is_none().then_some(Rejection::NullKey)
+        );
+        assert!(validate(&batch, &Rules::default()).is_ok());
+    }
+}
+
+#[test]
+fn a_compacted_log_refuses_what_the_cleaner_could_not_expand() {
+    let mut batch = build(0, &[1], 40 << 20);
+    let second = patch(batch.clone(), HEADER_BYTES + 6, &[2]);
+    batch.extend(&second[HEADER_BYTES..]);
+    batch[field::LAST_OFFSET_DELTA + 3] = 1;
+    batch[field::RECORD_COUNT + 3] = 2;
+    let batch = compress(&batch, ZSTD).unwrap();
+    let rules = Rules {
+        is_compacted: true,
+        ..Rules::default()
+    };
+    assert_eq!(validate(&batch, &rules), Err(Rejection::TooLargeToCompact));
+    assert!(validate(&batch, &Rules::default()).is_ok());
+}
+
+#[test]
 fn a_wrong_or_unset_max_timestamp_is_corrected() {
     for codec in CODECS {
         for stated in [-5, -1, 10, 30, i64::MAX] {

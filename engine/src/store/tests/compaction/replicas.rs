@@ -1,0 +1,216 @@
+//! Copies and repairs between logs that are cleaned differently.
+
+use super::*;
+use crate::store::compaction::MustResync;
+
+impl Rig {
+    /// Copies up to `most` batches as a follower does.
+    pub(super) fn copy_from(&mut self, leader: &mut Rig, most: usize) -> Result<(), MustResync> {
+        let (end, epoch, source) = (
+            self.view(P).log_end,
+            leader.view(P).epoch,
+            leader.store.horizon(P),
+        );
+        self.store.check_source(P, epoch, source)?;
+        self.call(|store, now, _| store.inherit_horizon(now, P, epoch, source).expect("open"));
+        for (header, bytes) in leader
+            .batches_from(P, end)
+            .expect("readable")
+            .into_iter()
+            .take(most)
+        {
+            let rest = batch::clip(&header, end, header.next_offset()).filter(|_| header.base_offset < end);
+            let batch = BufSlice::copy_of(&rest.unwrap_or(bytes));
+            self.call(|store, now, out| store.copy(now, 9, P, batch, true, out));
+            self.appended().expect("it continues the log");
+        }
+        self.store.set_high_watermark(P, leader.view(P).high_watermark);
+        self.settle();
+        Ok(())
+    }
+
+    /// Repairs from `lender` for a while; whether no damage is left.
+    fn repair_from(&mut self, lender: &mut Rig) -> bool {
+        for _ in 0..200 {
+            let Some(wound) = self.store.wound(P, 0, Offset(u64::MAX)) else {
+                return true;
+            };
+            let batches = lender
+                .batches_from(P, Offset(wound.offsets.start))
+                .expect("readable");
+            let piece: Vec<u8> = batches.into_iter().take(3).flat_map(|(_, bytes)| bytes).collect();
+            let copy = (&BufSlice::copy_of(&piece), lender.store.horizon(P));
+            self.call(|store, now, out| store.restore_from(now, 70, P, copy, out));
+            _ = self.done(70);
+            (0..20).for_each(|_| _ = self.turn());
+        }
+        false
+    }
+
+    /// Restarts with something done to the `nth` segment file, and has that found.
+    fn damaged_by(mut self, nth: usize, harm: impl FnOnce(&mut SimDisk, &str)) -> Rig {
+        self.commit_all(P);
+        (0..2).for_each(|_| self.checkpoint());
+        let path = format!("logs/{}/{}.log", P.dir_name(), self.segment_names()[nth]);
+        let mut rig = self
+            .try_restart(Crash::Kill, |disk| harm(disk, &path))
+            .expect("recovery");
+        rig.store.scrub(P, rig.now().wall_ms);
+        rig.run_cleaner(1_000);
+        assert!(!rig.store.losses(P).is_empty());
+        rig
+    }
+}
+
+fn flip(disk: &mut SimDisk, path: &str) {
+    assert!(disk.flip_bit(path, 30, 1));
+}
+
+/// A leader whose first record is deleted by a later tombstone, and a follower with all of it.
+fn pair() -> (Rig, Rig) {
+    let (mut leader, mut follower) = (new_rig(1), new_rig(2));
+    leader.put("deleted", Some(b"1"));
+    leader.churn(P, 40, 400);
+    leader.put("deleted", None);
+    leader.churn(P, 20, 400);
+    leader.commit_all(P);
+    follower
+        .copy_from(&mut leader, usize::MAX)
+        .expect("nothing is cleaned");
+    (leader, follower)
+}
+
+fn purge(rig: &mut Rig) {
+    rig.clean();
+    rig.run_cleaner(RETENTION_MS + 1_000);
+    assert!(!rig.keys().contains(&"deleted".to_owned()));
+}
+
+#[test]
+fn a_follower_that_missed_a_purged_tombstone_starts_over() {
+    let (mut leader, _) = pair();
+    let mut follower = new_rig(3);
+    follower.copy_from(&mut leader, 10).unwrap();
+    leader.clean();
+    follower.copy_from(&mut leader, 5).unwrap();
+    leader.store.limit_purge(P, Some(follower.view(P).log_end));
+    leader.run_cleaner(2 * RETENTION_MS);
+    follower
+        .copy_from(&mut leader, 5)
+        .expect("the leader waits for it");
+    leader.store.limit_purge(P, None);
+    purge(&mut leader);
+    assert_eq!(
+        follower.copy_from(&mut leader, 5),
+        Err(MustResync::MissedTombstones)
+    );
+    follower.call(|store, now, out| store.clear(now, 4, P, out));
+    follower.done(4).unwrap();
+    for most in [5, 5, usize::MAX] {
+        follower.copy_from(&mut leader, most).unwrap();
+    }
+    assert!(follower.restart(Crash::Power).entries() == leader.entries());
+}
+
+#[test]
+fn a_partial_copy_is_only_continued_from_the_same_leader_epoch() {
+    let (mut leader, _) = pair();
+    leader.clean();
+    let mut follower = new_rig(3);
+    follower.copy_from(&mut leader, 10).unwrap();
+    let (mut store, _) = {
+        let mut disk = follower.disk.crash(Crash::Power, 1);
+        let now = now_of(&disk);
+        Store::recover(
+            &mut disk,
+            StoreConfig {
+                term: Term(2),
+                ..config()
+            },
+            now,
+        )
+        .unwrap()
+    };
+    store.create(P, "topic", settings());
+    let check = |epoch| store.check_source(P, LeaderEpoch(epoch), leader.store.horizon(P));
+    assert_eq!((check(1), check(2)), (Ok(()), Err(MustResync::PartialCopy)));
+}
+
+#[test]
+fn a_truncation_below_the_horizon_keeps_nothing() {
+    let end_after_truncation = || {
+        let (mut rig, _) = pair();
+        rig.clean();
+        rig.call(|store, now, out| store.truncate(now, 4, P, Offset(101), out));
+        rig.done(4).unwrap();
+        rig.view(P).log_end
+    };
+    assert_eq!(end_after_truncation(), Offset(0));
+    Mutant::set(Some(Mutant::TruncatesBelowHorizon));
+    assert_ne!(end_after_truncation(), Offset(0), "the canary is caught");
+}
+
+#[test]
+fn damage_is_repaired_from_a_replica_that_is_cleaned_differently() {
+    let harms: [fn(&mut SimDisk, &str); 3] = [flip, SimDisk::lose_file, |disk, path| disk.spoil(path, 0)];
+    for (case, harm) in (0..6).flat_map(|case| harms.map(|harm| (case, harm))) {
+        let (mut lender, mut rig) = pair();
+        let wanted = latest(&rig.entries());
+        if case % 3 != 0 {
+            lender.clean();
+        }
+        if case % 3 != 1 {
+            rig.clean();
+        }
+        let mut rig = rig.damaged_by(case / 3, harm);
+        assert!(
+            rig.repair_from(&mut lender),
+            "case {case}: {:?}",
+            rig.store.losses(P)
+        );
+        assert!(latest(&rig.entries()) == wanted);
+        rig.clean();
+        assert!(
+            rig.entries() == wanted,
+            "case {case}: what came in is cleaned too"
+        );
+        let mut rig = rig.restart(Crash::Power);
+        assert!(rig.entries() == wanted && rig.store.losses(P).is_empty());
+    }
+}
+
+#[test]
+fn repair_does_not_bring_a_deleted_key_back() {
+    let has_returned = |rig: &mut Rig| {
+        rig.try_entries(P)
+            .is_ok_and(|entries| latest(&entries).iter().any(|entry| entry.0 == 0))
+    };
+    // The copy holds the value whose tombstone was purged here.
+    let brings_value = || {
+        let (mut lender, mut rig) = pair();
+        purge(&mut rig);
+        let mut rig = rig.damaged_by(0, flip);
+        rig.repair_from(&mut lender);
+        has_returned(&mut rig)
+    };
+    // The copy lacks the tombstone of a value that is still here.
+    let loses_tombstone = || {
+        let (mut lender, rig) = pair();
+        purge(&mut lender);
+        let nth = rig
+            .segment_names()
+            .iter()
+            .rposition(|name| name.base() <= Offset(201))
+            .unwrap();
+        let mut rig = rig.damaged_by(nth, SimDisk::lose_file);
+        rig.repair_from(&mut lender);
+        has_returned(&mut rig)
+    };
+    assert_eq!((brings_value(), loses_tombstone()), (false, false));
+    Mutant::set(Some(Mutant::SpliceIgnoresHorizon));
+    assert_eq!(
+        (brings_value(), loses_tombstone()),
+        (true, true),
+        "the canary is caught"
+    );
+}
