@@ -451,12 +451,9 @@ impl Leader {
         })
     }
 
-    /// The lowest offset at which a follower that spoke within `lag` nanoseconds is fetching.
-    pub(crate) fn slowest_fetch(&self, now: u64, lag: u64) -> Option<Offset> {
-        let live = self
-            .followers
-            .values()
-            .filter(|progress| now.saturating_sub(progress.seen_at) <= lag);
+    /// The lowest offset at which a follower is fetching whose session `is_live`.
+    pub(crate) fn slowest_fetch(&self, is_live: impl Fn(Asker) -> bool) -> Option<Offset> {
+        let live = self.followers.values().filter(|progress| is_live(progress.asker));
         live.map(|progress| progress.position).min()
     }
 

@@ -761,7 +761,13 @@ impl Shard {
             return;
         };
         leader.listens(|asker| self.feeds.heard_at(asker));
-        self.store.limit_purge(id, leader.slowest_fetch(now.mono, lag));
+        // By its session, because a throttle may keep one partition waiting for long.
+        let is_live = |asker| {
+            self.feeds
+                .heard_at(asker)
+                .is_some_and(|at| now.mono.saturating_sub(at) <= lag)
+        };
+        self.store.limit_purge(id, leader.slowest_fetch(is_live));
         if leader.is_under_replicated()
             && let Some(view) = self.store.view(id)
         {
