@@ -6,6 +6,7 @@
 //! A run is its seed.
 
 mod clients;
+mod compaction;
 mod control;
 mod faults;
 mod groups;
@@ -13,6 +14,7 @@ mod judge;
 mod network;
 mod operator;
 mod orders;
+mod plan;
 mod process;
 mod recovered;
 mod rot;
@@ -40,6 +42,10 @@ use ringfence_engine::io::{ConnId, NetEvent, Socket};
 use ringfence_engine::recovery::RecoverError;
 use ringfence_engine::types::{Now, PartitionId, ShardId, TopicId};
 
+pub use compaction::{Compaction, EXERCISED};
+#[cfg(feature = "canary")]
+pub use plan::Canary;
+pub use plan::{Plan, Summary};
 pub use scenarios::Scenario;
 
 use clients::Clients;
@@ -72,86 +78,8 @@ const INSPECTION_NS: u64 = 3 * SECOND;
 /// in-sync set often has to keep up for 30 s after that.
 const PATIENCE_NS: u64 = 90 * SECOND;
 
-/// What to simulate.
-#[derive(Debug, Clone, Copy)]
-pub struct Plan {
-    /// Decides everything else.
-    pub seed: u64,
-    /// Faults before the cluster is healed.
-    pub faults: u64,
-    /// Records rot on the disk of one node.
-    pub rots: bool,
-    /// One shard per node, equal settings, and only native producers and consumers.
-    pub plain: bool,
-    /// Consumer groups instead of producers and consumers.
-    pub groups: bool,
-    /// What is told instead of random faults.
-    pub scenario: Option<Scenario>,
-    /// A deliberate bug of every node.
-    #[cfg(feature = "canary")]
-    pub canary: Option<Canary>,
-}
-
-impl Plan {
-    /// A run without deliberate bugs.
-    #[must_use]
-    pub const fn new(seed: u64, faults: u64) -> Plan {
-        Plan {
-            seed,
-            faults,
-            rots: false,
-            plain: false,
-            groups: false,
-            scenario: None,
-            #[cfg(feature = "canary")]
-            canary: None,
-        }
-    }
-}
-
-impl Plan {
-    /// Whether the oldest records go by retention.
-    fn retains(&self) -> bool {
-        self.scenario.is_none() && self.seed % 5 == 2
-    }
-}
-
-/// A deliberate bug, of the store or of replication.
-#[cfg(feature = "canary")]
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Canary {
-    /// Of the store.
-    Store(ringfence_engine::canary::Canary),
-    /// Of the replicas.
-    Replica(ringfence_broker::canary::Canary),
-    /// Of the broker.
-    Mutant(ringfence_broker::canary::Mutant),
-}
-
 /// Bytes that are kept of a partition where the oldest records go.
 const KEPT: &str = "130000";
-
-/// What happened.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Summary {
-    /// Records acknowledged, and read by consumers.
-    pub acknowledged: u64,
-    pub consumed: u64,
-    /// Logs that were cut.
-    pub cuts: u64,
-    /// Copies that took no records and began anew.
-    pub renewed: u64,
-    /// Damaged ranges healed from other replicas since the last start of the node whose disk rots.
-    pub restored: u64,
-    /// Records below the log start of the partitions in the end.
-    pub retired: u64,
-    /// Copies of partitions that were looked at meanwhile.
-    pub inspected: u64,
-    /// Faults by kind.
-    pub faults: BTreeMap<&'static str, u64>,
-    /// Simulated nanoseconds.
-    pub simulated_ns: u64,
-}
 
 /// A machine.
 struct Host {
@@ -267,42 +195,39 @@ struct Cluster {
 /// What must never happen.
 pub fn run(plan: Plan) -> Result<Summary, Violation> {
     #[cfg(feature = "canary")]
-    ringfence_broker::canary::set(match plan.canary {
-        Some(Canary::Replica(canary)) => Some(canary),
-        _ => None,
-    });
-    #[cfg(feature = "canary")]
-    ringfence_broker::canary::Mutant::set(match plan.canary {
-        Some(Canary::Mutant(mutant)) => Some(mutant),
-        _ => None,
-    });
+    Canary::set(plan.canary);
     let mut cluster = Cluster::new(plan);
     cluster.run_for(200 * MS)?;
     if plan.groups {
         groups::GroupRun::run(&mut cluster)?;
-        cluster.summary.simulated_ns = cluster.now;
-        return Ok(cluster.summary);
+    } else if let Some(compaction) = plan.compaction {
+        cluster.run_compaction(compaction)?;
+    } else {
+        cluster.run_replication()?;
     }
-    match plan.scenario {
-        Some(scenario) => cluster.tell(scenario)?,
-        None => cluster.break_often(plan.faults)?,
-    }
-    cluster.heal();
-    cluster.come_together()?;
-    if let Some(node) = cluster.rotting {
-        cluster.become_whole(node)?;
-    }
-    cluster.compare_logs()?;
     cluster.summary.simulated_ns = cluster.now;
     Ok(cluster.summary)
 }
 
 impl Cluster {
+    fn run_replication(&mut self) -> Result<(), Violation> {
+        match self.plan.scenario {
+            Some(scenario) => self.tell(scenario)?,
+            None => self.break_often(self.plan.faults)?,
+        }
+        self.heal();
+        self.come_together()?;
+        if let Some(node) = self.rotting {
+            self.become_whole(node)?;
+        }
+        self.compare_logs()
+    }
+
     fn new(plan: Plan) -> Cluster {
         let mut rng = Rng::new(plan.seed);
         let mut variety = Variety::new(plan);
         let count = *rng.pick(&[3, 3, 4, 5]);
-        let nodes: Vec<u32> = (1..=if plan.scenario.is_some() { 3 } else { count }).collect();
+        let nodes: Vec<u32> = (1..=if plan.is_scripted() { 3 } else { count }).collect();
         let wanted = settings::topic(&mut rng, plan);
         let partitions: Vec<PartitionId> = (0..wanted.partitions)
             .map(|index| PartitionId { topic: TOPIC, index })
@@ -354,10 +279,12 @@ impl Cluster {
             tokens: 0,
             clients: Clients::new(rng.fork(), &partitions, 0, plan),
             group_arrivals: Vec::new(),
-            judge: Judge::new(plan.scenario.is_some()),
+            judge: Judge::new(plan.scenario.is_some(), compaction::Keyed::new(plan)),
             summary: Summary::default(),
             healed: false,
-            rotting: plan.rots.then(|| nodes[(plan.seed / 3) as usize % nodes.len()]),
+            rotting: plan
+                .has_rot()
+                .then(|| nodes[(plan.seed / 3) as usize % nodes.len()]),
             rng,
         };
         nodes.iter().for_each(|node| cluster.start(*node));
@@ -394,6 +321,7 @@ impl Cluster {
         };
         let Some(mut disk) = host.disk.take() else { return };
         disk.clear_faults();
+        disk.set_capacity(None);
         if disk.now() < self.now {
             disk.pass_time(self.now);
         }
@@ -412,11 +340,12 @@ impl Cluster {
             stall_ns: 0,
             scrub_bytes_per_second: if self.rotting.is_some() { 16 << 20 } else { 0 },
             scrub_interval_ms: 400,
+            retention_check_ms: self.plan.compaction.map_or(5_000, |_| 100),
             #[cfg(feature = "canary")]
             canary: self.canary,
             ..StoreConfig::new(node, ShardId(0))
         };
-        let stores = match process::recover(&mut disk, &config, host.settings.shards, now) {
+        let mut stores = match process::recover(&mut disk, &config, host.settings.shards, now) {
             // Too much of what it promised is gone: a person gives the node an empty directory.
             Err(RecoverError::Damaged { .. }) if self.bare.contains(&node) => {
                 self.wipe(node);
@@ -424,6 +353,11 @@ impl Cluster {
             }
             recovered => recovered.expect("a healthy disk"),
         };
+        if let Some(keyed) = &self.judge.keyed {
+            stores
+                .iter_mut()
+                .for_each(|store| store.set_cleaner_memory(keyed.profile.map_bytes));
+        }
         let info = NodeInfo {
             cluster: ClusterId([3; 16]),
             node: NodeId(node),
@@ -452,6 +386,9 @@ impl Cluster {
         host.member = None;
         if let Some(life) = host.life.take() {
             self.summary.cuts += life.total(|stats| stats.cuts[CutCause::Diverged as usize].get());
+            if self.plan.compaction.is_some() {
+                compaction::add_totals(&mut self.summary, &life);
+            }
             if kind == Crash::Power {
                 host.past.machine += 1;
                 host.clock = -(self.now as i64);
@@ -920,7 +857,9 @@ impl Cluster {
                 self.on_post(post);
             }
         }
+        self.note_watermarks();
         self.deliver()?;
+        self.note_watermarks();
         if !self.plan.groups {
             self.drive_clients()?;
         }
@@ -929,7 +868,10 @@ impl Cluster {
             self.check_records()?;
             if self.inspect_at <= self.now {
                 self.inspect_at = self.now + INSPECTION_NS;
-                self.inspect()?;
+                match self.plan.compaction {
+                    Some(_) => self.inspect_tables()?,
+                    None => self.inspect()?,
+                }
             }
         }
         for node in nodes {

@@ -17,10 +17,10 @@ use ringfence_broker::native::FetchedPartition;
 use ringfence_broker::replica::follower::{Follower, Stage, Step};
 use ringfence_broker::replica::leader::{Asker, Leader};
 use ringfence_broker::replica::strangers::Strangers;
-use ringfence_engine::canary::Canary as Store;
+use ringfence_engine::canary::{Canary as Store, Mutant as Engine};
 use ringfence_engine::store::PartitionView;
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
-use ringfence_tests::cluster::{Canary, Plan, Scenario, run};
+use ringfence_tests::cluster::{Canary, Compaction, Plan, Scenario, run};
 
 /// Faults of a simulated run, and runs among which one has to find the bug.
 const FAULTS: u64 = 25;
@@ -415,4 +415,66 @@ fn bugs_of_the_group_coordinator_are_caught() {
         println!("{mutant:?}: seed {}", plan.seed);
         run(plan).expect("the seed passes without the bug");
     }
+}
+
+/// Some seed of the script must fail with one of the symptoms, and pass without the bug.
+fn assert_compaction_catches(canary: Canary, script: Compaction, symptoms: &[&str]) {
+    let mut others = Vec::new();
+    for seed in 1..=20 {
+        let plan = Plan {
+            compaction: Some(script),
+            ..Plan::new(seed, 12)
+        };
+        let canary = Some(canary);
+        match run(Plan { canary, ..plan }).map_err(|violation| violation.to_string()) {
+            Err(found) if symptoms.iter().any(|symptom| found.contains(symptom)) => {
+                println!("{canary:?}: seed {seed}: {found}");
+                run(plan).expect("the seed passes without the bug");
+                return;
+            }
+            other => others.extend(other.err()),
+        }
+    }
+    panic!("no seed of {script:?} shows {symptoms:?} with {canary:?}; other violations: {others:?}");
+}
+
+#[test]
+fn compaction_that_loses_the_latest_value_is_caught() {
+    for (mutant, script) in [
+        (Engine::CleansUncommitted, Compaction::Uncommitted),
+        (Engine::TruncatesBelowHorizon, Compaction::UncleanElection),
+    ] {
+        assert_compaction_catches(Canary::Engine(mutant), script, &["is lost"]);
+    }
+}
+
+#[test]
+fn compaction_that_lets_a_deleted_key_return_is_caught() {
+    for (canary, script) in [
+        (
+            Canary::Mutant(Mutant::FollowerMissesTombstones),
+            Compaction::AbsentReplica,
+        ),
+        (Canary::Engine(Engine::SpliceIgnoresHorizon), Compaction::Splice),
+    ] {
+        assert_compaction_catches(canary, script, &["returns"]);
+    }
+}
+
+#[test]
+fn compaction_that_changes_offsets_is_caught() {
+    let canary = Canary::Engine(Engine::CleanerRenumbers);
+    assert_compaction_catches(canary, Compaction::Random, &["offsets changed"]);
+}
+
+#[test]
+fn compaction_that_does_not_survive_a_power_cut_is_caught() {
+    let canary = Canary::Engine(Engine::SwapBeforeSync);
+    assert_compaction_catches(canary, Compaction::SwapSteps, &["cannot read"]);
+}
+
+#[test]
+fn compaction_that_passes_over_damage_is_caught() {
+    let canary = Canary::Engine(Engine::CleanerSkipsDamage);
+    assert_compaction_catches(canary, Compaction::Damage, &["is lost", "blocked"]);
 }

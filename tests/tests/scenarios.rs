@@ -1,7 +1,7 @@
 //! What is told to simulated clusters (`ringfence_tests::cluster::Scenario`), with a few seeds each.
 //! `cluster --scenario NAME --count N` tells them to more.
 
-use ringfence_tests::cluster::{Plan, Scenario, run};
+use ringfence_tests::cluster::{Compaction, Plan, Scenario, run};
 
 fn told(scenario: Scenario, seeds: u64) {
     for seed in 1..=seeds {
@@ -86,6 +86,71 @@ fn a_controller_that_is_cut_off_leaves_the_office_to_others() {
 #[test]
 fn wall_clocks_may_be_days_apart() {
     told(Scenario::WrongClocks, 20);
+}
+
+fn compacted(script: Compaction, seeds: u64) {
+    for seed in 1..=seeds {
+        let plan = Plan {
+            compaction: Some(script),
+            ..Plan::new(seed, 0)
+        };
+        if let Err(violation) = run(plan) {
+            panic!("{script:?} with seed {seed}: {violation}");
+        }
+    }
+}
+
+#[test]
+fn a_run_with_compaction_depends_only_on_its_seed() {
+    for seed in [1, 3] {
+        let plan = Plan {
+            compaction: Some(Compaction::Random),
+            rots: seed == 3,
+            ..Plan::new(seed, 12)
+        };
+        let summary = || run(plan).expect("no violation");
+        assert_eq!(summary(), summary(), "seed {seed}");
+    }
+}
+
+#[test]
+fn compaction_keeps_keys_deleted_on_a_replica_that_missed_their_tombstones() {
+    compacted(Compaction::AbsentReplica, 2);
+}
+
+#[test]
+fn compaction_survives_a_leader_change_during_a_resync() {
+    compacted(Compaction::InterruptedResync, 2);
+}
+
+#[test]
+fn compaction_lets_a_follower_continue_inside_a_filler() {
+    compacted(Compaction::InsideFiller, 2);
+}
+
+#[test]
+fn compaction_ignores_uncommitted_records() {
+    compacted(Compaction::Uncommitted, 2);
+}
+
+#[test]
+fn compaction_loses_only_what_an_unclean_leader_lacks() {
+    compacted(Compaction::UncleanElection, 2);
+}
+
+#[test]
+fn compaction_stops_only_for_the_damaged_partition() {
+    compacted(Compaction::Damage, 2);
+}
+
+#[test]
+fn compaction_allows_repair_between_differently_cleaned_replicas() {
+    compacted(Compaction::Splice, 2);
+}
+
+#[test]
+fn compaction_survives_a_power_cut_at_every_step_of_a_swap() {
+    compacted(Compaction::SwapSteps, 2);
 }
 
 /// Clusters that once found a bug: number, what was told, what it was.

@@ -7,8 +7,11 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use clap::Parser;
-use ringfence_tests::cluster::{Plan, Scenario, run};
+use ringfence_tests::cluster::{Compaction, EXERCISED, Plan, Scenario, run};
 use ringfence_tests::sim::Violation;
+
+/// So many random runs with `--compaction` must between them exercise everything.
+const SAMPLE: u64 = 30;
 
 /// Simulates whole clusters on faulty disks and a faulty network.
 ///
@@ -17,6 +20,7 @@ use ringfence_tests::sim::Violation;
 #[command(after_help = "Examples:
   cluster --seed 42               one cluster
   cluster --seed 1 --count 5000   many, on all cores
+  cluster --compaction --count 99 compacted topics
   cluster --scenario lost-tail    one that is told")]
 struct Args {
     /// The first seed
@@ -40,6 +44,10 @@ struct Args {
     /// Consumer groups instead of producers and consumers
     #[arg(long)]
     groups: bool,
+    /// A compacted topic, under random faults or in a scripted timeline
+    #[arg(long, value_name = "SCRIPT", num_args = 0..=1, default_missing_value = "random")]
+    #[arg(conflicts_with_all = ["groups", "scenario"])]
+    compaction: Option<Compaction>,
     /// Clusters simulated at the same time
     #[arg(long, default_value_t = std::thread::available_parallelism().map_or(1, usize::from))]
     jobs: usize,
@@ -74,6 +82,7 @@ fn main() -> ExitCode {
                 scenario: args.scenario,
                 plain: args.plain,
                 groups: args.groups,
+                compaction: args.compaction,
                 ..Plan::new(seed, args.faults)
             };
             let result = catch_unwind(AssertUnwindSafe(|| run(plan)));
@@ -94,7 +103,7 @@ fn main() -> ExitCode {
                         ("records below the log start", summary.retired),
                         ("simulated seconds", summary.simulated_ns / 1_000_000_000),
                     ];
-                    let faults = summary.faults.into_iter();
+                    let faults = summary.faults.into_iter().chain(summary.cleaning);
                     for (name, count) in figures.into_iter().chain(faults) {
                         *totals.1.entry(name.to_owned()).or_default() += count;
                     }
@@ -119,5 +128,11 @@ fn main() -> ExitCode {
         .iter()
         .for_each(|(name, count)| println!("{count:>10}  {name}"));
     println!("{} runs, {violations} violations", args.count);
-    ExitCode::from(u8::from(violations > 0))
+    let is_sample = args.compaction == Some(Compaction::Random) && args.count >= SAMPLE && !args.no_rot;
+    let is_missing = |name: &&str| is_sample && totals.get(*name).is_none_or(|count| *count == 0);
+    let missing: Vec<&str> = EXERCISED.into_iter().filter(is_missing).collect();
+    if !missing.is_empty() {
+        println!("VIOLATION: these runs prove too little, as none had any {missing:?}");
+    }
+    ExitCode::from(u8::from(violations > 0 || !missing.is_empty()))
 }

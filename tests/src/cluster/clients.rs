@@ -7,6 +7,7 @@ mod calls;
 mod consumer;
 mod deleter;
 mod kafka;
+mod keyed;
 mod native;
 mod producer;
 mod role;
@@ -20,6 +21,7 @@ use ringfence_engine::types::PartitionId;
 
 pub(super) use producer::number;
 
+use super::compaction::Profile;
 use super::network::Arrival;
 use super::{Cluster, MS, Plan, SECOND};
 use crate::sim::Violation;
@@ -27,6 +29,7 @@ use calls::{Call, Codec, Leader, Reply};
 use consumer::Consumer;
 use deleter::Deleter;
 use kafka::Kafka;
+use keyed::KeyedProducer;
 use native::Native;
 use producer::Producer;
 use role::{Context, Next, Role, Route};
@@ -72,11 +75,17 @@ pub(super) struct Clients {
 impl Clients {
     /// The clients of these partitions; `first` is the number of the first record.
     pub(super) fn new(mut rng: Rng, partitions: &[PartitionId], first: u64, plan: Plan) -> Clients {
-        let deletes = !plan.plain && plan.scenario.is_none() && rng.odds(1, 2);
+        let profile = Profile::of(plan);
+        let may_delete =
+            !plan.plain && plan.scenario.is_none() && profile.is_none_or(|profile| profile.deletes);
+        let deletes = may_delete && rng.odds(1, 2);
         let mut roles: Vec<Box<dyn Role>> = Vec::new();
         for &at in partitions {
             let id = plan.plain.then_some(100 + i64::from(at.index));
-            roles.push(Box::new(Producer::new(at, id, first)));
+            roles.push(match profile {
+                Some(_) => Box::new(KeyedProducer::new(at)),
+                None => Box::new(Producer::new(at, id, first)),
+            });
             roles.push(Box::new(Consumer::new(at, partitions)));
             if deletes {
                 roles.push(Box::new(Deleter::new(at)));
@@ -206,7 +215,8 @@ impl Cluster {
         let wire = self.network.dial((node, conn));
         let codec: Box<dyn Codec> = if speaks_kafka {
             self.accept(node, conn, KAFKA_LISTENER);
-            Box::new(Kafka::new(self.clients.rng.fork(), &self.wanted.name))
+            let has_zstd = self.plan.compaction.is_some();
+            Box::new(Kafka::new(self.clients.rng.fork(), &self.wanted.name, has_zstd))
         } else {
             self.accept(node, conn, 0);
             // A Hello that names a shard moves the connection there.
@@ -241,6 +251,7 @@ impl Cluster {
             rng: &mut self.clients.rng,
             judge: &mut self.judge,
             summary: &mut self.summary,
+            now: self.now,
             plain: self.plan.plain,
             rots: self.rotting.is_some(),
             node: connection.node,

@@ -9,6 +9,7 @@ use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::PartitionId;
 
 use super::clients::number;
+use super::compaction::Keyed;
 use super::recovered::{Log, Recovered};
 use super::{Cluster, KEPT, LOOK_NS, SECOND};
 use crate::batch::{self, Record};
@@ -25,6 +26,8 @@ pub(super) struct Judge {
     /// The latest leader and partition epoch of each record, and who led.
     epochs: BTreeMap<PartitionId, (u32, u32, Option<u32>)>,
     pub(super) deletions: Deletions,
+    /// Of a run with compacted topics.
+    pub(super) keyed: Option<Keyed>,
     producer_ids: BTreeSet<i64>,
     pub(super) distrusts: bool,
     /// Disks may break their promises: then a leader may lack what a replica in sync knows to be committed.
@@ -32,8 +35,9 @@ pub(super) struct Judge {
 }
 
 impl Judge {
-    pub(super) fn new(expects_losses: bool) -> Judge {
+    pub(super) fn new(expects_losses: bool, keyed: Option<Keyed>) -> Judge {
         Judge {
+            keyed,
             expects_losses,
             ..Judge::default()
         }
@@ -205,7 +209,7 @@ impl Cluster {
         }
     }
 
-    fn check_start(&self, id: PartitionId, node: u32, start: u64) -> Result<(), Violation> {
+    pub(super) fn check_start(&self, id: PartitionId, node: u32, start: u64) -> Result<(), Violation> {
         let checked = self.judge.deletions.get(id).check(start, self.plan.retains());
         checked.map_err(|what| Violation(format!("{id}: node {node} is in sync and {what}")))
     }
@@ -275,7 +279,7 @@ impl Cluster {
     }
 
     /// What was deleted, or moved away, is gone.
-    fn check_leftovers(&self, node: u32, found: &Recovered) -> Result<(), Violation> {
+    pub(super) fn check_leftovers(&self, node: u32, found: &Recovered) -> Result<(), Violation> {
         let is_wanted = |at: PartitionId| {
             let record = self.record(at);
             record.is_some_and(|record| record.replicas.contains(&node))

@@ -72,7 +72,7 @@ fn batches_on(disk: &SimDisk, id: PartitionId, open: u64) -> BTreeMap<u64, Place
 }
 
 impl Cluster {
-    fn disk_of(&mut self, node: u32) -> Option<&mut SimDisk> {
+    pub(super) fn disk_of(&mut self, node: u32) -> Option<&mut SimDisk> {
         let host = self.hosts.get_mut(&node)?;
         let running = host.life.as_mut().map(|life| &mut life.disk);
         running.or(host.disk.as_mut())

@@ -9,6 +9,7 @@ use ringfence_engine::config::StoreConfig;
 use ringfence_engine::io::rng::Rng;
 use ringfence_engine::types::ShardId;
 
+use super::compaction::Profile;
 use super::{KEPT, Plan, Scenario};
 
 /// Settings that one broker in three has, each. None may cost a record or keep a replica out of the ISR: the controllers run with stock
@@ -75,7 +76,7 @@ impl Variety {
                     .flat_map(|odd| odd.iter().copied()),
             );
             // Scenarios are timed for the usual lag; a shorter one is within the delays of a healthy network.
-            if self.plan.scenario.is_none() {
+            if !self.plan.is_scripted() {
                 flags.insert(
                     "replica.lag.time.max.ms",
                     *self.rng.pick(&["700", "1000", "2000"]),
@@ -111,7 +112,7 @@ impl Variety {
 pub(super) fn topic(rng: &mut Rng, plan: Plan) -> CreateTopic {
     let least = *rng.pick(&["1", "2", "2"]);
     let copies = match (plan.seed % 7, least) {
-        _ if plan.scenario.is_some() => 3,
+        _ if plan.is_scripted() => 3,
         (0, "1") => 1,
         (0 | 3, _) => 2,
         _ => 3,
@@ -135,12 +136,16 @@ pub(super) fn topic(rng: &mut Rng, plan: Plan) -> CreateTopic {
         key: key.to_owned(),
         value: value.to_owned(),
     });
-    CreateTopic {
+    let mut topic = CreateTopic {
         name: "simulated".to_owned(),
         partitions: 2,
         replication_factor: copies,
         assignment: Vec::new(),
         settings: settings.collect(),
         validate_only: false,
+    };
+    if let Some(profile) = Profile::of(plan) {
+        profile.apply(plan, &mut topic);
     }
+    topic
 }

@@ -8,6 +8,7 @@ use ringfence_engine::types::PartitionId;
 use super::calls::{Call, Fetched, Position, Reply};
 use super::role::{Context, Next, Role, Route, retry};
 use crate::batch;
+use crate::cluster::compaction::{Reading, Scan};
 use crate::sim::Violation;
 
 #[derive(Default)]
@@ -17,6 +18,10 @@ struct Progress {
     seen: (u32, u64),
     /// The leader epoch and low watermark of the last deletion that was acknowledged before the fetch was sent.
     deleted: (u32, u64),
+    /// Of a compacted topic: the pass from its start, when that began unless it has reached the end, and when the last fetch was sent.
+    scan: Scan,
+    began_at: Option<u64>,
+    requested_at: u64,
 }
 
 pub(super) struct Consumer {
@@ -43,6 +48,11 @@ impl Consumer {
                 .check(epoch, fetched)
                 .map_err(|what| Violation(format!("{at}: in epoch {epoch} {what}")))?;
         }
+        if cx.judge.keyed.is_some() {
+            let scanned = progress.scan(cx, at, fetched);
+            return scanned
+                .map_err(|what| Violation(format!("{at}: for a consumer of node {} {what}", cx.node)));
+        }
         let mut records = batch::records(&fetched.batches);
         records.retain(|record| record.offset as u64 >= progress.next);
         cx.judge.consumed(at, progress.next, &records)?;
@@ -53,6 +63,29 @@ impl Consumer {
 }
 
 impl Progress {
+    /// Reads on in a compacted log; at its end, sometimes starts over.
+    fn scan(&mut self, cx: &mut Context<'_>, at: PartitionId, fetched: &Fetched) -> Result<(), String> {
+        let keyed = cx.judge.keyed.as_mut().expect("this run compacts");
+        let reading = Reading {
+            requested_at: self.requested_at,
+            received_at: cx.now,
+            leader_epoch: fetched.epoch,
+        };
+        self.scan.next = self.next;
+        cx.summary.consumed += self.scan.read(keyed, at, &fetched.batches, reading)?;
+        self.next = self.scan.next;
+        if self.next < fetched.high_watermark {
+            return Ok(());
+        }
+        if let Some(began_at) = self.began_at.take() {
+            keyed.scan_ended(at, began_at, cx.summary);
+        }
+        if keyed.is_settled() || cx.rng.odds(1, 50) {
+            (self.scan, self.next, self.began_at) = (Scan::default(), fetched.log_start, Some(cx.now));
+        }
+        Ok(())
+    }
+
     fn check(&mut self, epoch: u32, fetched: &Fetched) -> Result<(), String> {
         let (watermark, start) = (fetched.high_watermark, fetched.log_start);
         let before = std::mem::replace(&mut self.seen, (epoch, watermark));
@@ -84,6 +117,7 @@ impl Role for Consumer {
                 .iter()
                 .find(|led| led.index == partition.index)
                 .map(|led| led.epoch);
+            progress.requested_at = cx.now;
             progress.deleted = cx.judge.deletions.of(partition).promised();
             (epoch.is_some() || partition == self.first).then_some(Position {
                 partition,

@@ -24,6 +24,8 @@ type Decoder = Box<dyn FnOnce(&[u8]) -> Result<Reply, String>>;
 pub(super) struct Kafka {
     rng: Rng,
     topic: String,
+    /// Batches may be compressed with zstd, which old versions of Produce and Fetch refuse.
+    has_zstd: bool,
     correlation: i32,
     decoder: Option<Decoder>,
 }
@@ -38,10 +40,11 @@ fn error(code: i16) -> Option<WireError> {
 }
 
 impl Kafka {
-    pub(super) fn new(rng: Rng, topic: &str) -> Kafka {
+    pub(super) fn new(rng: Rng, topic: &str, has_zstd: bool) -> Kafka {
         Kafka {
             rng,
             topic: topic.to_owned(),
+            has_zstd,
             correlation: 0,
             decoder: None,
         }
@@ -95,7 +98,8 @@ impl Kafka {
         let mut request = kafka::produce_request(&self.topic, partition.index as i32, batch);
         request.timeout_ms = PRODUCE_TIMEOUT_MS as i32;
         request.topic_data[0].topic_id = partition.topic.0.to_vec().try_into().expect("16 bytes");
-        self.send(3..=13, &request, |response| {
+        let oldest = if self.has_zstd { 7 } else { 3 };
+        self.send(oldest..=13, &request, |response| {
             let part = &response.responses[0].partition_responses[0];
             Reply::Produced(part.base_offset as u64).unless(error(part.error_code))
         })
@@ -122,7 +126,8 @@ impl Kafka {
             part.current_leader_epoch = at.epoch.map_or(-1, |epoch| epoch as i32);
         }
         // From version 9 on, a response without an error proves the leader epoch.
-        self.send(9..=18, &request, move |response| {
+        let oldest = if self.has_zstd { 10 } else { 9 };
+        self.send(oldest..=18, &request, move |response| {
             let parts = response.responses.iter().flat_map(|topic| &topic.partitions);
             let parts = parts.zip(positions).map(|(part, at)| {
                 assert_eq!(

@@ -29,6 +29,8 @@ pub(super) struct Context<'a> {
     pub(super) rng: &'a mut Rng,
     pub(super) judge: &'a mut Judge,
     pub(super) summary: &'a mut Summary,
+    /// Simulated nanoseconds.
+    pub(super) now: u64,
     /// See [`crate::cluster::Plan::plain`].
     pub(super) plain: bool,
     /// Some disk rots.

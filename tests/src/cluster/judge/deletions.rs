@@ -92,7 +92,7 @@ impl Deletions {
         self.0.entry(partition).or_default()
     }
 
-    pub(super) fn get(&self, partition: PartitionId) -> Deleted {
+    pub(in crate::cluster) fn get(&self, partition: PartitionId) -> Deleted {
         self.0.get(&partition).copied().unwrap_or_default()
     }
 }

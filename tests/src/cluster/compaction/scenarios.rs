@@ -1,0 +1,394 @@
+//! Scripted timelines for compacted topics, on three nodes. Each fails if it does not reach the situation that it is about.
+
+use std::ops::Range;
+
+use ringfence_broker::native::{ElectRequest, ElectionKind, Request};
+use ringfence_broker::stats::CutCause;
+use ringfence_engine::io::sim::Crash;
+use ringfence_engine::store::PartitionView;
+use ringfence_engine::types::{PartitionId, TopicId};
+
+use super::{files, metric};
+use crate::cluster::clients::Clients;
+use crate::cluster::judge::Judge;
+use crate::cluster::{Cluster, MS, PATIENCE_NS, SECOND};
+use crate::sim::Violation;
+
+/// What happens to a cluster with a compacted topic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum Compaction {
+    /// Random settings and faults.
+    Random,
+    /// A replica is away for longer than `delete.retention.ms`, returns, and leads.
+    AbsentReplica,
+    /// The leader dies while a replica has copied only a part of its cleaned log.
+    InterruptedResync,
+    /// A follower returns whose log ends inside one of its leader's fillers.
+    InsideFiller,
+    /// A leader cleans while its last batch cannot be committed.
+    Uncommitted,
+    /// A replica that lacks the records because of which the others have cleaned wins an unclean election.
+    UncleanElection,
+    /// One partition of the only running replica is damaged.
+    Damage,
+    /// A replica that has not cleaned yet is repaired from replicas that have purged their tombstones.
+    Splice,
+    /// The judge cuts the power of a copy of the disk at every step of some swaps; then the disk fills up.
+    SwapSteps,
+}
+
+/// How often a scenario tries to reach its situation.
+const ATTEMPTS: u32 = 30;
+
+impl Cluster {
+    /// Runs up to where everything is healed.
+    pub(super) fn play(&mut self, compaction: Compaction) -> Result<(), Violation> {
+        let script = match compaction {
+            Compaction::Random => return self.break_cleaners(self.plan.faults),
+            Compaction::AbsentReplica => Cluster::absent_replica,
+            Compaction::InterruptedResync => Cluster::interrupted_resync,
+            Compaction::InsideFiller => Cluster::inside_filler,
+            Compaction::Uncommitted => Cluster::uncommitted,
+            Compaction::UncleanElection => Cluster::unclean_election,
+            Compaction::Damage => Cluster::blocked_by_damage,
+            Compaction::Splice => Cluster::splice,
+            Compaction::SwapSteps => Cluster::swap_steps,
+        };
+        // The script is the only trouble.
+        self.healed = true;
+        self.await_isr(3)?;
+        let load = self.rng.between(500, 2_500) * MS;
+        self.run_for(load)?;
+        let node = self.rotting.unwrap_or(self.rng.between(1, 3) as u32);
+        script(self, node)?;
+        self.inspect_tables()
+    }
+
+    fn await_isr(&mut self, size: usize) -> Result<(), Violation> {
+        self.expect(&format!("each ISR has {size} members"), |cluster| {
+            cluster.has_in_sync(size)
+        })
+    }
+
+    fn first_partition(&self) -> PartitionId {
+        self.partitions()[0]
+    }
+
+    fn leader(&self) -> Option<u32> {
+        self.record(self.first_partition())?.leader
+    }
+
+    fn others(&self, node: u32) -> Vec<u32> {
+        self.nodes().into_iter().filter(|other| *other != node).collect()
+    }
+
+    fn view_on(&self, node: u32) -> Option<PartitionView> {
+        self.hosts[&node].life.as_ref()?.view(self.first_partition())
+    }
+
+    fn end_on(&self, node: u32) -> u64 {
+        self.view_on(node).map_or(0, |view| view.log_end.0)
+    }
+
+    fn metric_on(&self, node: u32, name: &str) -> u64 {
+        let process = self.hosts[&node].life.as_ref();
+        process.map_or(0, |process| metric(process, name))
+    }
+
+    fn resyncs_on(&self, node: u32) -> u64 {
+        let process = self.hosts[&node].life.as_ref();
+        process.map_or(0, |process| {
+            process.total(|stats| stats.cuts[CutCause::BegunAnew as usize].get())
+        })
+    }
+
+    fn cleaned_end_on(&self, node: u32, id: PartitionId) -> u64 {
+        let process = self.hosts[&node].life.as_ref();
+        process.map_or(0, |process| files::cleaned_end(&process.disk, id))
+    }
+
+    /// Stops the producers, and waits until these nodes have removed all that they may.
+    fn clean_completely(&mut self, nodes: &[u32]) -> Result<(), Violation> {
+        self.clients.finish();
+        self.expect("all writes are acknowledged", |cluster| {
+            cluster.clients.unfinished().is_none()
+        })?;
+        let deadline = self.now + PATIENCE_NS;
+        for node in nodes {
+            while let Some(what) = self.uncleaned_on(*node)? {
+                if self.now > deadline {
+                    return Err(Violation(format!(
+                        "an idle log is not cleaned: node {node} {what}"
+                    )));
+                }
+                self.run_for(SECOND)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A node is down while the others write on and purge their tombstones.
+    fn outlast_tombstones(&mut self, node: u32) -> Result<(), Violation> {
+        self.crash(node, Crash::Power);
+        self.await_isr(2)?;
+        let load = self.rng.between(1_000, 2_000) * MS;
+        self.run_for(load)?;
+        self.clean_completely(&self.others(node))?;
+        self.clients.go_on();
+        Ok(())
+    }
+
+    fn lead_alone(&mut self, node: u32) -> Result<(), Violation> {
+        self.others(node)
+            .into_iter()
+            .for_each(|other| self.crash(other, Crash::Kill));
+        self.await_isr(1)
+    }
+
+    fn absent_replica(&mut self, node: u32) -> Result<(), Violation> {
+        self.outlast_tombstones(node)?;
+        self.start(node);
+        self.await_isr(3)?;
+        self.lead_alone(node)?;
+        self.run_for(2 * SECOND)?;
+        self.inspect_node(node)?;
+        self.expect("the replica has resynced", |cluster| cluster.resyncs_on(node) > 0)
+    }
+
+    fn interrupted_resync(&mut self, node: u32) -> Result<(), Violation> {
+        for _ in 0..ATTEMPTS {
+            self.outlast_tombstones(node)?;
+            let leader = self.leader().unwrap_or(node);
+            let cleaned = self.end_on(leader);
+            self.network.slow(leader, node, 50 * MS);
+            self.start(node);
+            let is_partial =
+                |it: &Cluster| it.resyncs_on(node) > 0 && (1..cleaned).contains(&it.end_on(node));
+            let is_met = self.wait(3 * SECOND, is_partial)?;
+            if is_met {
+                self.count("leader killed during a resync");
+                self.crash(leader, Crash::Kill);
+                if self.rng.odds(1, 2) {
+                    self.crash(node, Crash::Power);
+                    self.start(node);
+                }
+                self.run_for(3 * SECOND)?;
+                self.start(leader);
+            }
+            self.network.mend(self.now);
+            self.await_isr(3)?;
+            if is_met {
+                return Ok(());
+            }
+        }
+        Err(Violation("no resync was ever seen half done".to_owned()))
+    }
+
+    /// The offsets of the leader's empty batches.
+    fn fillers(&self) -> Vec<Range<u64>> {
+        let Some(process) = self.leader().and_then(|leader| self.hosts[&leader].life.as_ref()) else {
+            return Vec::new();
+        };
+        let sealed = files::sealed(&process.disk, self.first_partition()).into_iter();
+        let headers = sealed.flat_map(|segment| files::headers(&process.disk, &segment.path));
+        let empty = headers.filter(|header| header.count == 0);
+        empty
+            .map(|header| header.base_offset.0..header.next_offset().0)
+            .collect()
+    }
+
+    /// Where the log of a node that is down ends.
+    fn end_on_disk(&mut self, node: u32, id: PartitionId) -> Result<u64, Violation> {
+        let disk = self.hosts[&node].disk.clone().expect("it is down");
+        Ok(self.recover(node, disk)?.open(id)?.log_end.0)
+    }
+
+    fn inside_filler(&mut self, node: u32) -> Result<(), Violation> {
+        for _ in 0..ATTEMPTS {
+            self.run_for(300 * MS)?;
+            self.crash(node, Crash::Power);
+            let end = self.end_on_disk(node, self.first_partition())?;
+            self.await_isr(2)?;
+            let is_inside = |it: &Cluster| {
+                it.fillers()
+                    .iter()
+                    .any(|filler| filler.start < end && end < filler.end)
+            };
+            let is_met = self.wait(15 * SECOND, is_inside)?;
+            self.start(node);
+            self.await_isr(3)?;
+            if self.resyncs_on(node) > 0 {
+                return Err(Violation(format!(
+                    "node {node} resyncs although no tombstone was purged"
+                )));
+            }
+            if is_met {
+                self.count("follower inside a filler");
+                return self.lead_alone(node);
+            }
+        }
+        Err(Violation("the follower never ended inside a filler".to_owned()))
+    }
+
+    fn uncommitted(&mut self, _: u32) -> Result<(), Violation> {
+        let id = self.first_partition();
+        for _ in 0..ATTEMPTS {
+            let Some(leader) = self.leader() else { break };
+            let is_ahead = |it: &Cluster| {
+                it.view_on(leader)
+                    .is_some_and(|view| view.high_watermark < view.log_end)
+            };
+            self.others(leader)
+                .into_iter()
+                .for_each(|other| self.crash(other, Crash::Kill));
+            // Longer than the clocks differ: by then `max.compaction.lag.ms` has sealed the batch.
+            self.run_for(15 * SECOND)?;
+            let is_met = is_ahead(self) && self.cleaned_end_on(leader, id) > 0;
+            self.inspect_node(leader)?;
+            self.nodes().into_iter().for_each(|node| self.start(node));
+            self.await_isr(3)?;
+            if is_met {
+                self.count("cleaning below an uncommitted batch");
+                return Ok(());
+            }
+            self.run_for(SECOND)?;
+        }
+        Err(Violation("the leader never held an uncommitted batch".to_owned()))
+    }
+
+    /// What the new leader lacks is lost, and nothing else: the judge forgets it, and new clients write other records there.
+    fn unclean_election(&mut self, node: u32) -> Result<(), Violation> {
+        self.outlast_tombstones(node)?;
+        let others = self.others(node);
+        others.iter().for_each(|other| self.crash(*other, Crash::Kill));
+        for id in self.partitions() {
+            let end = self.end_on_disk(node, id)?;
+            self.keyed().history(id).truncate(end);
+        }
+        self.keyed().stale.extend(&others);
+        self.judge = Judge::new(true, self.judge.keyed.take());
+        self.clients = Clients::new(self.rng.fork(), &self.partitions(), 0, self.plan);
+        self.start(node);
+        self.elect_uncleanly(node)?;
+        let load = self.rng.between(0, 3_000) * MS;
+        self.run_for(load)?;
+        others.iter().for_each(|other| self.start(*other));
+        self.await_isr(3)?;
+        self.keyed().stale.clear();
+        self.inspect_tables()?;
+        self.lead_alone(others[0])
+    }
+
+    fn elect_uncleanly(&mut self, node: u32) -> Result<(), Violation> {
+        let leads = |it: &Cluster, id| it.record(id).is_some_and(|record| record.leader == Some(node));
+        for _ in 0..ATTEMPTS {
+            let request = Request::Elect(ElectRequest {
+                kind: ElectionKind::Unclean,
+                topic: self.wanted.name.clone(),
+                partitions: (0..self.wanted.partitions).collect(),
+            });
+            self.control
+                .administer(self.now_at(0), request, TopicId::default());
+            self.carry();
+            if self.wait(SECOND, |it| it.partitions().into_iter().all(|id| leads(it, id)))? {
+                self.count("unclean election");
+                return Ok(());
+            }
+        }
+        Err(Violation(format!("node {node} is not elected")))
+    }
+
+    fn blocked_by_damage(&mut self, node: u32) -> Result<(), Violation> {
+        let (damaged, healthy) = (self.partitions()[0], self.partitions()[1]);
+        // The others must have all that gets damaged, so nothing is written until then.
+        self.clean_to(node, damaged)?;
+        self.lead_alone(node)?;
+        self.crash(node, Crash::Kill);
+        let mut segments = self.committed_segments(node, damaged);
+        segments.retain(|segment| segment.is_cleaned);
+        let segment = self.rng.pick(&segments).clone();
+        self.damage(node, &segment);
+        self.start(node);
+        self.clients.go_on();
+        let is_blocked = |it: &Cluster| it.metric_on(node, "cleaner_blocked_partitions") == 1;
+        let is_reported = self.wait(PATIENCE_NS / 3, is_blocked)?;
+        self.inspect_node(node)?;
+        if !is_reported {
+            return Err(Violation(
+                "damage is not reported as one blocked partition".to_owned(),
+            ));
+        }
+        let stopped_at = self.cleaned_end_on(node, damaged);
+        let target = self.keyed().history(healthy).end() + 100;
+        self.expect("the other partition is cleaned", |it| {
+            it.cleaned_end_on(node, healthy) > target
+        })?;
+        if !is_blocked(self) || self.cleaned_end_on(node, damaged) != stopped_at {
+            return Err(Violation(
+                "the damaged partition does not stay blocked".to_owned(),
+            ));
+        }
+        self.others(node).into_iter().for_each(|other| self.start(other));
+        self.expect("the repaired partition is cleaned", |it| {
+            !is_blocked(it) && it.cleaned_end_on(node, damaged) > stopped_at
+        })
+    }
+
+    /// Waits until a node has cleaned a segment, and stops the producers with all replicas in the ISR.
+    fn clean_to(&mut self, node: u32, id: PartitionId) -> Result<(), Violation> {
+        self.expect("a segment is cleaned", |it| it.cleaned_end_on(node, id) > 0)?;
+        self.await_isr(3)?;
+        self.clients.finish();
+        self.expect("all writes are acknowledged", |it| {
+            it.clients.unfinished().is_none()
+        })?;
+        // Consumers report the last high watermark.
+        self.run_for(100 * MS)
+    }
+
+    fn splice(&mut self, node: u32) -> Result<(), Violation> {
+        let id = self.first_partition();
+        self.clean_to(node, id)?;
+        self.crash(node, Crash::Power);
+        self.await_isr(2)?;
+        self.clean_completely(&self.others(node))?;
+        // Values in the older segments outlive the tombstones in the newer ones.
+        let mut segments = self.committed_segments(node, id);
+        let newer = segments.split_off(segments.len() / 2);
+        newer.iter().for_each(|segment| self.damage(node, segment));
+        self.start(node);
+        self.await_isr(3)?;
+        self.clean_completely(&[node])?;
+        self.clients.go_on();
+        self.lead_alone(node)
+    }
+
+    fn swap_steps(&mut self, node: u32) -> Result<(), Violation> {
+        let changes = |it: &Cluster| {
+            it.hosts[&node]
+                .life
+                .as_ref()
+                .map(|process| process.disk.boundaries())
+        };
+        self.expect("a segment is cleaned", |it| {
+            it.cleaned_end_on(node, it.first_partition()) > 0
+        })?;
+        let mut steps = 0;
+        for _ in 0..ATTEMPTS {
+            self.await_swap(node)?;
+            while self.is_mid_swap(node) && steps < 40 {
+                self.inspect_node(node)?;
+                self.count("power cut of a copy during a swap");
+                steps += 1;
+                let before = changes(self);
+                while changes(self) == before {
+                    self.run_for(10_000)?;
+                }
+            }
+            if steps == 40 {
+                return self.fill_disk(node);
+            }
+        }
+        Err(Violation(format!("only {steps} steps of swaps were seen")))
+    }
+}
