@@ -237,6 +237,14 @@ impl Progress {
     }
 }
 
+/// The start of a log as far as repair has taken it from other replicas: below `end`, no record is left that a tombstone below
+/// `clean` deletes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct CopiedPrefix {
+    pub(crate) end: Offset,
+    pub(crate) clean: Offset,
+}
+
 /// What the cleaner and the rest of the store tell each other about one log.
 #[derive(Debug, Default)]
 pub(crate) struct Compaction {
@@ -252,6 +260,9 @@ pub(crate) struct Compaction {
     pub(crate) swapping: Option<Range<Offset>>,
     /// While a segment is being spliced: the offsets that are wanted from another replica.
     pub(crate) wanted: Option<Range<u64>>,
+    pub(crate) prefix: CopiedPrefix,
+    /// Repair replaces all segments below this, intact or not: they may hold records whose tombstones only the damaged range had.
+    pub(crate) recopy_to: Offset,
 }
 
 impl Compaction {
@@ -265,5 +276,6 @@ impl Compaction {
     pub(crate) fn truncate(&mut self, end: Offset) {
         self.revision += 1;
         self.progress.dirty_from(end);
+        (self.prefix, self.recopy_to) = Default::default();
     }
 }

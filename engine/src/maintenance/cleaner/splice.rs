@@ -1,5 +1,8 @@
 //! Repairs a segment of a compacted log. Replicas are cleaned differently, so another one's batches do not fit the damaged bytes:
 //! the segment is written anew from its own intact batches and the other's, and swapped like a cleaned one.
+//!
+//! If the other replica has purged tombstones of that range which this one has not applied yet, the segments before it are replaced
+//! too, oldest first.
 use std::task::{Poll, ready};
 
 use super::Failure;
@@ -14,7 +17,7 @@ use crate::io::buf::BufSlice;
 use crate::io::{DiskError, Done};
 use crate::maintenance::Context;
 use crate::partition::checks::batches_are_good;
-use crate::partition::compaction::Horizon;
+use crate::partition::compaction::{CopiedPrefix, Horizon};
 use crate::partition::log::{Listing, Log};
 use crate::partition::requests::ReadBytes;
 use crate::partition::segment::SegmentState;
@@ -30,21 +33,50 @@ const MAX_QUEUED: usize = 8 << 20;
 #[derive(Debug, Clone, Copy)]
 struct Mixture {
     horizon: Horizon,
+    prefix: CopiedPrefix,
     first_copy: Option<Offset>,
+}
+
+/// How a copy could bring a deleted key back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Hazard {
+    /// It may hold records whose tombstones are purged here. That ends when its source has cleaned further.
+    BringsVictims,
+    /// It may lack tombstones below this offset, for records that are still here.
+    LacksTombstones(Offset),
 }
 
 impl Mixture {
     /// With the offsets `from..to` of `source`, unless that could bring a deleted key back.
-    fn with(self, (from, to): (Offset, Offset), log_start: Offset, source: Horizon) -> Option<Mixture> {
+    fn with(
+        self,
+        (from, to): (Offset, Offset),
+        log_start: Offset,
+        source: Horizon,
+    ) -> Result<Mixture, Hazard> {
         let own = self.horizon;
         // Tombstones that the copy may lack; they can only delete records before them.
         let lacks_to = Some(source.purged.min(to))
             .filter(|end| *end > from)
             .unwrap_or_default();
-        let has_no_victims = lacks_to <= own.clean || from <= log_start;
-        let brings_no_victims = own.purged.max(lacks_to) <= source.clean.max(from);
-        let is_safe = (has_no_victims && brings_no_victims) || Mutant::SpliceIgnoresHorizon.is_on();
-        is_safe.then(|| Mixture {
+        let mut prefix = self.prefix;
+        if from <= log_start {
+            (prefix.end, prefix.clean) = (from, source.clean);
+        }
+        let has_no_victims = lacks_to <= own.clean || (from <= prefix.end && lacks_to <= prefix.clean);
+        if !Mutant::SpliceIgnoresHorizon.is_on() {
+            if own.purged.max(lacks_to) > source.clean.max(from) {
+                return Err(Hazard::BringsVictims);
+            }
+            if !has_no_victims {
+                return Err(Hazard::LacksTombstones(lacks_to));
+            }
+        }
+        if from <= prefix.end {
+            (prefix.end, prefix.clean) = (prefix.end.max(to), prefix.clean.min(source.clean));
+        }
+        Ok(Mixture {
+            prefix,
             horizon: Horizon::new(
                 own.removed.max(source.removed),
                 own.purged.max(lacks_to),
@@ -62,12 +94,14 @@ pub(super) struct Splice {
     input: Input,
     swap: Swap,
     mixture: Mixture,
+    /// None of its own batches are used.
+    copies_all: bool,
     /// While it waits for a copy: until when, in mono time.
     deadline: Option<u64>,
 }
 
 impl Splice {
-    /// Begins with the first damaged segment that ends above `offset`.
+    /// Begins with the first damaged segment that ends above `offset`, or with the next one that has to be replaced before it.
     pub(super) fn begin(
         now: Now,
         no: LogNo,
@@ -87,7 +121,10 @@ impl Splice {
             cx.push(no, Task::ListSegments);
             return Err(CommandError::Busy);
         }
-        let offsets = match log.segment_at(damaged).map(|at| &log.segments[at]) {
+        let uncopied = log.compaction.prefix.end.max(log.log_start);
+        let copies_all = uncopied < log.compaction.recopy_to;
+        let target = if copies_all { uncopied } else { damaged };
+        let offsets = match log.segment_at(target).map(|at| &log.segments[at]) {
             None => log.oldest.min(log.durable_start)..log.segments[0].base,
             Some(segment) if segment.state() == SegmentState::Sealed => segment.base..segment.next,
             Some(segment) => {
@@ -106,8 +143,10 @@ impl Splice {
             input: Input::new(no, Job::Splice, offsets.start.max(log.log_start), offsets.end),
             mixture: Mixture {
                 horizon: log.compaction.progress.horizon(),
+                prefix: log.compaction.prefix,
                 first_copy: None,
             },
+            copies_all,
             swap: Swap::new(no, log, Job::Splice, offsets),
             deadline: None,
         };
@@ -151,10 +190,14 @@ impl Splice {
         }
         let usable = usable(log, batches, from, end);
         let to = usable.last().ok_or(CommandError::NoCopy)?.0.next_offset();
-        self.mixture = self
-            .mixture
-            .with((from, to), log.log_start, source)
-            .ok_or(CommandError::NoCopy)?;
+        self.mixture = match self.mixture.with((from, to), log.log_start, source) {
+            Ok(mixture) => mixture,
+            Err(Hazard::BringsVictims) => return Err(CommandError::NoCopy),
+            Err(Hazard::LacksTombstones(below)) => {
+                self.yield_to_prefix(now, below, cx);
+                return Err(CommandError::Busy);
+            }
+        };
         for (header, bytes) in &usable {
             if self.swap.writer.keep(header, bytes).is_err() {
                 self.deadline = Some(now.mono);
@@ -165,6 +208,18 @@ impl Splice {
         (self.input, self.deadline) = (Input::new(self.log, Job::Splice, to, end), None);
         self.want_known_damage(now, cx);
         Ok(())
+    }
+
+    /// Ends this splice. The next ones replace the log up to its end, by copies without victims of the tombstones `below`.
+    fn yield_to_prefix(&mut self, now: Now, below: Offset, cx: &mut Context<'_>) {
+        let end = self.swap.offsets().end;
+        if let Some(state) = cx.compaction(self.log) {
+            if state.prefix.clean < below || self.copies_all {
+                state.prefix = CopiedPrefix::default();
+            }
+            state.recopy_to = state.recopy_to.max(end);
+        }
+        (self.deadline, self.copies_all) = (Some(now.mono), false);
     }
 
     /// Works until `budget` is spent or it has to wait. Ready when the log can [switch](Splice::switch).
@@ -192,6 +247,12 @@ impl Splice {
 
     pub(super) fn switch(self, cx: &mut Context<'_>) {
         let (no, offsets) = (self.log, self.swap.offsets().clone());
+        if let Some(state) = cx.compaction(no) {
+            state.prefix = self.mixture.prefix;
+            if state.recopy_to <= state.prefix.end {
+                state.recopy_to = Offset(0);
+            }
+        }
         let bytes = self.swap.switch(cx);
         if let Some(log) = cx.log(no) {
             tracing::info!(partition = %log.id, from = offsets.start.0, to = offsets.end.0, bytes, "rebuilt a segment of a compacted log");
@@ -203,6 +264,10 @@ impl Splice {
 
     pub(super) fn discard(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.deadline = None;
+        // Another replica may have the damaged range with its tombstones.
+        if let Some(state) = cx.compaction(self.log).filter(|_| self.copies_all) {
+            state.recopy_to = Offset(0);
+        }
         match self.input.is_idle() {
             true => self.swap.discard(cx),
             false => Poll::Pending,
@@ -226,7 +291,9 @@ impl Splice {
 
     /// The horizon is in both snapshots before the file has its name.
     fn finish(&mut self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let Mixture { horizon, first_copy } = self.mixture;
+        let Mixture {
+            horizon, first_copy, ..
+        } = self.mixture;
         let progress = &mut cx.compaction(self.log).ok_or(Failure::Stale)?.progress;
         progress.dirty_from(first_copy.unwrap_or(Offset(u64::MAX)));
         if progress.raise(horizon.removed.max(self.swap.offsets().end), horizon.purged) {
@@ -238,7 +305,7 @@ impl Splice {
     fn want_known_damage(&mut self, now: Now, cx: &mut Context<'_>) {
         let (at, end) = (self.input.position(), self.swap.offsets().end);
         let is_wanted = |log: &Log| log.damage_at(at).is_some() && log.given_up_at(at).is_none();
-        if at < end && cx.log(self.log).is_some_and(is_wanted) {
+        if at < end && (self.copies_all || cx.log(self.log).is_some_and(is_wanted)) {
             self.want(now, end, cx);
         }
     }
@@ -283,9 +350,12 @@ mod tests {
         let horizon = |[purged, clean]: [u64; 2]| Horizon::new(Offset(100), Offset(purged), Offset(clean));
         let own = Mixture {
             horizon: horizon(own),
+            prefix: CopiedPrefix::default(),
             first_copy: None,
         };
-        let mixed = own.with((Offset(from), Offset(from + 10)), Offset(0), horizon(source))?;
+        let mixed = own
+            .with((Offset(from), Offset(from + 10)), Offset(0), horizon(source))
+            .ok()?;
         Some([mixed.horizon.purged.0, mixed.horizon.clean.0])
     }
 

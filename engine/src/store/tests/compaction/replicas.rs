@@ -203,7 +203,7 @@ fn repair_does_not_bring_a_deleted_key_back() {
             .rposition(|name| name.base() <= Offset(201))
             .unwrap();
         let mut rig = rig.damaged_by(nth, SimDisk::lose_file);
-        rig.repair_from(&mut lender);
+        assert!(rig.repair_from(&mut lender), "the older segments are replaced too");
         has_returned(&mut rig)
     };
     assert_eq!((brings_value(), loses_tombstone()), (false, false));
