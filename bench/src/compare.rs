@@ -2,6 +2,7 @@
 
 mod chart;
 mod cluster;
+mod compaction;
 mod disturbance;
 mod files;
 mod handshakes;
@@ -20,6 +21,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Instant;
 
+use clap::builder::ArgPredicate;
 use clap::{Args, ValueEnum, value_parser};
 
 use crate::flags;
@@ -45,10 +47,15 @@ pub struct CompareArgs {
     /// Runs per workload and system.
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u16).range(1..))]
     rounds: u16,
-    /// How often a run is repeated if the hypervisor stole over 1 % of a core during it.
-    #[arg(long, default_value_t = 2)]
+    /// How often a run is repeated if the hypervisor stole over 1 % of a core during it; 1 with --compaction.
+    #[arg(
+        long,
+        default_value_t = 2,
+        default_value_if("compaction", ArgPredicate::IsPresent, "1")
+    )]
     repeats: u16,
-    /// Length of a measurement.
+    /// Length of a measurement; with --compaction, of the undisturbed producer, and 2 by default.
+    #[arg(default_value_if("compaction", ArgPredicate::IsPresent, "2"))]
     #[arg(long, default_value_t = 5.0, value_parser = flags::positive_seconds)]
     seconds: f64,
     /// Time under load per Kafka broker before the first measurement; Ringfence gets a fifth.
@@ -84,6 +91,8 @@ pub struct CompareArgs {
     /// An earlier build of the broker, to compare plaintext with.
     #[arg(long, value_name = "PATH", requires = "security")]
     before: Option<PathBuf>,
+    #[command(flatten)]
+    compaction: compaction::CompactionArgs,
 }
 
 /// Runs the command. A missed target is not an error.
@@ -94,6 +103,9 @@ pub fn run(args: &CompareArgs) -> Outcome<()> {
     fs::create_dir_all(&args.out)?;
     if args.security {
         return security::run(args);
+    }
+    if let Some(rows) = &args.compaction.rows {
+        return compaction::run(args, rows);
     }
     let results = match args.render.is_empty() {
         true => measure(args)?,

@@ -1,5 +1,6 @@
 //! `ringfence-bench torture` on clusters of real brokers whose nodes die, hang and lose their links.
 
+mod compaction;
 mod kafka_load;
 
 use std::cell::RefCell;

@@ -25,7 +25,7 @@ pub(super) struct Cluster {
     /// By purpose.
     topics: BTreeMap<String, Topic>,
     pub(super) ringfence: Vec<Broker>,
-    kafka: Vec<Kafka>,
+    pub(super) kafka: Vec<Kafka>,
     etcd: Option<Etcd>,
     /// Last, so that it outlives the processes.
     dir: TempDir,
@@ -80,9 +80,16 @@ impl Cluster {
     }
 
     fn start_kafka(&mut self, args: &CompareArgs, setups: &[Setup], ca: Option<&Authority>) -> Outcome<()> {
+        let settings = args.compaction.settings(true);
         for (node, setup) in (1..).zip(setups) {
-            self.kafka
-                .push(Kafka::spawn(&args.kafka_lib, node, setup, setups[0].control, ca)?);
+            self.kafka.push(Kafka::spawn(
+                &args.kafka_lib,
+                node,
+                setup,
+                setups[0].control,
+                ca,
+                &settings,
+            )?);
         }
         self.kafka.iter_mut().try_for_each(Kafka::wait_ready)
     }
@@ -112,6 +119,10 @@ impl Cluster {
                 // Neither deletion nor scrub may use the device during Kafka's runs.
                 .config("file.delete.delay.ms", "100")
                 .config("log.scrub.bytes.per.second", "0");
+            let settings = args.compaction.settings(false);
+            let setup = settings
+                .iter()
+                .fold(setup, |setup, (key, value)| setup.config(key, value));
             let setup = match ca {
                 Some(ca) => setup.secure(ca),
                 None => setup,
@@ -124,6 +135,16 @@ impl Cluster {
             .hello
             .shards;
         self.memory_limit = Some(args.memory_bytes * u64::from(shards));
+        Ok(())
+    }
+
+    pub(super) fn restart_ringfence(&mut self) -> Outcome<()> {
+        for broker in &mut self.ringfence {
+            if !broker.stop().success() {
+                return Err(format!("Ringfence did not stop cleanly:\n{}", broker.output()).into());
+            }
+            *broker = broker.setup.start();
+        }
         Ok(())
     }
 

@@ -1,6 +1,7 @@
 //! Runs Apache Kafka's broker and its producer performance test.
 
 use std::fs::{self, File};
+use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -13,6 +14,7 @@ use crate::kafka_load::measurement::{Distribution, Produced};
 use crate::subject::Outcome;
 
 const SETTINGS: &str = include_str!("../../kafka/server.properties");
+const LOGGING: &str = include_str!("../../kafka/log4j2.properties");
 /// As in `kafka-server-start.sh`.
 const BROKER_JVM: &str =
     "-Xms1G -Xmx1G -XX:+UseG1GC -XX:MaxGCPauseMillis=20 -XX:InitiatingHeapOccupancyPercent=35";
@@ -35,9 +37,13 @@ impl Kafka {
         setup: &Setup,
         controller: SocketAddr,
         ca: Option<&Authority>,
+        settings: &[(&str, String)],
     ) -> Outcome<Kafka> {
         fs::create_dir_all(&setup.data)?;
-        let [config, log] = ["server.properties", "kafka.log"].map(|name| setup.data.with_file_name(name));
+        let [config, logging, log] = ["server.properties", "log4j2.properties", "kafka.log"]
+            .map(|name| setup.data.with_file_name(name));
+        fs::write(&logging, LOGGING)?;
+        let extra = String::from_iter(settings.iter().map(|(key, value)| format!("{key}={value}\n")));
         let (address, data) = (setup.kafka, setup.data.display());
         let (protocol, tls) = ca.map_or(("PLAINTEXT", String::new()), |ca| {
             ("SSL", tls_settings(setup, ca))
@@ -51,22 +57,13 @@ impl Kafka {
         fs::write(
             &config,
             format!(
-                "{SETTINGS}{tls}{roles}\nnode.id={node}\ncontroller.quorum.voters=1@{controller}\nlog.dirs={data}\n"
+                "{SETTINGS}{extra}{tls}{roles}\nnode.id={node}\ncontroller.quorum.voters=1@{controller}\nlog.dirs={data}\n"
             ),
         )?;
-        output(
-            java(lib, TOOL_JVM)
-                .args([
-                    "kafka.tools.StorageTool",
-                    "format",
-                    "-t",
-                    "cmluZ2ZlbmNlLXRlc3RzIQ",
-                    "-c",
-                ])
-                .arg(&config),
-        )?;
+        format_storage(lib, &config)?;
         let file = File::create(&log)?;
         let child = java(lib, BROKER_JVM)
+            .arg(format!("-Dlog4j2.configurationFile={}", logging.display()))
             .arg("kafka.Kafka")
             .arg(&config)
             .stdout(file.try_clone()?)
@@ -82,8 +79,12 @@ impl Kafka {
         });
         match listening {
             Ok(true) => Ok(()),
-            _ => Err(format!("Kafka did not start:\n{}", fs::read_to_string(&self.log)?).into()),
+            _ => Err(format!("Kafka did not start:\n{}", self.output()?).into()),
         }
+    }
+
+    pub(super) fn output(&self) -> io::Result<String> {
+        fs::read_to_string(&self.log)
     }
 
     pub(super) fn pid(&self) -> u32 {
@@ -97,6 +98,11 @@ impl Drop for Kafka {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+fn format_storage(lib: &Path, config: &Path) -> Outcome<()> {
+    let arguments = "kafka.tools.StorageTool format -t cmluZ2ZlbmNlLXRlc3RzIQ -c";
+    output(java(lib, TOOL_JVM).args(arguments.split(' ')).arg(config)).map(drop)
 }
 
 fn tls_settings(setup: &Setup, ca: &Authority) -> String {

@@ -21,7 +21,7 @@ const PERF_TEST_RECORDS_PER_SECOND: f64 = 40_000.0;
 /// Topics are slow to create, so rounds share them while this much disk is free per second of a run.
 const RESERVE_BYTES: u64 = 6 << 30;
 /// More steal time than this decides a p99.
-const MAX_STOLEN_CORES: f64 = 0.01;
+pub(super) const MAX_STOLEN_CORES: f64 = 0.01;
 
 pub(super) struct Runner<'a> {
     args: &'a CompareArgs,

@@ -53,6 +53,10 @@ pub(super) fn during<T>(pids: &[u32], work: impl FnOnce() -> T) -> io::Result<(T
     ))
 }
 
+pub(super) fn rss_bytes(pid: u32) -> io::Result<u64> {
+    Ok(field(pid, "status", "VmRSS:")? << 10)
+}
+
 /// Waits up to ten seconds for write-back, compilation and garbage collection to end.
 pub(super) fn wait_until_idle(pids: &[u32]) -> io::Result<()> {
     for _ in 0..100 {

@@ -1,4 +1,4 @@
-//! Creates and deletes topics, and finds their leaders and offsets.
+//! Creates, alters and deletes topics, and finds their leaders and offsets.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -6,11 +6,12 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{
-    CreateTopicsRequest, DeleteTopicsRequest, InitProducerIdRequest, ListOffsetsRequest, MetadataRequest,
-    MetadataResponse,
+    CreateTopicsRequest, DeleteTopicsRequest, IncrementalAlterConfigsRequest, InitProducerIdRequest,
+    ListOffsetsRequest, MetadataRequest, MetadataResponse,
 };
 use kafka_protocol::protocol::Request;
 use ringfence_broker::client::Credentials;
@@ -19,6 +20,7 @@ use ringfence_harness::kafka::{LATEST, text, topic_name};
 use super::endpoint::Endpoint;
 use super::stream::{Stream, TIMEOUT};
 
+const TOPIC_RESOURCE: i8 = 2;
 pub(crate) const TEMPORARY_PREFIX: &str = "load-";
 pub(crate) const TIMEOUT_MS: i32 = TIMEOUT.as_millis() as i32;
 
@@ -112,6 +114,30 @@ impl Admin {
             }
         }
         retry(|| self.existing(name))
+    }
+
+    /// Sets these settings of a topic, and keeps its others.
+    pub(crate) fn alter(&self, name: &str, configs: &[(&str, &str)]) -> io::Result<()> {
+        let configs = configs.iter().map(|(key, value)| {
+            AlterableConfig::default()
+                .with_name(text(key))
+                .with_value(Some(text(value)))
+        });
+        let resource = AlterConfigsResource::default()
+            .with_resource_type(TOPIC_RESOURCE)
+            .with_resource_name(text(name))
+            .with_configs(configs.collect());
+        let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
+        self.call(1, &request)?
+            .responses
+            .into_iter()
+            .try_for_each(|result| {
+                let reason = result.error_message.unwrap_or_default();
+                check(
+                    &format!("cannot alter topic '{name}' ({reason})"),
+                    result.error_code,
+                )
+            })
     }
 
     pub(crate) fn delete(&self, name: &str) -> io::Result<()> {

@@ -122,6 +122,17 @@ impl Plan<'_> {
     }
 }
 
+/// Produces at the rate of `producers` until `is_done`. Returns when each request was due, and its latency.
+pub(crate) fn produce_until(
+    topic: &Topic,
+    producers: Producers,
+    is_done: impl Fn() -> bool,
+) -> io::Result<Vec<(Instant, Duration)>> {
+    let _timers = PreciseTimers::enable();
+    let now = Instant::now();
+    Sender::connect(topic, producers, false)?.run_until(&(now..now + UNLIMITED), is_done)
+}
+
 fn join<T>(thread: Option<ScopedJoinHandle<'_, io::Result<T>>>) -> io::Result<Option<T>> {
     thread
         .map(|thread| thread.join().expect("consumers do not panic"))

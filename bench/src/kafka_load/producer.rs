@@ -72,6 +72,8 @@ pub(super) struct Sender {
     last_error: i16,
     latencies: Latencies,
     timeline: Option<Timeline>,
+    /// Intended send time and latency of each request.
+    requests: Option<Vec<(Instant, Duration)>>,
 }
 
 impl Sender {
@@ -102,6 +104,7 @@ impl Sender {
             last_error: 0,
             latencies: Latencies::new(),
             timeline: timeline.then(Vec::new),
+            requests: None,
         })
     }
 
@@ -126,6 +129,35 @@ impl Sender {
             ..self.counts
         };
         Ok((result, self.timeline.unwrap_or_default()))
+    }
+
+    /// Requests that are due when `is_done` are still sent, or a stall at the end would go unseen.
+    pub(super) fn run_until(
+        mut self,
+        window: &Range<Instant>,
+        is_done: impl Fn() -> bool,
+    ) -> io::Result<Vec<(Instant, Duration)>> {
+        self.requests = Some(Vec::new());
+        let mut end = window.end;
+        while self.next_due < end {
+            if is_done() {
+                end = end.min(Instant::now());
+            }
+            self.send_due()?;
+            self.receive(
+                if self.slots.is_empty() {
+                    window.end
+                } else {
+                    self.next_due
+                },
+                window,
+            )?;
+        }
+        while self.is_waiting() {
+            self.receive(window.end, window)?;
+        }
+        check("Produce", self.last_error)?;
+        Ok(self.requests.unwrap_or_default())
     }
 
     fn is_waiting(&self) -> bool {
@@ -218,6 +250,9 @@ impl Sender {
         self.counts.batches += u64::from(window.contains(&now));
         if window.start <= self.options.rate.map_or(now, |_| due) {
             self.latencies.record(now - due);
+            if let Some(requests) = &mut self.requests {
+                requests.push((due, now - due));
+            }
             if let Some(timeline) = &mut self.timeline {
                 timeline.push(((partition, offset), due));
             }
