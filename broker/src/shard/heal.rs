@@ -351,16 +351,22 @@ impl Shard {
             self.give_up_too(now, id, wound.offsets.clone(), out);
             return;
         }
+        let is_barren = attempt.barren.contains(&attempt.first);
         let source = horizon::of_lender(part);
 
-        if let Some(copy) = part
+        if let Some(piece) = part
             .records
             .first()
             .filter(|_| self.store.needs_splice(id, attempt.first, source))
         {
-            return self.put_copy(now, id, (copy, source), out);
+            let batches = batch::batches(piece).map_while(Result::ok);
+            let wanted = batches.take_while(|(header, _)| !header.is_given_up() || (follows && is_barren));
+            return match wanted.map(|(header, _)| header.size).sum() {
+                0 => self.has_no_copy(now, from, part),
+                len => self.put_copy(now, id, (&piece[..len], source), out),
+            };
         }
-        let is_barren = attempt.barren.contains(&attempt.first);
+
         let copy = wound.map(|wound| {
             // An empty batch is shorter than the records in whose place it stands.
             let or_given_up = follows && is_barren && wound.bytes.is_none();
@@ -368,16 +374,19 @@ impl Shard {
         });
         match copy.filter(|copy| part.error.is_none() && !copy.is_empty()) {
             Some(copy) => self.put_or_gather(now, id, &copy, out),
-            None => {
-                tracing::debug!(partition = %id, from, error = ?part.error, "a replica has no copy of damaged offsets");
-                if part.error.is_none_or(|error| error == WireError::DamagedRange)
-                    && let Some(attempt) = self.healing.attempts.get_mut(&id)
-                {
-                    attempt.denied.insert(from);
-                }
-                self.not_healed(now, id);
-            }
+            None => self.has_no_copy(now, from, part),
         }
+    }
+
+    fn has_no_copy(&mut self, now: Now, from: u32, part: &FetchedPartition<BufSlice>) {
+        let id = part.partition;
+        tracing::debug!(partition = %id, from, error = ?part.error, "a replica has no copy of damaged offsets");
+        if part.error.is_none_or(|error| error == WireError::DamagedRange)
+            && let Some(attempt) = self.healing.attempts.get_mut(&id)
+        {
+            attempt.denied.insert(from);
+        }
+        self.not_healed(now, id);
     }
 
     fn give_up_too(&mut self, now: Now, id: PartitionId, offsets: Range<u64>, out: &mut Outbox) {

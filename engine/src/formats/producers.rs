@@ -335,6 +335,13 @@ impl ProducerTable {
         self.short = 0;
     }
 
+    /// The same for one producer.
+    pub(crate) fn settle_one(&mut self, id: i64) {
+        if let Some(producer) = self.producers.get_mut(&id) {
+            self.short -= usize::from(std::mem::take(&mut producer.short));
+        }
+    }
+
     /// Whether the log may hold batches that the table should remember and does not.
     #[must_use]
     pub fn is_stale(&self) -> bool {

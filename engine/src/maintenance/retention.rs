@@ -121,7 +121,7 @@ impl<'a> RetainedLog<'a> {
         let mut newest = -1;
         for segment in log.segments.iter().filter(|s| s.base >= base) {
             let stated = segment.max_timestamp().ok_or(NeedsIndex(segment.base))?;
-            if log.append_times.tells_age(segment, now.wall_ms) {
+            if log.tells_age(segment, now) {
                 return Ok(is_past(keep, newest.max(stated), now));
             }
             if segment.last_append_ms > 0 {

@@ -523,11 +523,18 @@ impl Log {
         let Some(keep) = self.settings.retention_ms.filter(|_| active.next > active.base) else {
             return false;
         };
-        let newest = match self.append_times.tells_age(active, now.wall_ms) {
+        let newest = match self.tells_age(active, now) {
             true => active.max_timestamp(),
             false => Some(active.last_append_ms),
         };
         newest.is_some_and(|newest| is_past(keep, newest, now))
+    }
+
+    /// Whether a segment's largest timestamp tells its age. That of a segment with nothing but fillers does not.
+    pub(crate) fn tells_age(&self, segment: &Segment, now: Now) -> bool {
+        let is_emptied =
+            segment.max_timestamp() == Some(0) && segment.base < self.compaction.progress.horizon().removed;
+        self.append_times.tells_age(segment, now.wall_ms) && !is_emptied
     }
 
     /// Whether the active segment may be past `retention.ms`, and only its index, which is not loaded, can tell.
@@ -543,6 +550,10 @@ impl Log {
             self.append_times.record(active, header.max_timestamp, wall_ms);
         }
         self.producers.record(header, header.base_offset, wall_ms);
+        // Compaction leaves gaps in a sequence, but keeps all batches that a retry could repeat.
+        if header.base_offset < self.compaction.progress.horizon().removed {
+            self.producers.settle_one(header.producer_id);
+        }
     }
 
     pub(crate) fn restore_append_times(&mut self) {

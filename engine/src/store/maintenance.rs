@@ -80,7 +80,7 @@ impl Store {
     }
 
     /// Like [`Store::restore`], with the horizon at which the other replica read them. Where either log is compacted, `Done` means that they were
-    /// taken: the damage is gone once the whole segment is rewritten.
+    /// taken, also those that stand for offsets given up: the damage is gone once the whole segment is rewritten.
     pub fn restore_from(
         &mut self,
         now: Now,

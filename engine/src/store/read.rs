@@ -476,6 +476,10 @@ impl Store {
             return Next::Answer(Answer::Refused(ReadError::UnknownPartition(job.partition)));
         };
         let next = match &job.want {
+            // The log start may pass the cleaner, which reads a segment to its end.
+            Want::Cleaner(_, request) if (log.segments[0].base..log.log_start).contains(&request.offset) => {
+                next_for_offset(log, request.offset, job.wanted(request.max_bytes))
+            }
             Want::Bytes(request) | Want::Ahead(request) | Want::Cleaner(_, request) => {
                 next_for_bytes(log, request, job.wanted(request.max_bytes))
             }

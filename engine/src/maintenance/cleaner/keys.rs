@@ -116,6 +116,10 @@ impl KeyMap {
         self.tables[table].contains_key(&digest)
     }
 
+    pub(super) fn records(&self) -> u32 {
+        self.records
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.records == 0
     }

@@ -193,12 +193,14 @@ impl Cleaner {
             self.history.remove(&no);
             return;
         };
+        let is_splicing = self.is_splicing(no);
         let history = self.history.entry(no).or_default();
         let was_damaged = std::mem::replace(&mut history.is_damaged, is_damaged(log));
         if history.is_damaged && !was_damaged {
             tracing::error!(partition = %log.id, topic = %log.name, "compaction is stopped until the damage is repaired or given up; see `ringfence repair`");
         }
-        let is_idle = !history.is_queued && history.retry_at <= now.mono && !cx.store.is_halted;
+        let is_idle =
+            !history.is_queued && !is_splicing && history.retry_at <= now.mono && !cx.store.is_halted;
         let Some(compacted) = CompactedLog::of(log, now).filter(|_| is_idle && !history.is_damaged) else {
             return;
         };
@@ -284,9 +286,16 @@ impl Cleaner {
         (batches, source): (&BufSlice, Horizon),
         cx: &mut Context<'_>,
     ) -> Result<(), CommandError> {
-        let first = batch::peek(batches).filter(|first| !first.is_given_up());
-        let first = first.ok_or(CommandError::NoCopy)?;
-        if self.splice.is_none() && cx.store.has_journal_room && !cx.store.is_halted {
+        let first = batch::peek(batches).ok_or(CommandError::NoCopy)?;
+        // A pass and a splice must not replace the same segments, and the damage may be gone before the splice ends.
+        if let Some(state) = cx.compaction(no) {
+            state.damage_found += 1;
+        }
+        let is_cleaning = self
+            .running
+            .as_ref()
+            .is_some_and(|running| running.queued.log == no);
+        if self.splice.is_none() && !is_cleaning && cx.store.has_journal_room && !cx.store.is_halted {
             self.splice = Some((Splice::begin(now, no, first.base_offset, cx)?, false));
         }
         self.is_ready = true;
@@ -385,7 +394,7 @@ impl Cleaner {
             .progress
             .finish_pass(outcome.cleaned_to, plan.purge_below, outcome.last_tombstone, now);
         self.stats.passes += 1;
-        let is_behind = outcome.cleaned_to < plan.limit;
+        let is_behind = outcome.cleaned_to < plan.map_to;
         self.history.insert(
             log,
             History {

@@ -36,11 +36,27 @@ struct Judge {
     last_tombstone: Option<Offset>,
     /// Number of the next mapped record that the second reading meets.
     next_record: u32,
+    /// Per mapped segment: its first batch with records, and the number of the first of them.
+    segments: Vec<(Offset, u32)>,
     removed: u64,
     purged: u64,
 }
 
 impl Judge {
+    fn begin_mapping(&mut self, header: &BatchHeader, log: &Log) {
+        let base = log.segment_at(header.base_offset).map(|at| log.segments[at].base);
+        if header.count > 0 && self.segments.last().is_none_or(|(last, _)| Some(*last) < base) {
+            self.segments.push((header.base_offset, self.keys.records()));
+        }
+    }
+
+    /// The second reading goes on with the segment at `base`; retention may have taken some before it.
+    fn begin_group(&mut self, base: Offset) {
+        let first = self.segments.partition_point(|(offset, _)| *offset < base);
+        self.next_record = self.segments.get(first).map_or(0, |(_, record)| *record);
+        (self.removed, self.purged) = (0, 0);
+    }
+
     fn map(&mut self, record: &Record<'_>) -> ControlFlow<()> {
         if record.offset < self.mapped_from {
             return ControlFlow::Continue(());
@@ -124,22 +140,23 @@ pub(super) struct Pass {
 
 impl Pass {
     pub(super) fn new(no: LogNo, log: &Log, plan: Plan, checkpoints: u64, memory: usize) -> Pass {
-        let from = plan::first_dirty(log).min(plan.limit);
+        let from = plan::first_dirty(log).min(plan.map_to);
         Pass {
             log: no,
             checkpoints,
-            start: log.durable_start,
+            start: log.durable_start.min(from),
             judge: Judge {
                 plan,
-                keys: KeyMap::new(memory, plan.limit.0 - from.0),
+                keys: KeyMap::new(memory, plan.map_to.0 - from.0),
                 mapped_from: from,
-                mapped_to: plan.limit,
+                mapped_to: plan.map_to,
                 last_tombstone: None,
                 next_record: 0,
+                segments: Vec::new(),
                 removed: 0,
                 purged: 0,
             },
-            input: Input::new(no, Job::Pass, from, plan.limit),
+            input: Input::new(no, Job::Pass, from, plan.map_to),
             phase: Phase::Mapping(None),
         }
     }
@@ -170,7 +187,9 @@ impl Pass {
         if !is_valid && !is_committing {
             return Poll::Ready(Err(Failure::Stale));
         }
+        let oldest = cx.log(self.log).map_or(Offset(0), |log| log.oldest);
         match self.phase {
+            _ if self.is_overtaken(oldest) => ready!(self.skip_to(oldest, cx)),
             Phase::Mapping(_) => {
                 let mapped = self.map(budget, cx);
                 if mapped.is_pending() {
@@ -203,6 +222,28 @@ impl Pass {
         }
     }
 
+    /// Whether retention has removed the segment that it is at.
+    fn is_overtaken(&self, oldest: Offset) -> bool {
+        match &self.phase {
+            Phase::Mapping(_) => self.input.position() < oldest.min(self.judge.mapped_to),
+            Phase::Between(from) => *from < oldest,
+            Phase::Rewriting(swap, _) => swap.offsets().start < oldest,
+        }
+    }
+
+    /// Starting over instead could take for ever on a busy log.
+    fn skip_to(&mut self, oldest: Offset, cx: &mut Context<'_>) -> Poll<()> {
+        ready!(self.discard(cx));
+        self.phase = match self.phase {
+            Phase::Mapping(_) => {
+                self.input = Input::new(self.log, Job::Pass, oldest, self.judge.mapped_to);
+                Phase::Mapping(None)
+            }
+            Phase::Between(_) | Phase::Rewriting(..) => Phase::Between(oldest),
+        };
+        Poll::Ready(())
+    }
+
     /// Segments from here on have nothing to remove.
     fn end(&self) -> Offset {
         match self.judge.keys.is_empty() {
@@ -221,6 +262,8 @@ impl Pass {
                     return Poll::Ready(Ok(()));
                 };
                 budget.spend(BATCH_COST);
+                self.judge
+                    .begin_mapping(&header, cx.log(self.log).ok_or(Failure::Stale)?);
                 let at = header.base_offset;
                 let walker = Walker::new(header, bytes).map_err(|error| Failure::Batch { at, error })?;
                 *current = Some((at, Box::new(walker)));
@@ -240,11 +283,9 @@ impl Pass {
 
     fn begin_group(&mut self, from: Offset, cx: &mut Context<'_>) -> Result<(), Failure> {
         let log = cx.log(self.log).ok_or(Failure::Stale)?;
-        // The second reading must meet every mapped record.
-        if log.log_start > from {
-            return Err(Failure::Stale);
-        }
+
         let group = plan::next_group(log, from, self.end()).ok_or(Failure::Stale)?;
+        self.judge.begin_group(group.start);
         self.input = Input::new(self.log, Job::Pass, from.max(group.start), group.end);
         self.phase = Phase::Rewriting(Box::new(Swap::new(self.log, log, Job::Pass, group)), None);
         Ok(())
@@ -275,8 +316,8 @@ impl Pass {
         let next = Phase::Between(swap.offsets().end);
         if let Phase::Rewriting(swap, _) = std::mem::replace(&mut self.phase, next) {
             stats.written_bytes += swap.switch(cx);
-            stats.removed_records += std::mem::take(&mut self.judge.removed);
-            stats.purged_tombstones += std::mem::take(&mut self.judge.purged);
+            stats.removed_records += self.judge.removed;
+            stats.purged_tombstones += self.judge.purged;
         }
         Poll::Ready(Ok(()))
     }

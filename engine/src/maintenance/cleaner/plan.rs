@@ -17,6 +17,8 @@ const MERGED_PER_RETENTION: u64 = 4;
 pub(super) struct Plan {
     /// The end of the last segment that may be cleaned.
     pub(super) limit: Offset,
+    /// Keys are mapped up to here. A pass that is only due for its tombstones maps none.
+    pub(super) map_to: Offset,
     /// Tombstones below are removed.
     pub(super) purge_below: Offset,
     /// The last committed record. It stays, so that a consumer's position can reach the end of the log.
@@ -82,19 +84,17 @@ impl<'a> CompactedLog<'a> {
             return Err(Missing::Listing);
         }
         let dirty_from = first_dirty(log);
+        let limit = self.limit(dirty_from)?;
+        let is_dirty = dirty_from < limit && (is_behind || self.is_dirty_enough(dirty_from, limit));
         let plan = Plan {
-            limit: self.limit(dirty_from)?,
-            purge_below: self.purge_below(),
+            limit,
+            map_to: if is_dirty { limit } else { dirty_from.min(limit) },
+            purge_below: self.purge_below().min(limit),
             last: Offset(log.high_watermark.0.saturating_sub(1)),
             revision: log.compaction.revision,
             damage_found: log.compaction.damage_found,
         };
-        let is_dirty = dirty_from < plan.limit && (is_behind || self.is_dirty_enough(dirty_from, plan.limit));
-        let has_expired = plan.purge_below > purged.max(log.log_start) && plan.purge_below <= plan.limit;
-        Ok((is_dirty || has_expired).then_some(Plan {
-            purge_below: plan.purge_below.min(plan.limit),
-            ..plan
-        }))
+        Ok((is_dirty || plan.purge_below > purged.max(log.log_start)).then_some(plan))
     }
 
     fn limit(&self, dirty_from: Offset) -> Result<Offset, Missing> {
@@ -105,7 +105,7 @@ impl<'a> CompactedLog<'a> {
         let mut limit = Offset(0);
         for segment in &self.log.segments {
             let is_final = segment.state() == SegmentState::Sealed && segment.next <= committed;
-            if !is_final || (segment.base >= dirty_from && self.is_too_young(segment)?) {
+            if !is_final || (segment.next > dirty_from && self.is_too_young(segment)?) {
                 break;
             }
             limit = segment.next;
@@ -118,7 +118,7 @@ impl<'a> CompactedLog<'a> {
             return Ok(false);
         }
         let stated = segment.max_timestamp().ok_or(Missing::Index(segment.base))?;
-        let newest = match self.log.append_times.tells_age(segment, self.now.wall_ms) {
+        let newest = match self.log.tells_age(segment, self.now) {
             true => stated,
             false => segment.last_append_ms,
         };

@@ -199,7 +199,8 @@ impl Splice {
             }
         };
         for (header, bytes) in &usable {
-            if self.swap.writer.keep(header, bytes).is_err() {
+            if let Err(failure) = self.swap.writer.keep(header, bytes) {
+                tracing::error!(from = from.0, "repair failed: {failure}");
                 self.deadline = Some(now.mono);
                 return Err(CommandError::NoCopy);
             }
@@ -332,7 +333,6 @@ fn usable(log: &Log, batches: &BufSlice, mut from: Offset, end: Offset) -> Vec<(
         && let Ok(header) = BatchHeader::parse(&batches[pos..])
         && batch::verify_crc(&batches[pos..pos + header.size])
         && let Ok((part, bytes)) = within(header, batches.slice(pos..pos + header.size), from, end)
-        && !part.is_given_up()
         && part.next_offset() <= end
         && batches_are_good(log, &bytes, part.base_offset, None)
     {

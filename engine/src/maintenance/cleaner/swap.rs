@@ -222,7 +222,7 @@ impl Swap {
 
     fn write(&mut self, file: FileId, cx: &mut Context<'_>) {
         let piece = cx.store.write_bytes;
-        if self.writer.queued() < piece && !self.is_finished() {
+        if self.writer.queued() < piece && !self.is_finished() && !self.is_congested(cx) {
             return;
         }
         let (pos, bufs) = (self.written, self.writer.take(piece));

@@ -372,17 +372,28 @@ fn a_retry_is_recognised_after_its_records_are_removed() {
         builder.producer(7, 0, sequence);
         builder
     };
+    for (sequence, key) in (0..7).zip(["a", "b"].into_iter().cycle()) {
+        let mut expired = builder_of(&[(Some(key), Some(b"1"))], 1);
+        expired.producer(6, 0, sequence);
+        rig.write(P, expired, 0);
+    }
+    let no = rig.store.find_no(P).unwrap();
+    rig.store.log_mut(no).unwrap().producers.clear();
     (0..8).for_each(|sequence| rig.write(P, numbered(sequence), 0));
     rig.put("a", Some(b"2"));
     rig.clean();
     let mut copy = new_rig(2);
     copy.copy_from(&mut rig, usize::MAX).unwrap();
-    assert_eq!(copy.entries().len(), 1);
+    assert_eq!(copy.keys(), ["b", "a"]);
+    assert!(
+        !copy.store.find(P).unwrap().producers.is_stale(),
+        "a new leader would have to read its whole log"
+    );
     copy.append_batch(P, &numbered(4).finish().unwrap());
     assert_eq!(
         copy.appended()
             .map(|appended| (appended.base, appended.duplicate)),
-        Ok((Offset(4), true))
+        Ok((Offset(11), true))
     );
 }
 
@@ -445,4 +456,78 @@ fn retention_removes_cleaned_segments_by_their_own_age() {
         rig.run_cleaner(15_000);
     }
     assert_eq!(rig.keys(), ["middle", "new"], "merging must not keep old records");
+}
+
+#[test]
+fn retention_goes_by_the_age_of_what_an_emptied_segment_held() {
+    let mut rig = new_rig(1);
+    rig.settings.retention_ms = Some(40_000);
+    rig.store.alter(P, rig.settings.clone());
+    rig.churn(P, 100, 3);
+    rig.clean();
+    rig.run_cleaner(30_000);
+    assert_eq!(
+        rig.restart(Crash::Power).store.view(P).unwrap().log_start,
+        Offset(0)
+    );
+}
+
+#[test]
+fn a_pass_goes_on_when_the_log_start_overtakes_it() {
+    for (turns, start) in (0..120).step_by(3).flat_map(|turns| [(turns, 32), (turns, 333)]) {
+        let mut rig = new_rig(1);
+        rig.churn(P, 100, 300);
+        rig.commit_all(P);
+        (0..2).for_each(|_| rig.checkpoint());
+        let mut rig = rig.restart(Crash::Kill);
+        let mut written = rig.entries();
+        rig.store.set_compaction(P, Some(eager()));
+        rig.disk.pass_time(rig.disk.now() + 200_000_000);
+        rig.call(|store, now, out| store.tick(now, out));
+        (0..turns).for_each(|_| _ = rig.turn());
+        rig.call(|store, now, out| store.set_log_start(now, 4, P, Offset(start), out));
+        // Without ticks no other pass begins.
+        while !rig.store.cleaner.is_idle() {
+            rig.turn();
+        }
+        written.retain(|entry| entry.0 >= start);
+        assert!(
+            rig.entries() == latest(&written),
+            "start {start} after {turns} turns"
+        );
+    }
+}
+
+#[test]
+fn the_least_lag_holds_for_the_segment_with_the_log_start() {
+    let mut rig = new_rig(1);
+    (0..3).for_each(|_| rig.put("a", Some(b"1")));
+    rig.commit_all(P);
+    rig.call(|store, now, out| store.set_log_start(now, 4, P, Offset(1), out));
+    rig.store.set_compaction(
+        P,
+        Some(CompactionPolicy {
+            min_lag_ms: 5_000,
+            ..eager()
+        }),
+    );
+    rig.run_cleaner(1_000);
+    assert_eq!(rig.entries().len(), 2);
+}
+
+#[test]
+fn a_pass_ends_beside_producers_whatever_the_device_takes_at_once() {
+    let mut rig = new_rig(1);
+    rig.settings.segment_bytes = 4 << 20;
+    rig.store.alter(P, rig.settings.clone());
+    rig.store
+        .share_device(crate::io::scheduler::DeviceQueue::new(8 << 20));
+    (0..30).for_each(|key| rig.put(&key.to_string(), Some(&[1; 50_000])));
+    rig.commit_all(P);
+    rig.store.set_compaction(P, Some(eager()));
+    for _ in 0..300 {
+        rig.append_to(Q, b"busy");
+        rig.settle();
+    }
+    assert_eq!(rig.store.cleaner_stats().passes, 1);
 }

@@ -203,7 +203,10 @@ fn repair_does_not_bring_a_deleted_key_back() {
             .rposition(|name| name.base() <= Offset(201))
             .unwrap();
         let mut rig = rig.damaged_by(nth, SimDisk::lose_file);
-        assert!(rig.repair_from(&mut lender), "the older segments are replaced too");
+        assert!(
+            rig.repair_from(&mut lender),
+            "the older segments are replaced too"
+        );
         has_returned(&mut rig)
     };
     assert_eq!((brings_value(), loses_tombstone()), (false, false));
@@ -213,4 +216,31 @@ fn repair_does_not_bring_a_deleted_key_back() {
         (true, true),
         "the canary is caught"
     );
+}
+
+#[test]
+fn no_pass_runs_beside_a_splice_whose_damage_has_gone() {
+    let (mut lender, rig) = pair();
+    lender.clean();
+    let mut rig = rig.damaged_by(1, flip);
+    let wound = rig.store.wound(P, 0, Offset(u64::MAX)).unwrap();
+    let batch = lender
+        .batches_from(P, Offset(wound.offsets.start))
+        .unwrap()
+        .remove(0)
+        .1;
+    let copy = (&BufSlice::copy_of(&batch), lender.store.horizon(P));
+    rig.call(|store, now, out| store.restore_from(now, 70, P, copy, out));
+    rig.call(|store, now, out| store.set_log_start(now, 4, P, Offset(wound.offsets.end), out));
+    rig.store.set_compaction(P, Some(eager()));
+    let no = rig.store.find_no(P).unwrap();
+    assert!(rig.store.cleaner.is_splicing(no) && rig.store.losses(P).is_empty());
+    while rig.store.cleaner.is_splicing(no) {
+        assert_eq!(rig.store.cleaner_stats().read_bytes, 0);
+        rig.pass(50);
+    }
+    rig.clean();
+    let mut wanted = lender.entries();
+    wanted.retain(|entry| entry.0 >= wound.offsets.end);
+    assert!(rig.entries() == wanted);
 }
