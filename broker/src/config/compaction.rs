@@ -1,6 +1,6 @@
 //! Settings of compaction. `TopicSettings` cannot get fields without breaking programs, so they are read from the text that a
 //! topic or broker was given.
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::compaction::CompactionPolicy;
 use ringfence_engine::store::LogSettings;
@@ -65,6 +65,19 @@ pub(super) fn tune(policy: &mut CompactionPolicy, key: &str, text: &str) -> Resu
         _ => {}
     }
     Ok(())
+}
+
+/// A valid value as Kafka describes it, so that tools which compare settings find no drift.
+pub(super) fn canonical(key: &str, text: &str) -> String {
+    match (key, text.parse::<f64>()) {
+        (DIRTY_RATIO, Ok(ratio)) => format!("{ratio:?}"),
+        (POLICY, _) => {
+            let mut seen = BTreeSet::new();
+            let items = text.split(',').map(str::trim).filter(|item| seen.insert(*item));
+            items.collect::<Vec<_>>().join(",")
+        }
+        _ => text.to_owned(),
+    }
 }
 
 pub(super) fn check(key: &str, text: &str) -> Result<(), String> {

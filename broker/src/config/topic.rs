@@ -343,7 +343,8 @@ impl TopicConfig {
             value: value.to_owned(),
             reason,
         })?;
-        self.overrides.insert(key.to_owned(), value.to_owned());
+        self.overrides
+            .insert(key.to_owned(), compaction::canonical(key, value));
         Ok(())
     }
 
