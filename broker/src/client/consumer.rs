@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 
 use super::{Bytes, Client, ClientError, Leader, Lookups, backoff};
 use crate::error::WireError;
+use crate::frontend::READS_SPARSE_BATCHES;
 use crate::native::{
     FetchPartition, FetchRequest, FetchedPartition, Isolation, NodeId, Records, Request, Response,
     TIMESTAMP_EARLIEST, TIMESTAMP_LATEST,
@@ -86,7 +87,7 @@ pub struct Fetched {
     pub partition: PartitionId,
     /// First offset wanted; the first batch may begin below it.
     pub from: Offset,
-    /// Offset after the last record.
+    /// Offset after the last batch; compaction may have removed the records before it.
     pub next: Offset,
     /// Whole batches, contiguous. Their checksums were right; those that were compressed are not any more, and keep theirs.
     pub batches: Bytes,
@@ -340,7 +341,7 @@ impl Consumer {
             max_bytes: self.config.max_bytes,
             isolation: Isolation::Uncommitted,
             replica: None,
-            generation: 0,
+            generation: READS_SPARSE_BATCHES,
             partitions: asked.iter().map(|asked| self.range(asked)).collect(),
         });
         self.busy.insert(group);

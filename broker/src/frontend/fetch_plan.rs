@@ -2,7 +2,8 @@
 //!
 //! A fetch runs in rounds; most need one. Each owner waits for its share of the bytes that `min_bytes` still lacks, so
 //! one of them responds no later than when the sum is reached. `max_bytes` is spent in request order, and only the
-//! first batch of the response may exceed a limit (KIP-74). A later round continues where the last one ended.
+//! first batch of the response may exceed a limit (KIP-74), together with the empty batches that compaction left before it.
+//! A later round continues where the last one ended.
 
 use std::collections::BTreeMap;
 
@@ -169,13 +170,20 @@ impl FetchPlan {
 
     /// The partitions in request order, truncated to the limits.
     pub(super) fn finish(self) -> Vec<FetchedPartition<BufSlice>> {
-        let mut total = 0;
+        let (mut total, mut has_records) = (0, false);
         let mut results = Vec::with_capacity(self.parts.len());
         for part in self.parts {
             let room = part.limit().min(self.limits.max_bytes.saturating_sub(total));
+            let has_backlog = part.has_backlog();
             let Some(mut result) = part.result else { continue };
             if part.bytes > room {
-                truncate(&mut result.records, room, total == 0);
+                truncate(&mut result.records, room, !has_records);
+            }
+            if !has_records {
+                has_records = headers(&result.records).any(|header| header.count > 0);
+            } else if has_backlog && headers(&result.records).all(|it| it.count == 0 && !it.is_given_up()) {
+                // Its owner found no room for the record that follows.
+                result.records.clear();
             }
             total += length(&result.records);
             results.push(result);
@@ -251,7 +259,7 @@ pub(crate) fn length(pieces: &[BufSlice]) -> usize {
 }
 
 /// The headers of batches that are split into pieces at any byte.
-fn headers(mut pieces: &[BufSlice]) -> impl Iterator<Item = BatchHeader> {
+pub(super) fn headers(mut pieces: &[BufSlice]) -> impl Iterator<Item = BatchHeader> {
     let mut skip = 0;
     std::iter::from_fn(move || {
         while skip >= pieces.first()?.len() {
@@ -267,18 +275,57 @@ fn headers(mut pieces: &[BufSlice]) -> impl Iterator<Item = BatchHeader> {
     })
 }
 
-/// Keeps the whole batches that fit into `room`, and with `keeps_first` at least one.
+/// Keeps the whole batches that fit into `room`, and with `keeps_first` at least the first one that has records.
+///
+/// It never keeps just the empty batches before that one: some clients do not advance past them.
 fn truncate(pieces: &mut Vec<BufSlice>, room: usize, keeps_first: bool) {
-    let mut keep = 0;
-    for header in headers(pieces) {
-        if keep + header.size > room && !(keeps_first && keep == 0) {
-            break;
-        }
-        keep += header.size;
-    }
+    let ends = || {
+        headers(pieces).scan(0, |end, header| {
+            *end += header.size;
+            Some((*end, header.count))
+        })
+    };
+    let first = ends().find(|(_, count)| *count > 0).or_else(|| ends().next());
+    let least = first.map_or(0, |(end, _)| end);
+    let fitting = ends().map(|(end, _)| end).take_while(|end| *end <= room).last();
+    let mut keep = match fitting {
+        Some(end) if end >= least => end,
+        _ if keeps_first => least,
+        _ => 0,
+    };
     pieces.retain_mut(|piece| {
         *piece = piece.slice(0..keep.min(piece.len()));
         keep -= piece.len();
         !piece.is_empty()
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use ringfence_engine::batch::{BatchBuilder, NewRecord, field};
+
+    use super::*;
+
+    /// The record counts of the batches that [`truncate`] keeps; `room` is in batches.
+    fn kept(counts: &[u32], room: usize, keeps_first: bool) -> Vec<u32> {
+        let mut builder = BatchBuilder::new();
+        builder.push(NewRecord::default()).unwrap();
+        let mut batch = builder.finish().unwrap();
+        let mut pieces = Vec::new();
+        for count in counts {
+            batch[field::RECORD_COUNT..HEADER_BYTES].copy_from_slice(&count.to_be_bytes());
+            pieces.push(BufSlice::copy_of(&batch));
+        }
+        truncate(&mut pieces, room * batch.len(), keeps_first);
+        headers(&pieces).map(|header| header.count).collect()
+    }
+
+    #[test]
+    fn a_response_is_never_truncated_to_empty_batches() {
+        assert_eq!(kept(&[0, 0, 1, 0, 1], 1, true), [0, 0, 1]);
+        assert_eq!(kept(&[0, 0, 1, 0, 1], 2, false), [0; 0]);
+        assert_eq!(kept(&[0, 0, 1, 0, 1], 4, false), [0, 0, 1, 0]);
+        assert_eq!(kept(&[0, 0, 0], 0, true), [0]);
+        assert_eq!(kept(&[0, 0, 0], 2, false), [0, 0]);
+    }
 }

@@ -4,6 +4,7 @@
 //! drains in order and before the next frame, so that the order of a connection's produce requests holds.
 
 mod connections;
+mod dense;
 pub(crate) mod fetch_plan;
 mod gather;
 mod kafka;
@@ -44,6 +45,8 @@ use crate::table::Table;
 use crate::timeline::Report;
 use connections::Connections;
 pub(crate) use connections::SOFTWARE;
+use dense::DenseFetches;
+pub(crate) use dense::READS_SPARSE_BATCHES;
 use kafka::KafkaApis;
 use native::Dispatch;
 use native_access::{DENIED, Screen};
@@ -99,6 +102,7 @@ pub(crate) struct Frontend {
     router: Router,
     kafka: KafkaApis,
     follower_fetches: Table<NativeCall>,
+    dense: DenseFetches,
     actions: VecDeque<Action>,
     is_stopping: bool,
     stats: Arc<ShardStats>,
@@ -118,6 +122,7 @@ impl Frontend {
             router: Router::new(id, node.shards, limits.clone(), Arc::clone(stats)),
             kafka: KafkaApis::new(id, node, limits),
             follower_fetches: Table::default(),
+            dense: DenseFetches::default(),
             actions: VecDeque::new(),
             is_stopping: false,
             stats: Arc::clone(stats),
@@ -130,7 +135,7 @@ impl Frontend {
 
     /// Whether no request is in progress.
     pub(crate) fn is_idle(&self) -> bool {
-        self.router.is_idle() && self.follower_fetches.len() == 0
+        self.router.is_idle() && self.follower_fetches.len() == 0 && self.dense.is_idle()
     }
 
     pub(crate) fn has_connections(&self) -> bool {
@@ -147,12 +152,16 @@ impl Frontend {
             .next_deadline()
             .into_iter()
             .chain(self.kafka.next_deadline())
+            .chain((!self.dense.is_idle()).then_some(0))
             .min()
     }
 
     pub(crate) fn tick(&mut self, cx: &mut Context<'_>) {
         self.listener.tick(cx.now, &mut cx.out.net);
         self.kafka.tick(cx);
+        for (call, response) in self.dense.turn() {
+            self.respond(cx, call, response);
+        }
     }
 
     pub(crate) fn turn_end(&mut self, out: &mut Outbox) {
@@ -601,7 +610,12 @@ impl Frontend {
             tracing::info!(principal = ?caller.principal, address = %caller.address, topic = topic.name, "topic deletion requested");
         }
         match self.admit(&mut operation, reply_to) {
-            Ok(()) => self.router.submit(cx, operation, reply_to),
+            Ok(()) => {
+                if let (Operation::Fetch(request), ReplyTo::Native(call)) = (&operation, reply_to) {
+                    self.dense.expect(call, request);
+                }
+                self.router.submit(cx, operation, reply_to);
+            }
             Err(refusal) => self.complete(cx, reply_to, OperationResult::Common(Response::Refused(refusal))),
         }
     }
@@ -624,7 +638,9 @@ impl Frontend {
             ReplyTo::Native(call) => {
                 let mut response = result.into_common();
                 native::name_leaders(cx.metadata, &mut response);
-                self.respond(cx, call, response);
+                if let Some(response) = self.dense.pass(&mut self.listener, call, response) {
+                    self.respond(cx, call, response);
+                }
             }
             ReplyTo::Kafka { request, part, .. } => {
                 match &result {

@@ -14,6 +14,7 @@
 mod builder;
 mod compression;
 mod decoder;
+mod dense;
 pub(crate) mod empty;
 mod encoder;
 pub(crate) mod filter;
@@ -29,6 +30,7 @@ use thiserror::Error;
 pub use builder::{BatchBuilder, NewRecord};
 pub(crate) use compression::check_framing;
 pub use compression::{compress, plain};
+pub use dense::Densifier;
 pub use empty::clip;
 pub(crate) use records::TimeRange;
 pub use records::{Headers, Record, RecordFault, Records, records};

@@ -22,6 +22,10 @@ use crate::native::{
 };
 use crate::security::{AclOperation, CLUSTER_AUTHORIZATION_FAILED};
 
+/// Kafka's code for DeleteRecords on a topic that is only compacted, and what stands for it until the response is written.
+const POLICY_VIOLATION: i16 = 44;
+const ONLY_COMPACTED: WireError = WireError::InvalidConfig;
+
 /// Earliest and latest offset of what is not in tiered storage: there is none, so the first is the earliest and the second none.
 const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
@@ -203,6 +207,13 @@ impl Handler<'_> {
             topics,
             |part| part.index,
             |partition, part| {
+                let cleanup = self
+                    .metadata
+                    .topic(partition.topic)
+                    .map(|topic| topic.config.cleanup());
+                if cleanup.is_some_and(|cleanup| cleanup.compacts && !cleanup.deletes) {
+                    return Err(ONLY_COMPACTED);
+                }
                 let before = match part.offset {
                     -1 => None,
                     offset => Some(Offset(
@@ -222,7 +233,10 @@ impl Handler<'_> {
                 PartitionStart {
                     index: found.index,
                     log_start: offset_or_minus_1(done.and_then(|done| done.log_start)),
-                    error: code(found.error),
+                    error: match found.error {
+                        Some(ONLY_COMPACTED) => POLICY_VIOLATION,
+                        error => code(error),
+                    },
                 }
             };
             let topic = |name, _, partitions| TopicStarts { name, partitions };
