@@ -27,6 +27,7 @@ use reader::Reader;
   ringfence consume events --from 2026-12-01T00:00:00Z
   ringfence consume events --from end --follow
   ringfence consume events --group billing --follow
+  ringfence consume profiles --key-separator ':' --null-marker NULL
 
 Stops at the end offsets that it found at startup, unless --follow is given. Records of one partition come in order.
 Partitions without a leader do not hold up the others; the command fails if one has none for 30 s.")]
@@ -36,7 +37,7 @@ pub(super) struct Consume {
     /// Only these partitions [default: all]
     #[arg(long, value_name = "P")]
     partition: Vec<u32>,
-    /// Where to begin in each partition: beginning, end, an offset, -N for the last N, or a time
+    /// Where to begin in each partition: beginning, end, an offset, -N for the last N offsets, or a time
     #[arg(
         long,
         value_name = "beginning|end|OFFSET|-N|TIME",
@@ -56,6 +57,9 @@ pub(super) struct Consume {
     /// Print the key and this text before each value
     #[arg(long, value_name = "S")]
     key_separator: Option<String>,
+    /// Print this text for a null key or value, such as a tombstone's [default: nothing]
+    #[arg(long, value_name = "S")]
+    null_marker: Option<String>,
     #[command(flatten)]
     remote: Remote,
 }
@@ -68,6 +72,7 @@ impl Consume {
             out: BufWriter::new(std::io::stdout().lock()),
             json: self.remote.json,
             key_separator: self.key_separator.as_deref(),
+            null_marker: self.null_marker.as_deref().unwrap_or_default().as_bytes(),
             left: self.max.unwrap_or(u64::MAX),
         };
         if let Some(group) = &self.group {
@@ -112,6 +117,7 @@ struct Printer<'a> {
     out: BufWriter<StdoutLock<'static>>,
     json: bool,
     key_separator: Option<&'a str>,
+    null_marker: &'a [u8],
     left: u64,
 }
 
@@ -140,10 +146,10 @@ impl Printer<'_> {
 
     fn plain(&mut self, record: &Record<'_>) -> Result<(), CliError> {
         if let Some(separator) = self.key_separator {
-            self.out.write_all(record.key.unwrap_or_default())?;
+            self.out.write_all(record.key.unwrap_or(self.null_marker))?;
             self.out.write_all(separator.as_bytes())?;
         }
-        self.out.write_all(record.value.unwrap_or_default())?;
+        self.out.write_all(record.value.unwrap_or(self.null_marker))?;
         self.out.write_all(b"\n")?;
         Ok(())
     }

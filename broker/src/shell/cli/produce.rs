@@ -23,6 +23,7 @@ use crate::native::Acks;
   echo hello | ringfence produce events
   ringfence produce events --partition 3 --acks 1 < lines.txt
   ringfence produce events --key-separator ':' < keyed.txt
+  echo 'user-7:NULL' | ringfence produce profiles --key-separator ':' --null-marker NULL
 
 Records without a key go to the partitions in turn; records with one go where Kafka's clients put them.
 A summary goes to stderr (one JSON object with --json).")]
@@ -35,6 +36,9 @@ pub(super) struct Produce {
     /// Split each line into key and value at this text; blank lines are skipped
     #[arg(long, value_name = "S", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     key_separator: Option<String>,
+    /// Write a key or value that equals this text as null; in a compacted topic a null value deletes its key
+    #[arg(long, value_name = "S")]
+    null_marker: Option<String>,
     /// What an acknowledgement means: synced on all in-sync replicas, synced on the leader, or none is awaited
     #[arg(long, value_enum, default_value_t = AcksArg::All)]
     acks: AcksArg,
@@ -106,6 +110,7 @@ impl Produce {
         .await?;
         let mut job = Job {
             separator: self.key_separator.as_deref().map(str::as_bytes),
+            null_marker: self.null_marker.as_deref().map(str::as_bytes),
             fixed: self.partition,
             partitioner: Partitioner::new(topic.partitions),
             producer: &producer,
@@ -199,6 +204,7 @@ impl Produce {
 /// The work of one run.
 struct Job<'a> {
     separator: Option<&'a [u8]>,
+    null_marker: Option<&'a [u8]>,
     fixed: Option<u32>,
     partitioner: Partitioner,
     producer: &'a Producer,
@@ -256,7 +262,8 @@ impl Job<'_> {
                 (Some(key), value)
             }
         };
-        let size = HEADER_BYTES + LEAST_RECORD + key.map_or(0, <[u8]>::len) + value.len();
+        let [key, value] = [key, Some(value)].map(|field| field.filter(|_| field != self.null_marker));
+        let size = HEADER_BYTES + LEAST_RECORD + key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len);
         if size > self.most {
             return Err(CliError::failed(format!(
                 "line {} makes a batch of {size} bytes, the topic takes {} (max.message.bytes); the lines before it \
@@ -268,7 +275,7 @@ impl Job<'_> {
         let record = OutgoingRecord {
             timestamp: wall_clock_ms(),
             key,
-            value: Some(value),
+            value,
         };
         self.producer.send(self.topic.partition(index), record).await?;
         self.bytes += line.len() as u64;

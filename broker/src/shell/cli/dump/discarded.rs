@@ -86,7 +86,7 @@ impl Discarded {
 
 fn apply(ranges: &mut Vec<Range<u64>>, record: &Record) {
     match record {
-        Record::GiveUp { from, to, .. } => ranges.push(from.0..to.0),
+        Record::GiveUp { from, to, .. } if from < to => ranges.push(from.0..to.0),
         Record::LogStart { offset, .. } => ranges.push(0..offset.0),
         Record::Drop { .. } => ranges.push(0..u64::MAX),
         Record::StartAt { offset, .. } => {

@@ -248,6 +248,11 @@ fn describe(record: &Record) -> (&'static str, Vec<(&'static str, Value)>) {
         Record::LogStart { offset, .. } => ("log start", vec![("offset", json!(offset.0))]),
         Record::StartAt { offset, .. } => ("start at", vec![("offset", json!(offset.0))]),
         Record::Drop { .. } => ("drop", vec![]),
+        // With an empty range it tells how far compaction has come.
+        Record::GiveUp { from, to, .. } if from >= to => (
+            "horizon",
+            vec![("removed_below", json!(from.0)), ("purged_below", json!(to.0))],
+        ),
         Record::GiveUp {
             from, to, wall_ms, ..
         } => (

@@ -1,47 +1,56 @@
 //! Files that are not there: what the others say of them.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::Path;
 
 use ringfence_engine::index::Seal;
-use ringfence_engine::names::is_partition_file;
+use ringfence_engine::names::{SegmentName, is_partition_file};
 use ringfence_engine::removal::DELETE_SUFFIX;
 use ringfence_engine::snapshot::Entry;
 use ringfence_engine::types::Offset;
 
 use super::{Report, Trouble};
 
-/// Bases of the segments in a directory; those that are set aside for removal count as there.
-fn segments(dir: &Path) -> io::Result<BTreeSet<u64>> {
-    let mut found = BTreeSet::new();
-    for entry in fs::read_dir(dir)? {
-        let name = entry?.file_name();
-        let base = name
-            .to_str()
-            .filter(|name| is_partition_file(name))
-            .and_then(|name| name.split_once(".log"));
-        found.extend(base.and_then(|(base, _)| base.parse::<u64>().ok()));
+/// The segments in a directory; those that are set aside for removal count as there.
+struct Segments(Vec<SegmentName>);
+
+impl Segments {
+    fn list(dir: &Path) -> io::Result<Segments> {
+        let mut found = Vec::new();
+        for entry in fs::read_dir(dir)? {
+            let name = entry?.file_name();
+            let name = name.to_str().filter(|name| is_partition_file(name));
+            let stem = name.and_then(|name| name.split_inclusive(".log").next());
+            found.extend(stem.and_then(|name| SegmentName::parse(name, "log")));
+        }
+        Ok(Segments(found))
     }
-    Ok(found)
+
+    /// Whether a segment starts at `base`, or a cleaned one has absorbed the one that did.
+    fn has(&self, base: Offset) -> bool {
+        let holds =
+            |name: &SegmentName| name.base() == base || (name.base() < base && Some(base) < name.next());
+        self.0.iter().any(holds)
+    }
+
+    fn first_from(&self, offset: Offset) -> Option<u64> {
+        let bases = self.0.iter().map(|name| name.base().0);
+        bases.filter(|base| *base >= offset.0).min()
+    }
 }
 
 /// A sealed segment says where the next one begins.
-pub(super) fn behind_segment(
-    report: &mut Report,
-    path: &Path,
-    base: Offset,
-    seal: Seal,
-) -> Result<(), Trouble> {
+pub(super) fn behind_segment(report: &mut Report, path: &Path, seal: Seal) -> Result<(), Trouble> {
     let Some(dir) = path.parent() else { return Ok(()) };
-    let next = segments(dir)?.into_iter().find(|other| *other > base.0);
-    match next {
-        Some(next) if next > seal.next.0 && !report.discarded_here().covers(seal.next.0..next) => Ok(report
-            .problem(format!(
+    let found = Segments::list(dir)?;
+    match found.first_from(seal.next) {
+        Some(next) if !found.has(seal.next) && !report.discarded_here().covers(seal.next.0..next) => {
+            Ok(report.problem(format!(
                 "no segment holds the following offsets {}..{next}",
                 seal.next
-            ))?),
+            ))?)
+        }
         _ => Ok(()),
     }
 }
@@ -63,7 +72,7 @@ pub(super) fn of_snapshot(report: &mut Report, path: &Path, entries: &[Entry]) -
         let mut needed: Vec<_> = entry.segments.iter().filter(unsealed).collect();
         let active = entry.segments.first().map_or(entry.log_start, |s| s.base);
         let dir = entry.id.dir_name();
-        let found = match segments(&logs.join(&dir)) {
+        let found = match Segments::list(&logs.join(&dir)) {
             Ok(found) => found,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let stored = entry.log_start.0..needed.last().map_or(active, |s| s.next).0;
@@ -74,11 +83,11 @@ pub(super) fn of_snapshot(report: &mut Report, path: &Path, entries: &[Entry]) -
             }
             Err(error) => return Err(error.into()),
         };
-        needed.retain(|s| !found.contains(&s.base.0) && is_needed(report, s.base.0..s.next.0));
+        needed.retain(|s| !found.has(s.base) && is_needed(report, s.base.0..s.next.0));
         for segment in needed {
             report.problem(format!("logs/{dir}/{:020}.log is missing", segment.base.0))?;
         }
-        let first = found.first().copied().unwrap_or(active.0);
+        let first = found.first_from(Offset(0)).unwrap_or(active.0);
         let front = entry.log_start.0..first.min(active.0);
         if !front.is_empty() && is_needed(report, front) {
             report.problem(format!(

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use clap::Args;
 use ringfence_engine::meta::PartitionMeta;
+use ringfence_engine::names::SegmentName;
 use ringfence_engine::snapshot::SNAPSHOT_FILES;
 use ringfence_engine::types::{Offset, PartitionId};
 use serde_json::{Map, Value, json};
@@ -41,7 +42,8 @@ const RECHECK_PAUSE: Duration = Duration::from_millis(300);
 
 Knows segments, indexes, epoch checkpoints, producer snapshots, identity files, journal files and checkpoints;
 a directory means all of those below it. The broker may be running: --verify then reports only damage that
-it finds twice. Ranges given up with `ringfence repair` are not damage.")]
+it finds twice. Ranges given up with `ringfence repair` are not damage. Files that compaction has not finished
+or has superseded are listed but not read.")]
 pub(super) struct Dump {
     /// Files or directories
     #[arg(required = true)]
@@ -65,6 +67,10 @@ enum Kind {
     PartitionMeta,
     Segment(Offset),
     Index(Offset),
+    /// An output of the cleaner that is not committed.
+    Unfinished,
+    /// A segment or index that a cleaned segment has replaced.
+    Superseded,
     Producers,
     Epochs,
     Journal,
@@ -86,12 +92,13 @@ impl Kind {
         if name.len() == 3 && digits(name) {
             return Some(Kind::Journal);
         }
-        let (base, extension) = name.split_once('.')?;
-        let base = Offset(base.parse().ok().filter(|_| base.len() == 20 && digits(base))?);
+        let (_, extension) = name.rsplit_once('.')?;
+        let base = SegmentName::parse(name, extension)?.base();
         match extension {
             "log" => Some(Kind::Segment(base)),
             "index" => Some(Kind::Index(base)),
             "producers" => Some(Kind::Producers),
+            "cleaning" => Some(Kind::Unfinished),
             _ => None,
         }
     }
@@ -103,6 +110,8 @@ impl Kind {
             Kind::PartitionMeta => "identity of a partition",
             Kind::Segment(_) => "segment",
             Kind::Index(_) => "index",
+            Kind::Unfinished => "unfinished",
+            Kind::Superseded => "superseded",
             Kind::Producers => "producer snapshot",
             Kind::Epochs => "leader-epoch checkpoint",
             Kind::Journal => "journal file",
@@ -212,6 +221,9 @@ impl Report {
     fn file(&mut self, path: &Path, kind: Kind) -> Result<(), CliError> {
         self.path = path.to_owned();
         self.files += 1;
+        if matches!(kind, Kind::Unfinished | Kind::Superseded) && (self.verify || self.json) {
+            return self.write("file", vec![("verdict", json!(kind.name()))]);
+        }
         if self.verify {
             return self.verify_file(path, kind);
         }
@@ -261,6 +273,7 @@ impl Report {
         let looked = match kind {
             Kind::Segment(base) => segment::dump(self, path, base),
             Kind::Index(base) => small::index(self, path, base),
+            Kind::Unfinished | Kind::Superseded => Ok(()),
             Kind::Journal => journal::dump(self, path),
             Kind::Snapshot => small::snapshot(self, path),
             Kind::NodeMeta => small::node_meta(self, path),

@@ -7,6 +7,7 @@ use std::path::Path;
 use ringfence_engine::batch::{self, BatchHeader, HEADER_BYTES};
 use ringfence_engine::index::{self, IndexBuilder, Seal, SegmentKey, WalkStop};
 use ringfence_engine::limits::{BLOCK, MAX_BATCH_BYTES};
+use ringfence_engine::names::SegmentName;
 use ringfence_engine::types::{Offset, PartitionId, Pos};
 use serde_json::json;
 
@@ -45,10 +46,13 @@ pub(super) fn dump(report: &mut Report, path: &Path, base: Offset) -> Result<(),
     if let Some(fault) = fault {
         judge(report, &walk, sealed, &fault)?;
     }
+    if sealed.is_none() {
+        compare_name(report, path, next)?;
+    }
     if let (Some(read), true) = (&index, report.verify) {
         compare_index(report, &file, key, read, len)?;
         if let Some(seal) = read.seal {
-            missing::behind_segment(report, path, base, seal)?;
+            missing::behind_segment(report, path, seal)?;
         }
     }
     Ok(())
@@ -223,6 +227,19 @@ fn judge(report: &mut Report, walk: &Walk<'_>, sealed: Option<Seal>, fault: &str
         report.problem(format!("at {end}, followed by more bytes: {fault}"))?;
     }
     Ok(())
+}
+
+/// A cleaned segment is complete or absent, and its name tells its end even without its index.
+fn compare_name(report: &mut Report, path: &Path, reached: Offset) -> Result<(), Trouble> {
+    let name = path
+        .file_name()
+        .and_then(|name| SegmentName::parse(name.to_str()?, "log"));
+    match name.and_then(SegmentName::next) {
+        Some(next) if reached < next && !report.discarded_here().covers(reached.0..next.0) => {
+            Ok(report.problem(format!("the cleaned segment lacks its offsets {reached}..{next}"))?)
+        }
+        _ => Ok(()),
+    }
 }
 
 fn read_index(path: &Path, partition: PartitionId, base: Offset) -> Option<index::IndexRead> {

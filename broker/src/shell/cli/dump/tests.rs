@@ -215,6 +215,13 @@ fn an_active_segment_may_end_inside_a_batch_at_a_block() {
 }
 
 #[test]
+fn a_cleaned_segment_must_reach_the_end_in_its_name() {
+    let (root, name) = (tempfile::tempdir().unwrap(), format!("{:020}.{:020}.1.log", 0, 6));
+    assert_eq!(problems(&put(root.path(), &name, &segment(3))), 0);
+    assert_eq!(problems(&put(root.path(), &name, &segment(2))), 1);
+}
+
+#[test]
 fn journal_damage_is_told_from_a_torn_tail() {
     let (file, starts) = journal();
     // The first two frames lie below what the third promises.
@@ -235,6 +242,15 @@ fn files_are_known_by_name() {
     for (name, kind) in [
         ("00000000000000000012.log", Some(Kind::Segment(Offset(12)))),
         ("00000000000000000012.index", Some(Kind::Index(Offset(12)))),
+        (
+            "00000000000000000012.00000000000000000020.3.log",
+            Some(Kind::Segment(Offset(12))),
+        ),
+        (
+            "00000000000000000012.00000000000000000020.3.cleaning",
+            Some(Kind::Unfinished),
+        ),
+        ("00000000000000000012.3.log", None),
         ("12.log", None),
         ("007", Some(Kind::Journal)),
         ("007.bad", None),

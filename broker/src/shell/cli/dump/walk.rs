@@ -5,12 +5,12 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use ringfence_engine::names;
+use ringfence_engine::names::{self, SegmentName};
 
 use super::Kind;
 use crate::shell::layout::{self, MARKER};
 
-/// The files that a path stands for, sorted.
+/// The files that a path stands for, sorted. One that is named by itself is read even if it is superseded.
 pub(super) fn collect(path: &Path) -> io::Result<Vec<(PathBuf, Kind)>> {
     if !fs::metadata(path)?.is_dir() {
         return Ok(Vec::from_iter(Kind::of(path).map(|kind| (path.to_owned(), kind))));
@@ -18,7 +18,27 @@ pub(super) fn collect(path: &Path) -> io::Result<Vec<(PathBuf, Kind)>> {
     let mut walk = Walk::default();
     walk.enter(path, false)?;
     walk.found.sort_by(|a, b| a.0.cmp(&b.0));
+    walk.found
+        .chunk_by_mut(|a, b| a.0.parent() == b.0.parent())
+        .for_each(mark_leftovers);
     Ok(walk.found)
+}
+
+/// Marks what compaction is replacing, or a crash has left of that, among the files of one directory.
+fn mark_leftovers(files: &mut [(PathBuf, Kind)]) {
+    let named = |path: &Path, extension| SegmentName::parse(path.file_name()?.to_str()?, extension);
+    let segments = files.iter().filter_map(|(path, _)| named(path, "log"));
+    let cleaned: Vec<SegmentName> = segments.filter(|name| name.generation() > 0).collect();
+    for (path, kind) in files {
+        let Some(name) = named(path, "log").or_else(|| named(path, "index")) else {
+            continue;
+        };
+        if cleaned.iter().any(|newer| newer.supersedes(name)) {
+            *kind = Kind::Superseded;
+        } else if name.generation() > 0 && !cleaned.contains(&name) {
+            *kind = Kind::Unfinished;
+        }
+    }
 }
 
 #[derive(Default)]
