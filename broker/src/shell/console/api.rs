@@ -78,6 +78,7 @@ pub(super) struct Query {
     pub(super) id: Option<String>,
     pub(super) partition: Option<u32>,
     pub(super) offset: Option<u64>,
+    pub(super) before: Option<u64>,
     limit: Option<usize>,
     filter: String,
 }
@@ -86,7 +87,7 @@ impl Query {
     fn parse(text: &str) -> Result<Query, ApiError> {
         serde_urlencoded::from_str(text).map_err(|error| {
             ApiError::Invalid(format!(
-                "bad query: {error}; partition, offset and limit take whole numbers from 0"
+                "bad query: {error}; partition, offset, before and limit take whole numbers from 0"
             ))
         })
     }

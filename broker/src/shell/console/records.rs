@@ -1,15 +1,16 @@
 //! The record viewer: committed records of one partition, shortened.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use ringfence_engine::batch::Record;
-use ringfence_engine::types::Offset;
+use ringfence_engine::types::{Offset, PartitionId};
 use serde_json::{Value, json};
 
 use super::api::{ApiError, Query};
 use super::cluster::Cluster;
-use crate::client::{ClientError, Consumer, ConsumerConfig, StartAt};
+use crate::client::{Client, ClientError, Consumer, ConsumerConfig, StartAt};
 
 const MAX_PAYLOAD: usize = 16 << 10;
 const MAX_HEADER_PAYLOAD: usize = 1 << 10;
@@ -35,35 +36,90 @@ pub(super) async fn get(
     let partition = topic.partition(index);
     let start = StartAt::Beginning.resolve(&client, partition).await?.0;
     let end = StartAt::End.resolve(&client, partition).await?.0;
-    let mut next = query
-        .offset
-        .unwrap_or(end.saturating_sub(limit as u64))
-        .max(start)
-        .min(end);
-    let config = ConsumerConfig {
-        max_wait: Duration::from_millis(100),
-        partition_max_bytes: FETCH_BYTES,
-        ..ConsumerConfig::default()
+    let log = Log {
+        client: &client,
+        partition,
     };
-    let (mut consumer, mut records) = (Consumer::new(&client, config), Vec::new());
-    consumer.assign(partition, StartAt::Offset(Offset(next))).await?;
-    while next < end && records.len() < limit {
-        let fetched = match consumer.next().await {
-            Ok(fetched) => fetched,
-            // The records before a damaged range are shown; the next page reports it.
-            Err(_) if !records.is_empty() => break,
-            Err(error) => return Err(error.into()),
+    let within = |offset: u64| offset.max(start).min(end);
+    let Page { records, next } = match (query.offset, query.before) {
+        (Some(_), Some(_)) => return Err(ApiError::Invalid("give offset or before, not both".to_owned())),
+        (Some(offset), None) => log.first(within(offset)..end, limit).await?,
+        (None, before) => log.last(start..before.map_or(end, within), limit).await?,
+    };
+    Ok(json!({"log_start": start, "high_watermark": end, "next": next, "records": records}))
+}
+
+struct Page {
+    records: Vec<Value>,
+    /// Where the following page starts.
+    next: u64,
+}
+
+struct Log<'a> {
+    client: &'a Client,
+    partition: PartitionId,
+}
+
+impl Log<'_> {
+    /// The first `limit` records among `offsets`.
+    async fn first(&self, offsets: Range<u64>, limit: usize) -> Result<Page, ApiError> {
+        let config = ConsumerConfig {
+            max_wait: Duration::from_millis(100),
+            partition_max_bytes: FETCH_BYTES,
+            ..ConsumerConfig::default()
         };
-        for record in fetched.records().take(limit - records.len()) {
-            let record = record?;
-            next = record.offset.0 + 1;
-            records.push(view(record));
+        let (mut consumer, mut records) = (Consumer::new(self.client, config), Vec::new());
+        let mut next = offsets.start;
+        consumer
+            .assign(self.partition, StartAt::Offset(Offset(next)))
+            .await?;
+        while next < offsets.end && records.len() < limit {
+            let fetched = match consumer.next().await {
+                Ok(fetched) => fetched,
+                // The records before a damaged range are shown; the next page reports it.
+                Err(_) if !records.is_empty() => break,
+                Err(error) => return Err(error.into()),
+            };
+            for record in fetched.records().take(limit - records.len()) {
+                let record = record?;
+                if record.offset.0 >= offsets.end {
+                    break;
+                }
+                next = record.offset.0 + 1;
+                records.push(view(record));
+            }
+            if records.len() < limit {
+                next = fetched.next.0.min(offsets.end);
+            }
         }
-        if records.len() < limit {
-            next = fetched.next.0;
-        }
+        Ok(Page { records, next })
     }
-    Ok(json!({"log_start": start, "high_watermark": end.max(next), "next": next, "records": records}))
+
+    /// The last `limit` records among `offsets`.
+    ///
+    /// Compaction may have left any number of offsets between them. So it reads backwards in steps that double until one
+    /// holds too many records, and halve from then on.
+    async fn last(&self, offsets: Range<u64>, limit: usize) -> Result<Page, ApiError> {
+        let (mut records, mut end) = (Vec::new(), offsets.end);
+        let (mut step, mut growth) = (limit as u64, 2);
+        while end > offsets.start && records.len() < limit {
+            let (from, missing) = (end.saturating_sub(step).max(offsets.start), limit - records.len());
+            let page = match self.first(from..end, missing + 1).await {
+                Ok(page) if page.records.len() > missing => {
+                    (step, growth) = ((end - from) / 2, 1);
+                    continue;
+                }
+                Ok(page) if page.next == end => page,
+                // Damage ends the search.
+                stopped if records.is_empty() => return stopped,
+                _ => break,
+            };
+            records.splice(..0, page.records);
+            (end, step) = (from, step.saturating_mul(growth));
+        }
+        let next = offsets.end;
+        Ok(Page { records, next })
+    }
 }
 
 fn view(record: Record<'_>) -> Value {

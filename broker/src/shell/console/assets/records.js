@@ -44,21 +44,24 @@ function show(payload) {
 /** @param {Route} route @param {import('./api.js').Responses['records']} page */
 function toolbar(route, { log_start: start, high_watermark: end, next, records }) {
   const first = records[0]?.offset ?? next;
-  const following = route.query.offset === undefined;
+  const following = route.query.offset === undefined && route.query.before === undefined;
+  // Compaction may have removed the records at the start of the log.
+  const hasOlder = first > start && (route.query.offset === undefined ? records.length === LIMIT : Number(route.query.offset) > start);
   return h('form', { class: 'toolbar' },
     h('span', {}, end > start ? `Committed offsets ${range(start, end)}` : `The next offset is ${count(end)}`,
       following && badge('info', 'following the newest')),
     h('input', { name: 'offset', type: 'number', min: 0, required: '', placeholder: 'Offset', 'aria-label': 'Go to offset' }),
     h('button', {}, 'Go'),
-    step('Oldest', first > start ? changed(route, { offset: start }) : null),
-    step('Older', first > start ? changed(route, { offset: Math.max(start, first - LIMIT) }) : null),
-    step('Newer', next < end ? changed(route, { offset: next }) : null),
-    step('Newest', following ? null : changed(route, { offset: null })));
+    step('Oldest', hasOlder ? changed(route, { offset: start, before: null }) : null),
+    step('Older', hasOlder ? changed(route, { offset: null, before: first }) : null),
+    step('Newer', next < end ? changed(route, { offset: next, before: null }) : null),
+    step('Newest', following ? null : changed(route, { offset: null, before: null })));
 }
 
 /** @param {Route} route @param {import('./api.js').Query} id @param {AbortSignal} signal */
 export async function recordViewer(route, id, signal) {
-  const page = await get('records', { ...id, offset: route.query.offset ?? null, limit: LIMIT }, signal);
+  const { offset = null, before = null } = route.query;
+  const page = await get('records', { ...id, ...(offset === null ? { before } : { offset }), limit: LIMIT }, signal);
   /** @type {import('./widgets.js').Column<import('./api.js').LogRecord>} */
   const headers = ['Headers', (record) => record.headers.map(({ key, value }) => h('div', {}, show(key), ': ', show(value))), 'name'];
   return card('Records', toolbar(route, page), table(page.records, (record) => record.offset, 'No records here.', [
