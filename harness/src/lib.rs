@@ -5,11 +5,13 @@
 pub mod acl;
 pub mod batch;
 pub mod certificates;
+pub mod cleaned;
 mod envelope;
 pub mod etcd;
 pub mod faulty_dir;
 pub mod http;
 pub mod kafka;
+pub mod keyed;
 pub mod members;
 pub mod native;
 pub mod process;
