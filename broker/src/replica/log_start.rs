@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 
+use ringfence_engine::batch::BatchHeader;
 use ringfence_engine::io::ConnId;
 use ringfence_engine::types::{LeaderEpoch, Offset};
 
@@ -16,6 +17,12 @@ use super::leader::Asker;
 
 /// Marks a `FetchAck` entry whose offset is the follower's log start.
 pub(crate) const REPORT_EPOCH: LeaderEpoch = LeaderEpoch(i32::MAX as u32);
+
+/// Whether a follower whose log starts inside this batch restarts at its base. A filler is clipped instead: below the leader's start it
+/// also stands for records that nothing supersedes.
+pub(crate) fn is_copied_whole(header: &BatchHeader) -> bool {
+    header.count > 0 || header.producer_id >= 0
+}
 
 /// What a follower last reported.
 #[derive(Debug, Default)]

@@ -29,7 +29,7 @@ use crate::event::Outbox;
 use crate::native::{Ack, FetchPartition, FetchedPartition};
 use crate::replica::horizon;
 use crate::replica::leader::Asker;
-use crate::replica::log_start::REPORT_EPOCH;
+use crate::replica::log_start::{REPORT_EPOCH, is_copied_whole};
 use crate::replica::throttle::Throttle;
 
 /// Places for answers that a follower keeps here: with one more the oldest is answered, so that it may ask again.
@@ -658,6 +658,7 @@ impl Shard {
             return;
         };
         let first = part.records.first().and_then(|piece| batch::peek(piece));
+        let first = first.filter(is_copied_whole);
         let base = first.map_or(part.next, |header| header.base_offset);
         leader.log_starts.shipped(asker, base);
         let feed = self.feeds.by_session.get(&asker.session);

@@ -14,6 +14,7 @@ use crate::event::{Mail, News, Outbox, Peer};
 use crate::native::FetchedPartition;
 use crate::replica::follower::{Follower, Stage, Step};
 use crate::replica::horizon;
+use crate::replica::log_start::is_copied_whole;
 use crate::shard::epochs::Curious;
 use crate::shard::{Shard, StoreCall};
 use crate::stats::CutCause;
@@ -243,6 +244,7 @@ impl Shard {
         let id = part.partition;
         let view = self.store.view(id)?;
         let first = part.records.first().and_then(|piece| batch::peek(piece));
+        let first = first.filter(is_copied_whole);
         let base = first.map_or(view.log_end, |header| header.base_offset);
         // The leader's log starts inside a batch. Batches are copied whole, so the empty log restarts at its base (as in KAFKA-6975); the next
         // response raises the start again.
@@ -351,7 +353,10 @@ impl Shard {
         state.pending -= 1;
         state.failed |= result.is_err();
         state.lost_place = matches!(result, Err(CommandError::Unreadable(_)));
-        if let (Some(follower), Some(view)) = (state.follower_mut(), self.store.view(id)) {
+        // After a new log start, batches may still be on their way. The leader does not repeat the high watermark that came with them.
+        if let (Some(follower), Some(view)) = (state.follower_mut(), self.store.view(id))
+            && view.log_end < follower.high_watermark()
+        {
             follower.shrank(view.log_end);
         }
         self.settled(now, id);
