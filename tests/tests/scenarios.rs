@@ -136,6 +136,7 @@ fn compaction_ignores_uncommitted_records() {
 #[test]
 fn compaction_loses_only_what_an_unclean_leader_lacks() {
     compacted(Compaction::UncleanElection, 2);
+    compacted(Compaction::UncleanPartialCopy, 2);
 }
 
 #[test]

@@ -32,7 +32,7 @@ impl Native {
 
 impl Codec for Native {
     fn encode(&mut self, call: Call) -> Vec<u8> {
-        let request = request(call);
+        let request = request(call, self.correlation % 2);
         self.correlation += 1;
         self.api = request.api();
         request.encode(self.correlation).into_vec()
@@ -53,7 +53,8 @@ impl Codec for Native {
     }
 }
 
-fn request(call: Call) -> Request<BufSlice> {
+/// With `sparse` 1 a consumer gets compacted batches as they are stored; with 0 the broker rewrites them.
+fn request(call: Call, sparse: u64) -> Request<BufSlice> {
     match call {
         Call::Metadata => unreachable!("native clients take leaders from the controller's records"),
         Call::InitProducer => Request::InitProducer,
@@ -89,7 +90,7 @@ fn request(call: Call) -> Request<BufSlice> {
                 max_bytes,
                 isolation: Isolation::Uncommitted,
                 replica: None,
-                generation: 0,
+                generation: sparse,
                 partitions: positions.iter().map(part).collect(),
             })
         }

@@ -2,7 +2,7 @@
 //!
 //! One producer retries each batch until it is acknowledged, so a record's offset is known before it is sent.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_protocol::records::Record;
 
@@ -38,6 +38,8 @@ pub(in crate::cluster) struct History {
     /// For each offset, the next one with the same key.
     successors: BTreeMap<u64, u64>,
     latest: BTreeMap<String, u64>,
+    /// Removed in favour of records that an unclean election has discarded since.
+    forfeited: BTreeSet<u64>,
     /// The highest high watermark that any replica has had.
     committed: u64,
 }
@@ -78,13 +80,16 @@ impl History {
     /// Whether a completely cleaned log lacks this record. The last one always stays.
     pub(super) fn is_obsolete(&self, offset: u64) -> bool {
         let is_dead = |record: &Written| record.key.is_none() || record.value.is_none();
-        offset + 1 < self.committed && (self.is_superseded(offset) || self.get(offset).is_some_and(is_dead))
+        let is_needless = self.is_superseded(offset) || self.get(offset).is_some_and(is_dead);
+        (is_needless && offset + 1 < self.committed) || self.forfeited.contains(&offset)
     }
 
-    /// An unclean election discards everything from `end` on.
-    pub(super) fn truncate(&mut self, end: u64) {
-        let records = std::mem::take(self).records.into_iter();
-        records.take(end as usize).for_each(|record| self.push(record));
-        self.committed = end;
+    /// An unclean election discards everything from `end` on, and the `forfeited` offsets below.
+    pub(super) fn truncate(&mut self, end: u64, forfeited: BTreeSet<u64>) {
+        for (offset, mut record) in (0..end).zip(std::mem::take(self).records) {
+            record.key.take_if(|_| forfeited.contains(&offset));
+            self.push(record);
+        }
+        (self.committed, self.forfeited) = (end, forfeited);
     }
 }

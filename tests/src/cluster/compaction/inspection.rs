@@ -51,7 +51,7 @@ impl Cluster {
         Recovered::new(node, self.hosts[&node].settings.shards, disk)
     }
 
-    fn scan_replicas(&mut self, node: u32, found: &mut Recovered) -> Result<Scans, Violation> {
+    pub(super) fn scan_replicas(&mut self, node: u32, found: &mut Recovered) -> Result<Scans, Violation> {
         let mut scans = Vec::new();
         for id in self.partitions() {
             let Some(record) = self.record(id).filter(|record| record.replicas.contains(&node)) else {

@@ -2,7 +2,7 @@
 //!
 //! Every record must be the one that was written at its offset, and every absent one needs a reason.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kafka_protocol::records::{Record, RecordBatchDecoder};
@@ -28,6 +28,8 @@ pub(in crate::cluster) struct Scan {
     table: BTreeMap<String, (u64, Reading)>,
     /// The first record that was found although a complete cleaning removes it.
     pub(super) obsolete: Option<u64>,
+    /// The offsets without a record.
+    pub(super) removed: BTreeSet<u64>,
     /// The offsets at which the leader epoch changes.
     pub(super) epochs: BTreeMap<u64, u32>,
 }
@@ -139,6 +141,7 @@ impl Scan {
         reading: Reading,
     ) -> Result<(), String> {
         let offset = self.next;
+        self.removed.insert(offset);
         if !keyed.is_compacted {
             return Err(format!(
                 "offset {offset} is gone from a topic that is not compacted"

@@ -8,7 +8,7 @@ use ringfence_engine::io::sim::Crash;
 use ringfence_engine::store::PartitionView;
 use ringfence_engine::types::{PartitionId, TopicId};
 
-use super::{files, metric};
+use super::{REPAIRS, files, metric};
 use crate::cluster::clients::Clients;
 use crate::cluster::judge::Judge;
 use crate::cluster::{Cluster, MS, PATIENCE_NS, SECOND};
@@ -29,6 +29,8 @@ pub enum Compaction {
     Uncommitted,
     /// A replica that lacks the records because of which the others have cleaned wins an unclean election.
     UncleanElection,
+    /// A replica that has copied only a part of a cleaned log wins an unclean election.
+    UncleanPartialCopy,
     /// One partition of the only running replica is damaged.
     Damage,
     /// A replica that has not cleaned yet is repaired from replicas that have purged their tombstones.
@@ -50,6 +52,7 @@ impl Cluster {
             Compaction::InsideFiller => Cluster::inside_filler,
             Compaction::Uncommitted => Cluster::uncommitted,
             Compaction::UncleanElection => Cluster::unclean_election,
+            Compaction::UncleanPartialCopy => Cluster::unclean_partial_copy,
             Compaction::Damage => Cluster::blocked_by_damage,
             Compaction::Splice => Cluster::splice,
             Compaction::SwapSteps => Cluster::swap_steps,
@@ -155,33 +158,43 @@ impl Cluster {
         self.expect("the replica has resynced", |cluster| cluster.resyncs_on(node) > 0)
     }
 
-    fn interrupted_resync(&mut self, node: u32) -> Result<(), Violation> {
+    /// Runs until a node has resynced a part of its leader's cleaned log; returns that leader.
+    fn resync_half(&mut self, node: u32) -> Result<u32, Violation> {
         for _ in 0..ATTEMPTS {
             self.outlast_tombstones(node)?;
             let leader = self.leader().unwrap_or(node);
-            let cleaned = self.end_on(leader);
+            let cleaned = self.cleaned_end_on(leader, self.first_partition());
             self.network.slow(leader, node, 50 * MS);
             self.start(node);
-            let is_partial =
-                |it: &Cluster| it.resyncs_on(node) > 0 && (1..cleaned).contains(&it.end_on(node));
+            // The metric counts both partitions, so the log itself has to show that it was cleared.
+            self.wait(3 * SECOND, |it| {
+                it.view_on(node).is_some() && it.end_on(node) == 0
+            })?;
+            let is_partial = |it: &Cluster| {
+                let copied = it.view_on(node).map_or(0, |view| view.durable_end.0);
+                it.resyncs_on(node) > 0 && copied > 0 && it.end_on(node) < cleaned
+            };
             let is_met = self.wait(3 * SECOND, is_partial)?;
-            if is_met {
-                self.count("leader killed during a resync");
-                self.crash(leader, Crash::Kill);
-                if self.rng.odds(1, 2) {
-                    self.crash(node, Crash::Power);
-                    self.start(node);
-                }
-                self.run_for(3 * SECOND)?;
-                self.start(leader);
-            }
             self.network.mend(self.now);
-            self.await_isr(3)?;
             if is_met {
-                return Ok(());
+                return Ok(leader);
             }
+            self.await_isr(3)?;
         }
         Err(Violation("no resync was ever seen half done".to_owned()))
+    }
+
+    fn interrupted_resync(&mut self, node: u32) -> Result<(), Violation> {
+        let leader = self.resync_half(node)?;
+        self.count("leader killed during a resync");
+        self.crash(leader, Crash::Kill);
+        if self.rng.odds(1, 2) {
+            self.crash(node, Crash::Power);
+            self.start(node);
+        }
+        self.run_for(3 * SECOND)?;
+        self.start(leader);
+        self.await_isr(3)
     }
 
     /// The offsets of the leader's empty batches.
@@ -256,14 +269,28 @@ impl Cluster {
         Err(Violation("the leader never held an uncommitted batch".to_owned()))
     }
 
-    /// What the new leader lacks is lost, and nothing else: the judge forgets it, and new clients write other records there.
     fn unclean_election(&mut self, node: u32) -> Result<(), Violation> {
         self.outlast_tombstones(node)?;
+        self.lose_others(node, false)
+    }
+
+    fn unclean_partial_copy(&mut self, node: u32) -> Result<(), Violation> {
+        self.resync_half(node)?;
+        self.crash(node, Crash::Power);
+        self.lose_others(node, true)
+    }
+
+    /// A node that is down wins an unclean election. The judge forgets what follows its log, and new clients write other records
+    /// there. Only a partial copy may lack anything else.
+    fn lose_others(&mut self, node: u32, is_partial: bool) -> Result<(), Violation> {
         let others = self.others(node);
         others.iter().for_each(|other| self.crash(*other, Crash::Kill));
-        for id in self.partitions() {
-            let end = self.end_on_disk(node, id)?;
-            self.keyed().history(id).truncate(end);
+        let disk = self.hosts[&node].disk.clone().expect("it is down");
+        let mut found = self.recover(node, disk)?;
+        for (id, scan) in self.scan_replicas(node, &mut found)? {
+            let mut scan = scan.expect("no disk rots");
+            scan.removed.retain(|_| is_partial);
+            self.keyed().history(id).truncate(scan.next, scan.removed);
         }
         self.keyed().stale.extend(&others);
         self.judge = Judge::new(true, self.judge.keyed.take());
@@ -348,19 +375,27 @@ impl Cluster {
 
     fn splice(&mut self, node: u32) -> Result<(), Violation> {
         let id = self.first_partition();
-        self.clean_to(node, id)?;
-        self.crash(node, Crash::Power);
-        self.await_isr(2)?;
-        self.clean_completely(&self.others(node))?;
-        // Values in the older segments outlive the tombstones in the newer ones.
-        let mut segments = self.committed_segments(node, id);
-        let newer = segments.split_off(segments.len() / 2);
-        newer.iter().for_each(|segment| self.damage(node, segment));
-        self.start(node);
-        self.await_isr(3)?;
-        self.clean_completely(&[node])?;
-        self.clients.go_on();
-        self.lead_alone(node)
+        for _ in 0..ATTEMPTS {
+            self.clean_to(node, id)?;
+            self.crash(node, Crash::Power);
+            self.await_isr(2)?;
+            self.clean_completely(&self.others(node))?;
+            // Values in the older segments outlive the tombstones in the newer ones.
+            let mut segments = self.committed_segments(node, id);
+            let newer = segments.split_off(segments.len() / 2);
+            newer.iter().for_each(|segment| self.damage(node, segment));
+            self.start(node);
+            self.await_isr(3)?;
+            self.clean_completely(&[node])?;
+            self.clients.go_on();
+            self.run_for(SECOND)?;
+            // Else the journal still had what was damaged.
+            if self.metric_on(node, REPAIRS) > 0 {
+                self.count("splice");
+                return self.lead_alone(node);
+            }
+        }
+        Err(Violation("nothing was ever spliced".to_owned()))
     }
 
     fn swap_steps(&mut self, node: u32) -> Result<(), Violation> {
