@@ -34,7 +34,7 @@ pub(crate) const FLAWS: &[&str] = &[
     "negative sequence",
 ];
 
-/// The `Records` field for a description with `Timestamps` (one per record), `Codec`, `ValueBytes`, and optionally `Producer` and `Flaw`.
+/// The `Records` field for a description with `Timestamps` (one per record), `Codec`, `ValueBytes`, and optionally `Producer`, `AllKeyed` and `Flaw`.
 pub(crate) fn build(description: &Value) -> Value {
     let flaw = text(&description["Flaw"]);
     let mut bytes = regular(description);
@@ -58,7 +58,13 @@ fn regular(description: &Value) -> Vec<u8> {
     let mut records = Vec::new();
     for (index, timestamp) in (0..).zip(&timestamps) {
         let offset = index + i64::from(flaw == "offset deltas");
-        let record = record(offset, timestamp - timestamps[0], int(&description["ValueBytes"]));
+        let is_keyed = offset % 2 == 1 || description["AllKeyed"] == true;
+        let record = record(
+            offset,
+            timestamp - timestamps[0],
+            is_keyed,
+            int(&description["ValueBytes"]),
+        );
         put_zigzag(
             &mut records,
             record.len() as i64 + i64::from(flaw == "record length"),
@@ -119,9 +125,8 @@ fn alter_header(bytes: &mut [u8], flaw: &str) {
     }
 }
 
-/// A record without its length. Every other one has a key and a header; `value_bytes` -1 is a null value.
-fn record(offset_delta: i64, timestamp_delta: i64, value_bytes: i64) -> Vec<u8> {
-    let is_keyed = offset_delta % 2 == 1;
+/// A record without its length. One with a key also has a header; `value_bytes` -1 is a null value.
+fn record(offset_delta: i64, timestamp_delta: i64, is_keyed: bool, value_bytes: i64) -> Vec<u8> {
     let mut out = vec![0];
     put_zigzag(&mut out, timestamp_delta);
     put_zigzag(&mut out, offset_delta);

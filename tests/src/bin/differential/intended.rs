@@ -40,8 +40,8 @@ pub(crate) const INTENDED: &[Intended] = &[
         evidence: Evidence::Matches(|e, d| e.request.api == "ApiVersions" && d.ringfence.is_null()),
     },
     Intended {
-        reason: "Transactions, group settings and compaction are not implemented, so they are refused rather than ignored",
-        evidence: Evidence::Examples(|topic| {
+        reason: "Transactions and group settings are not implemented, so they are refused rather than ignored",
+        evidence: Evidence::Examples(|_| {
             vec![
                 (
                     Request::new("FindCoordinator", 3, json!({"Key": "t", "KeyType": 1})),
@@ -59,7 +59,6 @@ pub(crate) const INTENDED: &[Intended] = &[
                     validate(32, "g", "consumer.session.timeout.ms", "50000"),
                     json!([0, 42]),
                 ),
-                (validate(2, topic, "cleanup.policy", "compact"), json!([0, 40])),
             ]
         }),
     },
@@ -238,6 +237,16 @@ pub(crate) const INTENDED: &[Intended] = &[
             e.request.api.ends_with("AlterConfigs")
                 && e.request.sender == Sender::Restricted
                 && d.kafka == 42
+                && d.ringfence == 29
+        }),
+    },
+    Intended {
+        reason: "A batch is authorized before its framing is checked; Kafka reports a malformed one first",
+        evidence: Evidence::Matches(|e, d| {
+            e.request.api == "Produce"
+                && e.request.sender == Sender::Restricted
+                && !find(&e.request.body, "Flaw").is_empty()
+                && (d.kafka == 2 || d.kafka == 87)
                 && d.ringfence == 29
         }),
     },

@@ -19,7 +19,12 @@ pub(super) const VALID: &[(&str, &str)] = &[
     ("segment.bytes", "10485760"),
     ("unclean.leader.election.enable", "true"),
     ("flush.ms", "100000"),
+    ("cleanup.policy", "compact"),
+    ("cleanup.policy", "compact,delete"),
     ("min.cleanable.dirty.ratio", "0.25"),
+    ("min.compaction.lag.ms", "60000"),
+    ("max.compaction.lag.ms", "864000000"),
+    ("delete.retention.ms", "1000"),
     ("leader.replication.throttled.replicas", "0:1"),
     ("leader.replication.throttled.replicas", "1:1,0:1"),
 ];
@@ -91,8 +96,7 @@ pub(super) fn alter_incrementally(g: &mut Generator, _: i16) -> Value {
         for entry in entries.as_array_mut().into_iter().flatten() {
             // Set, delete, append, subtract.
             entry["ConfigOperation"] = json!(match entry["Name"].as_str() {
-                Some("leader.replication.throttled.replicas") => g.between(0, 3),
-                Some("cleanup.policy") => g.between(0, 2),
+                Some("leader.replication.throttled.replicas" | "cleanup.policy") => g.between(0, 3),
                 _ => g.pick(&[0, 0, 0, 0, 0, 0, 1, 1, 2, 3]),
             });
         }

@@ -1,6 +1,7 @@
 //! Seeded requests, mostly valid. The generator follows Kafka's responses to know which topics, offsets and sequences exist.
 
 mod cluster;
+mod compaction;
 mod configs;
 mod groups;
 mod records;
@@ -60,6 +61,9 @@ const GENERATORS: &[(&str, usize, Generate)] = &[
 
 const TIMEOUT_MS: i32 = 60_000;
 
+/// These seeds start with [`compaction`]: one on a single node, one in a cluster.
+const COMPACTION_SEEDS: [u64; 2] = [30, 31];
+
 /// A topic that may or may not exist.
 #[derive(Clone)]
 struct Topic {
@@ -104,6 +108,10 @@ impl Generator {
             has_acls: has_acls(seed),
             groups: groups::Groups::default(),
         };
+        if COMPACTION_SEEDS.contains(&seed) {
+            let requests = compaction::requests(text(&topic["Name"]), generator.producers.base_ms);
+            generator.planned.extend(requests);
+        }
         if generator.has_acls {
             generator.add_security(seed);
         }

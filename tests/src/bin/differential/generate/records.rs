@@ -21,7 +21,7 @@ pub(super) struct Producers {
     /// Accepted batches by topic id, partition and producer.
     accepted: BTreeMap<(String, i64, String), Vec<Value>>,
     /// Most timestamps are just after this time, an hour before the run.
-    base_ms: i64,
+    pub(super) base_ms: i64,
 }
 
 impl Producers {
@@ -104,7 +104,7 @@ fn irregular_produce(g: &mut Generator, version: i16) -> Option<Value> {
 fn batch(g: &mut Generator, version: i16) -> Value {
     let timestamps: Vec<i64> = (0..g.between(1, 5)).map(|_| timestamp(g)).collect();
     let last_codec = if version >= 7 { 4 } else { 3 };
-    json!({"Timestamps": timestamps, "Codec": g.between(-2, last_codec).max(0), "ValueBytes": g.pick(&[-1, 0, 5, 40, 200])})
+    json!({"Timestamps": timestamps, "AllKeyed": g.one_in(2), "Codec": g.between(-2, last_codec).max(0), "ValueBytes": g.pick(&[-1, 0, 5, 40, 200])})
 }
 
 fn timestamp(g: &mut Generator) -> i64 {
