@@ -7,6 +7,7 @@ mod bad_input;
 mod batches;
 mod cluster;
 mod commands;
+mod compaction;
 mod connections;
 mod console;
 mod damage;
