@@ -7,6 +7,8 @@ use std::process::{Child, Command};
 use kafka_protocol::messages::FindCoordinatorRequest;
 use ringfence_broker::native::TIMESTAMP_EARLIEST;
 use ringfence_engine::types::{PartitionId, TopicId};
+use ringfence_harness::cleaned::{self, CleanedTopic};
+use ringfence_harness::keyed::{self, Keyed};
 use ringfence_tests::batch::{self, Producer};
 use ringfence_tests::kafka::{Client, text};
 use ringfence_tests::members::Members;
@@ -131,6 +133,42 @@ fn a_killed_node_opens_whole() {
 #[test]
 fn a_killed_node_opens_whole_on_fewer_shards() {
     upgrade_single_node(Broker::kill, "1");
+}
+
+#[test]
+fn the_released_consumer_reads_a_cleaned_log() {
+    let dir = scratch();
+    let broker = keyed::eager(Setup::new(dir.path()).small().cores("2")).start();
+    let (topic, bootstrap) = (CleanedTopic::create(&broker), broker.setup.native.to_string());
+    for start in &topic.starts {
+        let command = format!(
+            "consume {} --json --from {start} --bootstrap {bootstrap}",
+            cleaned::TOPIC
+        );
+        let mut found = vec![Vec::new(); cleaned::PARTITIONS as usize];
+        for line in output(&released(), &Vec::from_iter(command.split(' '))).lines() {
+            let record: serde_json::Value = serde_json::from_str(line).expect("JSON");
+            found[record["partition"].as_u64().expect("a partition") as usize].push(Keyed {
+                offset: record["offset"].as_u64().expect("an offset"),
+                key: record["key"].as_str().expect("a key").to_owned(),
+                value: record["value"].as_str().map(str::to_owned),
+            });
+        }
+        assert_eq!(found, vec![topic.from(*start); cleaned::PARTITIONS as usize]);
+    }
+}
+
+#[test]
+fn the_current_consumer_reads_from_a_released_broker() {
+    let dir = scratch();
+    let old = Setup::of(released(), dir.path()).small().start();
+    assert_eq!(old.cli(&["topics", "create", "t"], b"").code, 0);
+    assert_eq!(old.cli(&["produce", "t"], b"one\n").code, 0);
+    let bootstrap = old.setup.native.to_string();
+    assert_eq!(
+        output(program(), &["consume", "t", "--bootstrap", &bootstrap]),
+        "one\n"
+    );
 }
 
 /// Three released brokers with 1,000 records in topic `kept`.
