@@ -1,4 +1,5 @@
 //! Wires the [cleaner](crate::maintenance::cleaner) to the store, and lets the owner exchange horizons between replicas.
+use crate::canary::Mutant;
 use crate::error::{CommandError, FenceReason};
 use crate::io::{DiskError, DiskOp, Done};
 use crate::journal::Body;
@@ -70,7 +71,7 @@ impl Store {
             return Ok(());
         };
         let (progress, offsets) = (&log.compaction.progress, log.log_start..log.log_end());
-        if progress.is_orphaned(&offsets, epoch) {
+        if progress.is_orphaned(&offsets, epoch) && !Mutant::TruncatesBelowHorizon.is_on() {
             return Err(MustResync::PartialCopy);
         }
         match progress.misses_tombstones(&offsets, source) {

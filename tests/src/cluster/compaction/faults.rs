@@ -104,6 +104,14 @@ impl Cluster {
         }
     }
 
+    /// The cleaner can create no file until the node restarts.
+    pub(super) fn stop_cleaner(&mut self, node: u32) {
+        let fault = Fault::new(FaultKind::Error(DiskError::NoSpace), When::From(0));
+        if let Some(process) = self.process(node) {
+            process.disk.add_fault(fault.kind(OpKind::Open).path(".cleaning"));
+        }
+    }
+
     /// Damages a sealed segment whose offsets another member of the ISR has, however it has cleaned them.
     fn rot_sealed(&mut self, node: u32) {
         let partitions = self.partitions();

@@ -376,6 +376,9 @@ impl Cluster {
     fn splice(&mut self, node: u32) -> Result<(), Violation> {
         let id = self.first_partition();
         for _ in 0..ATTEMPTS {
+            self.expect("a segment is cleaned", |it| it.cleaned_end_on(node, id) > 0)?;
+            self.stop_cleaner(node);
+            self.run_for(1_500 * MS)?;
             self.clean_to(node, id)?;
             self.crash(node, Crash::Power);
             self.await_isr(2)?;
