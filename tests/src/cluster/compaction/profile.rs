@@ -40,7 +40,7 @@ impl Profile {
             map_bytes: SLOT_BYTES * *rng.pick(&[64, 4_096, 4_096]),
             retention_ms: *rng.pick(&[0, 200, 200, 1_000, 3_000]),
             segment_bytes: *rng.pick(&[8_000, 20_000, 100_000]),
-            dirty_ratio: *rng.pick(&["0.01", "0.1", "0.5"]),
+            dirty_ratio: ["0.01", "0.1", "0.5"][rng.index(3)],
             min_lag_ms: *rng.pick(&[0, 0, 0, 300]),
             max_lag_ms: *rng.pick(&[500, 2_000, LONG_MS]),
         };
