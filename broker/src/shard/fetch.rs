@@ -125,6 +125,18 @@ impl FetchPart {
         true
     }
 
+    /// Clips a filler that overlaps the previous read, which happens when the cleaner swaps their segment between the two.
+    fn continued_by(&self, mut batches: Vec<BufSlice>) -> Vec<BufSlice> {
+        let overlaps = |first: &BatchHeader| !self.records.is_empty() && first.base_offset < self.next;
+        if let Some(piece) = batches.first_mut()
+            && let Some(first) = batch::peek(piece).filter(overlaps)
+            && let Some(rest) = batch::clip(&first, self.next, first.next_offset())
+        {
+            *piece = BufSlice::copy_of(&[&rest[..], &piece[first.size..]].concat());
+        }
+        batches
+    }
+
     /// A question that cannot be answered.
     pub(super) fn failed(asked: &FetchPartition, error: WireError) -> FetchPart {
         FetchPart {
@@ -469,11 +481,11 @@ impl Shard {
                 task.hurry |= oversize;
                 part.rest = bytes == 0 || oversize;
                 if !part.rest {
+                    let batches = part.continued_by(read.batches);
                     part.got += bytes;
                     part.next = read.next;
                     // The next batch would probably be read from disk only to be found too large.
-                    let batch = read
-                        .batches
+                    let batch = batches
                         .first()
                         .and_then(|bytes| batch::peek(bytes))
                         .map_or(0, |header| header.size);
@@ -481,7 +493,7 @@ impl Shard {
                         && Some(read.next) < end
                         && part.max_bytes.saturating_sub(part.got) < batch.max(part.max_bytes / 16);
                     task.hurry |= part.rest;
-                    part.records.extend(read.batches);
+                    part.records.extend(batches);
                     task.got += bytes;
                     self.fetch_bytes += bytes;
                 }

@@ -696,6 +696,8 @@ impl Shard {
                     let link = self.links.by_peer.get_mut(&peering);
                     if link.is_some_and(|link| link.standing.remove(&part.partition)) {
                         self.on_fetched(now, peering.node, part, out);
+                    } else {
+                        self.on_unawaited(peering.node, &part);
                     }
                 }
                 true

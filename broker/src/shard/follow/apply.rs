@@ -88,6 +88,24 @@ impl Shard {
         self.take_step(now, from, step, part, out);
     }
 
+    /// Takes the high watermark from a response that comes after a late error, for an older epoch, has ended its fetch. The leader does
+    /// not repeat it. A fetch that succeeded in this epoch shows that the whole log is the leader's.
+    pub(super) fn on_unawaited(&mut self, from: u32, part: &FetchedPartition<BufSlice>) {
+        let id = part.partition;
+        let follower = self
+            .partitions
+            .get_mut(&id)
+            .and_then(|state| state.follower_mut());
+        if let (Some(follower), Some(view)) = (follower, self.store.view(id))
+            && let (None, None, Some(told)) = (part.error, part.diverging_epoch, part.high_watermark)
+            && (follower.leader(), part.epoch) == (Some(from), Some(follower.epoch()))
+            && matches!(follower.stage(), Stage::Ready | Stage::Resting(_))
+        {
+            follower.heard(told, view.log_end);
+            self.store.set_high_watermark(id, follower.high_watermark());
+        }
+    }
+
     /// Whether a followed log cannot continue with batches that its leader read at `source`. It is cleared then, once no clean
     /// election can choose it.
     pub(super) fn must_resync(
