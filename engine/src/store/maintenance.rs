@@ -18,7 +18,7 @@ use crate::types::{LogNo, Now, Offset, PartitionId};
 
 /// Indexes of active segments that one slice of retention starts to load.
 const LOADS_PER_SLICE: usize = 16;
-const MAX_WRITE_BYTES: usize = 2 << 20;
+const MAX_WRITE_BYTES: u64 = 2 << 20;
 
 impl Store {
     /// Asks for a scrub of a partition, unless one that began at `since_ms` (wall clock) or later is done; tells how far
@@ -267,7 +267,11 @@ impl Store {
             is_halted: self.fenced.is_some() || self.is_stopping(),
             has_journal_room: self.commit.has_command_room(),
             is_contended: self.io.is_contended(),
-            write_bytes: MAX_WRITE_BYTES.min(self.io.piece() as usize),
+            write_bytes: self.io.piece().min(if self.io.is_gentle() {
+                self.cfg.calm_bytes
+            } else {
+                MAX_WRITE_BYTES
+            }) as usize,
             max_batch_bytes: self.cfg.max_batch_bytes(self.grain),
             checkpoints_begun: self.checkpoint.begun(),
             checkpoints_completed: self.checkpoint.completed(),

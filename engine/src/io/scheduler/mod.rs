@@ -36,7 +36,7 @@ const GIVE_WAY_NS: u64 = 1_000_000;
 /// What the smallest operation, and a sync, cost the device, in bytes.
 const MIN_COST: u64 = 16 << 10;
 const SYNC_COST: u64 = 64 << 10;
-/// Ends a rest of catch-up, which has to outpace producers.
+/// Ends a rest of catch-up or compaction, which have to outpace producers.
 const MAX_PRODUCED_PER_REST: u64 = 32 << 10;
 const MAX_WRITE: u64 = 1 << 20;
 const MAX_CREDIT: f64 = (2 << 20) as f64;
@@ -74,6 +74,8 @@ struct Class {
     /// Work so far, divided by its weight. The class with the least goes next.
     virtual_time: f64,
     rests_until: u64,
+    /// Bytes that producers have appended since its rest began.
+    produced: u64,
 }
 
 #[derive(Debug)]
@@ -98,8 +100,7 @@ pub(crate) struct IoScheduler {
     device: DeviceQueue,
     duty: DutyCycle,
     backoff: Backoff,
-    /// Bytes that producers have appended since catch-up began to rest.
-    produced: u64,
+
     now: u64,
     classes: [Class; WEIGHTS.len()],
     virtual_time: f64,
@@ -127,7 +128,6 @@ impl IoScheduler {
             device: DeviceQueue::default(),
             duty: DutyCycle::default(),
             backoff: Backoff::default(),
-            produced: 0,
             now: 0,
             classes: WEIGHTS.map(|weight| Class {
                 weight,
@@ -175,9 +175,12 @@ impl IoScheduler {
             self.copied += bytes;
             return;
         }
-        self.produced += bytes;
-        if self.produced > MAX_PRODUCED_PER_REST {
-            self.classes[IoClass::CatchUp as usize].rests_until = 0;
+        for class in [IoClass::CatchUp, IoClass::Compaction] {
+            let class = &mut self.classes[class as usize];
+            class.produced += bytes;
+            if class.produced > MAX_PRODUCED_PER_REST {
+                class.rests_until = 0;
+            }
         }
         // Seldom written: every shard reads it.
         if self.device.contended_until() < now + CONTENDED_NS / 2 {
@@ -211,9 +214,7 @@ impl IoScheduler {
         if self.is_gentle() {
             self.classes[class as usize].rests_until =
                 self.now + self.backoff.stretch(factor * took).min(OVERDUE_NS);
-            if class == IoClass::CatchUp {
-                self.produced = 0;
-            }
+            self.classes[class as usize].produced = 0;
         }
     }
 
@@ -425,6 +426,10 @@ impl IoScheduler {
             _ if !self.is_contended() => {}
             IoClass::Deletion => self.pace_deletion(took, flight.is_shrink),
             IoClass::WriteBack => {}
+            IoClass::Compaction => {
+                self.duty.observe(now, took);
+                self.rest(IoClass::Compaction, took);
+            }
             IoClass::CatchUp if !matches!(completion.result, Ok(Done::Read(_))) => {
                 self.rest(IoClass::CatchUp, took);
             }

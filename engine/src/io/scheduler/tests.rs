@@ -156,3 +156,16 @@ fn catch_up_rests_only_while_it_outpaces_producers() {
     io.note_append(0, 1, true);
     assert!(io.admits_copy());
 }
+
+#[test]
+fn compaction_rests_only_while_it_outpaces_producers() {
+    let mut rig = Rig::new(1);
+    rig.shards[0].note_append(0, 1000, true);
+    rig.submit(0, IoClass::Compaction);
+    assert!(rig.turn() > 0);
+    rig.complete();
+    rig.shards[0].note_append(rig.now, MAX_PRODUCED_PER_REST, true);
+    assert_eq!(rig.turn(), 0);
+    rig.shards[0].note_append(rig.now, 1, true);
+    assert!(rig.turn() > 0);
+}

@@ -44,7 +44,7 @@ impl Pace {
     fn of(cx: &Context<'_>) -> Pace {
         match cx.store.is_contended {
             true => Pace {
-                slice_bytes: 64 << 10,
+                slice_bytes: 32 << 10,
                 read_bytes: 256 << 10,
             },
             false => Pace {
