@@ -125,14 +125,16 @@ impl FetchPart {
         true
     }
 
-    /// Clips a filler that overlaps the previous read, which happens when the cleaner swaps their segment between the two.
+    /// Clips a leading filler to the offset read. It would overlap the previous read of this fetch, also of an earlier round, if the
+    /// cleaner swapped their segment between the two.
     fn continued_by(&self, mut batches: Vec<BufSlice>) -> Vec<BufSlice> {
-        let overlaps = |first: &BatchHeader| !self.records.is_empty() && first.base_offset < self.next;
-        if let Some(piece) = batches.first_mut()
+        let overlaps = |first: &BatchHeader| first.base_offset < self.next;
+        if let Some(piece) = batches.first()
             && let Some(first) = batch::peek(piece).filter(overlaps)
             && let Some(rest) = batch::clip(&first, self.next, first.next_offset())
         {
-            *piece = BufSlice::copy_of(&[&rest[..], &piece[first.size..]].concat());
+            let pieces = [BufSlice::copy_of(&rest), piece.slice(first.size..piece.len())];
+            batches.splice(..1, pieces.into_iter().filter(|piece| !piece.is_empty()));
         }
         batches
     }
