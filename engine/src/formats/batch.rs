@@ -347,7 +347,6 @@ pub fn validate_copy(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
         return Err(BatchError::TrailingBytes(bytes.len() - header.size));
     }
     check_crc(bytes, header.crc)?;
-
     if header.leader_epoch.is_none() {
         return Err(BatchError::Count(0));
     }

@@ -13,7 +13,7 @@ use crate::partition::task::Task;
 use crate::stats::StoreStats;
 use crate::types::{LogNo, Now, Offset};
 
-/// How the store stands at this moment.
+/// The current state of the store, as far as jobs need it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Conditions {
     /// The shard is fenced or stopping.

@@ -272,7 +272,7 @@ impl Compaction {
             .is_some_and(|range| range.contains(&offset))
     }
 
-    /// The log now ends at `end`, or starts anew (0).
+    /// The log now ends at `end`, or was cleared (0).
     pub(crate) fn truncate(&mut self, end: Offset) {
         self.revision += 1;
         self.progress.dirty_from(end);

@@ -3,10 +3,10 @@
 //! Invariants: a directory is listed only while none of its names is on its way out, and no cut is undecided; a listing is
 //! evidence only below the first segment that is known already; files that belong to no segment are set aside.
 
-use crate::error::FenceReason;
-use crate::io::{DirEntry, DiskError, DiskOp, Done};
 use std::cmp::Reverse;
 
+use crate::error::FenceReason;
+use crate::io::{DirEntry, DiskError, DiskOp, Done};
 use crate::names::{CLEANING, REFILL, SegmentName, deleted_from, is_partition_file, segment_base};
 use crate::partition::damage::{Cause, Damage};
 use crate::partition::log::{Listing, Log};

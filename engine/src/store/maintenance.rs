@@ -227,18 +227,7 @@ impl Store {
     }
 
     fn with_scrub(&mut self, now: Now, out: &mut Outbox, step: impl FnOnce(&mut Scrub, &mut Context<'_>)) {
-        let conditions = self.conditions();
-        let mut cx = Context::new(
-            &self.cfg,
-            &mut self.logs,
-            &mut self.stats,
-            &mut self.ops.files,
-            conditions,
-        );
-        step(&mut self.scrub, &mut cx);
-        for (no, task) in cx.into_tasks() {
-            self.perform(now, no, task, out);
-        }
+        self.with_context(now, out, |scrub, _, cx| step(scrub, cx));
     }
 
     fn with_cleaner<T>(
@@ -246,6 +235,16 @@ impl Store {
         now: Now,
         out: &mut Outbox,
         step: impl FnOnce(&mut Cleaner, &mut Context<'_>) -> T,
+    ) -> T {
+        self.with_context(now, out, |_, cleaner, cx| step(cleaner, cx))
+    }
+
+    /// Runs one step of a job, then performs its tasks.
+    fn with_context<T>(
+        &mut self,
+        now: Now,
+        out: &mut Outbox,
+        step: impl FnOnce(&mut Scrub, &mut Cleaner, &mut Context<'_>) -> T,
     ) -> T {
         let conditions = self.conditions();
         let mut cx = Context::new(
@@ -255,7 +254,7 @@ impl Store {
             &mut self.ops.files,
             conditions,
         );
-        let result = step(&mut self.cleaner, &mut cx);
+        let result = step(&mut self.scrub, &mut self.cleaner, &mut cx);
         for (no, task) in cx.into_tasks() {
             self.perform(now, no, task, out);
         }

@@ -187,7 +187,6 @@ impl Store {
             removal: Removal::default(),
             unsettled: Unsettled::default(),
             scrub: Scrub::default(),
-
             inventory: Inventory::default(),
             admission: VecDeque::new(),
             cuts: Vec::new(),

@@ -5,6 +5,7 @@
 use std::ops::ControlFlow;
 use std::task::{Poll, ready};
 
+use super::builder::put_varint;
 use super::compression::seal;
 use super::filter::Walker;
 use super::records::{varint, varlong};
@@ -108,8 +109,8 @@ impl Output {
         let mut run = self.run.take().unwrap_or_else(|| self.begin_run());
         run.max_timestamp = run.max_timestamp.max(record.timestamp);
         let mut head = attributes_and_time.to_vec();
-        put_natural(&mut head, record.offset.0 - run.base.0);
-        put_natural(&mut self.bytes, (head.len() + rest.len()) as u64);
+        put_varint(&mut head, (record.offset.0 - run.base.0) as i64);
+        put_varint(&mut self.bytes, (head.len() + rest.len()) as i64);
         self.bytes.extend_from_slice(&head);
         self.bytes.extend_from_slice(rest);
         (self.run, self.next) = (Some(run), record.offset.plus(1));
@@ -163,16 +164,6 @@ impl Output {
         }
         seal(batch, header.attributes & !attribute::CODEC);
     }
-}
-
-/// Appends the zigzag varint of a number that is not negative.
-fn put_natural(out: &mut Vec<u8>, number: u64) {
-    let mut rest = number << 1;
-    while rest >= 0x80 {
-        out.push(rest as u8 | 0x80);
-        rest >>= 7;
-    }
-    out.push(rest as u8);
 }
 
 #[cfg(test)]

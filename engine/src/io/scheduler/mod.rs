@@ -100,7 +100,6 @@ pub(crate) struct IoScheduler {
     device: DeviceQueue,
     duty: DutyCycle,
     backoff: Backoff,
-
     now: u64,
     classes: [Class; WEIGHTS.len()],
     virtual_time: f64,

@@ -283,7 +283,6 @@ impl Pass {
 
     fn begin_group(&mut self, from: Offset, cx: &mut Context<'_>) -> Result<(), Failure> {
         let log = cx.log(self.log).ok_or(Failure::Stale)?;
-
         let group = plan::next_group(log, from, self.end()).ok_or(Failure::Stale)?;
         self.judge.begin_group(group.start);
         self.input = Input::new(self.log, Job::Pass, from.max(group.start), group.end);

@@ -1,5 +1,5 @@
 //! Repairs a segment of a compacted log. Replicas are cleaned differently, so another one's batches do not fit the damaged bytes:
-//! the segment is written anew from its own intact batches and the other's, and swapped like a cleaned one.
+//! the segment is rewritten from its own intact batches and the other's, and swapped like a cleaned one.
 //!
 //! If the other replica has purged tombstones of that range which this one has not applied yet, the segments before it are replaced
 //! too, oldest first.
