@@ -71,7 +71,6 @@ impl InertKey {
         match self.allowed {
             Allowed::Int(..) => ValueType::Int,
             Allowed::LongFrom(_) => ValueType::Long,
-
             Allowed::Boolean => ValueType::Boolean,
             Allowed::Replicas => ValueType::List,
             Allowed::DefaultOnly(value_type) => value_type,
@@ -88,7 +87,6 @@ impl InertKey {
                 value.parse().is_ok_and(|number: i64| number >= least),
                 format!("a whole number of at least {least}"),
             ),
-
             Allowed::Boolean => return truth(value).map(drop),
             Allowed::Replicas => (
                 is_replica_list(value),

@@ -264,7 +264,6 @@ const TOPIC_KEYS: &[TopicKey] = &[
     TopicKey {
         name: COMPRESSION_TYPE,
         doc: "producer keeps each batch's codec; with uncompressed, gzip, snappy, lz4 or zstd the leader recompresses.",
-
         set: |_, v| codec(v).map(drop),
         show: |_| "producer".to_owned(),
     },

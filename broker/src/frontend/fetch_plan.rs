@@ -259,7 +259,7 @@ pub(crate) fn length(pieces: &[BufSlice]) -> usize {
 }
 
 /// The headers of batches that are split into pieces at any byte.
-pub(super) fn headers(mut pieces: &[BufSlice]) -> impl Iterator<Item = BatchHeader> {
+pub(crate) fn headers(mut pieces: &[BufSlice]) -> impl Iterator<Item = BatchHeader> {
     let mut skip = 0;
     std::iter::from_fn(move || {
         while skip >= pieces.first()?.len() {

@@ -30,7 +30,7 @@ pub(crate) fn of_leader<B>(part: &FetchedPartition<B>) -> Horizon {
     }
 }
 
-pub(crate) fn of_lender<B>(part: &FetchedPartition<B>) -> Horizon {
+pub(crate) fn of_repair_source<B>(part: &FetchedPartition<B>) -> Horizon {
     let mut horizon = of_leader(part);
     if horizon != Horizon::default() {
         horizon.clean = part.high_watermark.unwrap_or_default();

@@ -13,7 +13,6 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ringfence_engine::batch;
-
 use ringfence_engine::error::ReadError;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::scheduler::IoClass;

@@ -5,8 +5,6 @@
 //! `max_bytes` is spent in the order of the ranges; the first one with records gets a whole batch, however large.
 //! A fetch that a limit cuts short does not wait. [`crate::frontend::fetch_plan`] applies the limits across shards.
 
-use std::borrow::Cow;
-
 use ringfence_engine::batch::{self, BatchHeader};
 use ringfence_engine::compaction::Horizon;
 use ringfence_engine::epochs::EpochOf;
@@ -20,6 +18,7 @@ use super::{Shard, StoreCall, Task};
 use crate::canary::{self, Canary};
 use crate::error::WireError;
 use crate::event::{CallRef, Outbox, WorkResult};
+use crate::frontend::fetch_plan::headers;
 use crate::native::{FetchPartition, FetchedPartition};
 use crate::replica::leader::{Asker, divergence};
 
@@ -149,16 +148,7 @@ impl FetchPart {
 }
 
 fn last_if_all_emptied(pieces: &[BufSlice]) -> Option<BatchHeader> {
-    if batch::peek(pieces.first()?).is_some_and(|first| first.count > 0) {
-        return None;
-    }
-    // A read from memory comes in pieces that split batches.
-    let joined: Cow<'_, [u8]> = match pieces {
-        [whole] => Cow::Borrowed(whole),
-        _ => pieces.iter().flat_map(|piece| piece.iter().copied()).collect(),
-    };
-    batch::batches(&joined).try_fold(None, |_, batch| {
-        let (header, _) = batch.ok()?;
+    headers(pieces).try_fold(None, |_, header| {
         (header.count == 0 && !header.is_given_up()).then_some(Some(header))
     })?
 }
@@ -561,6 +551,80 @@ impl Shard {
             diverging_epoch: part.diverging.map(|(epoch, _)| epoch),
             diverging_end: part.diverging.map(|(_, end)| end),
             records: part.records,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ringfence_engine::batch::{BatchBuilder, NewRecord};
+    use ringfence_engine::types::TopicId;
+
+    use super::*;
+
+    fn part_at(offset: u64) -> FetchPart {
+        let request = FetchPartition {
+            partition: PartitionId {
+                topic: TopicId::default(),
+                index: 0,
+            },
+            epoch: None,
+            offset: Offset(offset),
+            max_bytes: 1,
+            last_fetched_epoch: None,
+            durable_end: None,
+        };
+        FetchPart::new(0, &request)
+    }
+
+    /// A batch of one record, at offset 0.
+    fn record() -> Vec<u8> {
+        let mut builder = BatchBuilder::new();
+        builder.push(NewRecord::default()).unwrap();
+        builder.finish().unwrap()
+    }
+
+    fn filler(base: u64, next: u64) -> Vec<u8> {
+        let header = BatchHeader {
+            count: 0,
+            last_offset_delta: 1_000,
+            leader_epoch: Some(LeaderEpoch(1)),
+            ..batch::peek(&record()).unwrap()
+        };
+        batch::clip(&header, Offset(base), Offset(next)).unwrap()
+    }
+
+    fn ranges(pieces: &[BufSlice]) -> Vec<(u64, u64)> {
+        headers(pieces)
+            .map(|header| (header.base_offset.0, header.next_offset().0))
+            .collect()
+    }
+
+    #[test]
+    fn a_leading_filler_is_clipped_to_the_fetch_offset() {
+        let read = [filler(10, 50), filler(50, 60)].concat();
+        for offset in [10, 30, 49] {
+            let pieces = part_at(offset).continued_by(vec![BufSlice::copy_of(&read)]);
+            assert_eq!(ranges(&pieces), [(offset, 50), (50, 60)]);
+        }
+    }
+
+    #[test]
+    fn reads_without_records_become_one_filler_wherever_they_are_split() {
+        let read = |bytes: &[u8], at: usize, next: u64| ReadBytes {
+            batches: vec![BufSlice::copy_of(&bytes[..at]), BufSlice::copy_of(&bytes[at..])],
+            next: Offset(next),
+        };
+        let (empty, mixed) = (
+            [filler(10, 50), filler(50, 60)].concat(),
+            [filler(60, 70), record()].concat(),
+        );
+        for at in 1..empty.len() {
+            let mut part = part_at(30);
+            assert!(part.skips(&read(&empty, at, 60)));
+            assert!(!part.skips(&read(&mixed, at, 71)));
+            assert!(part.skips(&read(&filler(60, 70), 1, 70)));
+            assert_eq!(ranges(&part.records), [(30, 70)]);
         }
     }
 }

@@ -8,7 +8,7 @@
 //! And the store takes only batches of the epoch that its own log has at that place. So a lender needs no session and no epoch of
 //! its leader, and a deposed leader, or a follower that has not heard of the newest one, lends the right bytes or none.
 //!
-//! Compacted logs differ between replicas, so a lender sends its horizon along and the store decides whether the two can be mixed.
+//! Compacted logs differ between replicas, so the source sends its horizon along and the store decides whether the two can be mixed.
 //!
 //! A segment file that the device cannot read in places is written anew. What can still be read of it comes from the log itself: then two
 //! replicas whose disks fail in different places make each other whole.
@@ -352,8 +352,7 @@ impl Shard {
             return;
         }
         let is_barren = attempt.barren.contains(&attempt.first);
-        let source = horizon::of_lender(part);
-
+        let source = horizon::of_repair_source(part);
         if let Some(piece) = part
             .records
             .first()
