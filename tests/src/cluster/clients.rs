@@ -29,9 +29,9 @@ use calls::{Call, Codec, Leader, Reply};
 use consumer::Consumer;
 use deleter::Deleter;
 use kafka::Kafka;
-use keyed::KeyedProducer;
+use keyed::KeyedRecords;
 use native::Native;
-use producer::Producer;
+use producer::{Numbered, Producer};
 use role::{Context, Next, Role, Route};
 
 /// A client without a response for so long reconnects.
@@ -83,8 +83,8 @@ impl Clients {
         for &at in partitions {
             let id = plan.plain.then_some(100 + i64::from(at.index));
             roles.push(match profile {
-                Some(_) => Box::new(KeyedProducer::new(at)),
-                None => Box::new(Producer::new(at, id, first)),
+                Some(_) => Box::new(Producer::new(at, None, KeyedRecords::default())),
+                None => Box::new(Producer::new(at, id, Numbered::starting_at(first))),
             });
             roles.push(Box::new(Consumer::new(at, partitions)));
             if deletes {

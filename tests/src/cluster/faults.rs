@@ -56,7 +56,7 @@ impl Cluster {
             }
             0..90 => {
                 self.count("links healed");
-                self.network.mend(self.now);
+                self.network.heal(self.now);
                 self.deaf.clear();
             }
             90..94 => {
@@ -223,7 +223,7 @@ impl Cluster {
     pub(super) fn heal(&mut self) {
         self.healed = true;
         self.deaf.clear();
-        self.network.mend(self.now);
+        self.network.heal(self.now);
         for node in self.hosts.keys().copied().collect::<Vec<_>>() {
             let host = self.hosts.get_mut(&node).expect("it was just listed");
             if let Some(life) = &mut host.life {

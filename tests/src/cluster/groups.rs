@@ -150,7 +150,7 @@ impl GroupRun<'_> {
             }
             _ => {
                 cluster.count("links healed");
-                cluster.network.mend(cluster.now);
+                cluster.network.heal(cluster.now);
                 cluster.deaf.clear();
                 nodes.iter().for_each(|node| cluster.start(*node));
             }

@@ -93,7 +93,7 @@ impl Network {
     }
 
     /// Links work again; connections that were cut go on, or have been given up.
-    pub(super) fn mend(&mut self, now: u64) {
+    pub(super) fn heal(&mut self, now: u64) {
         self.cuts.clear();
         self.slow.clear();
         let held = |end: &End| end.packets.iter().any(|(at, _)| *at == u64::MAX);

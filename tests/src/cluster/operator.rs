@@ -105,7 +105,7 @@ impl Operator {
         };
         cluster.bare.insert(node);
         cluster.deaf.clear();
-        cluster.network.mend(cluster.now);
+        cluster.network.heal(cluster.now);
         let running = cluster.hosts.values_mut().filter_map(|host| host.life.as_mut());
         running.for_each(|process| process.disk.clear_faults());
         while !nodes.is_empty() {

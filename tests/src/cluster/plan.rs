@@ -19,7 +19,7 @@ pub struct Plan {
     pub groups: bool,
     /// A compacted topic, and what happens to it.
     pub compaction: Option<Compaction>,
-    /// What is told instead of random faults.
+    /// A scripted timeline instead of random faults.
     pub scenario: Option<Scenario>,
     /// A deliberate bug of every node.
     #[cfg(feature = "canary")]
@@ -104,15 +104,15 @@ pub struct Summary {
     /// Records acknowledged, and read by consumers.
     pub acknowledged: u64,
     pub consumed: u64,
-    /// Logs that were cut.
+    /// Logs that were truncated.
     pub cuts: u64,
-    /// Copies that took no records and began anew.
+    /// Replicas that refused appends and were resynced.
     pub renewed: u64,
-    /// Damaged ranges healed from other replicas since the last start of the node whose disk rots.
+    /// Damaged ranges repaired from other replicas since the last start of the node whose disk rots.
     pub restored: u64,
     /// Records below the log start of the partitions in the end.
     pub retired: u64,
-    /// Copies of partitions that were looked at meanwhile.
+    /// Replicas that were inspected during the run.
     pub inspected: u64,
     /// Faults by kind.
     pub faults: BTreeMap<&'static str, u64>,

@@ -189,7 +189,7 @@ impl Cluster {
         self.lose_newest_file(old, at);
         await_isr(self, 1)?;
         self.run_for(200 * MS)?;
-        self.network.mend(self.now);
+        self.network.heal(self.now);
         self.start(old);
         await_isr(self, 2)
     }

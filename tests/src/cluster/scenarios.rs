@@ -316,7 +316,7 @@ impl Cluster {
         // Were only a broker there that had been away since the backup, nobody could tell that there was more.
         self.nodes().iter().for_each(|node| self.start(*node));
         self.deaf.clear();
-        self.network.mend(self.now);
+        self.network.heal(self.now);
         self.carry();
         self.run_for(4 * SECOND)?;
         self.break_often(4)
@@ -423,7 +423,7 @@ impl Cluster {
         self.crash(old, Crash::Kill);
         self.rotting = Some(old);
         self.lose_newest_file(old, at);
-        self.network.mend(self.now);
+        self.network.heal(self.now);
         let is_led = |cluster: &Cluster| {
             let leader = cluster.record(at).and_then(|record| record.leader);
             leader.is_some_and(|leader| leader != old)

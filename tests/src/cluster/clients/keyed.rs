@@ -1,12 +1,11 @@
-//! The idempotent producer of a compacted topic: keys, tombstones and all codecs. It retries each batch until it is acknowledged.
+//! The workload of a compacted topic: keys, tombstones and all codecs, and late retries.
 
-use ringfence_broker::error::WireError;
 use ringfence_engine::batch::{self, BatchBuilder, NewRecord};
 use ringfence_engine::io::rng::Rng;
 use ringfence_engine::types::PartitionId;
 
-use super::calls::{Call, Reply};
-use super::role::{Context, Next, Role, Route, retry};
+use super::producer::{Session, Workload};
+use super::role::{Context, Next};
 use crate::cluster::compaction::{Profile, Written};
 use crate::cluster::{EPOCH_MS, MS};
 use crate::sim::Violation;
@@ -20,10 +19,8 @@ struct Batch {
     is_duplicate: bool,
 }
 
-pub(super) struct KeyedProducer {
-    partition: PartitionId,
-    id: Option<i64>,
-    sequence: i32,
+#[derive(Default)]
+pub(super) struct KeyedRecords {
     pending: Option<Batch>,
     /// The last batch of each earlier producer id. Brokers must recognise it when its records are long gone.
     retired: Vec<Batch>,
@@ -38,24 +35,18 @@ fn key(rng: &mut Rng, profile: &Profile, offset: u64) -> String {
     }
 }
 
-impl KeyedProducer {
-    pub(super) fn new(partition: PartitionId) -> KeyedProducer {
-        KeyedProducer {
-            partition,
-            id: None,
-            sequence: 0,
-            pending: None,
-            retired: Vec::new(),
-        }
+impl Workload for KeyedRecords {
+    fn pending(&self) -> Option<(u64, &[u8])> {
+        self.pending.as_ref().map(|batch| (batch.base, &*batch.bytes))
     }
 
-    fn build(&self, cx: &mut Context<'_>, id: i64) -> Batch {
+    fn begin(&mut self, cx: &mut Context<'_>, session: &Session, id: i64) {
         let (keyed, rng) = (cx.judge.keyed.as_mut().expect("this run compacts"), &mut *cx.rng);
-        let (profile, keyless) = (keyed.profile, keyed.keyless(self.partition));
-        let history = keyed.history(self.partition);
+        let (profile, keyless) = (keyed.profile, keyed.keyless(session.partition));
+        let history = keyed.history(session.partition);
         let (base, count) = (history.end(), rng.between(1, 6));
         let mut builder = BatchBuilder::new();
-        builder.producer(id, 0, self.sequence);
+        builder.producer(id, 0, session.sequence);
         for offset in base..base + count {
             let mut value = rng.bits().to_be_bytes().to_vec();
             value.resize(rng.below(profile.max_value_bytes) as usize, offset as u8);
@@ -64,7 +55,7 @@ impl KeyedProducer {
                 value: rng.odds(2, 3).then_some(value),
                 header: rng.odds(1, 4).then(|| offset.to_be_bytes().to_vec()),
                 timestamp: EPOCH_MS + (cx.now / MS) as i64 - rng.below(50) as i64,
-                producer: (id, self.sequence + (offset - base) as i32),
+                producer: (id, session.sequence + (offset - base) as i32),
                 sent_at: cx.now,
             };
             let header = record
@@ -82,17 +73,22 @@ impl KeyedProducer {
         }
         let plain = builder.finish().expect("it has records");
         let codec = *rng.pick(&[0, 0, 0, 0, 1, 2, 2, 3, 3, 4]);
-        Batch {
+        self.pending = Some(Batch {
             base,
             count,
             bytes: batch::compress(&plain, codec).expect("a known codec"),
             is_duplicate: false,
-        }
+        });
     }
 
-    fn acknowledged(&mut self, cx: &mut Context<'_>, base: u64) -> Result<Next, Violation> {
+    fn acknowledged(
+        &mut self,
+        cx: &mut Context<'_>,
+        session: &mut Session,
+        base: u64,
+    ) -> Result<Next, Violation> {
         let batch = self.pending.take().expect("it waits for this response");
-        let partition = self.partition;
+        let partition = session.partition;
         tracing::debug!(from = cx.node, %partition, base, batch.count, "acknowledged");
         if base != batch.base {
             return Err(Violation(format!(
@@ -106,75 +102,26 @@ impl KeyedProducer {
         }
         cx.judge.deletions.of(partition).produced(base + batch.count);
         cx.summary.acknowledged += batch.count;
-        self.sequence += batch.count as i32;
+        session.sequence += batch.count as i32;
         if cx.rng.odds(1, 60) {
-            self.id = None;
-            self.retire(cx, batch);
+            session.id = None;
+            self.retire(cx, partition, batch);
         } else if cx.rng.odds(1, 30) && !self.retired.is_empty() {
             self.pending = Some(cx.rng.pick(&self.retired).clone());
         }
         Ok(Next::Continue)
     }
+}
 
+impl KeyedRecords {
     /// A deleted batch is forgotten with its producer, and one without keys is refused by now.
-    fn retire(&mut self, cx: &Context<'_>, batch: Batch) {
+    fn retire(&mut self, cx: &Context<'_>, partition: PartitionId, batch: Batch) {
         let keyed = cx.judge.keyed.as_ref().expect("this run compacts");
-        if !keyed.profile.deletes && batch.base >= keyed.keyless(self.partition) {
+        if !keyed.profile.deletes && batch.base >= keyed.keyless(partition) {
             self.retired.push(Batch {
                 is_duplicate: true,
                 ..batch
             });
         }
-    }
-}
-
-impl Role for KeyedProducer {
-    fn route(&self) -> Route {
-        self.id
-            .map_or(Route::AnyNode, |_| Route::LeaderOf(self.partition))
-    }
-
-    fn call(&mut self, cx: &mut Context<'_>) -> Option<Call> {
-        let Some(id) = self.id else {
-            return Some(Call::InitProducer);
-        };
-        if self.pending.is_none() && cx.judge.deletions.of(self.partition).begin_produce() {
-            self.pending = Some(self.build(cx, id));
-        }
-        Some(Call::Produce {
-            partition: self.partition,
-            epoch: cx.epoch,
-            batch: self.pending.as_ref()?.bytes.clone(),
-        })
-    }
-
-    fn on_reply(&mut self, cx: &mut Context<'_>, reply: Reply) -> Result<Next, Violation> {
-        match reply {
-            Reply::ProducerId(id) => {
-                cx.judge.producer_id(id)?;
-                (self.id, self.sequence) = (Some(id), 0);
-                Ok(Next::Continue)
-            }
-            Reply::Produced(base) => self.acknowledged(cx, base),
-            // A replica that never had any of its records accepts it after a pause.
-            Reply::Failed(WireError::UnknownProducerId)
-                if cx.judge.deletions.of(self.partition).may_be_empty() =>
-            {
-                Ok(Next::Reconnect)
-            }
-            other => retry(cx, "the producer", self.partition, &other),
-        }
-    }
-
-    fn unfinished(&self) -> Option<String> {
-        let batch = self.pending.as_ref()?;
-        Some(format!(
-            "offset {} of {} is not acknowledged",
-            batch.base, self.partition
-        ))
-    }
-
-    fn writes(&self) -> bool {
-        true
     }
 }

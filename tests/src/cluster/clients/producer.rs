@@ -1,4 +1,4 @@
-//! An idempotent producer that retries each batch until it is acknowledged. Records are numbered in the order of their offsets.
+//! An idempotent producer that retries each batch until it is acknowledged, and its workload of numbered records.
 
 use ringfence_broker::error::WireError;
 use ringfence_engine::types::PartitionId;
@@ -22,108 +22,159 @@ pub(in crate::cluster) fn number(found: &[u8]) -> Option<u64> {
     (value(number) == found).then_some(number)
 }
 
-/// A batch that is not acknowledged yet.
+/// What a producer needs to address and number its next batch.
+pub(super) struct Session {
+    pub(super) partition: PartitionId,
+    /// Without one it requests one.
+    pub(super) id: Option<i64>,
+    pub(super) sequence: i32,
+}
+
+/// The batches that a producer writes, one at a time.
+pub(super) trait Workload {
+    /// The batch that is not acknowledged yet: the number of its first record, and its bytes.
+    fn pending(&self) -> Option<(u64, &[u8])>;
+
+    /// Builds the next pending batch.
+    fn begin(&mut self, cx: &mut Context<'_>, session: &Session, id: i64);
+
+    /// The pending batch was acknowledged at `base`.
+    fn acknowledged(
+        &mut self,
+        cx: &mut Context<'_>,
+        session: &mut Session,
+        base: u64,
+    ) -> Result<Next, Violation>;
+}
+
+pub(super) struct Producer<W> {
+    session: Session,
+    workload: W,
+}
+
+impl<W> Producer<W> {
+    pub(super) fn new(partition: PartitionId, id: Option<i64>, workload: W) -> Producer<W> {
+        let session = Session {
+            partition,
+            id,
+            sequence: 0,
+        };
+        Producer { session, workload }
+    }
+}
+
+impl<W: Workload> Role for Producer<W> {
+    fn route(&self) -> Route {
+        let Session { partition, id, .. } = self.session;
+        id.map_or(Route::AnyNode, |_| Route::LeaderOf(partition))
+    }
+
+    fn call(&mut self, cx: &mut Context<'_>) -> Option<Call> {
+        let Session {
+            partition,
+            id: Some(id),
+            ..
+        } = self.session
+        else {
+            return Some(Call::InitProducer);
+        };
+        if self.workload.pending().is_none() && cx.judge.deletions.of(partition).begin_produce() {
+            self.workload.begin(cx, &self.session, id);
+        }
+        Some(Call::Produce {
+            partition,
+            epoch: cx.epoch,
+            batch: self.workload.pending()?.1.to_vec(),
+        })
+    }
+
+    fn on_reply(&mut self, cx: &mut Context<'_>, reply: Reply) -> Result<Next, Violation> {
+        let partition = self.session.partition;
+        match reply {
+            Reply::ProducerId(id) => {
+                cx.judge.producer_id(id)?;
+                (self.session.id, self.session.sequence) = (Some(id), 0);
+                Ok(Next::Continue)
+            }
+            Reply::Produced(base) => self.workload.acknowledged(cx, &mut self.session, base),
+            // A replica that never had any of its records accepts it after a pause.
+            Reply::Failed(WireError::UnknownProducerId)
+                if cx.judge.deletions.of(partition).may_be_empty() =>
+            {
+                Ok(Next::Reconnect)
+            }
+            other => retry(cx, "the producer", partition, &other),
+        }
+    }
+
+    fn unfinished(&self) -> Option<String> {
+        let (first, _) = self.workload.pending()?;
+        Some(format!(
+            "record {first} of {} is not acknowledged",
+            self.session.partition
+        ))
+    }
+
+    fn writes(&self) -> bool {
+        true
+    }
+}
+
 struct Batch {
     count: u64,
     bytes: Vec<u8>,
 }
 
-pub(super) struct Producer {
-    partition: PartitionId,
-    id: Option<i64>,
-    sequence: i32,
+/// Records that are numbered in the order of their offsets.
+pub(super) struct Numbered {
     /// The number of the first record that is not acknowledged.
     next: u64,
     batch: Option<Batch>,
 }
 
-impl Producer {
-    /// Without an `id` it requests one.
-    pub(super) fn new(partition: PartitionId, id: Option<i64>, first: u64) -> Producer {
-        Producer {
-            partition,
-            id,
-            sequence: 0,
-            next: first,
-            batch: None,
-        }
+impl Numbered {
+    pub(super) fn starting_at(next: u64) -> Numbered {
+        Numbered { next, batch: None }
+    }
+}
+
+impl Workload for Numbered {
+    fn pending(&self) -> Option<(u64, &[u8])> {
+        Some((self.next, &self.batch.as_ref()?.bytes))
     }
 
-    fn build(&self, id: i64, count: u64) -> Batch {
+    fn begin(&mut self, cx: &mut Context<'_>, session: &Session, id: i64) {
+        let count = cx.rng.between(1, 4);
         let values: Vec<Vec<u8>> = (self.next..self.next + count).map(value).collect();
         let values: Vec<&[u8]> = values.iter().map(Vec::as_slice).collect();
         let producer = batch::Producer {
             id,
             epoch: 0,
-            sequence: self.sequence,
+            sequence: session.sequence,
         };
-        Batch {
+        self.batch = Some(Batch {
             count,
             bytes: batch::build(&values, 1_700_000_000_000, producer),
-        }
+        });
     }
 
-    fn acknowledged(&mut self, cx: &mut Context<'_>, base: u64) -> Result<Next, Violation> {
+    fn acknowledged(
+        &mut self,
+        cx: &mut Context<'_>,
+        session: &mut Session,
+        base: u64,
+    ) -> Result<Next, Violation> {
         let count = self.batch.take().expect("it waits for this response").count;
-        let (partition, first) = (self.partition, self.next);
+        let (partition, first) = (session.partition, self.next);
         tracing::debug!(from = cx.node, %partition, base, first, "acknowledged");
         cx.judge.acknowledged(partition, base, first, count)?;
         cx.judge.deletions.of(partition).produced(base + count);
         cx.summary.acknowledged += count;
-        self.sequence += count as i32;
+        session.sequence += count as i32;
         self.next += count;
         if !cx.plain && cx.rng.odds(1, 60) {
-            self.id = None;
+            session.id = None;
         }
         Ok(Next::Continue)
-    }
-}
-
-impl Role for Producer {
-    fn route(&self) -> Route {
-        self.id
-            .map_or(Route::AnyNode, |_| Route::LeaderOf(self.partition))
-    }
-
-    fn call(&mut self, cx: &mut Context<'_>) -> Option<Call> {
-        let Some(id) = self.id else {
-            return Some(Call::InitProducer);
-        };
-        if self.batch.is_none() && cx.judge.deletions.of(self.partition).begin_produce() {
-            self.batch = Some(self.build(id, cx.rng.between(1, 4)));
-        }
-        Some(Call::Produce {
-            partition: self.partition,
-            epoch: cx.epoch,
-            batch: self.batch.as_ref()?.bytes.clone(),
-        })
-    }
-
-    fn on_reply(&mut self, cx: &mut Context<'_>, reply: Reply) -> Result<Next, Violation> {
-        match reply {
-            Reply::ProducerId(id) => {
-                cx.judge.producer_id(id)?;
-                (self.id, self.sequence) = (Some(id), 0);
-                Ok(Next::Continue)
-            }
-            Reply::Produced(base) => self.acknowledged(cx, base),
-            // A replica that never had any of its records accepts it after a pause.
-            Reply::Failed(WireError::UnknownProducerId)
-                if cx.judge.deletions.of(self.partition).may_be_empty() =>
-            {
-                Ok(Next::Reconnect)
-            }
-            other => retry(cx, "the producer", self.partition, &other),
-        }
-    }
-
-    fn unfinished(&self) -> Option<String> {
-        self.batch
-            .as_ref()
-            .map(|_| format!("record {} of {} is not acknowledged", self.next, self.partition))
-    }
-
-    fn writes(&self) -> bool {
-        true
     }
 }

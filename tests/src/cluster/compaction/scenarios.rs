@@ -175,7 +175,7 @@ impl Cluster {
                 it.resyncs_on(node) > 0 && copied > 0 && it.end_on(node) < cleaned
             };
             let is_met = self.wait(3 * SECOND, is_partial)?;
-            self.network.mend(self.now);
+            self.network.heal(self.now);
             if is_met {
                 return Ok(leader);
             }
