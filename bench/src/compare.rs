@@ -147,7 +147,7 @@ fn measure(args: &CompareArgs) -> Outcome<Results> {
         }
     }
     match results.rows.is_empty() && results.failures.is_empty() {
-        true => Err("no workload in --only runs with these --replicas; see docs/comparison.md".into()),
+        true => Err("no workload in --only runs with these --replicas; see docs/benchmarks.md".into()),
         false => Ok(results),
     }
 }

@@ -1,7 +1,7 @@
 //! Canaries: deliberate bugs, each of which breaks one rule of replication, to test that the cluster simulator notices.
 //!
 //! They exist only with the cargo feature `canary`, which also builds the engine's and with which no `ringfence` is built;
-//! without it every hook is a constant `false`. `docs/fault-coverage.md` has the table: canary, rule, timeline.
+//! without it every hook is a constant `false`. `docs/internals/fault-coverage.md` has the table: canary, rule, timeline.
 
 use std::fmt;
 

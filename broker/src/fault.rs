@@ -82,7 +82,7 @@ impl Default for Plan {
     }
 }
 
-/// The file as written; `docs/fault-injection.md` describes it.
+/// The file as written; `docs/reference/fault-injection.md` describes it.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct PlanFile {

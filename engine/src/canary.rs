@@ -1,7 +1,7 @@
 //! Canaries: deliberate bugs, each of which breaks one rule of the store, to test that the tests notice.
 //!
 //! They exist only with the cargo feature `canary`, which no default enables and which the broker refuses to be built
-//! with; without it every hook is a constant `false`. `docs/fault-coverage.md` has the table: canary, rule, timeline, and what
+//! with; without it every hook is a constant `false`. `docs/internals/fault-coverage.md` has the table: canary, rule, timeline, and what
 //! catches it.
 
 use std::fmt;

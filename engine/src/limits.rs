@@ -12,5 +12,5 @@ pub const MAX_BATCH_BYTES: usize = 64 << 20;
 /// Segment files stay below this so that Kafka's 32-bit positions can address them.
 pub const MAX_SEGMENT_BYTES: u64 = (i32::MAX as u64) & !(BLOCK as u64 - 1);
 
-/// Journal writes that the device has to complete at once, per shard (`docs/storage.md`).
+/// Journal writes that the device has to complete at once, per shard (`docs/internals/storage.md`).
 pub const MAX_FRAMES_IN_FLIGHT: usize = 8;

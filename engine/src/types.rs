@@ -32,7 +32,7 @@ number! {
     Lsn(u64)
 }
 number! {
-    /// Life of the process on a data directory; strictly higher at every start (`docs/storage.md`).
+    /// Life of the process on a data directory; strictly higher at every start (`docs/internals/storage.md`).
     Term(u64)
 }
 number! {

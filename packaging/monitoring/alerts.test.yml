@@ -123,7 +123,7 @@ tests:
           - exp_labels: { job: a, topic: t, partition: "0", severity: warning }
             exp_annotations:
               summary: The ISR of t-0 changed 4 times in 10 minutes
-              runbook_url: docs/troubleshooting.md#ringfenceisrflapping
+              runbook_url: docs/reference/alerts.md#ringfenceisrflapping
 
   - name: an unclean election outlives its controller, and clean ones are ignored
     interval: 1m

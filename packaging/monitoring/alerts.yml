@@ -1,4 +1,4 @@
-# Prometheus alerting rules for Ringfence. Scrape each cluster as one job; see docs/metrics.md.
+# Prometheus alerting rules for Ringfence. Scrape each cluster as one job; see docs/troubleshooting.md.
 # runbook_url is relative to the repository, or to /usr/share/doc/ringfence with the Debian package.
 groups:
   - name: ringfence-cluster
@@ -13,7 +13,7 @@ groups:
           severity: critical
         annotations:
           summary: 'Broker {{ $labels.instance }} cannot be scraped'
-          runbook_url: docs/troubleshooting.md#ringfencebrokerdown
+          runbook_url: docs/reference/alerts.md#ringfencebrokerdown
 
       # Only members of a cluster export failover_blocked, so a single node never matches.
       - alert: RingfenceNoController
@@ -23,7 +23,7 @@ groups:
           severity: critical
         annotations:
           summary: 'Cluster {{ $labels.job }} has no controller'
-          runbook_url: docs/troubleshooting.md#ringfencenocontroller
+          runbook_url: docs/reference/alerts.md#ringfencenocontroller
 
       - alert: RingfenceFailoverBlocked
         expr: max by (job, reason) (ringfence_failover_blocked) > 0
@@ -32,7 +32,7 @@ groups:
           severity: critical
         annotations:
           summary: 'Cluster {{ $labels.job }} cannot fail over: {{ $labels.reason }}'
-          runbook_url: docs/troubleshooting.md#ringfencefailoverblocked
+          runbook_url: docs/reference/alerts.md#ringfencefailoverblocked
 
       # etcd reports its quota since 3.6. For older versions, replace the default of 2 GiB with your --quota-backend-bytes.
       - alert: RingfenceEtcdNearQuota
@@ -45,7 +45,7 @@ groups:
           severity: warning
         annotations:
           summary: 'The etcd of {{ $labels.job }} is at {{ $value | humanizePercentage }} of its quota'
-          runbook_url: docs/troubleshooting.md#ringfenceetcdnearquota
+          runbook_url: docs/reference/alerts.md#ringfenceetcdnearquota
 
   - name: ringfence-replication
     rules:
@@ -56,7 +56,7 @@ groups:
           severity: critical
         annotations:
           summary: '{{ $value }} partitions of {{ $labels.job }} have no leader'
-          runbook_url: docs/troubleshooting.md#ringfencepartitionsoffline
+          runbook_url: docs/reference/alerts.md#ringfencepartitionsoffline
 
       - alert: RingfenceUnderMinIsr
         expr: sum by (job) (ringfence_partitions_under_min_isr) > 0
@@ -65,7 +65,7 @@ groups:
           severity: critical
         annotations:
           summary: '{{ $value }} partitions of {{ $labels.job }} refuse acks=all'
-          runbook_url: docs/troubleshooting.md#ringfenceunderminisr
+          runbook_url: docs/reference/alerts.md#ringfenceunderminisr
 
       - alert: RingfenceUnderReplicated
         expr: sum by (job) (ringfence_partitions_under_replicated) > 0
@@ -74,7 +74,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $value }} partitions of {{ $labels.job }} have a replica outside the ISR'
-          runbook_url: docs/troubleshooting.md#ringfenceunderreplicated
+          runbook_url: docs/reference/alerts.md#ringfenceunderreplicated
 
       # The gauge covers 10 minutes, and every replica reports it.
       - alert: RingfenceIsrFlapping
@@ -83,7 +83,7 @@ groups:
           severity: warning
         annotations:
           summary: 'The ISR of {{ $labels.topic }}-{{ $labels.partition }} changed {{ $value }} times in 10 minutes'
-          runbook_url: docs/troubleshooting.md#ringfenceisrflapping
+          runbook_url: docs/reference/alerts.md#ringfenceisrflapping
 
       # The counter resets when the controller moves, which increase() handles. It misses an election before the first
       # scrape of a new or returning broker, so the counter is also compared with its last older value, or with 0.
@@ -100,7 +100,7 @@ groups:
           severity: critical
         annotations:
           summary: 'An unclean election in {{ $labels.job }} may have lost committed records'
-          runbook_url: docs/troubleshooting.md#ringfenceuncleanelection
+          runbook_url: docs/reference/alerts.md#ringfenceuncleanelection
 
       # Fires until the broker restarts: the replica may hold the only copy.
       - alert: RingfenceReplicaStopped
@@ -109,7 +109,7 @@ groups:
           severity: critical
         annotations:
           summary: 'A replica on {{ $labels.instance }} has committed records that its leader lacks'
-          runbook_url: docs/troubleshooting.md#ringfencereplicastopped
+          runbook_url: docs/reference/alerts.md#ringfencereplicastopped
 
       - alert: RingfenceReplicaLag
         expr: max by (job, node) (ringfence_follower_max_lag_ms) / 1000 > 10
@@ -118,7 +118,7 @@ groups:
           severity: warning
         annotations:
           summary: 'Broker {{ $labels.node }} of {{ $labels.job }} is {{ $value | humanizeDuration }} behind a leader'
-          runbook_url: docs/troubleshooting.md#ringfencereplicalag
+          runbook_url: docs/reference/alerts.md#ringfencereplicalag
 
       # Silent while the group catches up. Aggregating keeps the alert going when the coordinator moves.
       - alert: RingfenceGroupLag
@@ -131,7 +131,7 @@ groups:
           severity: warning
         annotations:
           summary: 'Group {{ $labels.group }} is {{ $value }} records behind on {{ $labels.topic }}'
-          runbook_url: docs/troubleshooting.md#ringfencegrouplag
+          runbook_url: docs/reference/alerts.md#ringfencegrouplag
 
   - name: ringfence-storage
     rules:
@@ -142,7 +142,7 @@ groups:
           severity: warning
         annotations:
           summary: 'Journal writes of shard {{ $labels.shard }} on {{ $labels.instance }} take {{ $value | humanizeDuration }} at p99'
-          runbook_url: docs/troubleshooting.md#ringfenceslowsyncs
+          runbook_url: docs/reference/alerts.md#ringfenceslowsyncs
 
       # The counter catches a stall between two scrapes.
       - alert: RingfenceDiskStalled
@@ -153,7 +153,7 @@ groups:
           severity: critical
         annotations:
           summary: 'The disk of {{ $labels.instance }} stalled, and new records were refused'
-          runbook_url: docs/troubleshooting.md#ringfencediskstalled
+          runbook_url: docs/reference/alerts.md#ringfencediskstalled
 
       - alert: RingfenceDiskNearlyFull
         expr: |
@@ -164,7 +164,7 @@ groups:
           severity: warning
         annotations:
           summary: 'A disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} free'
-          runbook_url: docs/troubleshooting.md#ringfencedisknearlyfull
+          runbook_url: docs/reference/alerts.md#ringfencedisknearlyfull
 
       - alert: RingfenceDiskFull
         expr: max by (job, instance) (ringfence_disk_full) > 0
@@ -172,7 +172,7 @@ groups:
           severity: critical
         annotations:
           summary: 'The disk of {{ $labels.instance }} is full, and new records are refused'
-          runbook_url: docs/troubleshooting.md#ringfencediskfull
+          runbook_url: docs/reference/alerts.md#ringfencediskfull
 
       - alert: RingfenceFenced
         expr: ringfence_shard_fenced + ringfence_partitions_fenced > 0
@@ -180,7 +180,7 @@ groups:
           severity: critical
         annotations:
           summary: 'Shards or partitions on {{ $labels.instance }} refuse writes after a fault'
-          runbook_url: docs/troubleshooting.md#ringfencefenced
+          runbook_url: docs/reference/alerts.md#ringfencefenced
 
       - alert: RingfenceMetadataStoreFailed
         expr: ringfence_metadata_store_failed > 0
@@ -189,7 +189,7 @@ groups:
           severity: critical
         annotations:
           summary: '{{ $labels.instance }} cannot write its metadata file'
-          runbook_url: docs/troubleshooting.md#ringfencemetadatastorefailed
+          runbook_url: docs/reference/alerts.md#ringfencemetadatastorefailed
 
       # The delay leaves time for the automatic repair from other replicas.
       - alert: RingfenceDataDamaged
@@ -199,7 +199,7 @@ groups:
           severity: critical
         annotations:
           summary: '{{ $value }} offset ranges on {{ $labels.instance }} are damaged'
-          runbook_url: docs/troubleshooting.md#ringfencedatadamaged
+          runbook_url: docs/reference/alerts.md#ringfencedatadamaged
 
       - alert: RingfenceCompactionBlocked
         expr: ringfence_cleaner_blocked_partitions > 0
@@ -208,4 +208,4 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $value }} compacted partitions on {{ $labels.instance }} are not being cleaned'
-          runbook_url: docs/troubleshooting.md#ringfencecompactionblocked
+          runbook_url: docs/reference/alerts.md#ringfencecompactionblocked

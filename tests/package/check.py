@@ -65,7 +65,7 @@ def round_trip(name, program, config, work, env):
 def check_tree(name, prefix, unit):
     wanted = ["bin/ringfence-bench", "share/man/man1/ringfence-serve.1*", "share/bash-completion/completions/ringfence"]
     wanted += ["share/ringfence/monitoring/alerts.yml", "share/ringfence/monitoring/dashboard.json"]
-    wanted += ["share/doc/ringfence/docs/troubleshooting.md"]
+    wanted += ["share/doc/ringfence/docs/troubleshooting.md", "share/doc/ringfence/docs/reference/alerts.md"]
     check(f"{name}: has its files", all(any(prefix.glob(path)) for path in wanted))
     check(f"{name}: is stripped", ".debug_line" not in run("readelf", "-S", prefix / "bin/ringfence"))
     unit.write_text(unit.read_text().replace("/usr/local/", "/usr/").replace("/usr/", f"{prefix}/"))

@@ -1,4 +1,4 @@
-//! The replication rules (`docs/replication.md`) as a model for exhaustive search: three replicas of one partition,
+//! The replication rules (`docs/internals/replication.md`) as a model for exhaustive search: three replicas of one partition,
 //! a controller, and everything that may go wrong between them, in every order.
 //!
 //! **The broker's own code**: `replica::leader::Leader` and `replica::follower::Follower` with all that they decide,

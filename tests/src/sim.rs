@@ -1,6 +1,6 @@
 //! The simulator: a store on a seeded disk, driven by a seeded workload and checked against a plain model.
 //!
-//! `docs/testing.md` says what is simulated and how to replay a seed.
+//! `docs/internals/testing.md` says what is simulated and how to replay a seed.
 
 pub mod flips;
 mod model;

@@ -1,4 +1,4 @@
-//! Who leads and who is in sync, as functions of a partition's record and of who lives (`docs/controller.md`).
+//! Who leads and who is in sync, as functions of a partition's record and of who lives (`docs/internals/controller.md`).
 //!
 //! [`settled`] is all of it: whatever happened, it tells what a record should be now. So nothing has to be remembered of an event
 //! but what it left behind.

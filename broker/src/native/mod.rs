@@ -1,4 +1,4 @@
-//! The native protocol: little-endian frames with fixed layouts; `docs/native-protocol.md` specifies them to the byte.
+//! The native protocol: little-endian frames with fixed layouts; `docs/internals/native-protocol.md` specifies them to the byte.
 //!
 //! Pure codec: bytes in, typed requests and answers out, and back. Decoding is total (every length and count is
 //! checked before memory is taken, trailing bytes are refused) and never copies records: they stay slices of the

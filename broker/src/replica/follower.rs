@@ -2,7 +2,7 @@
 //!
 //! It fetches at the end of its log and says which epoch its last record has. Where the leader's log parts from its own it
 //! cuts, as often as it takes until both agree, and only on the word of the leader of its present epoch: never to a
-//! watermark (`docs/replication.md`). Who is in sync never lets go of committed records; told to, it stops.
+//! watermark (`docs/internals/replication.md`). Who is in sync never lets go of committed records; told to, it stops.
 
 use ringfence_engine::store::PartitionView;
 use ringfence_engine::types::{LeaderEpoch, Offset};

@@ -3,7 +3,7 @@
 //! `high_watermark` is the minimum of the counted ends over the in-sync replicas, and over those of every proposal that is
 //! not resolved, and never moves back within an epoch. The leader's own counted end is `durable_end`, or `accepted_end`
 //! where the topic chose `durability=memory`. It is frozen while fewer replicas are in sync than `min.insync.replicas`
-//! (`docs/replication.md`).
+//! (`docs/internals/replication.md`).
 //!
 //! Of a follower counts what it has synced, as far as this leader knows that it is the same as here: up to the offset of a
 //! fetch whose last epoch did not diverge, and what was shipped in the same session since. *F1 synced 100..110 of epoch 5,
@@ -255,7 +255,7 @@ impl Leader {
     }
 
     /// Whether it knows what was committed before its epoch: until the watermark has reached the epoch's start, more may be
-    /// (`docs/replication.md`).
+    /// (`docs/internals/replication.md`).
     #[must_use]
     pub fn knows_committed(&self) -> bool {
         self.high_watermark >= self.epoch_start

@@ -1,7 +1,7 @@
 //! Leader epochs of a partition: the table (epoch, start offset) and its `leader-epoch-checkpoint` file.
 //!
 //! The table answers the one question that log matching needs: where does epoch `e` end in this log? Rules:
-//! `docs/replication.md`. The truth is `EpochStart` in the journal and the table in the snapshot; the checkpoint
+//! `docs/internals/replication.md`. The truth is `EpochStart` in the journal and the table in the snapshot; the checkpoint
 //! file is a copy that may be lost, and is never evidence against them.
 //!
 //! Invariants of the table:

@@ -9,7 +9,7 @@
 //!
 //! Kafka's CRC-32C does not cover base offset, length, epoch and magic of a batch, and says nothing about which
 //! segment the bytes belong to. The CRC of an interval covers just that (the batches' labels, [`batch::label`]), seeded with
-//! (topic id, partition, segment base, position), so a misdirected or stale write does not pass (`docs/formats.md`).
+//! (topic id, partition, segment base, position), so a misdirected or stale write does not pass (`docs/internals/formats.md`).
 //!
 //! Invariants:
 //! - Intervals cover the segment from position 0 and its base offset on without gap or overlap, in positions and in

@@ -4,7 +4,7 @@
 //! spans files; every part of a frame is under one of four checksums (header, directory, copy of the previous
 //! directory, body), or under the CRC-32C of the batch it belongs to: the producer has
 //! summed those bytes already. Decoders are total: any bytes give a value or a typed error. Layout to the byte:
-//! `docs/formats.md`, section "Journal".
+//! `docs/internals/formats.md`, section "Journal".
 
 use std::ops::Range;
 

@@ -3,7 +3,7 @@
 //! A name set aside is removed only when two checkpoints that began after its rename have completed, so that no
 //! snapshot which recovery could use still counts on it, and when `file.delete.delay.ms` has passed. One file is
 //! removed at a time, a large one in steps: freeing gigabytes at once stalls the journal (see
-//! `docs/storage.md`). The new name is unique, so a file made later under the old name is never meant.
+//! `docs/internals/storage.md`). The new name is unique, so a file made later under the old name is never meant.
 
 use std::collections::{HashMap, VecDeque};
 

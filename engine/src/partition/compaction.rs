@@ -1,7 +1,7 @@
 //! What a log knows of its own compaction, and the rules for copying between replicas that are cleaned differently.
 //!
 //! The horizon is journaled as a `GiveUp` record with an empty range, which releases without compaction ignore. Snapshots hold
-//! the whole state behind the append times. Formats: `docs/formats.md`; the reasons for the rules: `docs/compaction.md`.
+//! the whole state behind the append times. Formats: `docs/internals/formats.md`; the reasons for the rules: `docs/internals/cleaner.md`.
 use std::collections::HashMap;
 use std::ops::Range;
 

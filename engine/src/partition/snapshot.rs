@@ -1,7 +1,7 @@
 //! The byte layout of a checkpoint snapshot: one header block, then one entry per partition.
 //!
 //! A snapshot counts only when header and body match their checksums; the header is written with the last bytes, so
-//! a torn snapshot is simply not one. Layout to the byte: `docs/formats.md`, section "Snapshot".
+//! a torn snapshot is simply not one. Layout to the byte: `docs/internals/formats.md`, section "Snapshot".
 
 use thiserror::Error;
 

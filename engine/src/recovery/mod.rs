@@ -1,6 +1,6 @@
 //! Start-up of one shard: from snapshot and journal to a store that may serve.
 //!
-//! Order (`docs/storage.md`): every journal file and snapshot is synced before it is read, so that no decision rests
+//! Order (`docs/internals/storage.md`): every journal file and snapshot is synced before it is read, so that no decision rests
 //! on a device cache; the newest valid snapshot; then frames from its lsn, applied to memory only; a bad frame is
 //! judged by the highest durable_lsn that later frames promise (torn tail: cut; below a promise: damage, fenced to
 //! named offsets); a `Start` frame of the new term is durable at the cut before anything is served. Of the

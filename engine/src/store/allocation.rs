@@ -1,7 +1,7 @@
 //! Placing: a partition's directory, its segment files and their allocation, made before bytes are accepted for them.
 //!
 //! Level-triggered: `Store::advance_place` looks at what a segment has and issues the next missing step; every
-//! completion calls it again. So a full disk meets new produces, never acknowledged bytes (`docs/storage.md`).
+//! completion calls it again. So a full disk meets new produces, never acknowledged bytes (`docs/internals/storage.md`).
 
 use crate::error::{AppendError, FenceReason};
 use crate::formats::meta::PartitionMeta;

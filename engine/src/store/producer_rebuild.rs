@@ -3,7 +3,7 @@
 //! A table remembers the last batches of each producer. A cut takes some of them, and what the producer wrote before is
 //! in the log only: without it a retry of a batch below the cut would be refused, and a producer that lost all of its
 //! batches could not go on. So the table is read again from the newest `.producers` file at or below the cut and the
-//! batches behind it, before a batch of an idempotent producer is looked at (`docs/storage.md`). It is done when the
+//! batches behind it, before a batch of an idempotent producer is looked at (`docs/internals/storage.md`). It is done when the
 //! first such batch comes: a replica that is only cut again and again never reads.
 //!
 //! A producer of which nothing is found stays what it was when its last batch lies below the first segment. Where that may

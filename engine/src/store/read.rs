@@ -3,7 +3,7 @@
 //!
 //! A reader is a small job that is looked at again whenever what it waits for has come (level-triggered), so nothing
 //! it decided before a wait is trusted after it: offsets, segments and cuts may have moved. Bytes that fail their
-//! checks are damage of exactly their offsets, never served, never a cut (`docs/storage.md`).
+//! checks are damage of exactly their offsets, never served, never a cut (`docs/internals/storage.md`).
 
 mod ahead;
 mod plan;

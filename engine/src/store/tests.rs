@@ -1,4 +1,4 @@
-//! The store on the simulated disk, rule by rule of `docs/storage.md`. Random workloads with crashes at every boundary live in
+//! The store on the simulated disk, rule by rule of `docs/internals/storage.md`. Random workloads with crashes at every boundary live in
 //! the tests crate.
 
 mod ageing;

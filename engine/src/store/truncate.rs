@@ -2,7 +2,7 @@
 //!
 //! Order of effects: writes in flight are drained; the cut's place is found (reading the segment when needed); the
 //! lowered ends are published; the `Truncate` record with the cut block's prefix becomes durable; only then are
-//! segments above set aside and appends taken again (`docs/storage.md`).
+//! segments above set aside and appends taken again (`docs/internals/storage.md`).
 
 use crate::canary::{Canary, Mutant};
 use crate::error::{CommandError, FenceReason, ReadError};

@@ -28,7 +28,7 @@ impl Store {
     }
 
     /// (Largest own epoch at or below `epoch`, its exclusive end), for a follower that asks where logs part
-    /// (`docs/replication.md`). `None` when the log never saw an epoch.
+    /// (`docs/internals/replication.md`). `None` when the log never saw an epoch.
     ///
     /// # Errors
     /// [`Unread`]: to be asked again when [`Store::read_epochs`] is answered.

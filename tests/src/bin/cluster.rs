@@ -1,4 +1,4 @@
-//! Simulates clusters, one seed after the other; see `docs/testing.md`.
+//! Simulates clusters, one seed after the other; see `docs/internals/testing.md`.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -1,5 +1,5 @@
 //! Flips every byte's worth of a small data directory, one bit at a time, and tells what each start makes of it; see
-//! `docs/testing.md`.
+//! `docs/internals/testing.md`.
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal;

@@ -1,4 +1,4 @@
-//! Runs seeds of the storage simulator; see `docs/testing.md`.
+//! Runs seeds of the storage simulator; see `docs/internals/testing.md`.
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal;

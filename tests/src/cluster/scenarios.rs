@@ -1,6 +1,6 @@
 //! Situations that random faults rarely meet, told step by step. What is between the steps is the seed's.
 //!
-//! The timelines of `docs/fault-coverage.md` that need no whole cluster are told to a leader, a follower or an election alone
+//! The timelines of `docs/internals/fault-coverage.md` that need no whole cluster are told to a leader, a follower or an election alone
 //! (`tests/cluster_canaries.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};

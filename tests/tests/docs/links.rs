@@ -104,14 +104,14 @@ fn the_readme_lists_every_page() {
 }
 
 #[test]
-fn every_alert_links_to_its_own_troubleshooting_entry() {
+fn every_alert_links_to_its_own_entry() {
     let rules = fs::read_to_string(repository().join("packaging/monitoring/alerts.yml"));
     let rules = rules.expect("the rules are readable");
     let alerts: Vec<&str> = rules.split("- alert: ").skip(1).collect();
     assert!(!alerts.is_empty());
     for alert in alerts {
         let name = alert.lines().next().expect("a name");
-        let link = format!("docs/troubleshooting.md#{}", name.to_lowercase());
+        let link = format!("docs/reference/alerts.md#{}", name.to_lowercase());
         assert!(
             alert.contains(&format!("runbook_url: {link}\n")),
             "{name} lacks {link}"

@@ -57,7 +57,10 @@ fn check_section(page: &str, section: &str, wanted: &str) {
 
 #[test]
 fn the_configuration_page_is_current() {
-    let (page, header) = ("docs/configuration.md", ["Setting", "Default", "Description"]);
+    let (page, header) = (
+        "docs/reference/configuration.md",
+        ["Setting", "Default", "Description"],
+    );
     let defaults = TopicSettings::default().describe();
     let topic = TopicSettings::docs().map(|(name, doc)| setting(name, Some(&defaults[name]), doc));
     check_section(page, "topic settings", &table(&header, topic));
@@ -116,5 +119,5 @@ fn the_metrics_page_is_current() {
         .filter(|family| !family.starts_with(OPTIONAL_METRIC));
     let rows: BTreeSet<String> = families.map(|family| metric(family).expect(family)).collect();
     let header = ["Metric", "Type", "Labels", "Description"];
-    check_section("docs/metrics.md", "metrics", &table(&header, rows));
+    check_section("docs/reference/metrics.md", "metrics", &table(&header, rows));
 }

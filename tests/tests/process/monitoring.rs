@@ -203,7 +203,7 @@ fn rule_metrics(prometheus: &Prometheus) -> BTreeSet<String> {
 
 /// The selectors in the right column of the manual's table of JMX names.
 fn jmx_selectors() -> Vec<String> {
-    let page = read("docs/metrics.md");
+    let page = read("docs/reference/metrics.md");
     let (_, section) = page.split_once("## Kafka's JMX metrics").expect("the section");
     let lines = section
         .lines()

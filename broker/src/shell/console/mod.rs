@@ -1,4 +1,4 @@
-//! The read-only web console: its JSON API (`docs/console.md`) and its static files.
+//! The read-only web console: its JSON API (`docs/reference/console.md`) and its static files.
 //!
 //! The API runs on a low-priority thread of its own, as a client of the cluster with the broker's identity. So every
 //! handler checks the rights of the HTTP caller itself.

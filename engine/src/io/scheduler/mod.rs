@@ -1,4 +1,4 @@
-//! The I/O scheduler: decides when background work reaches the device. Sans-IO; see `docs/storage.md`.
+//! The I/O scheduler: decides when background work reaches the device. Sans-IO; see `docs/internals/storage.md`.
 //!
 //! Journal writes are never queued. The scheduler only delays and splits other operations, as a device might, so it has no
 //! part in durability.

@@ -1,4 +1,4 @@
-//! The cleaner of a shard: compacts one log at a time, in slices between other work. See `docs/compaction.md`.
+//! The cleaner of a shard: compacts one log at a time, in slices between other work. See `docs/internals/cleaner.md`.
 mod input;
 mod keys;
 mod pass;

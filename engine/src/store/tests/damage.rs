@@ -1,4 +1,4 @@
-//! Damage in the journal and in snapshots: what is cut, what is fenced, what still counts (`docs/storage.md`).
+//! Damage in the journal and in snapshots: what is cut, what is fenced, what still counts (`docs/internals/storage.md`).
 
 use super::lifecycle::zero;
 use super::scrub::flip;
