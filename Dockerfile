@@ -3,7 +3,9 @@ FROM rust:1-bookworm AS build
 RUN apt-get update && apt-get install -y --no-install-recommends protobuf-compiler libprotobuf-dev
 WORKDIR /source
 COPY . .
-RUN cargo build --locked --release --bin ringfence --bin ringfence-bench \
+# Without these directories git does not recognise the part of .git that was copied.
+RUN mkdir -p .git/objects .git/refs \
+    && cargo build --locked --release --bin ringfence --bin ringfence-bench \
     && install -Dst /out target/release/ringfence target/release/ringfence-bench
 
 FROM debian:bookworm-slim

@@ -29,3 +29,4 @@ pub mod stats;
 mod table;
 mod timeline;
 mod tls;
+mod version;

@@ -16,6 +16,25 @@ fn done(output: CliOutput) -> String {
 }
 
 #[test]
+fn the_version_names_a_commit_and_heads_the_changelog() {
+    let version = env!("CARGO_PKG_VERSION");
+    let line = done(cli(program(), &["--version"], b""));
+    let commit = line
+        .strip_prefix(&format!("ringfence {version} ("))
+        .and_then(|rest| rest.strip_suffix(")\n"));
+    let is_hash = |text: &str| text.len() == 7 && u32::from_str_radix(text, 16).is_ok();
+    let is_checkout = Path::new(env!("CARGO_MANIFEST_DIR")).join("../.git").exists();
+    assert!(
+        commit.is_some_and(|commit| is_hash(commit) || (commit == "unknown" && !is_checkout)),
+        "{line}"
+    );
+    let mut headings = include_str!("../../../CHANGELOG.md")
+        .lines()
+        .filter_map(|line| line.strip_prefix("## "));
+    assert_eq!(headings.next(), Some(version));
+}
+
+#[test]
 fn lines_go_in_and_come_out() {
     let f = Fixture::new();
     done(

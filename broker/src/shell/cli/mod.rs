@@ -39,6 +39,7 @@ use crate::executor;
 use crate::fault::Plan;
 use crate::kafka::RequestHeader;
 use crate::kafka::wire::Field;
+use crate::version::VERSION;
 use output::CliError;
 pub(super) use output::joined;
 
@@ -48,7 +49,7 @@ const USAGE: u8 = 2;
 #[derive(Debug, Parser)]
 #[command(
     name = "ringfence",
-    version,
+    version = VERSION,
     about = "Replicated log broker that syncs before it acknowledges",
     after_help = "Examples:
   ringfence topics create events --partitions 8
