@@ -269,7 +269,7 @@ figures! {
     Counter authorization_denials "Items of requests that the authorizer denied.";
     Counter authentication_failures "Failed SASL logins.";
     Counter tls_handshakes "Completed TLS handshakes on the Kafka and native ports.";
-    Counter tls_failures "Connections to those ports that were closed by a TLS error.";
+    Counter tls_failures "Connections to the Kafka and native ports that were closed by a TLS error.";
     Counter connections_drained "Connections whose peer closed them while requests were still to be processed.";
     Counter cleaner_passes "Completed passes of the cleaner over a compacted partition.";
     Counter cleaner_failures "Passes that ended with an error; the broker's log has it.";

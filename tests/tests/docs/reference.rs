@@ -15,10 +15,12 @@ const LATE_METRICS: [&str; 3] = ["follower_lag_bytes", "disk_free_bytes", "etcd_
 /// Exported only with some versions of etcd, so the page describes it outside the table.
 const OPTIONAL_METRIC: &str = "etcd_quota_bytes ";
 
-/// These have samples only after an ISR change or a request, which a broker may not have seen, so their labels are given here.
-const SPARSE_METRICS: [(&str, [&str; 2]); 2] = [
-    ("partition_isr_changes", ["partition", "topic"]),
-    ("request_seconds", ["api", "protocol"]),
+/// The test's brokers may have no samples of these, which need a group, an ISR change, a request or TLS, so their labels are given here.
+const SPARSE_METRICS: [(&str, &[&str]); 4] = [
+    ("group_lag_records", &["group", "topic"]),
+    ("partition_isr_changes", &["partition", "topic"]),
+    ("request_seconds", &["api", "protocol"]),
+    ("tls_certificate_expiry_timestamp_seconds", &["listener"]),
 ];
 
 fn row(cells: &[&str]) -> String {
@@ -82,7 +84,7 @@ fn metric(family: &str) -> Option<String> {
         .filter(|label| *label != "le")
         .collect();
     if let Some((_, known)) = SPARSE_METRICS.iter().find(|(sparse, _)| *sparse == name) {
-        labels.extend(*known);
+        labels.extend(known.iter().copied());
     }
     let suffix = match kind {
         "counter" => "_total",
