@@ -55,6 +55,10 @@ impl Disk for ShardPort<'_> {
     fn grain(&self) -> usize {
         self.disk.grain()
     }
+
+    fn secret(&mut self) -> u128 {
+        self.disk.secret()
+    }
 }
 
 fn on_shard(mut op: DiskOp, shard: u16) -> DiskOp {

@@ -16,6 +16,7 @@ pub mod sim;
 pub mod uring;
 
 use std::fmt;
+use std::hash::{BuildHasher, RandomState};
 
 use buf::{AppendBuf, BufSlice};
 pub(crate) use file_ids::FileIds;
@@ -174,6 +175,14 @@ pub trait Disk {
 
     /// Alignment that direct I/O needs on this disk, and the least journal frame grain: a power of two >= 4096.
     fn grain(&self) -> usize;
+
+    /// Bits that no client can predict, for what its records must not be able to imitate. A simulated disk derives them
+    /// from its seed.
+    fn secret(&mut self) -> u128 {
+        // The keys of std's hash maps come from the kernel.
+        let keyed = RandomState::new();
+        u128::from(keyed.hash_one(0)) << 64 | u128::from(keyed.hash_one(1))
+    }
 }
 
 /// The disk will execute nothing more.

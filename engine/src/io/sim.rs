@@ -937,6 +937,11 @@ impl Disk for SimDisk {
     fn grain(&self) -> usize {
         self.config.grain
     }
+
+    /// Draws nothing from the disk's random stream, which would change what recorded seeds mean.
+    fn secret(&mut self) -> u128 {
+        u128::from(rng::mix(self.trace)) << 64 | u128::from(rng::mix(!self.trace))
+    }
 }
 
 fn is_direct(class: FileClass) -> bool {

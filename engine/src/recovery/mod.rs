@@ -8,6 +8,7 @@
 
 mod extents;
 mod generations;
+mod incarnation;
 mod replay;
 mod ring;
 mod set;
@@ -350,13 +351,14 @@ impl Store {
         let Replayed {
             logs,
             dropped,
-            resume,
+            mut resume,
             mut report,
             checkpoint_lsn,
         } = replayed;
         let doomed = set_dropped_aside(&mut files, &cfg, &dropped)?;
         report.partitions = logs.len();
         report.fenced = logs.iter().filter(|log| log.fenced.is_some()).count();
+        resume.max_incarnation = incarnation::unpredictable(resume.max_incarnation, files.disk);
         let commit = Commit::new(&cfg, grain, checkpoint_lsn, resume);
         let checkpoint = Checkpointer::new(
             snapshots.files,
@@ -366,7 +368,7 @@ impl Store {
             snapshots.lsn,
         );
         let Files { disk, ops } = files;
-        let mut store = Store::assemble(cfg, grain, commit, ops, checkpoint);
+        let mut store = Store::assemble(cfg, grain, commit, ops, checkpoint, disk.secret());
         for log in logs {
             store.adopt(log);
         }

@@ -8,7 +8,7 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use super::extents::{ExtentFiles, Found, FrameBytes};
 use super::ring::{Rebuilt, Ring};
 use super::unproven::Unproven;
-use super::{Files, RecoverError, RecoveryReport, Snapshots};
+use super::{Files, RecoverError, RecoveryReport, Snapshots, incarnation};
 use crate::config::StoreConfig;
 use crate::error::FenceReason;
 use crate::formats::batch::{BatchHeader, batches, peek, verify_crc};
@@ -315,7 +315,7 @@ fn first_header(
         node: cfg.node,
         generation: cfg.generation,
         shard: cfg.shard.0,
-        incarnation: 1,
+        incarnation: incarnation::unpredictable(0, files.disk),
         first_lsn: Lsn(0),
         prev_end: Lsn(0),
         checkpoint_lsn: Lsn(0),

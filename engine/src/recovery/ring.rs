@@ -1,6 +1,6 @@
 //! The journal files of a shard at start-up: making them, opening them, reading their headers.
 
-use super::{Files, RecoverError, check_owner, generations, journal_dir};
+use super::{Files, RecoverError, check_owner, generations, incarnation, journal_dir};
 use crate::canary::Canary;
 use crate::config::StoreConfig;
 use crate::io::buf::AppendBuf;
@@ -313,6 +313,10 @@ fn rebuild(
         let first = frame.lsn.0.checked_sub((pos - grain) as u64)?;
         first.is_multiple_of(capacity).then_some((pos, Lsn(first), frame))
     });
+    let first_frame = FrameHeader::decode(&bytes[grain..], capacity).ok();
+    let frames = frames.filter(|(_, _, frame)| {
+        first_frame.is_none_or(|first| incarnation::is_plausible(frame.incarnation, first.incarnation))
+    });
     let Some((_, first_lsn, frame)) = frames.max_by_key(|(_, _, frame)| frame.incarnation) else {
         return Ok(None);
     };
@@ -328,8 +332,7 @@ fn rebuild(
         file_bytes: cfg.journal_file_bytes,
         files: cfg.journal_files as u32,
     };
-    let prev_lsn = FrameHeader::decode(&bytes[grain..], capacity)
-        .ok()
+    let prev_lsn = first_frame
         .filter(|first| first.incarnation == frame.incarnation)
         .map(|first| first.prev_lsn);
     Ok(Some((header, Rebuilt { prev_lsn })))

@@ -167,11 +167,12 @@ impl Store {
         commit: Commit,
         ops: Ops,
         checkpoint: Checkpointer,
+        secret: u128,
     ) -> Store {
         Store {
             retention: Retention::default(),
             stalls: Stalls::new(cfg.stall_ns),
-            cleaner: Cleaner::new(cfg.memory_bytes),
+            cleaner: Cleaner::new(cfg.memory_bytes, secret),
             cfg,
             grain,
             logs: Vec::new(),

@@ -24,6 +24,7 @@ use crate::partition::log::Log;
 use crate::partition::requests::ReadBytes;
 use crate::partition::task::{Job, Task};
 use crate::types::{LogNo, Now, Offset};
+use keys::Secret;
 use pass::{Outcome, Pass};
 use plan::{CompactedLog, Missing, Plan};
 use splice::Splice;
@@ -140,6 +141,7 @@ struct Running {
 #[derive(Debug)]
 pub(crate) struct Cleaner {
     memory: usize,
+    secret: Secret,
     history: BTreeMap<LogNo, History>,
     queue: VecDeque<Queued>,
     running: Option<Running>,
@@ -152,9 +154,10 @@ pub(crate) struct Cleaner {
 
 impl Cleaner {
     /// The key map gets an eighth of the shard's `memory_bytes`, up to [`DEFAULT_MEMORY`].
-    pub(crate) fn new(memory_bytes: u64) -> Cleaner {
+    pub(crate) fn new(memory_bytes: u64, secret: u128) -> Cleaner {
         Cleaner {
             memory: DEFAULT_MEMORY.min(memory_bytes / 8) as usize,
+            secret: Secret::new(secret),
             history: BTreeMap::new(),
             queue: VecDeque::new(),
             running: None,
@@ -374,7 +377,14 @@ impl Cleaner {
             };
             self.running = Some(Running {
                 queued,
-                pass: Pass::new(queued.log, log, queued.plan, queued.checkpoints, self.memory),
+                pass: Pass::new(
+                    queued.log,
+                    log,
+                    queued.plan,
+                    queued.checkpoints,
+                    self.memory,
+                    self.secret.next(),
+                ),
                 accounted_at: now.mono,
                 failure: None,
             });

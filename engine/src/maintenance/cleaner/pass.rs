@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use std::task::{Poll, ready};
 
 use super::input::Input;
-use super::keys::KeyMap;
+use super::keys::{KeyMap, Secret};
 use super::plan::{self, Plan};
 use super::swap::Swap;
 use super::{CleanerStats, Failure};
@@ -139,7 +139,14 @@ pub(super) struct Pass {
 }
 
 impl Pass {
-    pub(super) fn new(no: LogNo, log: &Log, plan: Plan, checkpoints: u64, memory: usize) -> Pass {
+    pub(super) fn new(
+        no: LogNo,
+        log: &Log,
+        plan: Plan,
+        checkpoints: u64,
+        memory: usize,
+        secret: Secret,
+    ) -> Pass {
         let from = plan::first_dirty(log).min(plan.map_to);
         Pass {
             log: no,
@@ -147,7 +154,7 @@ impl Pass {
             start: log.durable_start.min(from),
             judge: Judge {
                 plan,
-                keys: KeyMap::new(memory, plan.map_to.0 - from.0),
+                keys: KeyMap::new(memory, plan.map_to.0 - from.0, secret),
                 mapped_from: from,
                 mapped_to: plan.map_to,
                 last_tombstone: None,

@@ -4,7 +4,7 @@ use super::lifecycle::zero;
 use super::scrub::flip;
 use super::*;
 use crate::formats::index::{IndexBuilder, SegmentKey};
-use crate::journal::{FILE_HEADER_BYTES, FileHeader, FrameHeader};
+use crate::journal::{FILE_HEADER_BYTES, FRAME_HEADER_BYTES, FileHeader, FrameHeader};
 use crate::names::SNAPSHOT_FILES;
 use crate::partition::segment::IndexState;
 
@@ -317,6 +317,52 @@ fn a_damaged_file_header_loses_nothing() {
             "byte {at}"
         );
     }
+}
+
+/// Puts bytes where an earlier use of a journal file may have left a client's record.
+fn plant(disk: &mut SimDisk, path: &str, pos: u64, bytes: &[u8]) {
+    let before = disk.peek(path).expect("a file");
+    for (at, byte) in (pos..).zip(bytes) {
+        let bits = (0..8).filter(|bit| (byte ^ before[at as usize]) >> bit & 1 == 1);
+        bits.for_each(|bit| assert!(disk.flip_bit(path, at, bit)));
+    }
+}
+
+#[test]
+fn a_frame_that_was_rehearsed_on_another_disk_is_not_replayed() {
+    let (rehearsal, _) = one_frame_each(3);
+    let forged = frames(&rehearsal.disk).pop().expect("a frame");
+    let file = rehearsal.disk.peek(&forged.path).expect("a file");
+    let bytes = &file[forged.pos as usize..][..forged.header.frame_len as usize];
+    // The rehearsal's own seed gives its incarnation, and shows that nothing else tells the frame from a real one.
+    for (seed, records) in [(1, 3), (2, 2)] {
+        let mut rig = Rig::start(SimDisk::new(seed, SimConfig::default()), 1);
+        append_frames(&mut rig, (0..2).map(plain));
+        let last = frames(&rig.disk).pop().expect("a frame");
+        assert_eq!(last.pos + u64::from(last.header.frame_len), forged.pos);
+        let forge = |disk: &mut SimDisk| plant(disk, &forged.path, forged.pos, bytes);
+        let mut rig = rig.try_restart(Crash::Kill, forge).expect("recovery");
+        assert_eq!(rig.read_all().len(), records, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_damaged_file_header_is_not_rebuilt_from_a_forged_frame() {
+    const GAP: u64 = 100 * 4096;
+    let (mut rig, _) = one_frame_each(10);
+    rig.settle();
+    let forge = |disk: &mut SimDisk| {
+        let OnDisk { path, pos, header } = frames(disk).pop().expect("a frame");
+        let mut bytes = disk.peek(&path).expect("a file")[pos as usize..][..FRAME_HEADER_BYTES].to_vec();
+        bytes[16..24].copy_from_slice(&(u64::MAX - 100).to_le_bytes());
+        bytes[24..32].copy_from_slice(&header.lsn.plus(GAP).0.to_le_bytes());
+        let (content, crc) = bytes.split_at_mut(FRAME_HEADER_BYTES - 4);
+        crc.copy_from_slice(&crc32fast::hash(content).to_le_bytes());
+        plant(disk, &path, pos + GAP, &bytes);
+        assert!(disk.flip_bit(&path, 0, 1));
+    };
+    let mut rig = rig.try_restart(Crash::Kill, forge).expect("recovery");
+    assert_eq!(rig.read_all(), (0..10).map(small).collect::<Vec<_>>());
 }
 
 /// A header that is whole, of another version, is no damage: nothing is rebuilt over it.

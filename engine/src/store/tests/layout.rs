@@ -170,6 +170,10 @@ impl Disk for Moved<'_> {
     fn grain(&self) -> usize {
         self.1
     }
+
+    fn secret(&mut self) -> u128 {
+        self.0.secret()
+    }
 }
 
 #[test]

@@ -1,0 +1,38 @@
+//! Incarnations that clients cannot predict.
+//!
+//! A journal file is full of clients' bytes, and every other field of a frame header can be guessed. If incarnations
+//! counted from 1, a record could hold a frame for its file's next use, and replay would apply it.
+
+use crate::io::Disk;
+
+/// Earlier releases counted from 1, and have not come this far.
+const FIRST_SECRET: u64 = 1 << 62;
+/// The uses of one file are no further apart.
+const MAX_DISTANCE: u64 = 1 << 16;
+
+/// The number to count on from, if `highest` is the highest so far.
+pub(super) fn unpredictable(highest: u64, disk: &mut dyn Disk) -> u64 {
+    match highest < FIRST_SECRET {
+        true => FIRST_SECRET + disk.secret() as u64 % FIRST_SECRET,
+        false => highest,
+    }
+}
+
+/// Whether the journal can have written `found` into a file whose first frame, where no client's bytes ever are, has `first`.
+pub(super) fn is_plausible(found: u64, first: u64) -> bool {
+    first < FIRST_SECRET || found.abs_diff(first) <= MAX_DISTANCE
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::io::sim::{SimConfig, SimDisk};
+
+    #[test]
+    fn the_count_of_an_earlier_release_jumps_once() {
+        let disk = |seed| SimDisk::new(seed, SimConfig::default());
+        let [one, other] = [1, 2].map(|seed| unpredictable(7, &mut disk(seed)));
+        assert!(one.abs_diff(other) > MAX_DISTANCE && one.min(other) > 7);
+        assert_eq!(unpredictable(one + 1, &mut disk(3)), one + 1);
+    }
+}
