@@ -3,7 +3,8 @@
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, DefaultHasher};
 
-/// A map whose order depends on nothing but what was put in, so that the same events lead to the same steps.
+/// A map whose order depends on nothing but what was put in, so that the same events lead to the same steps. Its hash
+/// has no secret: not for keys that clients choose.
 pub(crate) type Map<K, V> = HashMap<K, V, BuildHasherDefault<DefaultHasher>>;
 
 /// Items by number.

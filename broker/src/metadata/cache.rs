@@ -52,7 +52,8 @@ pub(crate) struct MetadataCache {
     /// `None` while a node that needs them waits for its users and ACLs.
     security: Option<Arc<SecurityState>>,
     by_id: Map<TopicId, Arc<Topic>>,
-    by_name: Map<String, TopicId>,
+    /// Clients choose the names, so the hash is keyed. Its order is random, and is never used.
+    by_name: std::collections::HashMap<String, TopicId>,
     topics_version: u64,
     brokers: BTreeMap<u32, BrokerInfo>,
     controller: NodeId,
@@ -71,7 +72,7 @@ impl MetadataCache {
             security: (!needs_state(&node.settings)).then(Arc::default),
             node,
             by_id: Map::default(),
-            by_name: Map::default(),
+            by_name: Default::default(),
             topics_version: 0,
             brokers: BTreeMap::new(),
             is_clustered: false,

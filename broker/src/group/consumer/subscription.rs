@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use regex_lite::{Regex, RegexBuilder};
+use ring::digest;
 
 use super::{LEAVE, LEAVE_STATIC};
 use crate::group::assignor::{Assignor, Subscriptions};
@@ -122,12 +123,33 @@ pub(super) fn resolve<'a>(
     subscriptions
 }
 
-/// Changes when a subscribed topic is created, grown or deleted.
+/// Changes when a subscribed topic is created, grown or deleted. Cryptographic, because clients choose the partition counts.
 pub(super) fn hash(subscriptions: &Subscriptions) -> i64 {
-    let mut hasher = crc32fast::Hasher::new();
+    let mut hasher = digest::Context::new(&digest::SHA256);
     for (id, topic) in subscriptions {
         hasher.update(&id.0);
         hasher.update(&topic.partitions.to_be_bytes());
     }
-    hasher.finalize().into()
+    let digest = hasher.finish();
+    i64::from_be_bytes(std::array::from_fn(|at| digest.as_ref()[at]))
+}
+
+#[cfg(test)]
+mod tests {
+    use ringfence_engine::types::TopicId;
+
+    use super::*;
+
+    #[test]
+    fn partition_counts_with_one_checksum_have_different_hashes() {
+        let hash_of = |counts: [u32; 3]| {
+            let mut subscriptions = Subscriptions::new();
+            for (id, count) in (1..).zip(counts) {
+                subscriptions.entry(TopicId([id; 16])).or_default().partitions = count;
+            }
+            hash(&subscriptions)
+        };
+        // Their CRC-32 is the same.
+        assert_ne!(hash_of([1, 1, 1]), hash_of([2154, 3886, 185]));
+    }
 }
