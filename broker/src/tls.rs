@@ -1,25 +1,36 @@
 //! Certificates and rustls configurations from `ssl.*` settings, for brokers and clients.
 
-use std::sync::Arc;
+mod identity;
+mod revocation;
+#[cfg(test)]
+mod tests;
+mod trust;
 
-use rustls::client::WebPkiServerVerifier;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{
-    AlertDescription, CertificateError, ClientConfig, CommonState, RootCertStore, ServerConfig,
+    AlertDescription, CertificateError, ClientConfig, ServerConfig, SupportedCipherSuite,
     SupportedProtocolVersion,
 };
 use x509_cert::Certificate;
+use x509_cert::certificate::TbsCertificate;
 use x509_cert::der::Decode;
-use x509_cert::ext::pkix::SubjectAltName;
-use x509_cert::ext::pkix::name::GeneralName;
+use x509_cert::time::Time;
 
-use crate::config::security::{ClientAuth, Settings};
-use crate::security::Identity;
+use crate::config::security::{ClientAuth, Settings, list};
+use crate::metadata::etcd::EtcdTls;
+pub(crate) use identity::BrokerNames;
+use revocation::Revocations;
+use trust::Truststore;
 
-const BROKER_URI: &str = "urn:ringfence:broker:";
+/// How often certificate files are looked at.
+pub(crate) const RELOAD_EVERY: Duration = Duration::from_secs(1);
 /// How a TLS handshake begins. No frame of our plaintext protocols, within its limits, does.
 pub(crate) const HANDSHAKE_START: [u8; 3] = [0x16, 3, 1];
 /// A fatal `protocol_version` alert, by which a plaintext client can tell what the port speaks.
@@ -43,23 +54,51 @@ pub(crate) enum TlsError {
     Rustls(#[from] rustls::Error),
     #[error("the truststore or the revocation list cannot be used: {0}")]
     Verifier(#[from] rustls::client::VerifierBuilderError),
+    #[error("a revocation list cannot be read; it must be a CRL of version 2: {0}")]
+    Revocation(x509_cert::der::Error),
     #[error("{0}")]
     Setting(String),
 }
 
-fn read<T: PemObject>(path: Option<&String>, what: &'static str) -> Result<Vec<T>, TlsError> {
+impl TlsError {
+    pub(crate) fn file(path: &Path, cause: impl ToString) -> TlsError {
+        TlsError::File {
+            path: path.display().to_string(),
+            cause: cause.to_string(),
+        }
+    }
+}
+
+/// A moment, in seconds since 1970, after which an operator has to act.
+#[derive(Debug)]
+pub(crate) struct Deadline {
+    at: u64,
+    pub(crate) warning: String,
+}
+
+impl Deadline {
+    pub(crate) fn has_passed(&self) -> bool {
+        self.at < UnixTime::now().as_secs()
+    }
+}
+
+fn seconds(time: Time) -> u64 {
+    time.to_unix_duration().as_secs()
+}
+
+fn parse(der: &CertificateDer<'_>) -> Option<TbsCertificate> {
+    Some(Certificate::from_der(der).ok()?.tbs_certificate)
+}
+
+fn read<T: PemObject>(path: Option<&Path>, what: &'static str) -> Result<Vec<T>, TlsError> {
     let Some(path) = path else { return Ok(Vec::new()) };
-    let failed = |cause| TlsError::File {
-        path: path.clone(),
-        cause,
-    };
-    let bytes = zeroize::Zeroizing::new(std::fs::read(path).map_err(|error| failed(error.to_string()))?);
+    let bytes = zeroize::Zeroizing::new(std::fs::read(path).map_err(|error| TlsError::file(path, error))?);
     let items: Vec<T> = T::pem_slice_iter(&bytes)
         .collect::<Result<_, _>>()
-        .map_err(|_| failed("it is not valid PEM".to_owned()))?;
+        .map_err(|_| TlsError::file(path, "it is not valid PEM"))?;
     if items.is_empty() {
         Err(TlsError::Missing {
-            path: path.clone(),
+            path: path.display().to_string(),
             what,
         })
     } else {
@@ -67,14 +106,32 @@ fn read<T: PemObject>(path: Option<&String>, what: &'static str) -> Result<Vec<T
     }
 }
 
+/// The first of these settings that is set.
+fn location<'a>(settings: &'a Settings, keys: &[&str]) -> Option<&'a Path> {
+    keys.iter().find_map(|key| settings.get(*key)).map(Path::new)
+}
+
+/// The file with the private key.
+pub(crate) fn key_location(settings: &Settings) -> Option<&Path> {
+    location(
+        settings,
+        &[
+            "ssl.key.location",
+            "ssl.certificate.location",
+            "ssl.keystore.location",
+        ],
+    )
+}
+
 /// The contents of the files that settings name.
-#[derive(PartialEq, Eq)]
+#[derive(PartialEq)]
 pub(crate) struct Material {
     chain: Vec<CertificateDer<'static>>,
     key: Option<PrivateKeyDer<'static>>,
     authorities: Vec<CertificateDer<'static>>,
     revoked: Vec<CertificateRevocationListDer<'static>>,
     versions: Vec<&'static SupportedProtocolVersion>,
+    suites: Vec<SupportedCipherSuite>,
 }
 
 fn provider() -> Arc<CryptoProvider> {
@@ -90,11 +147,23 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(provider)
 }
 
+/// The cipher suites that `names` has by their IANA names; all if it is empty.
+fn suites(names: &str) -> Result<Vec<SupportedCipherSuite>, TlsError> {
+    let name_of = |suite: &SupportedCipherSuite| format!("{:?}", suite.suite()).replace("TLS13_", "TLS_");
+    let all = provider().cipher_suites.clone();
+    let is_named =
+        |suite: &&SupportedCipherSuite| names.is_empty() || list(names).any(|name| name == name_of(suite));
+    match Vec::from_iter(all.iter().filter(is_named).copied()) {
+        chosen if chosen.is_empty() => Err(TlsError::Setting(format!(
+            "ssl.cipher.suites must have one of {}",
+            Vec::from_iter(all.iter().map(name_of)).join(", ")
+        ))),
+        chosen => Ok(chosen),
+    }
+}
+
 impl Material {
     pub(crate) fn read(settings: &Settings) -> Result<Material, TlsError> {
-        let chain = settings
-            .get("ssl.certificate.location")
-            .or(settings.get("ssl.keystore.location"));
         let is_enabled = |name| {
             settings
                 .get("ssl.enabled.protocols")
@@ -104,57 +173,70 @@ impl Material {
             ("TLSv1.3", &rustls::version::TLS13),
             ("TLSv1.2", &rustls::version::TLS12),
         ];
+        let files = Material::of_files(
+            location(settings, &["ssl.certificate.location", "ssl.keystore.location"]),
+            key_location(settings),
+            location(settings, &["ssl.truststore.location", "ssl.ca.location"]),
+        )?;
         Ok(Material {
-            chain: read(chain, "certificate")?,
-            key: read(
-                settings.get("ssl.key.location").or(chain),
-                "unencrypted private key",
-            )?
-            .pop(),
-            authorities: read(
-                settings
-                    .get("ssl.truststore.location")
-                    .or(settings.get("ssl.ca.location")),
-                "certificate",
-            )?,
-            revoked: read(settings.get("ssl.crl.location"), "revocation list")?,
+            revoked: read(location(settings, &["ssl.crl.location"]), "revocation list")?,
             versions: versions
                 .into_iter()
                 .filter(|(name, _)| is_enabled(*name))
                 .map(|(_, version)| version)
                 .collect(),
+            suites: suites(settings.get("ssl.cipher.suites").map_or("", String::as_str))?,
+            ..files
         })
     }
 
-    fn roots(&self) -> Result<Arc<RootCertStore>, TlsError> {
-        let mut roots = RootCertStore::empty();
-        match roots.add_parsable_certificates(self.authorities.iter().cloned()) {
-            (0, _) => Err(TlsError::Setting(
-                "set ssl.truststore.location to a PEM file with the CA of the brokers".to_owned(),
-            )),
-            _ => Ok(Arc::new(roots)),
-        }
+    pub(crate) fn of_etcd(files: &EtcdTls) -> Result<Material, TlsError> {
+        let (chain, key) = files
+            .identity
+            .as_ref()
+            .map(|(chain, key)| (&**chain, &**key))
+            .unzip();
+        Material::of_files(chain, key, Some(&files.ca))
+    }
+
+    fn of_files(
+        chain: Option<&Path>,
+        key: Option<&Path>,
+        trusted: Option<&Path>,
+    ) -> Result<Material, TlsError> {
+        Ok(Material {
+            chain: read(chain, "certificate")?,
+            key: read(key, "unencrypted private key")?.pop(),
+            authorities: read(trusted, "certificate")?,
+            revoked: Vec::new(),
+            versions: rustls::ALL_VERSIONS.to_vec(),
+            suites: suites("")?,
+        })
+    }
+
+    pub(crate) fn truststore(&self) -> Result<Truststore, TlsError> {
+        Truststore::new(&self.authorities, Revocations::new(&self.revoked)?)
+    }
+
+    fn provider(&self) -> Arc<CryptoProvider> {
+        Arc::new(CryptoProvider {
+            cipher_suites: self.suites.clone(),
+            ..Arc::unwrap_or_clone(provider())
+        })
     }
 
     pub(crate) fn server(&self, auth: ClientAuth) -> Result<Arc<ServerConfig>, TlsError> {
-        let verifier = || {
-            Ok::<_, TlsError>(
-                WebPkiClientVerifier::builder_with_provider(self.roots()?, provider())
-                    .with_crls(self.revoked.clone())
-                    .allow_unknown_revocation_status(),
-            )
-        };
         let verifier = match auth {
             ClientAuth::None => WebPkiClientVerifier::no_client_auth(),
-            ClientAuth::Requested => verifier()?.allow_unauthenticated().build()?,
-            ClientAuth::Required => verifier()?.build()?,
+            ClientAuth::Requested => Arc::new(self.truststore()?.allow_anonymous()),
+            ClientAuth::Required => Arc::new(self.truststore()?),
         };
         let key = self
             .key
             .as_ref()
             .ok_or_else(|| TlsError::Setting("set ssl.keystore.location".to_owned()))?;
         let builder =
-            ServerConfig::builder_with_provider(provider()).with_protocol_versions(&self.versions)?;
+            ServerConfig::builder_with_provider(self.provider()).with_protocol_versions(&self.versions)?;
         let mut config = builder
             .with_client_cert_verifier(verifier)
             .with_single_cert(self.chain.clone(), key.clone_key())?;
@@ -165,12 +247,10 @@ impl Material {
     }
 
     pub(crate) fn client(&self) -> Result<Arc<ClientConfig>, TlsError> {
-        let verifier = WebPkiServerVerifier::builder_with_provider(self.roots()?, provider())
-            .with_crls(self.revoked.clone())
-            .allow_unknown_revocation_status();
-        let builder = ClientConfig::builder_with_provider(provider())
+        let builder = ClientConfig::builder_with_provider(self.provider())
             .with_protocol_versions(&self.versions)?
-            .with_webpki_verifier(verifier.build()?);
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(self.truststore()?));
         Ok(Arc::new(match &self.key {
             Some(key) => builder.with_client_auth_cert(self.chain.clone(), key.clone_key())?,
             None => builder.with_no_client_auth(),
@@ -179,61 +259,47 @@ impl Material {
 
     /// When the first certificate of the chain expires, in seconds since 1970.
     pub(crate) fn expiry(&self) -> Option<u64> {
-        let parsed = self.chain.iter().flat_map(|der| Certificate::from_der(der));
+        let parsed = self.chain.iter().filter_map(parse);
         parsed
-            .map(|certificate| {
-                certificate
-                    .tbs_certificate
-                    .validity
-                    .not_after
-                    .to_unix_duration()
-                    .as_secs()
-            })
+            .map(|certificate| seconds(certificate.validity.not_after))
             .min()
     }
 
-    pub(crate) fn require_broker(&self, node: u32) -> Result<(), TlsError> {
-        match identity_of(self.chain.first()).broker == Some(node) {
-            true => Ok(()),
-            false => Err(TlsError::Setting(format!(
-                "the certificate of broker {node} needs the subject alternative name URI:{BROKER_URI}{node}"
-            ))),
+    pub(crate) fn is_expired(&self) -> bool {
+        self.expiry()
+            .is_some_and(|expiry| expiry < UnixTime::now().as_secs())
+    }
+
+    pub(crate) fn may_replace(&self, old: &Material) -> Result<(), TlsError> {
+        match self.is_expired() && !old.is_expired() {
+            true => Err(TlsError::Setting("the new certificate has expired".to_owned())),
+            false => Ok(()),
         }
     }
-}
 
-/// Of a session whose handshake is complete.
-pub(crate) fn peer_identity(session: &CommonState) -> std::io::Result<Identity> {
-    let identity = identity_of(session.peer_certificates().and_then(<[_]>::first));
-    // As ANONYMOUS it would escape the denials of its subject.
-    match identity.subject.is_none() && session.peer_certificates().is_some_and(|chain| !chain.is_empty()) {
-        true => Err(std::io::Error::other(
-            "the peer's certificate does not conform to RFC 5280; reissue it",
-        )),
-        false => Ok(identity),
-    }
-}
-
-fn identity_of(der: Option<&CertificateDer<'_>>) -> Identity {
-    let certificate = der
-        .and_then(|der| Certificate::from_der(der).ok())
-        .map(|whole| whole.tbs_certificate);
-    let names = certificate
-        .as_ref()
-        .and_then(|certificate| certificate.get::<SubjectAltName>().ok()?);
-    let broker = names
-        .iter()
-        .flat_map(|(_, names)| &names.0)
-        .find_map(|name| match name {
-            GeneralName::UniformResourceIdentifier(uri) => {
-                uri.as_str().strip_prefix(BROKER_URI)?.parse().ok()
-            }
-            _ => None,
-        });
-    Identity {
-        is_encrypted: true,
-        subject: certificate.map(|certificate| certificate.subject.to_string()),
-        broker,
+    /// Of the chain, the truststore and the revocation lists.
+    pub(crate) fn deadlines(&self) -> Result<Vec<Deadline>, TlsError> {
+        let expiry = |der, consequence| match parse(der) {
+            Some(certificate) => Deadline {
+                at: seconds(certificate.validity.not_after),
+                warning: format!(
+                    "the certificate {} has expired, {consequence}",
+                    certificate.subject
+                ),
+            },
+            None => Deadline {
+                at: 0,
+                warning: "a certificate does not conform to RFC 5280, and is not trusted; reissue it"
+                    .to_owned(),
+            },
+        };
+        let own = (self.chain.iter()).map(|der| expiry(der, "so peers will refuse it; replace the file"));
+        let trusted = (self.authorities.iter())
+            .map(|der| expiry(der, "but is in the truststore; replace or remove it"));
+        Ok(own
+            .chain(trusted)
+            .chain(Revocations::new(&self.revoked)?.deadlines())
+            .collect())
     }
 }
 
@@ -244,8 +310,9 @@ pub(crate) fn explain(error: &std::io::Error) -> Option<String> {
     let error = error.get_ref()?.downcast_ref::<rustls::Error>()?;
     let advice = match error {
         InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
-            "its issuer is an unknown CA; check ssl.truststore.location"
+            "its issuer is an unknown CA; check ssl.truststore.location, where an issuer needs CA:TRUE"
         }
+        InvalidCertificate(CertificateError::Revoked) => "it is in ssl.crl.location; issue a new one",
         InvalidCertificate(CertificateError::ExpiredContext { .. }) => "renew it, or check the clock",
         InvalidCertificate(CertificateError::NotValidForNameContext { .. }) => {
             "connect by a host name that it has, or reissue it"

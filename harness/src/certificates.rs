@@ -41,6 +41,16 @@ impl Subject {
         Subject(params)
     }
 
+    /// Makes it broker `node` of the cluster with this `security.cluster.name` too.
+    #[must_use]
+    pub fn in_cluster(mut self, cluster: &str, node: u32) -> Subject {
+        let uri = format!("urn:ringfence:broker:{cluster}:{node}");
+        self.0
+            .subject_alt_names
+            .push(SanType::URI(uri.try_into().expect("an ASCII name")));
+        self
+    }
+
     /// Expires when `year` begins.
     #[must_use]
     pub fn until(mut self, year: i32) -> Subject {

@@ -97,15 +97,19 @@ pub(crate) async fn secure(
     let stream = TlsConnector::from(config)
         .connect(server_name(host)?, socket)
         .await?;
-    let proven = tls::peer_identity(stream.get_ref().1)
-        .ok()
-        .and_then(|identity| identity.broker);
-    match credentials.expects_broker {
-        Some(wanted) if proven.is_none() || (wanted.is_some() && wanted != proven) => Err(rejected(
-            "its certificate does not have that broker's urn:ringfence:broker:ID",
-        )),
-        _ => Ok(Ok(stream)),
+    if let Some((names, wanted)) = &credentials.expects_broker {
+        let proven = names
+            .identify(stream.get_ref().1)
+            .ok()
+            .and_then(|peer| peer.broker);
+        if proven.is_none() || (wanted.is_some() && *wanted != proven) {
+            let uri = names.uri("ID");
+            return Err(rejected(format!(
+                "its certificate does not have that broker's {uri}"
+            )));
+        }
     }
+    Ok(Ok(stream))
 }
 
 impl Channel {

@@ -9,10 +9,11 @@ use std::sync::{Arc, PoisonError, RwLock};
 use rustls::pki_types::ServerName;
 
 use super::login::LoginExchange;
+use super::tls_settings;
 use crate::config::file::properties;
 use crate::config::security::{SecurityProtocol, Settings, pem_only};
 use crate::security::sasl::{Login, Mechanism};
-use crate::tls::Material;
+use crate::tls::{BrokerNames, Material};
 
 static PROCESS_DEFAULT: RwLock<Option<Credentials>> = RwLock::new(None);
 
@@ -30,7 +31,7 @@ pub struct Credentials {
     pub(super) tls: Option<Arc<rustls::ClientConfig>>,
     pub(super) login: Option<Login>,
     /// The server must prove that it is a broker, and this one if an id is given.
-    pub(super) expects_broker: Option<Option<u32>>,
+    pub(super) expects_broker: Option<(BrokerNames, Option<u32>)>,
     pub(super) local: Option<(String, LocalDialer)>,
 }
 
@@ -72,14 +73,14 @@ impl Credentials {
             Some(name) => {
                 SecurityProtocol::named(name).map_err(|error| format!("security.protocol: {error}"))?
             }
-            None if settings
-                .keys()
-                .any(|key| key.starts_with("ssl.") || key.starts_with("sasl.")) =>
-            {
+            None if tls_settings::expect_security(settings) => {
                 return Err("set security.protocol to SSL or SASL_SSL".to_owned());
             }
             None => SecurityProtocol::default(),
         };
+        if protocol.tls {
+            tls_settings::check(settings)?;
+        }
         ["ssl.truststore.type", "ssl.keystore.type"]
             .iter()
             .filter_map(|key| settings.get(*key))
@@ -96,10 +97,14 @@ impl Credentials {
     }
 
     /// For connections to broker `node`, or to any broker.
-    pub(crate) fn of_broker(tls: Option<Arc<rustls::ClientConfig>>, node: Option<u32>) -> Credentials {
+    pub(crate) fn of_broker(
+        tls: Option<Arc<rustls::ClientConfig>>,
+        names: BrokerNames,
+        node: Option<u32>,
+    ) -> Credentials {
         Credentials {
             tls,
-            expects_broker: Some(node),
+            expects_broker: Some((names, node)),
             ..Credentials::default()
         }
     }

@@ -26,6 +26,7 @@ mod producer;
 #[cfg(test)]
 mod tests;
 mod timeline;
+mod tls_settings;
 mod topology;
 pub(crate) mod transport;
 mod watch;

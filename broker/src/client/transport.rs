@@ -10,7 +10,7 @@ use crate::kafka::wire::Field;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_RESPONSE_BYTES: usize = 256 << 20;
-const CLIENT_ID: &str = "ringfence";
+pub(crate) const CLIENT_ID: &str = "ringfence";
 
 pub(crate) struct Transport {
     credentials: Credentials,

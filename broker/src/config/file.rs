@@ -35,7 +35,7 @@ impl Layer {
     }
 }
 
-/// Sorted, which gives synonyms Kafka's precedence: `.ms` over `.minutes` over `.hours`, `log.dirs` over `log.dir`.
+/// Of a key that is set twice the last value counts, as in Java.
 pub(crate) fn properties(text: &str) -> Result<BTreeMap<String, String>, java_properties::PropertiesError> {
     let mut entries = BTreeMap::new();
     PropertiesIter::new_with_encoding(text.as_bytes(), encoding_rs::UTF_8)

@@ -1,5 +1,7 @@
 //! Keys that are not ours: Kafka's synonyms, its settings that do not apply here, and misspellings.
 
+use super::KEYS;
+
 /// Ignoring one of these would leave a broker more open than its configuration says.
 const SECURITY: &[&str] = &[
     "ssl.",
@@ -12,7 +14,49 @@ const SECURITY: &[&str] = &[
     "connections.max.reauth",
     "create.topic.policy",
     "alter.config.policy",
+    "allow.everyone.",
+    "super.user",
+    "listener.security.",
+    "plaintext.allowed.",
+    "admin.allowed.",
+    "etcd.ssl.",
+    "etcd.user",
+    "etcd.pass",
+    "tls.",
 ];
+
+/// Systems beside Kafka that have security settings of their own.
+const OTHER_SYSTEMS: [&str; 4] = ["zookeeper.", "confluent.", "remote.", "config.providers"];
+
+pub(super) fn is_security(key: &str) -> bool {
+    SECURITY.iter().any(|prefix| key.starts_with(prefix))
+}
+
+/// Whether it is one of Kafka's broker settings that have no effect here.
+pub(super) fn is_of_kafka(key: &str) -> bool {
+    include_str!("kafka_keys.txt").lines().any(|known| {
+        known
+            .strip_suffix('*')
+            .map_or(key == known, |prefix| key.starts_with(prefix))
+    })
+}
+
+/// In TOML, a line below `[log.cleaner]` belongs to that table, whose keys are all ignored.
+fn is_misplaced_security(key: &str) -> bool {
+    let mut endings = key.match_indices('.').map(|(at, _)| &key[at + 1..]);
+    !OTHER_SYSTEMS.iter().any(|prefix| key.starts_with(prefix))
+        && endings.any(|ending| is_security(ending) && KEYS.iter().any(|known| known.name == ending))
+}
+
+/// The synonyms of a setting that take precedence over it in Kafka.
+pub(super) fn finer_units(key: &str) -> &'static [&'static str] {
+    match key {
+        "log.retention.hours" => &["log.retention.minutes", "log.retention.ms"],
+        "log.retention.minutes" => &["log.retention.ms"],
+        "log.roll.hours" => &["log.roll.ms"],
+        _ => &[],
+    }
+}
 
 /// Our name of a setting that has several in Kafka.
 pub(super) fn canonical(key: &str) -> &str {
@@ -34,31 +78,43 @@ pub(super) fn is_ignorable(key: &str, value: &str) -> Result<bool, String> {
         "process.roles" if !value.contains("broker") => {
             "there are no dedicated controllers; run etcd on this host instead"
         }
-        _ if SECURITY.iter().any(|prefix| key.starts_with(prefix)) => {
-            "this security setting is not supported; remove it, or see `ringfence serve --help` for those that are"
+        _ if is_security(key) => {
+            return Err(format!(
+                "this security setting is not supported{}; remove it, or see `ringfence serve --help` for those that are",
+                suggestion(
+                    key,
+                    KEYS.iter()
+                        .map(|known| known.name)
+                        .filter(|known| is_typo(key, known))
+                )
+            ));
         }
-        _ => {
-            let mut known = include_str!("kafka_keys.txt").lines();
-            return Ok(known.any(|known| {
-                known
-                    .strip_suffix('*')
-                    .map_or(key == known, |prefix| key.starts_with(prefix))
-            }));
+        _ if is_of_kafka(key) && is_misplaced_security(key) => {
+            "a security setting has no effect under this prefix; in TOML, move it above the first [table]"
         }
+        _ => return Ok(is_of_kafka(key)),
     };
     Err(refusal.to_owned())
 }
 
-/// ` (did you mean 'KEY'?)`, or nothing when no key is near.
-pub(super) fn suggestion<'a>(typed: &str, known: impl Iterator<Item = &'a str>) -> String {
+/// Whether two keys differ by no more than a slip of the finger.
+pub(crate) fn is_typo(typed: &str, key: &str) -> bool {
+    strsim::osa_distance(typed, key) <= 2
+}
+
+/// The known key of which `typed` may be a misspelling.
+pub(super) fn nearest<'a>(typed: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let typed: String = typed
         .chars()
         .take(100)
         .collect::<String>()
         .to_lowercase()
         .replace(['_', '-'], ".");
-    let nearest = known.map(|key| (strsim::osa_distance(&typed, key), key)).min();
-    nearest
-        .filter(|(distance, _)| *distance <= typed.len().div_ceil(3))
-        .map_or_else(String::new, |(_, key)| format!(" (did you mean '{key}'?)"))
+    let (distance, key) = known.map(|key| (strsim::osa_distance(&typed, key), key)).min()?;
+    (distance <= typed.len().div_ceil(3)).then_some(key)
+}
+
+/// ` (did you mean 'KEY'?)`, or nothing when no key is near.
+pub(crate) fn suggestion<'a>(typed: &str, known: impl Iterator<Item = &'a str>) -> String {
+    nearest(typed, known).map_or_else(String::new, |key| format!(" (did you mean '{key}'?)"))
 }

@@ -37,6 +37,8 @@ keys! {
         |d, v| put(&mut d.config.cores, cores(v)?);
     "listeners", "Listen addresses, as comma-separated NAME://HOST:PORT with the names NATIVE, KAFKA (or PLAINTEXT), ADMIN and CONTROLLER. KAFKA://off disables the Kafka listener; other names are further Kafka listeners.",
         set_listeners;
+    "default.listeners", "Listen addresses if neither the file nor the environment sets listeners; the container image sets it. Once a listener is secured, its plaintext entries are left out.",
+        |_, v| set_listeners(&mut Draft::default(), v);
     "advertised.listeners", "Addresses given to clients and other brokers, in the same form, for all listeners but ADMIN. Default: the listen addresses.",
         set_advertised;
     "listener.security.protocol.map", "Protocol of each listener, as comma-separated NAME:PROTOCOL with PLAINTEXT (the default), SSL, SASL_SSL or SASL_PLAINTEXT.",
@@ -45,6 +47,10 @@ keys! {
         |_, v| non_empty(v);
     "security.inter.broker.protocol", "How this broker connects to the others: PLAINTEXT or SSL. Default: SSL if the NATIVE listener has it.",
         |_, v| security::one_of(v, &["PLAINTEXT", "SSL"]);
+    "security.cluster.name", "With it, only a certificate with the name urn:ringfence:broker:NAME:ID is a broker's. Set it if clusters share a CA.",
+        |_, v| security::cluster_name(v);
+    "admin.allowed.hosts", "Further host names under which the console's API serves anonymous plaintext requests, separated by commas; * allows any.",
+        |_, _| Ok(());
     "ssl.keystore.type", "Only PEM is supported.",
         |_, v| security::pem_only(v);
     "ssl.keystore.location", "PEM file with the certificate chain and its unencrypted key.",
@@ -55,9 +61,9 @@ keys! {
         |_, v| non_empty(v);
     "ssl.truststore.type", "Only PEM is supported.",
         |_, v| security::pem_only(v);
-    "ssl.truststore.location", "PEM file with the CAs of clients and other brokers.",
+    "ssl.truststore.location", "PEM file with the CAs of clients and other brokers. An entry that is not a CA admits only its own holder.",
         |_, v| non_empty(v);
-    "ssl.crl.location", "PEM file with revocation lists for the certificates of clients and other brokers.",
+    "ssl.crl.location", "PEM file with revocation lists for the certificates of clients and other brokers; the newest of each CA counts.",
         |_, v| non_empty(v);
     "ssl.client.auth", "Whether SSL listeners ask for a client certificate: none, requested or required.",
         |_, v| security::one_of(v, &["none", "requested", "required"]);
@@ -68,7 +74,7 @@ keys! {
     "sasl.bootstrap.username", "A user that is created at startup if there is none. List it in super.users.",
         |_, v| non_empty(v);
     "sasl.bootstrap.password", "Its password. Set it in the file or the environment, not on the command line.",
-        |_, v| non_empty(v);
+        |_, v| non_empty(v).and(security::password(v));
     "authorizer.class.name", "StandardAuthorizer enforces ACLs.",
         |_, v| security::authorizer(v);
     "super.users", "Principals that are allowed everything, as User:NAME, separated by semicolons.",
@@ -86,7 +92,7 @@ keys! {
     "etcd.username", "User name for etcd.",
         |d, v| put(&mut d.etcd_user.name, v.to_owned());
     "etcd.password", "Password for etcd. Set it in the file or the environment, not on the command line.",
-        |d, v| put(&mut d.etcd_user.password, v.to_owned());
+        |d, v| security::password(v).and(put(&mut d.etcd_user.password, v.to_owned()));
     "etcd.ssl.ca", "PEM file with the CA certificates for etcd; enables TLS.",
         |d, v| put(&mut d.etcd_tls[0], Some(PathBuf::from(v)));
     "etcd.ssl.certificate", "PEM file with the client certificate for etcd.",

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs};
 
+use super::security::Policy;
 use super::{Config, Draft, HostPort};
 
 pub(crate) const NATIVE: &str = "NATIVE";
@@ -80,16 +81,63 @@ pub(super) fn set_listeners(draft: &mut Draft, text: &str) -> Result<(), String>
                 "there can be one {name} listener; give each its own name"
             ));
         }
-        draft.named.addresses.retain(|(other, _)| other != name);
-        match (&**name, *address) {
-            (KAFKA, "off") => draft.config.kafka = None,
-            (NATIVE, _) => draft.config.native = socket_address(address)?,
-            (ADMIN, _) => draft.config.admin = socket_address(address)?,
-            (CONTROLLER, _) => draft.config.cluster.control = socket_address(address)?,
-            _ => draft
-                .named
-                .addresses
-                .push((name.clone(), socket_address(address)?)),
+        set_listener(draft, name, address)?;
+    }
+    Ok(())
+}
+
+fn set_listener(draft: &mut Draft, name: &str, address: &str) -> Result<(), String> {
+    draft.named.addresses.retain(|(other, _)| other != name);
+    match (name, address) {
+        (KAFKA, "off") => draft.config.kafka = None,
+        (NATIVE, _) => draft.config.native = socket_address(address)?,
+        (ADMIN, _) => draft.config.admin = socket_address(address)?,
+        (CONTROLLER, _) => draft.config.cluster.control = socket_address(address)?,
+        _ => draft
+            .named
+            .addresses
+            .push((name.to_owned(), socket_address(address)?)),
+    }
+    Ok(())
+}
+
+/// The names in a valid list.
+pub(super) fn names(text: &str) -> Vec<String> {
+    named_addresses(text)
+        .into_iter()
+        .flatten()
+        .map(|(name, _)| name)
+        .collect()
+}
+
+/// The hosts that the broker listens on or advertises, as they were written.
+pub(crate) fn hosts(given: &BTreeMap<String, String>) -> impl Iterator<Item = &str> {
+    let lists = ["listeners", "advertised.listeners"].map(|key| given.get(key));
+    let entries = lists
+        .into_iter()
+        .flatten()
+        .flat_map(|text| named_addresses(text).unwrap_or_default());
+    entries.filter_map(|(_, address)| Some(address.rsplit_once(':')?.0))
+}
+
+/// Adds `default.listeners`, but no plaintext listener to a broker that has a secured one.
+pub(super) fn apply_defaults(draft: &mut Draft) -> Result<(), String> {
+    let given = draft.config.given.clone();
+    let (Some(text), Some(flags)) = (given.get("default.listeners"), draft.history.only_flags()) else {
+        return Ok(());
+    };
+    let is_secured = |name: &String| Policy::of(&given, name).protocol.is_secured();
+    let has_secured = names(text).iter().chain(&flags).any(is_secured);
+    for (name, address) in named_addresses(text)? {
+        if flags.contains(&name) {
+            continue;
+        }
+        if has_secured && !is_secured(&name) {
+            tracing::warn!(
+                "{name}://{address} of default.listeners is left out, because it is not secured; set listeners to have it"
+            );
+        } else {
+            set_listener(draft, &name, address)?;
         }
     }
     Ok(())

@@ -6,13 +6,18 @@
 
 pub(crate) mod compaction;
 pub(crate) mod describe;
+mod environment;
+mod exposure;
 pub(crate) mod file;
 mod foreign;
 mod inert;
 mod keys;
+mod layering;
 pub(crate) mod listeners;
 pub(crate) mod produce;
 pub(crate) mod security;
+#[cfg(test)]
+mod security_tests;
 mod topic;
 pub mod units;
 
@@ -26,6 +31,8 @@ use thiserror::Error;
 use crate::metadata::etcd::{EtcdConfig, EtcdTls, EtcdUser};
 
 pub(crate) use describe::number_or_default;
+pub(crate) use exposure::Exposure;
+pub(crate) use foreign::{is_typo, suggestion};
 pub use keys::{KEYS, Key};
 pub use topic::{Durability, TopicConfig, TopicConfigError, TopicNameError, TopicSettings, check_topic_name};
 
@@ -121,28 +128,6 @@ impl Layer {
             entries,
         })
     }
-
-    /// Picks the settings out of environment variables. `RINGFENCE_LOG_SEGMENT_BYTES` is `log.segment.bytes`; other
-    /// variables with the prefix (of the command line or of tests) are left alone.
-    #[must_use]
-    pub fn from_env(variables: impl Iterator<Item = (String, String)>) -> Layer {
-        let entries = variables
-            .filter_map(|(name, value)| {
-                let wanted = name.strip_prefix(ENV_PREFIX)?;
-                let key = KEYS.iter().find(|key| env_name(key.name) == wanted)?;
-                Some((key.name.to_owned(), value))
-            })
-            .collect();
-        Layer {
-            from: Source::Environment,
-            entries,
-        }
-    }
-}
-
-/// `log.dirs` becomes `LOG_DIRS`.
-fn env_name(key: &str) -> String {
-    key.to_ascii_uppercase().replace('.', "_")
 }
 
 fn flatten(prefix: &str, table: &toml::Table, entries: &mut Vec<(String, String)>) {
@@ -338,7 +323,10 @@ impl Config {
         let mut draft = Draft::default();
         let mut ignored = Vec::new();
         for layer in layers {
-            for (name, value) in &layer.entries {
+            // Gives synonyms Kafka's precedence: `.ms` over `.minutes` over `.hours`, `log.dirs` over `log.dir`.
+            let mut entries = Vec::from_iter(&layer.entries);
+            entries.sort_by_key(|(name, _)| name);
+            for (name, value) in entries {
                 if !draft.apply(name, value, layer.from)? {
                     ignored.push(name.as_str());
                 }
@@ -367,6 +355,7 @@ pub struct Draft {
     data_dir: Option<PathBuf>,
     config: Config,
     named: listeners::Named,
+    history: layering::History,
     /// For the address in `metadata.store`.
     etcd_user: EtcdUser,
     /// Files of `etcd.ssl.*`: authorities, own certificate, its key.
@@ -379,6 +368,7 @@ impl Default for Draft {
         Draft {
             data_dir: None,
             named: listeners::Named::default(),
+            history: layering::History::default(),
             config: Config {
                 node_id: 1,
                 data_dir: PathBuf::new(),
@@ -447,11 +437,20 @@ impl Default for Draft {
 impl Draft {
     /// False for a setting of Kafka that has no effect here.
     fn apply(&mut self, name: &str, value: &str, from: Source) -> Result<bool, ConfigError> {
-        let stored = foreign::canonical(name);
-        let base = security::split_override(stored).map_or(stored, |(_, key)| key);
+        let (stored, base) = match security::split_override(name) {
+            // One spelling, so that a later layer replaces an earlier one.
+            Some((of, key)) => (
+                format!("listener.name.{}.{key}", listeners::canonical(of).to_lowercase()),
+                key,
+            ),
+            None => (foreign::canonical(name).to_owned(), foreign::canonical(name)),
+        };
         let Some(key) = KEYS.iter().find(|key| key.name == base) else {
             return match foreign::is_ignorable(name, value.trim()) {
-                Ok(true) => Ok(false),
+                Ok(true) => {
+                    self.history.ignore(name, value);
+                    Ok(false)
+                }
                 Ok(false) => Err(ConfigError::UnknownKey {
                     key: name.to_owned(),
                     from,
@@ -470,11 +469,26 @@ impl Draft {
         };
         let value = units::normalize(key.name, value.trim()).map_err(bad_value)?;
         (key.set)(self, &value).map_err(bad_value)?;
-        self.config.given.insert(stored.to_owned(), value);
+        let given = &mut self.config.given;
+        let clears = value.is_empty() && given.get(&stored).is_some_and(|earlier| !earlier.is_empty());
+        if clears && from == Source::Environment && foreign::is_security(base) {
+            // An unset variable in a template expands to this.
+            let reason =
+                "an empty variable would undo the file's security setting; unset it, or change the file";
+            return Err(bad_value(reason.to_owned()));
+        }
+        for finer in foreign::finer_units(base) {
+            if given.remove(*finer).is_some() {
+                tracing::warn!("{name} in the {from} overrides {finer}, which Kafka would prefer");
+            }
+        }
+        self.history.note(&stored, &value, from);
+        given.insert(stored, value);
         Ok(true)
     }
 
-    fn finish(self) -> Result<Config, ConfigError> {
+    fn finish(mut self) -> Result<Config, ConfigError> {
+        listeners::apply_defaults(&mut self).map_err(ConfigError::Contradiction)?;
         let mut config = self.config;
         config.data_dir = self.data_dir.ok_or(ConfigError::Missing {
             key: "log.dirs",
@@ -488,6 +502,8 @@ impl Draft {
         self.named
             .finish(&mut config)
             .and_then(|()| config.check_security())
+            .and_then(|()| self.history.check(&config))
+            .and_then(|()| config.check_effects())
             .map_err(ConfigError::Contradiction)?;
         check_addresses(&config)?;
         let limits = &config.limits;

@@ -9,7 +9,8 @@ use crate::security::sasl::Mechanism;
 
 pub(crate) type Settings = BTreeMap<String, String>;
 
-const MAP: &str = "listener.security.protocol.map";
+pub(super) const MAP: &str = "listener.security.protocol.map";
+pub(crate) const CLUSTER_NAME: &str = "security.cluster.name";
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct SecurityProtocol {
@@ -25,6 +26,10 @@ impl SecurityProtocol {
             tls: name.ends_with("SSL"),
             sasl: name.starts_with("SASL"),
         })
+    }
+
+    pub(super) fn is_secured(self) -> bool {
+        self.tls || self.sasl
     }
 }
 
@@ -69,6 +74,7 @@ pub(crate) fn address_limits(text: &str) -> Result<BTreeMap<IpAddr, usize>, Stri
             .trim_matches(['[', ']'])
             .parse()
             .ok()
+            .map(|address: IpAddr| address.to_canonical())
             .zip(count.parse().ok())
     };
     list(text)
@@ -85,6 +91,27 @@ pub(super) fn principals(text: &str) -> Result<(), String> {
         .ok_or_else(|| "expected User:NAME, separated by semicolons".to_owned())
 }
 
+pub(super) fn cluster_name(name: &str) -> Result<(), String> {
+    let is_valid = !name.is_empty()
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
+    is_valid
+        .then_some(())
+        .ok_or_else(|| "expected letters, digits, '.', '-' and '_'".to_owned())
+}
+
+/// Kafka would ask a config provider for `${provider:key}`. Taken literally, it is a password that anybody can guess.
+pub(super) fn password(text: &str) -> Result<(), String> {
+    match text.starts_with("${") && text.ends_with('}') {
+        true => Err(
+            "placeholders are not expanded; put the password itself into the file or the environment"
+                .to_owned(),
+        ),
+        false => Ok(()),
+    }
+}
+
 pub(super) fn authorizer(class: &str) -> Result<(), String> {
     match class {
         ""
@@ -97,7 +124,11 @@ pub(super) fn authorizer(class: &str) -> Result<(), String> {
 /// Splits `listener.name.NAME.KEY`, for keys that a listener can override.
 pub(super) fn split_override(key: &str) -> Option<(&str, &str)> {
     let (listener, key) = key.strip_prefix("listener.name.")?.split_once('.')?;
-    (key.starts_with("ssl.") || key == "sasl.enabled.mechanisms").then_some((listener, key))
+    is_overridable(key).then_some((listener, key))
+}
+
+pub(super) fn is_overridable(key: &str) -> bool {
+    key.starts_with("ssl.") || key == "sasl.enabled.mechanisms"
 }
 
 pub(crate) fn flag(settings: &Settings, key: &str) -> bool {
@@ -110,6 +141,13 @@ pub(crate) fn has_authorizer(settings: &Settings) -> bool {
     settings
         .get("authorizer.class.name")
         .is_some_and(|class| !class.is_empty())
+}
+
+/// Name and password.
+pub(crate) fn bootstrap_user(settings: &Settings) -> Option<(&String, &String)> {
+    settings
+        .get("sasl.bootstrap.username")
+        .zip(settings.get("sasl.bootstrap.password"))
 }
 
 /// Whether serving clients needs the users, ACLs or listener addresses in the metadata store.
@@ -166,10 +204,7 @@ impl Policy {
     pub(crate) fn of(settings: &Settings, name: &str) -> Policy {
         let protocol = protocol_of(settings, name).unwrap_or_default();
         // As in Kafka, a SASL listener asks for certificates only by a setting of its own.
-        let is_inherited = |key: &str| {
-            (key.starts_with("ssl.") && !(protocol.sasl && key == "ssl.client.auth"))
-                || key == "sasl.enabled.mechanisms"
-        };
+        let is_inherited = |key: &str| is_overridable(key) && !(protocol.sasl && key == "ssl.client.auth");
         let inherited = settings
             .iter()
             .map(|(key, value)| (&**key, value))
@@ -218,6 +253,15 @@ impl Policy {
 
     pub(crate) fn takes_plaintext(&self) -> bool {
         !self.protocol.tls || self.is_migrating
+    }
+
+    pub(super) fn authenticates_by_certificate(&self) -> bool {
+        self.protocol.tls && self.client_auth == ClientAuth::Required
+    }
+
+    /// Whether clients must prove who they are, once a move to TLS is complete.
+    pub(crate) fn authenticates(&self) -> bool {
+        self.protocol.sasl || self.authenticates_by_certificate()
     }
 
     pub(crate) fn needs_login(&self, is_encrypted: bool) -> bool {
@@ -280,7 +324,7 @@ impl Config {
             .and_then(|text| protocol_map(text).ok())
             .unwrap_or_default();
         if let Some((name, _)) = mapped.iter().find(|(name, protocol)| {
-            *protocol != SecurityProtocol::default()
+            protocol.is_secured()
                 && name != KAFKA
                 && SecurityProtocol::named(name).is_err()
                 && is_unknown(name)

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::acl::{Acl, MAX_TEXT_BYTES};
+use super::sasl::Mechanism;
 use super::scram::{Hash, ITERATIONS, Verifier};
 use super::state::{Write, write_acl, write_user};
 use super::{Access, AclOperation, CLUSTER_AUTHORIZATION_FAILED, SecurityState};
@@ -91,6 +92,20 @@ impl AdminRequest {
             AdminRequest::DeleteAcls(request) => Box::new(delete_acls(state, request, writes)),
             AdminRequest::DescribeUsers(request) => Box::new(describe_users(state, request)),
             AdminRequest::AlterUsers(request) => Box::new(alter_users(state, request, writes)),
+        }
+    }
+
+    /// A request sets one credential of a user, and the other may still have the old password.
+    pub(crate) fn warn_of_remaining_credentials(&self, state: &SecurityState) {
+        let AdminRequest::AlterUsers(request) = self else {
+            return;
+        };
+        for set in &request.upsertions {
+            let hash = Hash::from_code(set.mechanism);
+            if let Some(other) = hash.and_then(|hash| state.other_credential(&set.name, hash)) {
+                let mechanism = Mechanism::Scram(other.hash).name();
+                tracing::warn!(user = ?set.name, "the user's {mechanism} credential remains and keeps its password; set or delete it too");
+            }
         }
     }
 
@@ -260,8 +275,11 @@ fn alter_users(state: Given<'_>, request: &AlterUsersRequest, writes: &mut Vec<W
         let (error, message) = status(&state.and_then(|state| {
             // As in Kafka, a fault of the first item takes precedence over the repetition.
             let write = alter_user(state, name, first[name])?;
-            change?;
-            push(state, writes, write, !state.users().contains_key(name))
+            let (mechanism, new) = change?;
+            push(state, writes, write, !state.users().contains_key(name))?;
+            let set = Hash::from_code(mechanism).filter(|_| new.is_some());
+            writes.extend(set.and_then(|hash| state.supersede(name, hash)));
+            Ok(())
         }));
         AlteredUser {
             name: name.clone(),

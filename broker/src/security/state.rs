@@ -1,5 +1,6 @@
 //! Users, ACLs and the addresses of further listeners: their records, and an immutable index of them.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -11,8 +12,9 @@ use super::ResourceType;
 use super::acl::Acl;
 use super::authorizer::Patterns;
 use super::scram::{Hash, Verifier};
+use crate::config::security::{Settings, bootstrap_user, has_authorizer};
 use crate::metadata::records::{decode, encode};
-use crate::metadata::{MetadataError, Versioned};
+use crate::metadata::{MetadataError, Version, Versioned};
 
 /// Keys below are relative to this.
 pub(crate) const PREFIX: &str = "security/";
@@ -28,6 +30,9 @@ pub(crate) type Write = (String, Option<Vec<u8>>);
 struct UserRecord {
     name: String,
     verifier: Verifier,
+    /// The user's other credential was set later. Earlier releases neither write nor read this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    superseded: bool,
 }
 
 /// Advertised host and port of a broker's Kafka listeners after the first, by name.
@@ -66,15 +71,28 @@ pub(super) fn write_acl(acl: &Acl, exists: bool) -> Write {
 }
 
 pub(crate) fn write_user(name: &str, hash: Hash, verifier: Option<Verifier>) -> Write {
+    user_record(name, hash, verifier, false)
+}
+
+fn user_record(name: &str, hash: Hash, verifier: Option<Verifier>, superseded: bool) -> Write {
     (
         format!("{USERS}{}/{name}", hash as i8),
         verifier.map(|verifier| {
             encode(UserRecord {
                 name: name.to_owned(),
                 verifier,
+                superseded,
             })
         }),
     )
+}
+
+/// The least is the credential that was set last. The mark outlasts a rebuild of the metadata, which the version does not.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Age {
+    superseded: bool,
+    version: Reverse<Version>,
+    hash: Hash,
 }
 
 #[derive(Debug, Default)]
@@ -82,6 +100,8 @@ pub(crate) struct SecurityState {
     acls: BTreeSet<Arc<Acl>>,
     patterns: BTreeMap<i8, Patterns>,
     users: BTreeMap<String, BTreeMap<Hash, Verifier>>,
+    /// Which credential of each user was set last.
+    latest: BTreeMap<String, Age>,
     listeners: BTreeMap<u32, ListenersRecord>,
 }
 
@@ -89,14 +109,25 @@ impl SecurityState {
     /// A record that cannot be read fails the whole: it may be a denial.
     pub(crate) fn from_records(records: &[(String, Versioned)]) -> Result<SecurityState, MetadataError> {
         let mut state = SecurityState::default();
-        for (key, Versioned { value, .. }) in records {
+        for (key, Versioned { value, version }) in records {
             let name = key.strip_prefix(PREFIX).unwrap_or(key);
             if name.starts_with(ACLS) {
                 let acl: Arc<Acl> = Arc::new(decode(key, value)?);
                 state.patterns.entry(acl.resource_type).or_default().add(&acl);
                 state.acls.insert(acl);
             } else if name.starts_with(USERS) {
-                let UserRecord { name, verifier } = decode(key, value)?;
+                let UserRecord {
+                    name,
+                    verifier,
+                    superseded,
+                } = decode(key, value)?;
+                let age = Age {
+                    superseded,
+                    version: Reverse(*version),
+                    hash: verifier.hash,
+                };
+                let latest = state.latest.entry(name.clone()).or_insert(age);
+                *latest = age.min(*latest);
                 state
                     .users
                     .entry(name)
@@ -122,13 +153,42 @@ impl SecurityState {
         &self.users
     }
 
-    /// With any hash, unless one is named. An unknown user gets a decoy, so that the exchange and its cost look the same.
+    /// The one that was set last, unless a hash is named. An unknown user gets a decoy, so that the exchange and its cost look the same.
     pub(crate) fn verifier(&self, user: &str, hash: Option<Hash>) -> Verifier {
-        let decoy = Verifier::decoy(hash.unwrap_or(Hash::Sha256), user);
-        let mut own = self.users.get(user).into_iter().flat_map(BTreeMap::values);
-        own.find(|verifier| hash.is_none_or(|hash| hash == verifier.hash))
-            .cloned()
-            .unwrap_or(decoy)
+        let hash = hash
+            .or_else(|| Some(self.latest.get(user)?.hash))
+            .unwrap_or(Hash::Sha256);
+        let decoy = Verifier::decoy(hash, user);
+        let own = self.users.get(user).and_then(|own| own.get(&hash));
+        own.cloned().unwrap_or(decoy)
+    }
+
+    /// The credential that a user keeps when the one with `hash` is set.
+    pub(super) fn other_credential(&self, user: &str, hash: Hash) -> Option<&Verifier> {
+        self.users.get(user)?.values().find(|other| other.hash != hash)
+    }
+
+    /// Marks that credential as the older one.
+    pub(super) fn supersede(&self, user: &str, hash: Hash) -> Option<Write> {
+        let other = self.other_credential(user, hash)?;
+        Some(user_record(user, other.hash, Some(other.clone()), true))
+    }
+
+    /// Warns of stored users and ACLs that the settings of a starting broker disagree with. Takes milliseconds.
+    pub(crate) fn warn_of_idle_settings(&self, settings: &Settings) {
+        if !self.acls.is_empty() && !has_authorizer(settings) {
+            tracing::warn!(
+                "there are ACLs, but this broker enforces none; set authorizer.class.name=StandardAuthorizer"
+            );
+        }
+        if let Some((user, password)) = bootstrap_user(settings)
+            && !self.users.is_empty()
+            && !self.verifier(user, None).accepts(password)
+        {
+            tracing::warn!(
+                "sasl.bootstrap.password has no effect, because users exist; remove it, and change passwords with `ringfence users set`"
+            );
+        }
     }
 
     pub(crate) fn listeners(&self, node: u32) -> Option<&ListenersRecord> {

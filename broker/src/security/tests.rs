@@ -177,3 +177,26 @@ fn logging_is_bounded() {
     let budget = LogBudget::default();
     assert_eq!((0..20_000).filter(|ms| budget.take(ms * 1_000_000)).count(), 20);
 }
+
+#[test]
+fn plain_checks_the_credential_that_was_set_last() {
+    let set = |hash, password| write_user("u", hash, Some(Verifier::of_password(hash, password)));
+    let opens = |writes: [(u64, Write); 2]| {
+        let records = writes.map(|(version, (key, value))| {
+            let (version, value) = (Version(version), value.unwrap());
+            (key, Versioned { version, value })
+        });
+        let state = SecurityState::from_records(&records).unwrap();
+        ["old", "new"].map(|password| PasswordCheck::new(&state, "u", password).run().is_some())
+    };
+    for (first, last) in [(Hash::Sha256, Hash::Sha512), (Hash::Sha512, Hash::Sha256)] {
+        // As earlier releases wrote them.
+        assert_eq!(
+            opens([(1, set(first, "old")), (2, set(last, "new"))]),
+            [false, true]
+        );
+        // Copied into another store, in any order.
+        let marked = state_of([set(first, "old")]).supersede("u", last).unwrap();
+        assert_eq!(opens([(2, marked), (1, set(last, "new"))]), [false, true]);
+    }
+}

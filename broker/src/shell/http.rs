@@ -4,6 +4,7 @@
 
 mod group_lag;
 mod guard;
+mod hosts;
 mod isr_changes;
 mod metadata;
 mod request_latency;

@@ -8,5 +8,6 @@ pub mod http;
 mod layout;
 mod partition_state;
 pub mod runtime;
+mod secrets;
 mod sizing;
 mod tls;

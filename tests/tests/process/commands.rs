@@ -23,14 +23,14 @@ fn the_version_names_a_commit_and_heads_the_changelog() {
         .strip_prefix(&format!("ringfence {version} ("))
         .and_then(|rest| rest.strip_suffix(")\n"));
     let is_hash = |text: &str| text.len() == 7 && u32::from_str_radix(text, 16).is_ok();
-    let is_checkout = Path::new(env!("CARGO_MANIFEST_DIR")).join("../.git").exists();
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let is_checkout = root.join(".git").exists();
     assert!(
         commit.is_some_and(|commit| is_hash(commit) || (commit == "unknown" && !is_checkout)),
         "{line}"
     );
-    let mut headings = include_str!("../../../CHANGELOG.md")
-        .lines()
-        .filter_map(|line| line.strip_prefix("## "));
+    let changelog = fs::read_to_string(root.join("CHANGELOG.md")).expect("a changelog");
+    let mut headings = changelog.lines().filter_map(|line| line.strip_prefix("## "));
     assert_eq!(headings.next(), Some(version));
 }
 

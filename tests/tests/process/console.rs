@@ -135,7 +135,7 @@ fn bad_requests_name_their_cause() {
         TcpStream::connect(f.broker.setup.admin).expect("a connection"),
         String::new(),
     );
-    let request = "GET /api/v1/records?topic=orders&partition=0 HTTP/1.1\r\nHost: broker.example\r\n\r\n";
+    let request = "GET /api/v1/records?topic=orders&partition=0 HTTP/1.1\r\nHost: broker1\r\n\r\n";
     socket.write_all(request.as_bytes()).expect("a request");
     socket.read_to_string(&mut response).expect("a response");
     assert!(

@@ -9,6 +9,8 @@ use thiserror::Error;
 
 /// Port of etcd's clients.
 const PORT: u16 = 2379;
+/// Time between two keep-alive pings on a connection that is waited on; etcd refuses less than 5 s.
+pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(6);
 
 /// How to reach the metadata of a cluster. As text: `etcd://HOST[:PORT][,HOST[:PORT]...][/PREFIX]`.
 #[derive(Debug, Clone, PartialEq, Eq)]

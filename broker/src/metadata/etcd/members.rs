@@ -6,19 +6,16 @@
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use std::{fs, path::Path};
 
-use etcd_client::{Certificate, Client, ConnectOptions, Error, GetOptions, Identity, TlsOptions};
+use etcd_client::{Client, ConnectOptions, Error, GetOptions};
 use tokio::time::{Instant, timeout};
 
 use super::EtcdConfig;
-use super::config::EtcdTls;
+use super::config::PROBE_INTERVAL;
 use super::failure::{Failure, FailureKind, is_stale_token};
+use super::tls::{Dialer, Reloader};
 use crate::metadata::MetadataError;
 use crate::metadata::records::CONTROLLER;
-
-/// Time between two signs of life on a connection that is waited on; etcd takes offence at less than 5 s.
-const PROBE_INTERVAL: Duration = Duration::from_secs(6);
 
 /// All members.
 pub(super) struct Members {
@@ -34,7 +31,15 @@ struct Member {
     /// `HOST:PORT`.
     endpoint: String,
     /// Made when it is first asked: a user must be let in, and the member may be down.
-    client: tokio::sync::Mutex<Option<Arc<Client>>>,
+    client: tokio::sync::Mutex<Option<Connected>>,
+    /// With this member's number.
+    tls: Option<(Arc<Reloader>, usize)>,
+}
+
+struct Connected {
+    client: Arc<Client>,
+    /// The certificates that it connects with.
+    dialer: Option<Arc<Dialer>>,
 }
 
 /// Who is asked.
@@ -53,13 +58,20 @@ impl Members {
         if config.endpoints.is_empty() {
             return Err(MetadataError::Storage("no etcd endpoint is configured".into()));
         }
-        let member = |endpoint: &String| Member {
+        let tls = config
+            .tls
+            .as_ref()
+            .map(|files| Reloader::new(config, files))
+            .transpose();
+        let tls = tls.map_err(|error| MetadataError::Storage(error.to_string()))?;
+        let member = |(number, endpoint): (usize, &String)| Member {
+            tls: tls.clone().map(|reloader| (reloader, number)),
             endpoint: endpoint.clone(),
             client: tokio::sync::Mutex::default(),
         };
         Ok(Members {
-            members: config.endpoints.iter().map(member).collect(),
-            options: options(config)?,
+            members: config.endpoints.iter().enumerate().map(member).collect(),
+            options: options(config),
             choice: Mutex::new(Choice {
                 member: 0,
                 answers: false,
@@ -168,23 +180,31 @@ impl Member {
         call(Client::clone(&client)).await
     }
 
-    /// Logs in unless there is a client other than `stale`. Concurrent calls share one login, which costs etcd a bcrypt hash.
+    /// Logs in unless there is a client other than `stale` that has the current certificates. Concurrent calls share one login, which costs etcd a bcrypt hash.
     async fn client(
         &self,
         options: &ConnectOptions,
         stale: Option<&Arc<Client>>,
     ) -> Result<Arc<Client>, Error> {
         let mut current = self.client.lock().await;
-        current.take_if(|client| stale.is_some_and(|stale| Arc::ptr_eq(client, stale)));
-        if let Some(client) = &*current {
-            return Ok(Arc::clone(client));
+        let dialer = self.tls.as_ref().map(|(reloader, _)| reloader.current());
+        current.take_if(|old| {
+            stale.is_some_and(|stale| Arc::ptr_eq(&old.client, stale))
+                || old.dialer.as_ref().map(Arc::as_ptr) != dialer.as_ref().map(Arc::as_ptr)
+        });
+        if let Some(connected) = &*current {
+            return Ok(Arc::clone(&connected.client));
         }
-        let client = Client::connect([&self.endpoint], Some(options.clone())).await?;
-        Ok(Arc::clone(current.insert(Arc::new(client))))
+        let options = Some(options.clone());
+        let client = Arc::new(match dialer.as_ref().zip(self.tls.as_ref()) {
+            Some((dialer, (_, number))) => Client::from_channel(dialer.channel(*number), options).await?,
+            None => Client::connect([&self.endpoint], options).await?,
+        });
+        Ok(Arc::clone(&current.insert(Connected { client, dialer }).client))
     }
 }
 
-fn options(config: &EtcdConfig) -> Result<ConnectOptions, MetadataError> {
+fn options(config: &EtcdConfig) -> ConnectOptions {
     let mut options = ConnectOptions::new()
         .with_connect_timeout(config.timeout)
         .with_keep_alive(PROBE_INTERVAL, config.timeout)
@@ -196,20 +216,5 @@ fn options(config: &EtcdConfig) -> Result<ConnectOptions, MetadataError> {
             .with_user(&user.name, &user.password)
             .with_auto_token_refresh(true);
     }
-    match &config.tls {
-        Some(files) => Ok(options.with_tls(tls(files)?)),
-        None => Ok(options),
-    }
-}
-
-fn tls(files: &EtcdTls) -> Result<TlsOptions, MetadataError> {
-    let options = TlsOptions::new().ca_certificate(Certificate::from_pem(read(&files.ca)?));
-    match &files.identity {
-        Some((certificate, key)) => Ok(options.identity(Identity::from_pem(read(certificate)?, read(key)?))),
-        None => Ok(options),
-    }
-}
-
-fn read(path: &Path) -> Result<Vec<u8>, MetadataError> {
-    fs::read(path).map_err(|error| MetadataError::Storage(format!("{}: {error}", path.display())))
+    options
 }

@@ -14,6 +14,7 @@ mod listing;
 mod maintenance;
 mod members;
 mod outcome;
+mod tls;
 mod watch;
 
 use std::collections::BTreeMap;

@@ -19,7 +19,7 @@ use ringfence_engine::io::probe::{self, Finding, Needs, Verdict};
 use serde_json::{Value, json};
 
 use super::output::{self, CliError, line};
-use crate::config::{Config, Layer};
+use crate::config::{Config, Exposure, Layer};
 use crate::shell::layout;
 use crate::shell::sizing::{Machine, default_shards};
 use crate::shell::tls::Certificates;
@@ -82,7 +82,7 @@ impl Doctor {
         findings.extend(tuning::examine(&host, &self.directories()));
         findings.extend(
             self.examine_security()
-                .unwrap_or_else(|error| Some(finding("configuration", Verdict::Fail, error.to_string()))),
+                .unwrap_or_else(|error| vec![finding("configuration", Verdict::Fail, error.to_string())]),
         );
         if self.json {
             output::json(&findings.iter().map(object).collect::<Vec<_>>())?;
@@ -97,12 +97,13 @@ impl Doctor {
         }
     }
 
-    fn examine_security(&self) -> Result<Option<Finding>, Box<dyn std::error::Error>> {
+    fn examine_security(&self) -> Result<Vec<Finding>, Box<dyn std::error::Error>> {
         let mut layers = super::serve::file_and_environment(self.config.as_deref())?;
         layers.push(Layer::flags(vec![("log.dirs".to_owned(), ".".to_owned())]));
         let config = Config::from_layers(&layers)?;
+        let certificates = Certificates::load(&config)?;
         let (verdict, found, fix) = match config.plaintext_warning() {
-            _ if Certificates::load(&config)?.has_expired() => (
+            _ if certificates.has_expired() => (
                 Verdict::Fail,
                 "a certificate has expired".to_owned(),
                 "replace it",
@@ -112,19 +113,24 @@ impl Doctor {
                 warning,
                 "use SSL or SASL_SSL in listener.security.protocol.map",
             ),
-            None if self.config.is_none() => return Ok(None),
             None => (
                 Verdict::Ok,
                 "no plaintext listener is open to other hosts".to_owned(),
                 "",
             ),
         };
-        Ok(Some(Finding {
-            name: "security",
-            verdict,
-            found,
+        let summary = (verdict != Verdict::Ok || self.config.is_some()).then(|| Finding {
             fix: fix.to_owned(),
-        }))
+            ..finding("security", verdict, found)
+        });
+        let exposures = config.exposures().into_iter().chain(config.unnamed_cluster());
+        let exposures = exposures.map(|Exposure { found, fix }| Finding {
+            fix,
+            ..finding("exposure", Verdict::Warn, found)
+        });
+        let expired = certificates.warnings().into_iter();
+        let expired = expired.map(|found| finding("certificate", Verdict::Warn, found));
+        Ok(summary.into_iter().chain(exposures).chain(expired).collect())
     }
 
     /// The data directory and its parts on other file systems. A broken layout has its own finding.

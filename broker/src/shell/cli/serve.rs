@@ -174,9 +174,7 @@ pub(super) fn file_and_environment(file: Option<&Path>) -> Result<Vec<Layer>, Co
     if let Some(path) = file {
         layers.push(read_file(path)?);
     }
-    layers.push(Layer::from_env(std::env::vars_os().filter_map(
-        |(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)),
-    )));
+    layers.push(Layer::from_os_env(std::env::vars_os())?);
     Ok(layers)
 }
 
@@ -185,7 +183,7 @@ fn read_file(path: &Path) -> Result<Layer, ConfigError> {
         path: path.display().to_string(),
         reason: error.to_string(),
     })?;
-    Layer::from_file(path, bytes)
+    Layer::from_file(path, bytes).inspect(|layer| crate::shell::secrets::check_configuration(path, layer))
 }
 
 /// Log lines on standard error; set by RINGFENCE_LOG.

@@ -87,9 +87,11 @@ impl Named {
         outcome: &str,
         request: impl Fn(Hash) -> AlterUsersRequest,
     ) -> Result<(), CliError> {
+        // PLAIN and HTTP Basic check the credential that was set last, and SHA-256 is the cheaper one.
+        let requests = [Hash::Sha512, Hash::Sha256].map(request);
         let responses: Vec<AlterUsersResponse> = self
             .remote
-            .call_each(Api::AlterUserScramCredentials.header(0), &Hash::ALL.map(request))
+            .call_each(Api::AlterUserScramCredentials.header(0), &requests)
             .await?;
         let results: Vec<_> = responses
             .iter()

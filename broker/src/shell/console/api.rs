@@ -19,7 +19,7 @@ pub(in crate::shell) struct ApiRequest {
     pub(in crate::shell) route: String,
     pub(in crate::shell) query: String,
     pub(in crate::shell) access: Access,
-    /// Authenticated, or on loopback.
+    /// Authenticated, or on loopback while no data listener authenticates.
     pub(in crate::shell) may_view_records: bool,
     /// What only this broker knows: why it is not ready, and why the cluster cannot fail over.
     pub(in crate::shell) not_ready: Option<String>,
@@ -154,8 +154,8 @@ pub(super) async fn respond(cluster: &Cluster, request: &ApiRequest) -> Result<V
         }
         "epochs" => topics::epochs(cluster, partition(AclOperation::Describe)?).await,
         "records" if !request.may_view_records => Err(ApiError::Forbidden(
-            "without authentication, records are shown on loopback only; open the console as localhost, \
-             or require a login on the admin listener"
+            "without authentication, records are shown on loopback only, and only while no data listener \
+             authenticates its clients; open the console as localhost, or require a login on the admin listener"
                 .to_owned(),
         )),
         "records" => records::get(cluster, partition(AclOperation::Read)?, &query).await,

@@ -9,7 +9,8 @@ use std::time::Duration;
 use ringfence_engine::types::ShardId;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::config::security::{Settings, needs_state};
+use crate::client::transport::CLIENT_ID;
+use crate::config::security::{Settings, bootstrap_user, needs_state};
 use crate::message::{AdminCall, SecurityEvent};
 use crate::metadata::embedded::Embedded;
 use crate::metadata::etcd::Etcd;
@@ -52,6 +53,8 @@ pub(super) struct SecurityService {
     version: Option<Option<Versioned>>,
     state: Arc<SecurityState>,
     is_published: bool,
+    /// The store has been maintained once. A bootstrap user that is deleted after that stays deleted.
+    has_started: bool,
 }
 
 pub(super) fn response(call: &AdminCall, body: &dyn crate::kafka::wire::Field) -> SecurityEvent {
@@ -80,6 +83,7 @@ impl SecurityService {
             version: None,
             state: Arc::default(),
             is_published: false,
+            has_started: false,
         }
     }
 
@@ -107,10 +111,12 @@ impl SecurityService {
     /// Loads what has changed, and adds this node's listeners and the first user where they are missing.
     async fn maintain(&mut self) -> Result<(), MetadataError> {
         let (listeners, settings) = (self.listeners.clone(), Arc::clone(&self.settings));
+        let is_starting = !self.has_started;
         self.update(move |state, writes| {
-            let first_user = settings
-                .get("sasl.bootstrap.username")
-                .zip(settings.get("sasl.bootstrap.password"));
+            if is_starting {
+                state.warn_of_idle_settings(&settings);
+            }
+            let first_user = bootstrap_user(&settings).filter(|_| is_starting);
             if state
                 .listeners(listeners.node)
                 .map_or(!listeners.addresses.is_empty(), |known| *known != listeners)
@@ -124,6 +130,7 @@ impl SecurityService {
             }
         })
         .await
+        .inspect(|()| self.has_started = true)
     }
 
     async fn serve(&mut self, shard: ShardId, call: Arc<AdminCall>) {
@@ -140,6 +147,10 @@ impl SecurityService {
             Ok((event, 0)) => event,
             Ok((event, records)) => {
                 tracing::info!(principal = ?call.principal, api = call.header.key, records, "users or ACLs changed");
+                // Our command line sets both credentials.
+                if call.header.client.as_deref() != Some(CLIENT_ID) {
+                    call.request.warn_of_remaining_credentials(&self.state);
+                }
                 event
             }
             Err(error) => {

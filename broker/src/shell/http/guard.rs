@@ -12,6 +12,7 @@ use ringfence_engine::io::uring::now;
 use tokio::net::TcpStream;
 use zeroize::Zeroizing;
 
+use super::hosts::KnownHosts;
 use crate::client::channel::Stream;
 use crate::config::listeners::ADMIN;
 use crate::config::security::{Policy, Settings};
@@ -24,6 +25,9 @@ const USE_HTTPS: &[u8] =
 
 pub(in crate::shell) struct Guard {
     policy: Policy,
+    hosts: KnownHosts,
+    /// Some Kafka or native listener serves authenticated clients only.
+    records_need_login: bool,
     gateway: Arc<Gateway>,
     state: RefCell<Arc<SecurityState>>,
     authorizer: RefCell<Option<Arc<Authorizer>>>,
@@ -33,6 +37,8 @@ impl Guard {
     pub(in crate::shell) fn new(settings: &Settings, gateway: Arc<Gateway>) -> Guard {
         Guard {
             policy: Policy::of(settings, ADMIN),
+            hosts: KnownHosts::new(settings),
+            records_need_login: Policy::of_shards(settings).iter().any(Policy::authenticates),
             gateway,
             state: RefCell::default(),
             authorizer: Authorizer::new(settings, Arc::default()).into(),
@@ -58,6 +64,16 @@ impl Guard {
     /// Whether a request that got its [`Access`] has proven who sent it.
     pub(super) fn authenticates(&self, identity: &Identity) -> bool {
         self.policy.needs_login(identity.is_encrypted) || identity.subject.is_some()
+    }
+
+    /// Whether anonymous requests may get records if they are local. A proxy on this host makes any request look local.
+    pub(super) fn trusts_loopback(&self) -> bool {
+        !self.records_need_login
+    }
+
+    /// A page that has pointed its name at this broker has no login, and fails the check of our certificate.
+    pub(super) fn serves_host(&self, identity: &Identity, headers: &HeaderMap) -> bool {
+        identity.is_encrypted || self.authenticates(identity) || self.hosts.allow(headers)
     }
 
     /// `None` when the request needs a login and has no valid one.

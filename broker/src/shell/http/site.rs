@@ -5,9 +5,9 @@ use std::rc::Rc;
 
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
-use hyper::http::uri::Authority;
 use hyper::{Method, Response, StatusCode};
 
+use super::hosts::{self, ALLOWED_HOSTS};
 use super::{Guard, Health, TEXT};
 use crate::security::{Access, AclOperation, Identity};
 use crate::shell::console::{API_PREFIX, ApiRequest, Console, asset};
@@ -71,7 +71,16 @@ impl Site {
             return (200, content_type, body.to_owned());
         }
         if let Some(route) = path.strip_prefix(API_PREFIX) {
-            let may_view_records = self.guard.authenticates(identity) || is_local(address, request);
+            if !self.guard.serves_host(identity, &request.headers) {
+                return failure(
+                    403,
+                    &format!(
+                        "this host name is not the broker's; add it to {ALLOWED_HOSTS}, or use an IP address"
+                    ),
+                );
+            }
+            let may_view_records = self.guard.authenticates(identity)
+                || (self.guard.trusts_loopback() && is_local(address, request));
             return self.api(route, request, access, may_view_records).await;
         }
         match access.cluster(AclOperation::Describe) {
@@ -92,29 +101,29 @@ impl Site {
         };
         match self.console.call(request).await {
             Ok(body) => (200, JSON, body),
-            Err(error) => (
-                error.status(),
-                JSON,
-                serde_json::json!({"error": error.to_string()}).to_string(),
-            ),
+            Err(error) => failure(error.status(), &error.to_string()),
         }
     }
+}
+
+fn failure(status: u16, message: &str) -> Page {
+    (status, JSON, serde_json::json!({ "error": message }).to_string())
 }
 
 /// The peer's address is not enough: a web page can point its own name at loopback, and a proxy may run there.
 fn is_local(peer: IpAddr, request: &Parts) -> bool {
     let is_loopback = |address: IpAddr| address.to_canonical().is_loopback();
-    let host = request
-        .headers
-        .get(header::HOST)
-        .and_then(|host| Authority::try_from(host.as_bytes()).ok());
-    let names_loopback = host.is_some_and(|host| {
-        let name = host.host().trim_matches(['[', ']']);
-        name.eq_ignore_ascii_case("localhost") || name.parse().is_ok_and(is_loopback)
-    });
-    let is_forwarded = ["forwarded", "x-forwarded-for", "x-real-ip"]
-        .iter()
-        .any(|name| request.headers.contains_key(*name));
+    let names_loopback = hosts::requested(&request.headers)
+        .is_some_and(|name| name == "localhost" || name.parse().is_ok_and(is_loopback));
+    let is_forwarded = [
+        "forwarded",
+        "x-forwarded-for",
+        "x-forwarded-host",
+        "x-real-ip",
+        "via",
+    ]
+    .iter()
+    .any(|name| request.headers.contains_key(*name));
     is_loopback(peer) && names_loopback && !is_forwarded
 }
 

@@ -1,8 +1,8 @@
-//! The node's certificates by listener, their reload, and their metrics.
+//! The node's certificates by listener and for etcd, their reload, and their metrics.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, UNIX_EPOCH};
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
@@ -10,60 +10,98 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::gauge::ConstGauge;
 use rustls::{ClientConfig, ServerConfig};
 
-use crate::config::Config;
 use crate::config::listeners::{CONTROLLER, NATIVE};
 use crate::config::security::{Policy, brokers_use_tls};
-use crate::tls::{Material, TlsError};
+use crate::config::{Config, MetadataChoice};
+use crate::metadata::etcd::EtcdTls;
+use crate::shell::secrets;
+use crate::tls::{self, BrokerNames, Deadline, Material, RELOAD_EVERY, TlsError};
 
-const RELOAD_EVERY: Duration = Duration::from_secs(1);
-
-struct Loaded {
-    material: Material,
-    server: Arc<ServerConfig>,
-    client: Option<Arc<ClientConfig>>,
-    reload_error: Option<String>,
+/// What a set of files is for.
+enum Purpose {
+    /// With the broker that its certificate must prove, if other brokers connect to it.
+    Listener(Policy, Option<(BrokerNames, u32)>),
+    /// The client of etcd reloads the files itself; here they are checked and reported on.
+    Etcd(EtcdTls),
 }
 
-impl Loaded {
-    /// `node` is the broker that the certificate must prove.
-    fn new(policy: &Policy, node: Option<u32>, material: Material) -> Result<Loaded, TlsError> {
-        node.map_or(Ok(()), |node| material.require_broker(node))?;
+impl Purpose {
+    /// Listeners have their names in upper case.
+    fn name(&self) -> &str {
+        match self {
+            Purpose::Listener(policy, _) => &policy.name,
+            Purpose::Etcd(_) => "etcd",
+        }
+    }
+
+    fn read(&self) -> Result<Material, TlsError> {
+        match self {
+            Purpose::Listener(policy, _) => Material::read(&policy.ssl),
+            Purpose::Etcd(files) => Material::of_etcd(files),
+        }
+    }
+
+    fn key_file(&self) -> Option<&std::path::Path> {
+        match self {
+            Purpose::Listener(policy, _) => tls::key_location(&policy.ssl),
+            Purpose::Etcd(files) => files.identity.as_ref().map(|(_, key)| &**key),
+        }
+    }
+
+    fn load(&self, material: Material) -> Result<Loaded, TlsError> {
+        let (server, client) = match self {
+            Purpose::Listener(policy, None) => (Some(material.server(policy.client_auth)?), None),
+            Purpose::Listener(policy, Some((names, node))) => {
+                names.require(&material, *node)?;
+                (
+                    Some(material.server(policy.client_auth)?),
+                    Some(material.client()?),
+                )
+            }
+            Purpose::Etcd(_) => (None, Some(material.client()?)),
+        };
         Ok(Loaded {
-            server: material.server(policy.client_auth)?,
-            client: node.map(|_| material.client()).transpose()?,
+            deadlines: material.deadlines()?,
             material,
+            server,
+            client,
             reload_error: None,
         })
     }
+}
 
-    fn is_expired(&self) -> bool {
-        self.material
-            .expiry()
-            .zip(UNIX_EPOCH.elapsed().ok())
-            .is_some_and(|(expiry, now)| expiry < now.as_secs())
-    }
+struct Loaded {
+    material: Material,
+    server: Option<Arc<ServerConfig>>,
+    client: Option<Arc<ClientConfig>>,
+    deadlines: Vec<Deadline>,
+    reload_error: Option<String>,
 }
 
 struct Entry {
-    policy: Policy,
-    node: Option<u32>,
+    purpose: Purpose,
     loaded: Mutex<Loaded>,
 }
 
 impl Entry {
+    fn new(purpose: Purpose) -> Result<Entry, TlsError> {
+        Ok(Entry {
+            loaded: Mutex::new(purpose.load(purpose.read()?)?),
+            purpose,
+        })
+    }
+
     fn loaded(&self) -> MutexGuard<'_, Loaded> {
         self.loaded.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn reload(&self) -> Result<(), TlsError> {
-        let material = Material::read(&self.policy.ssl)?;
+        let material = self.purpose.read()?;
         if material != self.loaded().material {
-            let loaded = Loaded::new(&self.policy, self.node, material)?;
-            if loaded.is_expired() && !self.loaded().is_expired() {
-                return Err(TlsError::Setting("the new certificate has expired".to_owned()));
-            }
+            let loaded = self.purpose.load(material)?;
+            loaded.material.may_replace(&self.loaded().material)?;
             *self.loaded() = loaded;
-            tracing::info!(listener = self.policy.name, "certificates reloaded");
+            tracing::info!(listener = self.purpose.name(), "certificates reloaded");
         }
         Ok(())
     }
@@ -73,6 +111,7 @@ impl Entry {
 pub(in crate::shell) struct Certificates {
     entries: Vec<Entry>,
     dials_with_tls: bool,
+    warned: Mutex<BTreeSet<String>>,
 }
 
 impl fmt::Debug for Certificates {
@@ -83,41 +122,63 @@ impl fmt::Debug for Certificates {
 
 impl Certificates {
     pub(in crate::shell) fn load(config: &Config) -> Result<Certificates, TlsError> {
-        let entries = config
-            .policies()
-            .into_iter()
-            .filter(|(policy, _)| policy.protocol.tls)
-            .map(|(policy, _)| {
-                let node = (config.is_clustered() && [NATIVE, CONTROLLER].contains(&&*policy.name))
-                    .then_some(config.node_id);
-                let loaded = Loaded::new(&policy, node, Material::read(&policy.ssl)?)?;
-                if loaded.is_expired() {
-                    tracing::error!(
-                        listener = policy.name,
-                        "the certificate has expired, so clients will refuse it; replace the file"
-                    );
-                }
-                Ok(Entry {
-                    policy,
-                    node,
-                    loaded: Mutex::new(loaded),
-                })
-            });
-        Ok(Certificates {
-            entries: entries.collect::<Result<_, TlsError>>()?,
+        let policies = config.policies().into_iter().map(|(policy, _)| policy);
+        let listeners = policies.filter(|policy| policy.protocol.tls).map(|policy| {
+            let is_internal = config.is_clustered() && [NATIVE, CONTROLLER].contains(&&*policy.name);
+            Purpose::Listener(
+                policy,
+                is_internal.then(|| (BrokerNames::of(config), config.node_id)),
+            )
+        });
+        let etcd = match &config.metadata {
+            MetadataChoice::Etcd(etcd) => etcd.tls.clone().map(Purpose::Etcd),
+            MetadataChoice::Embedded => None,
+        };
+        let certificates = Certificates {
+            entries: listeners.chain(etcd).map(Entry::new).collect::<Result<_, _>>()?,
             dials_with_tls: brokers_use_tls(&config.given),
-        })
+            warned: Mutex::default(),
+        };
+        let keys = certificates
+            .entries
+            .iter()
+            .filter_map(|entry| entry.purpose.key_file());
+        for path in BTreeSet::from_iter(keys) {
+            secrets::check_file(path, "a private key");
+        }
+        certificates.warn();
+        Ok(certificates)
+    }
+
+    /// What has expired by now.
+    pub(in crate::shell) fn warnings(&self) -> BTreeSet<String> {
+        let mut warnings = BTreeSet::new();
+        for loaded in self.entries.iter().map(Entry::loaded) {
+            let passed = loaded.deadlines.iter().filter(|deadline| deadline.has_passed());
+            warnings.extend(passed.map(|deadline| deadline.warning.clone()));
+        }
+        warnings
+    }
+
+    /// Logs each warning when it first holds.
+    fn warn(&self) {
+        let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
+        let warnings = self.warnings();
+        for warning in warnings.difference(&warned) {
+            tracing::warn!("{warning}");
+        }
+        *warned = warnings;
     }
 
     fn of(&self, listener: &str) -> Option<MutexGuard<'_, Loaded>> {
         self.entries
             .iter()
-            .find(|entry| entry.policy.name == listener)
+            .find(|entry| entry.purpose.name() == listener)
             .map(Entry::loaded)
     }
 
     pub(in crate::shell) fn server(&self, listener: &str) -> Option<Arc<ServerConfig>> {
-        Some(Arc::clone(&self.of(listener)?.server))
+        self.of(listener)?.server.clone()
     }
 
     pub(super) fn client(&self) -> Option<Arc<ClientConfig>> {
@@ -125,7 +186,9 @@ impl Certificates {
     }
 
     pub(in crate::shell) fn has_expired(&self) -> bool {
-        self.entries.iter().any(|entry| entry.loaded().is_expired())
+        self.entries
+            .iter()
+            .any(|entry| entry.loaded().material.is_expired())
     }
 
     /// Compares contents, not times: files are often swapped by way of links.
@@ -144,18 +207,19 @@ impl Certificates {
             let before = std::mem::replace(&mut entry.loaded().reload_error, error.clone());
             if error.is_some() && error != before {
                 tracing::warn!(
-                    listener = entry.policy.name,
+                    listener = entry.purpose.name(),
                     error,
                     "cannot reload the certificates; the old ones stay in use"
                 );
             }
         }
+        self.warn();
     }
 }
 
 impl Collector for Certificates {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let help = "When the certificate of a TLS listener expires, by listener";
+        let help = "When the certificate of a TLS listener expires, by listener; etcd is the client certificate for etcd";
         let mut family = encoder.encode_descriptor(
             "tls_certificate_expiry_timestamp_seconds",
             help,
@@ -163,8 +227,10 @@ impl Collector for Certificates {
             MetricType::Gauge,
         )?;
         for entry in &self.entries {
-            let expiry = entry.loaded().material.expiry().unwrap_or(0);
-            ConstGauge::new(expiry).encode(family.encode_family(&[("listener", &*entry.policy.name)])?)?;
+            if let Some(expiry) = entry.loaded().material.expiry() {
+                ConstGauge::new(expiry)
+                    .encode(family.encode_family(&[("listener", entry.purpose.name())])?)?;
+            }
         }
         let has_failed = self
             .entries

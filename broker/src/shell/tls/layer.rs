@@ -110,7 +110,7 @@ impl Link {
             (Origin::Listener(listener), State::Encrypted(session)) => {
                 (
                     listener,
-                    match tls::peer_identity(session.tls()) {
+                    match gateway.brokers.identify(session.tls()) {
                         Ok(identity) => identity,
                         // Without an identity the core takes no request.
                         Err(error) => return gateway.report(self.peer, &error),

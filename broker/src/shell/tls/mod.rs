@@ -24,14 +24,15 @@ use worker::Worker;
 use crate::client::Credentials;
 use crate::client::channel::{Stream, secure};
 use crate::config::security::{Policy, address_limits};
-use crate::config::{Config, number_or_default};
+use crate::config::{Config, Exposure, number_or_default};
 use crate::listener::address::{PerAddress, Share, is_localhost};
 use crate::security::{Identity, LogBudget};
-use crate::tls::{self, TlsError};
+use crate::tls::{self, BrokerNames, TlsError};
 
 #[derive(Debug, Default)]
 pub(super) struct Gateway {
     node: u32,
+    brokers: BrokerNames,
     pub(super) certificates: Arc<Certificates>,
     connections: PerAddress,
     /// Connections of one address: by address, of any if that is set, and of other hosts if it is not.
@@ -48,6 +49,9 @@ pub(super) struct Gateway {
 
 impl Gateway {
     pub(super) fn new(config: &Config) -> Result<Gateway, TlsError> {
+        for Exposure { found, fix } in config.exposures() {
+            tracing::warn!("{found}; {fix}");
+        }
         let given = &config.given;
         let overrides = given
             .get("max.connections.per.ip.overrides")
@@ -55,6 +59,7 @@ impl Gateway {
         let waiting = number_or_default(given, "max.handshakes.per.ip") as usize;
         Ok(Gateway {
             node: config.node_id,
+            brokers: BrokerNames::of(config),
             certificates: Arc::new(Certificates::load(config)?),
             limits: (
                 overrides.unwrap_or_default(),
@@ -103,7 +108,7 @@ impl Gateway {
 
     /// What this broker connects with to `node`, or to any broker.
     pub(super) fn credentials(&self, node: Option<u32>) -> Credentials {
-        Credentials::of_broker(self.certificates.client(), node)
+        Credentials::of_broker(self.certificates.client(), self.brokers.clone(), node)
     }
 
     /// Completes the handshake of a follower's connection, and readies it for a shard.
@@ -160,7 +165,7 @@ impl Gateway {
             admitted.await.map_err(io::Error::other)?;
             match TlsAcceptor::from(config).accept(socket).await {
                 Ok(stream) => {
-                    let identity = tls::peer_identity(stream.get_ref().1)?;
+                    let identity = self.brokers.identify(stream.get_ref().1)?;
                     return Ok((Box::new(stream), identity));
                 }
                 // A probe of the port.

@@ -3,6 +3,7 @@
 mod access;
 mod brokers;
 mod certificates;
+mod effective;
 mod limits;
 mod listeners;
 mod messages;

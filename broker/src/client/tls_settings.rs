@@ -1,0 +1,87 @@
+//! Client properties about TLS that cannot be honoured. Ignoring them would leave a connection weaker than they say.
+
+use crate::config::security::Settings;
+use crate::config::{is_typo, suggestion};
+
+const HONOURED: &[&str] = &[
+    "ssl.ca.location",
+    "ssl.certificate.location",
+    "ssl.cipher.suites",
+    "ssl.crl.location",
+    "ssl.enabled.protocols",
+    "ssl.key.location",
+    "ssl.keystore.location",
+    "ssl.keystore.type",
+    "ssl.truststore.location",
+    "ssl.truststore.type",
+];
+
+/// They choose parts of another TLS library, open files that need no password here, or ask for no more than is always done.
+const HARMLESS: &[&str] = &[
+    "ssl.ca.certificate.stores",
+    "ssl.client.auth",
+    "ssl.endpoint.identification.algorithm",
+    "ssl.key.password",
+    "ssl.keymanager.algorithm",
+    "ssl.keystore.password",
+    "ssl.protocol",
+    "ssl.provider",
+    "ssl.providers",
+    "ssl.secure.random.implementation",
+    "ssl.trustmanager.algorithm",
+    "ssl.truststore.password",
+];
+
+/// For properties that ask for TLS.
+pub(super) fn check(settings: &Settings) -> Result<(), String> {
+    let is_known = |key: &str| HONOURED.contains(&key) || HARMLESS.contains(&key);
+    let mut all = settings.iter();
+    match all.find(|(key, value)| key.starts_with("ssl.") && !value.is_empty() && !is_known(key)) {
+        Some((key, _)) => Err(format!(
+            "{key} is not supported{}; remove it, and name certificates and keys as PEM files",
+            suggestion(key, HONOURED.iter().copied().filter(|known| is_typo(key, known)))
+        )),
+        None => Ok(()),
+    }
+}
+
+/// For properties without `security.protocol`: whether they evidently do not mean plaintext.
+pub(super) fn expect_security(settings: &Settings) -> bool {
+    settings.keys().any(|key| {
+        let key = key.to_ascii_lowercase().replace(['_', '-'], ".");
+        key.starts_with("ssl.") || key.starts_with("sasl.") || is_typo(&key, "security.protocol")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::client::Credentials;
+
+    #[test]
+    fn what_would_be_ignored_is_refused() {
+        for (properties, part) in [
+            ("security.protocl=SSL", "set security.protocol"),
+            ("SECURITY_PROTOCOL=SSL", "set security.protocol"),
+            (
+                "security.protocol=SSL\nssl.crl.locaton=x",
+                "did you mean 'ssl.crl.location'",
+            ),
+            (
+                "security.protocol=SSL\nssl.keystore.key=hunter2",
+                "ssl.keystore.key is not supported",
+            ),
+            (
+                "security.protocol=SSL\nssl.curves.list=P-384",
+                "ssl.curves.list is not supported",
+            ),
+            (
+                "security.protocol=SSL\nssl.cipher.suites=RC4",
+                "ssl.cipher.suites",
+            ),
+        ] {
+            let error = Credentials::from_properties(properties).unwrap_err().to_string();
+            assert!(error.contains(part) && !error.contains("hunter2"), "{error}");
+        }
+        Credentials::from_properties("acks=all\nsecurity.providers=\nclient.id=a").unwrap();
+    }
+}

@@ -1,0 +1,160 @@
+//! Security settings that protect less than they seem to. Those that would have no effect at all refuse the start.
+
+use super::listeners::{ADMIN, CONTROLLER, NATIVE, canonical};
+use super::security::{CLUSTER_NAME, MAP, Policy, has_authorizer, split_override};
+use super::{Config, MetadataChoice, is_loopback};
+
+/// A weakness that may be intended, and its remedy.
+#[derive(Debug)]
+pub(crate) struct Exposure {
+    pub(crate) found: String,
+    pub(crate) fix: String,
+}
+
+fn exposure(found: impl Into<String>, fix: impl Into<String>) -> Exposure {
+    Exposure {
+        found: found.into(),
+        fix: fix.into(),
+    }
+}
+
+/// The kind of listener on which a setting has its effect, and the test for it.
+type Need = (&'static str, fn(&Policy) -> bool);
+
+fn need_of(key: &str, value: &str, is_override: bool) -> Option<Need> {
+    match (key, value) {
+        // As in Kafka, SASL listeners do not inherit it.
+        ("ssl.client.auth", "required") if !is_override => Some((
+            "SSL (one with SASL_SSL needs listener.name.NAME.ssl.client.auth)",
+            |policy| policy.protocol.tls && (!policy.protocol.sasl || policy.authenticates_by_certificate()),
+        )),
+        ("ssl.client.auth", "required")
+        | ("ssl.keystore.location" | "ssl.certificate.location" | "ssl.crl.location", _) => {
+            Some(("SSL or SASL_SSL", |policy| policy.protocol.tls))
+        }
+        ("sasl.enabled.mechanisms", _) => Some(("SASL_SSL", |policy| policy.protocol.sasl)),
+        _ => None,
+    }
+}
+
+impl Config {
+    pub(super) fn check_effects(&self) -> Result<(), String> {
+        let (given, policies) = (&self.given, self.policies());
+        for (name, value) in given {
+            let (listener, key) =
+                split_override(name).map_or((None, &**name), |(of, key)| (Some(canonical(of)), key));
+            let mut affected = policies
+                .iter()
+                .filter(|(policy, _)| listener.as_ref().is_none_or(|name| *name == policy.name))
+                .peekable();
+            if let Some((protocol, fits)) = need_of(key, value, listener.is_some())
+                && affected.peek().is_some()
+                && !affected.any(|(policy, _)| fits(policy))
+            {
+                return Err(format!(
+                    "{name} would have no effect: it needs a listener with {protocol}; change {MAP}, or remove the setting"
+                ));
+            }
+        }
+        let is = |key, wanted: &str| {
+            given
+                .get(key)
+                .is_some_and(|value| value.eq_ignore_ascii_case(wanted))
+        };
+        let has = |key| given.get(key).is_some_and(|value| !value.is_empty());
+        Err(
+            if is("allow.everyone.if.no.acl.found", "false") && !has_authorizer(given) {
+                "allow.everyone.if.no.acl.found=false would have no effect; set authorizer.class.name=StandardAuthorizer, or remove it".to_owned()
+            } else if has("etcd.password") && !has("etcd.username") {
+                "etcd.password would have no effect; set etcd.username too".to_owned()
+            } else if has(CLUSTER_NAME) && self.is_clustered() && !Policy::of(given, NATIVE).protocol.tls {
+                format!("{CLUSTER_NAME} would have no effect; give {NATIVE} and {CONTROLLER} SSL in {MAP}")
+            } else {
+                return Ok(());
+            },
+        )
+    }
+
+    /// What to warn of at the start, beside plaintext listeners.
+    pub(crate) fn exposures(&self) -> Vec<Exposure> {
+        let all = [
+            self.anonymous_listeners(),
+            self.unchecked_certificates(),
+            self.idle_super_users(),
+            self.plaintext_etcd(),
+        ];
+        all.into_iter().flatten().collect()
+    }
+
+    /// For `doctor` only: it does no harm to a cluster with a CA of its own.
+    pub(crate) fn unnamed_cluster(&self) -> Option<Exposure> {
+        let has_tls = self.is_clustered() && Policy::of(&self.given, NATIVE).protocol.tls;
+        (has_tls && !self.given.contains_key(CLUSTER_NAME)).then(|| {
+            exposure(
+                "a broker of any cluster with the same CA has every right here",
+                format!("put URI:urn:ringfence:broker:NAME:ID into the brokers' certificates, then set {CLUSTER_NAME}=NAME"),
+            )
+        })
+    }
+
+    /// The names of the open listeners for which `test` holds.
+    fn listeners_where(&self, test: impl Fn(&Policy) -> bool) -> Option<String> {
+        let policies = self.policies().into_iter().map(|(policy, _)| policy);
+        let names: Vec<String> = policies.filter(test).map(|policy| policy.name).collect();
+        (!names.is_empty()).then(|| names.join(", "))
+    }
+
+    fn anonymous_listeners(&self) -> Option<Exposure> {
+        let serves_records = |policy: &Policy| ![ADMIN, CONTROLLER].contains(&&*policy.name);
+        let guarded = self.listeners_where(|policy| serves_records(policy) && policy.authenticates())?;
+        let open = self.listeners_where(|policy| serves_records(policy) && !policy.authenticates())?;
+        (!has_authorizer(&self.given)).then(|| {
+            exposure(
+                format!("clients must authenticate on {guarded}, but on {open} anybody can read, write and set passwords"),
+                "require authentication there too, or set authorizer.class.name=StandardAuthorizer",
+            )
+        })
+    }
+
+    fn unchecked_certificates(&self) -> Option<Exposure> {
+        self.given
+            .get("ssl.client.auth")
+            .filter(|value| *value == "required")?;
+        let skipping = self.listeners_where(|policy| {
+            policy.protocol.sasl && policy.name != CONTROLLER && !policy.ssl.contains_key("ssl.client.auth")
+        })?;
+        Some(exposure(
+            format!("ssl.client.auth=required does not apply to the SASL listeners {skipping}"),
+            "set listener.name.NAME.ssl.client.auth for each",
+        ))
+    }
+
+    fn idle_super_users(&self) -> Option<Exposure> {
+        let is_set = self
+            .given
+            .get("super.users")
+            .is_some_and(|users| !users.is_empty());
+        (is_set && !has_authorizer(&self.given)).then(|| {
+            exposure(
+                "super.users is set, but without an authorizer every client has all rights",
+                "set authorizer.class.name=StandardAuthorizer",
+            )
+        })
+    }
+
+    fn plaintext_etcd(&self) -> Option<Exposure> {
+        let MetadataChoice::Etcd(etcd) = &self.metadata else {
+            return None;
+        };
+        let remote = etcd.endpoints.iter().find(|endpoint| !is_loopback(endpoint))?;
+        let has_secrets = etcd.user.is_some()
+            || has_authorizer(&self.given)
+            || self.listeners_where(|it| it.protocol.sasl).is_some();
+        (has_secrets && etcd.tls.is_none()).then(|| {
+            exposure(
+                format!("credentials and ACLs travel to etcd at {remote} in plaintext"),
+                "set etcd.ssl.ca",
+            )
+        })
+    }
+}

@@ -1,0 +1,244 @@
+//! Which peers a truststore vouches for: the holder of each of its certificates, and those to whom its CAs have issued one.
+//!
+//! webpki alone would take every entry for a CA, and would not look entries up in the revocation lists.
+
+use std::sync::Arc;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{WebPkiServerVerifier, verify_server_name};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
+};
+use x509_cert::certificate::{TbsCertificate, Version};
+use x509_cert::der::Encode;
+use x509_cert::der::oid::ObjectIdentifier;
+use x509_cert::der::oid::db::rfc5280::{ID_KP_CLIENT_AUTH, ID_KP_SERVER_AUTH};
+use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage, KeyUsage};
+
+use super::revocation::Revocations;
+use super::{TlsError, parse, provider, seconds};
+
+#[derive(Debug)]
+struct Entry {
+    der: CertificateDer<'static>,
+    fields: TbsCertificate,
+}
+
+impl Entry {
+    /// As for OpenSSL, an old root without basic constraints counts too.
+    fn is_authority(&self) -> bool {
+        let fields = &self.fields;
+        let (Ok(constraints), Ok(usage)) = (fields.get::<BasicConstraints>(), fields.get::<KeyUsage>())
+        else {
+            return false;
+        };
+        let may_sign = usage.map(|(_, usage)| usage.key_cert_sign());
+        match constraints {
+            Some((_, constraints)) => constraints.ca && may_sign != Some(false),
+            None => may_sign.unwrap_or(fields.version == Version::V1 && fields.subject == fields.issuer),
+        }
+    }
+
+    /// Whether its holder may use it for `purpose` at `time`.
+    fn check(&self, purpose: ObjectIdentifier, time: UnixTime) -> Result<(), CertificateError> {
+        let validity = self.fields.validity;
+        let [not_before, not_after] = [validity.not_before, validity.not_after]
+            .map(|time| UnixTime::since_unix_epoch(std::time::Duration::from_secs(seconds(time))));
+        match self.fields.get::<ExtendedKeyUsage>() {
+            _ if time < not_before => Err(CertificateError::NotValidYetContext { time, not_before }),
+            _ if time > not_after => Err(CertificateError::ExpiredContext { time, not_after }),
+            Ok(usage) if usage.iter().all(|(_, usage)| usage.0.contains(&purpose)) => Ok(()),
+            _ => Err(CertificateError::InvalidPurpose),
+        }
+    }
+}
+
+/// Leaves out what is revoked, and what only a revoked entry vouches for.
+fn without_revoked(entries: Vec<Entry>, revocations: &Revocations) -> Vec<Entry> {
+    let (mut revoked, mut kept): (Vec<_>, Vec<_>) = entries
+        .into_iter()
+        .partition(|entry| revocations.contains(&entry.fields));
+    while let Some(Entry { fields, .. }) = revoked.pop() {
+        if kept.iter().all(|entry| entry.fields.subject != fields.subject) {
+            revoked.extend(kept.extract_if(.., |entry| entry.fields.issuer == fields.subject));
+        }
+    }
+    kept
+}
+
+#[derive(Debug)]
+struct Chains {
+    clients: Arc<dyn ClientCertVerifier>,
+    servers: Arc<WebPkiServerVerifier>,
+}
+
+impl Chains {
+    fn new(roots: Arc<RootCertStore>, revocations: &Revocations) -> Result<Chains, TlsError> {
+        Ok(Chains {
+            clients: WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider())
+                .with_crls(revocations.lists())
+                .allow_unknown_revocation_status()
+                .build()?,
+            servers: WebPkiServerVerifier::builder_with_provider(roots, provider())
+                .with_crls(revocations.lists())
+                .allow_unknown_revocation_status()
+                .build()?,
+        })
+    }
+}
+
+/// Verifies the certificates of clients and of servers.
+#[derive(Debug)]
+pub(crate) struct Truststore {
+    entries: Vec<Entry>,
+    /// `None` if no entry is a CA.
+    chains: Option<Chains>,
+    revocations: Revocations,
+    /// Clients pick their certificate by these.
+    issuers: Vec<DistinguishedName>,
+    algorithms: WebPkiSupportedAlgorithms,
+    allows_anonymous: bool,
+}
+
+impl Truststore {
+    pub(super) fn new(
+        certificates: &[CertificateDer<'static>],
+        revocations: Revocations,
+    ) -> Result<Truststore, TlsError> {
+        let entry = |der: &CertificateDer<'static>| {
+            Some(Entry {
+                fields: parse(der)?,
+                der: der.clone(),
+            })
+        };
+        let entries: Vec<Entry> = certificates.iter().filter_map(entry).collect();
+        if entries.is_empty() {
+            return Err(TlsError::Setting(
+                "set ssl.truststore.location to a PEM file with the CA of the brokers".to_owned(),
+            ));
+        }
+        let entries = without_revoked(entries, &revocations);
+        let (authorities, holders): (Vec<_>, Vec<_>) = entries.iter().partition(|entry| entry.is_authority());
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(authorities.iter().map(|entry| entry.der.clone()));
+        let mut issuers = roots.subjects();
+        let of_holders = holders.iter().flat_map(|entry| entry.fields.issuer.to_der());
+        issuers.extend(of_holders.map(DistinguishedName::from));
+        Ok(Truststore {
+            chains: (!roots.is_empty())
+                .then(|| Chains::new(Arc::new(roots), &revocations))
+                .transpose()?,
+            entries,
+            revocations,
+            issuers,
+            algorithms: provider().signature_verification_algorithms,
+            allows_anonymous: false,
+        })
+    }
+
+    pub(super) fn allow_anonymous(self) -> Truststore {
+        Truststore {
+            allows_anonymous: true,
+            ..self
+        }
+    }
+
+    /// The entry that the peer has presented as its own certificate, if it has.
+    fn look_up(
+        &self,
+        presented: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+    ) -> Result<Option<&Entry>, CertificateError> {
+        let mut chain = intermediates.iter().chain([presented]).filter_map(parse);
+        if !self.revocations.is_empty() && chain.any(|fields| self.revocations.contains(&fields)) {
+            return Err(CertificateError::Revoked);
+        }
+        Ok(self.entries.iter().find(|entry| entry.der == *presented))
+    }
+
+    fn chains(&self) -> Result<&Chains, CertificateError> {
+        self.chains.as_ref().ok_or(CertificateError::UnknownIssuer)
+    }
+}
+
+/// The methods that both verifier traits have.
+macro_rules! signature_methods {
+    () => {
+        fn verify_tls12_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            verify_tls12_signature(message, certificate, signature, &self.algorithms)
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            verify_tls13_signature(message, certificate, signature, &self.algorithms)
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            self.algorithms.supported_schemes()
+        }
+    };
+}
+
+impl ClientCertVerifier for Truststore {
+    fn client_auth_mandatory(&self) -> bool {
+        !self.allows_anonymous
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &self.issuers
+    }
+
+    fn verify_client_cert(
+        &self,
+        presented: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        let Some(entry) = self.look_up(presented, intermediates)? else {
+            return self
+                .chains()?
+                .clients
+                .verify_client_cert(presented, intermediates, now);
+        };
+        entry.check(ID_KP_CLIENT_AUTH, now)?;
+        Ok(ClientCertVerified::assertion())
+    }
+
+    signature_methods!();
+}
+
+impl ServerCertVerifier for Truststore {
+    fn verify_server_cert(
+        &self,
+        presented: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let Some(entry) = self.look_up(presented, intermediates)? else {
+            return self
+                .chains()?
+                .servers
+                .verify_server_cert(presented, intermediates, name, ocsp, now);
+        };
+        entry.check(ID_KP_SERVER_AUTH, now)?;
+        verify_server_name(&ParsedCertificate::try_from(presented)?, name)?;
+        Ok(ServerCertVerified::assertion())
+    }
+
+    signature_methods!();
+}
