@@ -9,11 +9,12 @@ RUN mkdir -p .git/objects .git/refs \
     && install -Dst /out target/release/ringfence target/release/ringfence-bench
 
 FROM debian:bookworm-slim
-RUN useradd --system --uid 999 --user-group ringfence && install -d -o ringfence -g ringfence /var/lib/ringfence
+RUN useradd --system --uid 999 --user-group ringfence && install -d -m 750 -o ringfence -g ringfence /var/lib/ringfence
 COPY --from=build /out/ /usr/bin/
 USER 999
 ENV RINGFENCE_LOG_DIRS=/var/lib/ringfence
-ENV RINGFENCE_LISTENERS=KAFKA://:9092,NATIVE://:9192,CONTROLLER://:9193,ADMIN://:9644
+# The listeners of a configuration file or of RINGFENCE_LISTENERS replace these.
+ENV RINGFENCE_DEFAULT_LISTENERS=KAFKA://:9092,NATIVE://:9192,CONTROLLER://:9193,ADMIN://:9644
 VOLUME /var/lib/ringfence
 EXPOSE 9092 9192 9193 9644
 ENTRYPOINT ["ringfence"]

@@ -89,6 +89,11 @@ with tempfile.TemporaryDirectory() as folder:
     (tar,) = work.glob("ringfence-*")
     check_tree("deb", work / "deb/usr", *work.glob("deb/**/ringfence.service"))
     check_tree("tar", tar, *tar.glob("**/ringfence.service"))
-    round_trip("deb", work / "deb/usr/bin/ringfence", work / "deb/etc/ringfence/ringfence.toml", work, {})
+    config = work / "deb/etc/ringfence/ringfence.toml"
+    check("deb: only the broker's group can read the configuration", config.stat().st_mode & 0o777 == 0o640)
+    if USER:
+        # What postinst does.
+        os.chown(config, 0, USER["group"])
+    round_trip("deb", work / "deb/usr/bin/ringfence", config, work, {})
     round_trip("tar", tar / "bin/ringfence", tar / "share/ringfence/ringfence.toml", work, container_environment())
 print(f"test result: ok. {len(passed)} passed; 0 failed;")
