@@ -1,4 +1,4 @@
-//! What the released broker stored opens whole, and programs written against it keep working.
+//! What the released brokers stored opens whole, and programs written against them keep working.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -7,8 +7,10 @@ use std::process::{Child, Command};
 use kafka_protocol::messages::FindCoordinatorRequest;
 use ringfence_broker::native::TIMESTAMP_EARLIEST;
 use ringfence_engine::types::{PartitionId, TopicId};
+use ringfence_harness::certificates::Authority;
 use ringfence_harness::cleaned::{self, CleanedTopic};
 use ringfence_harness::keyed::{self, Keyed};
+use ringfence_harness::security::Identity;
 use ringfence_tests::batch::{self, Producer};
 use ringfence_tests::kafka::{Client, text};
 use ringfence_tests::members::Members;
@@ -18,10 +20,60 @@ use ringfence_tests::process::{Broker, Setup, cli, program, scratch, wait_until}
 const PARTITIONS: u32 = 3;
 const TIME: i64 = 1_700_000_000_000;
 
-fn released() -> PathBuf {
-    std::env::var_os("RINGFENCE_RELEASED")
-        .expect("run this test with scripts/compat")
-        .into()
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Release {
+    First,
+    Second,
+}
+
+impl Release {
+    fn program(self) -> PathBuf {
+        let home = std::env::var_os("RINGFENCE_RELEASES").expect("run this test with scripts/compat");
+        let commit = match self {
+            Release::First => "94d7d89",
+            Release::Second => "e5757be",
+        };
+        Path::new(&home).join(commit).join("ringfence")
+    }
+
+    fn with_all_features(self, setup: Setup, ca: &Authority) -> Setup {
+        match self {
+            Release::First => setup,
+            Release::Second => keyed::eager(setup).secure(ca),
+        }
+    }
+
+    fn additions(self, broker: &Broker, ca: &Authority) -> Option<Additions> {
+        (self == Release::Second).then(|| Additions::create(broker, ca))
+    }
+}
+
+macro_rules! for_each_release {
+    ($($name:ident: $test:expr;)*) => {$(
+        mod $name {
+            use super::*;
+
+            #[test]
+            fn first() {
+                $test(Release::First);
+            }
+
+            #[test]
+            fn second() {
+                $test(Release::Second);
+            }
+        }
+    )*};
+}
+
+for_each_release! {
+    a_stopped_node_opens_whole: |release| upgrade_single_node(release, |old| assert!(old.stop().success()), "2");
+    a_killed_node_opens_whole: |release| upgrade_single_node(release, Broker::kill, "2");
+    a_killed_node_opens_whole_on_fewer_shards: |release| upgrade_single_node(release, Broker::kill, "1");
+    a_killed_cluster_and_its_etcd_records_open_whole: upgrade_killed_cluster;
+    a_cluster_upgrades_one_broker_at_a_time_under_load: upgrade_under_load;
+    the_current_consumer_reads_from_a_released_broker: consume_from;
+    no_command_flag_setting_or_metric_is_gone: keeps_names;
 }
 
 fn partitions(topic: TopicId) -> impl Iterator<Item = PartitionId> {
@@ -29,7 +81,71 @@ fn partitions(topic: TopicId) -> impl Iterator<Item = PartitionId> {
 }
 
 fn kafka(broker: &Broker) -> Client {
-    Client::connect(broker.setup.kafka).expect("the broker listens")
+    Client::connect_as(broker.setup.kafka, broker.setup.identity()).expect("the broker listens")
+}
+
+fn native(broker: &Broker) -> Native {
+    Native::connect_as(broker.setup.native, None, broker.setup.identity()).expect("the broker listens")
+}
+
+/// The output of a command, by the broker's own program, that must succeed.
+#[track_caller]
+fn run(broker: &Broker, identity: &Identity, command: &str, input: &str) -> String {
+    let output = broker.cli_as(identity, &Vec::from_iter(command.split(' ')), input.as_bytes());
+    assert_eq!(output.code, 0, "{command}: {}", output.stderr);
+    String::from_utf8(output.stdout).expect("text")
+}
+
+/// What the second release added: a user, ACLs, a group's offsets and a compacted topic.
+struct Additions {
+    alice: Identity,
+    listings: [String; 2],
+    /// The group's committed offset.
+    consumed: u32,
+}
+
+impl Additions {
+    const COMPACTED: &str = "consume compacted --from beginning";
+
+    fn create(broker: &Broker, ca: &Authority) -> Additions {
+        let admin = |command: &str, input: &str| run(broker, broker.setup.identity(), command, input);
+        let eager = keyed::EAGER.map(|(key, value)| format!("--config={key}={value}"));
+        admin(&format!("topics create compacted {}", eager.join(" ")), "");
+        admin("produce compacted --key-separator :", "a:old\nb:kept\na:new\n");
+        admin("topics create queue", "");
+        admin("produce queue", "0\n1\n2\n3\n4\n");
+        broker.add_user("alice");
+        for acl in [
+            "--allow User:alice --operation read --topic *",
+            "--allow User:alice --operation read --group bill --prefixed",
+            "--deny User:alice --operation read --topic kept",
+        ] {
+            admin(&format!("acls add {acl}"), "");
+        }
+        wait_until("a cleaned log", || admin(Self::COMPACTED, "") == "kept\nnew\n");
+        let mut additions = Additions {
+            alice: Identity::user(ca, "alice"),
+            listings: Self::listings(broker),
+            consumed: 0,
+        };
+        additions.assert_kept(broker);
+        additions
+    }
+
+    fn listings(broker: &Broker) -> [String; 2] {
+        ["users list --json", "acls list --json"]
+            .map(|command| run(broker, broker.setup.identity(), command, ""))
+    }
+
+    fn assert_kept(&mut self, broker: &Broker) {
+        assert_eq!(Self::listings(broker), self.listings);
+        assert_eq!(run(broker, &self.alice, Self::COMPACTED, ""), "kept\nnew\n");
+        let next = run(broker, &self.alice, "consume queue --group billing --max 1", "");
+        assert_eq!(next, format!("{}\n", self.consumed));
+        self.consumed += 1;
+        let denied = broker.cli_as(&self.alice, &["consume", "kept"], b"");
+        assert!(denied.stderr.contains("TOPIC_AUTHORIZATION_FAILED"), "{denied:?}");
+    }
 }
 
 fn has_coordinator(broker: &Broker) -> bool {
@@ -39,7 +155,7 @@ fn has_coordinator(broker: &Broker) -> bool {
 
 /// Id, settings, log starts and every byte of topic `kept`.
 fn contents(broker: &Broker) -> impl PartialEq + use<> {
-    let mut native = Native::connect(broker.setup.native, None).expect("the broker listens");
+    let mut native = native(broker);
     let topic = native.topic("kept");
     let logs = partitions(topic.id).map(|at| {
         let start = native
@@ -56,7 +172,7 @@ fn contents(broker: &Broker) -> impl PartialEq + use<> {
 }
 
 /// Enough to wrap the journal and roll segments. Returns the producer's id and its last batch.
-fn fill(broker: &Broker) -> (i64, Vec<u8>) {
+fn fill(broker: &Broker, release: Release) -> (i64, Vec<u8>) {
     let mut client = kafka(broker);
     let settings = [("segment.bytes", "1048576"), ("flush.messages", "1")];
     for topic in ["kept", "deleted"] {
@@ -84,23 +200,22 @@ fn fill(broker: &Broker) -> (i64, Vec<u8>) {
             assert_eq!(client.produce("kept", partition, &last).error_code, 0);
         }
     }
-    // The release did not look inside compressed batches.
-    assert_eq!(
-        client
-            .produce("kept", 2, &batch::compressed(1, 3, b"no gzip"))
-            .error_code,
-        0
-    );
+    if release == Release::First {
+        // It did not look inside compressed batches.
+        let invalid = batch::compressed(1, 3, b"no gzip");
+        assert_eq!(client.produce("kept", 2, &invalid).error_code, 0);
+    }
     assert_eq!(client.delete_records("kept", 1, 101).error_code, 0);
-    let mut native = Native::connect(broker.setup.native, None).expect("the broker listens");
-    native.delete_topic("deleted").expect("it exists");
+    native(broker).delete_topic("deleted").expect("it exists");
     (id, last)
 }
 
-fn upgrade_single_node(stop: impl Fn(&mut Broker), cores: &str) {
-    let dir = scratch();
-    let mut old = Setup::of(released(), dir.path()).small().cores("2").start();
-    let (producer, last) = fill(&old);
+fn upgrade_single_node(release: Release, stop: impl Fn(&mut Broker), cores: &str) {
+    let (dir, ca) = (scratch(), Authority::new("compat"));
+    let setup = Setup::of(release.program(), dir.path()).small().cores("2");
+    let mut old = release.with_all_features(setup, &ca).start();
+    let (producer, last) = fill(&old, release);
+    let additions = release.additions(&old, &ca);
     let before = contents(&old);
     stop(&mut old);
 
@@ -108,6 +223,9 @@ fn upgrade_single_node(stop: impl Fn(&mut Broker), cores: &str) {
     setup.program = program().to_owned();
     let mut new = setup.start();
     assert!(contents(&new) == before);
+    if let Some(mut additions) = additions {
+        additions.assert_kept(&new);
+    }
     let mut client = kafka(&new);
     let retry = client.produce("kept", 0, &last);
     assert_eq!((retry.error_code, retry.base_offset), (0, 398));
@@ -121,22 +239,7 @@ fn upgrade_single_node(stop: impl Fn(&mut Broker), cores: &str) {
 }
 
 #[test]
-fn a_stopped_node_opens_whole() {
-    upgrade_single_node(|broker| assert!(broker.stop().success()), "2");
-}
-
-#[test]
-fn a_killed_node_opens_whole() {
-    upgrade_single_node(Broker::kill, "2");
-}
-
-#[test]
-fn a_killed_node_opens_whole_on_fewer_shards() {
-    upgrade_single_node(Broker::kill, "1");
-}
-
-#[test]
-fn the_released_consumer_reads_a_cleaned_log() {
+fn the_first_releases_consumer_reads_a_cleaned_log() {
     let dir = scratch();
     let broker = keyed::eager(Setup::new(dir.path()).small().cores("2")).start();
     let (topic, bootstrap) = (CleanedTopic::create(&broker), broker.setup.native.to_string());
@@ -146,7 +249,7 @@ fn the_released_consumer_reads_a_cleaned_log() {
             cleaned::TOPIC
         );
         let mut found = vec![Vec::new(); cleaned::PARTITIONS as usize];
-        for line in output(&released(), &Vec::from_iter(command.split(' '))).lines() {
+        for line in output(&Release::First.program(), &Vec::from_iter(command.split(' '))).lines() {
             let record: serde_json::Value = serde_json::from_str(line).expect("JSON");
             found[record["partition"].as_u64().expect("a partition") as usize].push(Keyed {
                 offset: record["offset"].as_u64().expect("an offset"),
@@ -158,10 +261,9 @@ fn the_released_consumer_reads_a_cleaned_log() {
     }
 }
 
-#[test]
-fn the_current_consumer_reads_from_a_released_broker() {
+fn consume_from(release: Release) {
     let dir = scratch();
-    let old = Setup::of(released(), dir.path()).small().start();
+    let old = Setup::of(release.program(), dir.path()).small().start();
     assert_eq!(old.cli(&["topics", "create", "t"], b"").code, 0);
     assert_eq!(old.cli(&["produce", "t"], b"one\n").code, 0);
     let bootstrap = old.setup.native.to_string();
@@ -172,20 +274,26 @@ fn the_current_consumer_reads_from_a_released_broker() {
 }
 
 /// Three released brokers with 1,000 records in topic `kept`.
-fn released_cluster() -> (Members, TopicId) {
+fn released_cluster(release: Release, ca: &Authority) -> (Members, TopicId) {
     let folders = (0..3).map(|_| scratch()).collect();
-    let members = Members::of("compat", &released(), folders, |_, setup| setup).expect("etcd is installed");
+    let change = |_, setup| release.with_all_features(setup, ca);
+    let members = Members::of("compat", &release.program(), folders, change).expect("etcd is installed");
     let topic = members.create("kept", PARTITIONS, &[("min.insync.replicas", "2")]);
     members.wait_in_sync(topic, PARTITIONS);
     members.produce(1, "kept", 0..1_000);
     (members, topic)
 }
 
-fn assert_holds_lines(members: &Members, topic: TopicId, count: u32) {
+fn assert_holds_lines(release: Release, members: &Members, topic: TopicId, count: u32) {
     members.wait_in_sync(topic, PARTITIONS);
     // The released command line is a client of the released native protocol.
-    let bootstrap = members.brokers[0].setup.native.to_string();
-    let consumed = output(&released(), &["consume", "kept", "--bootstrap", &bootstrap]);
+    let setup = &members.brokers[0].setup;
+    let bootstrap = setup.native.to_string();
+    let args = [
+        vec!["consume", "kept", "--bootstrap", &bootstrap],
+        setup.identity().args(),
+    ];
+    let consumed = output(&release.program(), &args.concat());
     let mut lines: Vec<u32> = consumed
         .lines()
         .filter_map(|line| line.strip_prefix("line ")?.parse().ok())
@@ -194,9 +302,10 @@ fn assert_holds_lines(members: &Members, topic: TopicId, count: u32) {
     assert_eq!(lines, (0..count).collect::<Vec<_>>());
 }
 
-#[test]
-fn a_killed_cluster_and_its_etcd_records_open_whole() {
-    let (mut members, topic) = released_cluster();
+fn upgrade_killed_cluster(release: Release) {
+    let ca = Authority::new("compat");
+    let (mut members, topic) = released_cluster(release, &ca);
+    let additions = release.additions(&members.brokers[0], &ca);
     members.brokers.iter_mut().for_each(Broker::kill);
     for broker in &mut members.brokers {
         broker.setup.program = program().to_owned();
@@ -204,7 +313,10 @@ fn a_killed_cluster_and_its_etcd_records_open_whole() {
     }
     members.brokers.iter_mut().for_each(Broker::wait_ready);
     members.produce(2, "kept", 1_000..2_000);
-    assert_holds_lines(&members, topic, 2_000);
+    assert_holds_lines(release, &members, topic, 2_000);
+    if let Some(mut additions) = additions {
+        additions.assert_kept(&members.brokers[1]);
+    }
 }
 
 /// `ringfence-bench torture` against a cluster.
@@ -228,6 +340,7 @@ impl Load {
                 "--minutes",
                 "60",
             ])
+            .args(members.brokers[0].setup.identity().args())
             .current_dir(dir)
             .spawn();
         let load = Load(child.expect("scripts/compat builds it"));
@@ -251,9 +364,10 @@ impl Drop for Load {
     }
 }
 
-#[test]
-fn a_cluster_upgrades_one_broker_at_a_time_under_load() {
-    let (mut members, topic) = released_cluster();
+fn upgrade_under_load(release: Release) {
+    let ca = Authority::new("compat");
+    let (mut members, topic) = released_cluster(release, &ca);
+    let mut additions = release.additions(&members.brokers[0], &ca);
     let dir = scratch();
     let load = Load::start(&members, dir.path());
     for node in 1..=3 {
@@ -262,15 +376,25 @@ fn a_cluster_upgrades_one_broker_at_a_time_under_load() {
         members.produce(node % 3 + 1, "kept", 1_000 * node..1_000 * (node + 1));
         members.node(node).setup.program = program().to_owned();
         members.restart(node);
-        assert_holds_lines(&members, topic, 1_000 * (node + 1));
-        assert!(node == 3 || !has_coordinator(members.node(node)));
-        assert_eq!(members.topic("__consumer_offsets"), None);
+        assert_holds_lines(release, &members, topic, 1_000 * (node + 1));
+        match &mut additions {
+            Some(additions) => additions.assert_kept(members.node(node)),
+            None => {
+                assert!(node == 3 || !has_coordinator(members.node(node)));
+                assert_eq!(members.topic("__consumer_offsets"), None);
+            }
+        }
     }
     wait_until("a group coordinator", || has_coordinator(&members.brokers[0]));
     load.assert_lossless();
+    if release == Release::First {
+        assert_refuses_downgrade(&mut members);
+    }
+}
 
+fn assert_refuses_downgrade(members: &mut Members) {
     assert!(members.node(3).stop().success());
-    members.node(3).setup.program = released();
+    members.node(3).setup.program = Release::First.program();
     let old = members.node(3).setup.spawn().expect("the broker starts");
     wait_until("the refusal of a downgrade", || {
         old.output().contains("the cluster uses consumer groups")
@@ -318,9 +442,8 @@ fn names(program: &Path) -> BTreeSet<String> {
     names
 }
 
-#[test]
-fn no_command_flag_setting_or_metric_is_gone() {
-    let (old, new) = (names(&released()), names(program()));
+fn keeps_names(release: Release) {
+    let (old, new) = (names(&release.program()), names(program()));
     for sample in ["log.dirs", "--data-dir", "ringfence_connections"] {
         assert!(old.iter().any(|name| name.contains(sample)), "{sample}");
     }
