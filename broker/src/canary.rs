@@ -133,6 +133,10 @@ pub enum Mutant {
     GroupAssignsUnreleased,
     /// A follower keeps its log although its leader has purged tombstones that it never received.
     FollowerMissesTombstones,
+    /// A leader whose disk is full keeps its partitions.
+    ExhaustedLeaderStays,
+    /// `max.message.bytes` of the offsets topic also applies to the stored records that a snapshot repeats.
+    LimitAppliesToStoredGroups,
 }
 
 #[cfg(feature = "canary")]

@@ -1,7 +1,13 @@
 //! Space of the file systems that hold the segments and the journal, as the control thread saw it last: shards must not
 //! ask the kernel, which may wait for a disk.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use ringfence_engine::store::Shortage;
+use rustix::fs::StatVfs;
+
+/// A write that lacks space although so much is free has met a quota, or the space was freed just now.
+const AMPLE_BYTES: u64 = 128 << 20;
 
 /// How much there is. All zero until somebody looked.
 #[derive(Debug, Default)]
@@ -21,6 +27,15 @@ impl DiskSpace {
     pub fn get(&self) -> Option<(u64, u64)> {
         self.segments.get()
     }
+
+    /// The cause of a shortage, as exactly as the file system tells it, and the next step.
+    pub(crate) fn explain(&self, shortage: Shortage) -> String {
+        match shortage {
+            Shortage::Space => self.segments.explain("its disk"),
+            Shortage::JournalSpace => self.journal.explain("its journal's disk"),
+            other => other.to_string(),
+        }
+    }
 }
 
 /// Total and free bytes of one file system.
@@ -28,9 +43,39 @@ impl DiskSpace {
 pub(crate) struct Usage {
     total: AtomicU64,
     free: AtomicU64,
+    lacks_inodes: AtomicBool,
 }
 
 impl Usage {
+    /// Takes what the file system of the directory `name` reports. Some report no blocks, or no inodes.
+    pub(crate) fn update(&self, name: &str, stat: &StatVfs) {
+        let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
+        self.set(bytes(stat.f_blocks), bytes(stat.f_bavail));
+        let lacks_inodes = stat.f_files > 0 && stat.f_favail == 0;
+        let lacked_inodes = self.lacks_inodes.swap(lacks_inodes, Ordering::Relaxed);
+        if lacks_inodes && !lacked_inodes {
+            tracing::error!(
+                directory = name,
+                "the file system has no free inodes; delete files or topics"
+            );
+        }
+    }
+
+    fn explain(&self, disk: &str) -> String {
+        match self.get() {
+            _ if self.lacks_inodes.load(Ordering::Relaxed) => {
+                format!("{disk} has no free inodes; delete files or topics")
+            }
+            Some((_, free)) if free >= AMPLE_BYTES => {
+                format!(
+                    "{disk} is full or over its quota, with {} MiB reported free; check the quota",
+                    free >> 20
+                )
+            }
+            _ => format!("{disk} is full; free space, or delete records or topics"),
+        }
+    }
+
     pub(crate) fn set(&self, total: u64, free: u64) {
         self.free.store(free, Ordering::Relaxed);
         self.total.store(total, Ordering::Relaxed);
@@ -39,5 +84,31 @@ impl Usage {
     pub(crate) fn get(&self) -> Option<(u64, u64)> {
         let total = self.total.load(Ordering::Relaxed);
         (total > 0).then(|| (total, self.free.load(Ordering::Relaxed)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn blocks_inodes_and_quota_are_told_apart() {
+        for (free_mib, free_inodes, cause) in [
+            (0, 9, "disk is full;"),
+            (500, 0, "no free inodes"),
+            (500, 9, "over its quota"),
+        ] {
+            let mut stat = rustix::fs::statvfs(".").unwrap();
+            (stat.f_frsize, stat.f_blocks, stat.f_bavail) = (1 << 20, 1_000, free_mib);
+            (stat.f_files, stat.f_favail) = (100, free_inodes);
+            let space = DiskSpace::default();
+            space.segments.update("logs", &stat);
+            assert!(space.explain(Shortage::Space).contains(cause), "{cause}");
+            assert!(
+                space
+                    .explain(Shortage::JournalSpace)
+                    .starts_with("its journal's disk is full;")
+            );
+        }
     }
 }

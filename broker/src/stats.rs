@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use ringfence_engine::io::fault::Effect;
 use ringfence_engine::io::uring::{CLASS_ROWS, Injector, RingStats};
-use ringfence_engine::store::{Store, StoreGauges};
+use ringfence_engine::store::{Shortage, Store, StoreGauges};
 
 use crate::error::WireError;
 use crate::listener::latency::RequestLatencies;
@@ -136,6 +136,7 @@ macro_rules! figures {
             $(#[doc = $phelp] pub(crate) $pfield: Figure,)*
             pub(crate) request_latencies: RequestLatencies,
             pub(crate) events: EventLog,
+            shortage: Mutex<Option<Shortage>>,
         }
 
         /// Figures of one shard.
@@ -264,6 +265,8 @@ figures! {
     Counter faults_fired "Disk operations hit by an injected fault.";
     // New metrics go below: another public field would break programs that construct `ShardStats`.
     @private
+    Gauge write_shortage by shard "1 while the shard lacks space, inodes, quota, descriptors or a writable file system for new records.";
+    Gauge clock_step_seconds by shard "Size of a step of the host's clock that has not lasted long enough to be followed.";
     Gauge groups "Consumer groups that this broker coordinates.";
     Counter group_errors "Group requests that the coordinator refused, rebalances in progress included.";
     Counter authorization_denials "Items of requests that the authorizer denied.";
@@ -469,13 +472,32 @@ impl ShardStats {
         self.accept_errors.set(ring.accept_errors);
     }
 
-    /// Takes over how long the disk takes.
+    /// What keeps the shard from taking new records.
+    pub(crate) fn shortage(&self) -> Option<Shortage> {
+        *self
+            .private()
+            .shortage
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn set_shortage(&self, shortage: Option<Shortage>) {
+        self.private().write_shortage.set(shortage.is_some().into());
+        *self
+            .private()
+            .shortage
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = shortage;
+    }
+
+    /// Takes over how long the disk takes, and what it lacks.
     pub fn publish_stalls(&self, store: &Store, now: u64) {
         let (watch, stalled) = (store.stall_watch(), store.stalled());
         let oldest = store.oldest_journal_write();
         let oldest = oldest.map_or(0, |since| now.saturating_sub(since));
         self.journal_oldest_write_ms.set(oldest / 1_000_000);
         self.disk_full.set(u64::from(store.is_disk_full()));
+        self.set_shortage(store.shortage());
         self.disk_stalled.set(u64::from(stalled.is_some()));
         self.disk_stalls.set(watch.count());
         self.disk_stalled_ms.set(watch.total_ns(now) / 1_000_000);

@@ -123,6 +123,10 @@ pub enum Mutant {
     TruncatesBelowHorizon,
     /// Repair mixes the batches of replicas whatever tombstones they have purged.
     SpliceIgnoresHorizon,
+    /// A follower refuses a batch that is larger than its journal's frames.
+    JournalLimitsCopies,
+    /// Timers go by the host's clock, however it steps.
+    TrustsWallClock,
 }
 
 #[cfg(any(test, feature = "canary"))]

@@ -27,6 +27,7 @@
 //! [`store::Outbox`], for the ring ([`io::uring`]) or the seeded simulator ([`io::sim`]) to execute.
 
 pub mod canary;
+pub mod clock;
 pub mod config;
 mod embedded;
 pub mod error;

@@ -21,9 +21,10 @@ fn everything_is_synced_without_descriptors() {
     let dir = tempfile::TempDir::new().unwrap();
     let mut reactor = Reactor::new(&RingConfig::new(dir.path())).unwrap();
     let taken = take_all();
-    let results = reactor.run(vec![DiskOp::SyncAll]).unwrap();
+    let directory = DiskOp::SyncDir { path: ".".to_owned() };
+    let results = reactor.run(vec![DiskOp::SyncAll, directory]).unwrap();
     drop(taken);
-    assert!(matches!(results[..], [Ok(_)]), "{results:?}");
+    assert!(matches!(results[..], [Ok(_), Ok(_)]), "{results:?}");
 }
 
 #[test]

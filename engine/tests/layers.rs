@@ -4,11 +4,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// A module may import those before it. Nothing imports `paths`, which only keeps public paths.
-const LAYERS: [&str; 17] = [
+const LAYERS: [&str; 18] = [
     "types",
     "limits",
     "names",
     "canary",
+    "clock",
     "stats",
     "io",
     "formats",

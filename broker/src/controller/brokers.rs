@@ -486,6 +486,16 @@ impl Brokers {
             .is_some_and(|broker| broker.standing == Standing::Live)
     }
 
+    /// Whether a replica's shard lacks a resource for new records: see [`super::exhaustion`].
+    pub(super) fn is_exhausted(&self, node: u32, at: PartitionId) -> bool {
+        let reports = self.get(node).filter(|broker| !broker.fenced.is_empty());
+        reports.is_some_and(|broker| {
+            broker
+                .fenced
+                .contains(&super::exhaustion::marked(at.shard(broker.info.shards)))
+        })
+    }
+
     /// Whether a replica can at least serve what it has.
     pub(super) fn may_serve(&self, node: u32, at: PartitionId) -> bool {
         self.alive(node)

@@ -55,6 +55,8 @@ fn trouble(node: u32, after: &PartitionRecord, at: PartitionId, brokers: &Broker
         "restarted"
     } else if !brokers.is_there(node, at) {
         "had a failed replica or a stalled disk"
+    } else if brokers.is_exhausted(node, at) {
+        "could not write for lack of space or another resource"
     } else {
         return None;
     })

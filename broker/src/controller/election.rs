@@ -120,6 +120,8 @@ pub(super) fn settled(
     let finished = finish_reassignment(&mut next);
     let begins = finished || is_epoch_awaited(&next, at, brokers);
     choose_leader(&mut next, at, brokers, causes.wanted, least, begins);
+    let withdrawal = causes.wish.filter(|wish| wish.is_withdrawal(record));
+    super::exhaustion::relieve(&mut next, at, brokers, withdrawal.map(|wish| wish.from), least);
     next.unclean |= next.leader.is_some() && verdict.is_some_and(|verdict| verdict.unclean);
     let_go(&mut next, brokers, least);
     // However many things happened, it is one change. A wish that is refused is one, too: until the leader hears of a newer record it
@@ -316,7 +318,7 @@ fn choose_leader(
     let preferred = record.replicas.first().copied().filter(|node| {
         wanted == Some(Wanted::Preferred) && record.isr.contains(node) && brokers.may_lead(*node, at)
     });
-    match (stays, preferred) {
+    match (stays, preferred.filter(|node| !brokers.is_exhausted(*node, at))) {
         (Some(leader), Some(node)) if leader != node => lead(record, Some(node)),
         (Some(leader), _) if !brokers.is_leaving(leader) && (only || brokers.is_there(leader, at)) => {
             if begins {

@@ -18,6 +18,7 @@ mod comparison;
 pub mod defaults;
 mod deletion;
 pub mod election;
+pub mod exhaustion;
 mod figures;
 pub(crate) mod history;
 pub mod partition_machine;

@@ -1,6 +1,7 @@
 //! Timelines of a controller, with a store in memory.
 
 mod deletion;
+mod exhausted;
 mod features;
 mod isolation;
 mod moves;

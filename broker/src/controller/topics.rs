@@ -375,7 +375,7 @@ impl Controller {
         topic.settings = topic.config.over(self.defaults.agreed());
         self.settings
             .limits
-            .check_settings(&topic.config)
+            .check_change(&held.topic.config, &topic.config)
             .map_err(refused)?;
         check_replicas(&topic.settings, factor, u16::MAX).map_err(refused)?;
         // The records of its partitions have to follow the last change first: a minimum that is lowered and raised again leaves its trace there.

@@ -257,7 +257,6 @@ impl Router {
             since_ms,
             partitions,
         } = request;
-        let since_ms = if since_ms < 0 { cx.now.wall_ms } else { since_ms };
         let work = |parts| WorkKind::Inspect {
             inspection,
             since_ms,

@@ -7,6 +7,8 @@ mod member;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ringfence_engine::clock::Correction;
+
 use super::context::{Context, Env};
 use super::records::{ClassicValue, Key};
 use super::{Client, GroupError, GroupResponse, Ticket};
@@ -116,7 +118,14 @@ impl ClassicGroup {
     }
 
     fn enter(&mut self, env: Env<'_>, phase: Phase) {
-        (self.phase, self.phase_since_ms) = (phase, env.now.wall_ms);
+        (self.phase, self.phase_since_ms) = (phase, env.time.stamp());
+    }
+
+    pub(super) fn correct_times(&mut self, cx: &mut Context<'_>, correction: &Correction) {
+        if correction.apply(&mut self.phase_since_ms) && self.is_empty() && !cx.stored.is_empty() {
+            // It is no larger than the stored record.
+            let _ = self.store(cx);
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -283,7 +292,7 @@ impl ClassicGroup {
             .iter()
             .map(|own| own.name.len() + own.metadata.0.len());
         GroupError::RECORD_TOO_LARGE
-            .unless(request.protocols.len() <= MAX_PROTOCOLS && cx.fits(bytes.sum()))?;
+            .unless(request.protocols.len() <= MAX_PROTOCOLS && cx.fits_at(&Key::Classic, bytes.sum()))?;
         let has_type = match self.phase {
             Phase::Empty => !request.protocol_type.is_empty(),
             _ => request.protocol_type == self.protocol_type,

@@ -23,6 +23,12 @@ pub(crate) struct GroupConfig {
 }
 
 impl GroupConfig {
+    /// Members that one LeaveGroup may name. A group can have more than `group.max.size`, from before that was lowered.
+    pub(crate) fn max_leaving(&self) -> usize {
+        let default = number_or_default(&BTreeMap::new(), "group.max.size");
+        self.max_members.max(default as usize)
+    }
+
     /// `given` has passed the checks of the settings table, which bound each value.
     pub(crate) fn new(given: &BTreeMap<String, String>) -> GroupConfig {
         let get = |key| number_or_default(given, key);

@@ -136,7 +136,7 @@ impl ConsumerGroup {
         let known_as = self.admit(cx.env, &request, owned.as_ref())?;
         let info = self.members.get(&known_as).map(|member| member.info.clone());
         let info = subscription::updated(info.unwrap_or_default(), client, request);
-        GroupError::RECORD_TOO_LARGE.unless(cx.can_store(&Key::Member(id.clone()), &info))?;
+        GroupError::RECORD_TOO_LARGE.unless(cx.can_store(&Key::Member(known_as.clone()), &info))?;
         self.rename(cx, &known_as, &id);
         self.update_member(cx, &id, info);
         self.update_target(cx);

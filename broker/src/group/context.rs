@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use ringfence_engine::clock::WallTime;
 use ringfence_engine::types::Now;
 
 use super::records::{BATCH_OVERHEAD, Key, Record, Value};
@@ -14,6 +15,8 @@ const MAX_ID_PREFIX: usize = 255;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Env<'a> {
     pub(super) now: Now,
+    /// By the clock of the group's partition.
+    pub(super) time: WallTime,
     pub(super) metadata: &'a MetadataCache,
     pub(super) config: &'a GroupConfig,
 }
@@ -54,8 +57,14 @@ impl Context<'_> {
         BATCH_OVERHEAD + bytes <= self.effects.max_batch_bytes
     }
 
+    /// The same, or whether they are no more than is stored at `key`: a limit that was lowered since evicts no member.
+    pub(super) fn fits_at(&self, key: &Key, bytes: usize) -> bool {
+        let size = |value: &Vec<u8>| key.record(self.group, None).size() + value.len();
+        self.fits(bytes) || self.stored.get(key).is_some_and(|value| bytes <= size(value))
+    }
+
     pub(super) fn can_store(&self, key: &Key, value: &impl Value) -> bool {
-        self.fits(key.record(self.group, Some(value.encode())).size())
+        self.fits_at(key, key.record(self.group, Some(value.encode())).size())
     }
 
     pub(super) fn append(&mut self, key: &Key, value: Option<Vec<u8>>) {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use ringfence_engine::clock::Correction;
 use ringfence_engine::types::TopicId;
 
 use super::classic::ClassicGroup;
@@ -189,6 +190,14 @@ impl Group {
             });
     }
 
+    pub(super) fn correct_times(&mut self, env: Env<'_>, effects: &mut Effects, correction: &Correction) {
+        let (state, mut cx) = self.open(env, effects);
+        state.offsets.correct_times(&mut cx, correction);
+        if let Membership::Classic(group) = &mut state.membership {
+            group.correct_times(&mut cx, correction);
+        }
+    }
+
     /// Offsets expire when no member subscribes to their topic (KIP-211); a group without members and offsets goes too.
     pub(super) fn expire_offsets(&mut self, env: Env<'_>, effects: &mut Effects) {
         let (state, mut cx) = self.open(env, effects);
@@ -199,15 +208,16 @@ impl Group {
         let Some(subscribed) = state.membership.subscribed(env).filter(|_| is_settled) else {
             return;
         };
-        let expiry = |value: &OffsetValue| match value.expire_ms {
-            -1 => value
-                .commit_ms
-                .max(empty_since.unwrap_or(0))
-                .saturating_add(env.config.retention_ms),
-            chosen => chosen,
+        let has_passed = |ms: i64, since: i64| i64::try_from(env.time.age(since)).is_ok_and(|age| age >= ms);
+        let is_expired = |value: &OffsetValue| match value.own_retention_ms() {
+            Some(ms) => has_passed(ms, value.commit_ms),
+            None => empty_since
+                .into_iter()
+                .chain([value.commit_ms])
+                .all(|since| has_passed(env.config.retention_ms, since)),
         };
         state.offsets.delete_where(&mut cx, |topic, value| {
-            !subscribed.contains(topic) && expiry(value) <= env.now.wall_ms
+            !subscribed.contains(topic) && is_expired(value)
         });
         if state.offsets.is_empty() && state.membership.is_empty() {
             state.delete(&mut cx);

@@ -21,12 +21,12 @@ pub(crate) mod topic;
 
 use std::collections::BTreeMap;
 
+use ringfence_engine::clock::Clock;
 use ringfence_engine::types::{LeaderEpoch, Now, PartitionId, TopicId};
 
 use crate::metadata::cache::MetadataCache;
 pub(crate) use config::GroupConfig;
 pub(crate) use consumer::subscription::validate as validate_consumer_heartbeat;
-use context::Env;
 pub(crate) use log::{LogOperation, LogResult};
 use partition::OffsetsPartition;
 pub(crate) use request::{Client, GroupCall, GroupError, GroupRequest, GroupResponse, GroupResult, Ticket};
@@ -41,6 +41,8 @@ pub(crate) struct Term {
 #[derive(Debug)]
 pub(crate) struct GroupCoordinator {
     config: GroupConfig,
+    /// From the first event on. The partitions' clocks derive from it.
+    clock: Option<Clock>,
     partitions: BTreeMap<u32, OffsetsPartition>,
     responses: Vec<(Ticket, GroupResult)>,
     /// No partition has anything to do before this.
@@ -51,6 +53,7 @@ impl GroupCoordinator {
     pub(crate) fn new(config: GroupConfig) -> GroupCoordinator {
         GroupCoordinator {
             config,
+            clock: None,
             partitions: BTreeMap::new(),
             responses: Vec::new(),
             wake_at: None,
@@ -81,11 +84,8 @@ impl GroupCoordinator {
         let Some(partition) = self.partitions.get_mut(&call.partition.index) else {
             return self.refuse(ticket);
         };
-        let env = Env {
-            now,
-            metadata,
-            config: &self.config,
-        };
+        let clock = self.clock.get_or_insert_with(|| Clock::new(now));
+        let env = partition.env(now, clock, metadata, &self.config);
         partition.handle(env, ticket, call, &mut self.responses);
         self.wake_at = self.wake_at.into_iter().chain(partition.next_wake()).min();
     }
@@ -112,20 +112,25 @@ impl GroupCoordinator {
     pub(crate) fn poll(&mut self, now: Now, metadata: &MetadataCache) -> Vec<(Term, LogOperation)> {
         let is_due = |wake: Option<u64>| wake.is_some_and(|wake| wake <= now.mono);
         let mut operations = Vec::new();
+        let clock = self.clock.get_or_insert_with(|| Clock::new(now));
+        if clock.observe(now).is_some() {
+            self.partitions
+                .values_mut()
+                .for_each(|partition| partition.clock_stepped(now));
+        }
+        clock.settle(now);
         if !is_due(self.wake_at) {
             return operations;
         }
-        let env = Env {
-            now,
-            metadata,
-            config: &self.config,
-        };
         for partition in self
             .partitions
             .values_mut()
             .filter(|partition| is_due(partition.next_wake()))
         {
-            let term = partition.term();
+            let (term, env) = (
+                partition.term(),
+                partition.env(now, clock, metadata, &self.config),
+            );
             operations.extend(
                 partition
                     .poll(env, &mut self.responses)
@@ -144,11 +149,8 @@ impl GroupCoordinator {
     pub(crate) fn complete(&mut self, now: Now, metadata: &MetadataCache, term: Term, result: LogResult) {
         let partition = self.partitions.get_mut(&term.partition.index);
         if let Some(partition) = partition.filter(|partition| partition.term() == term) {
-            let env = Env {
-                now,
-                metadata,
-                config: &self.config,
-            };
+            let clock = self.clock.get_or_insert_with(|| Clock::new(now));
+            let env = partition.env(now, clock, metadata, &self.config);
             partition.complete(env, result, &mut self.responses);
             self.wake_at = self.wake_at.into_iter().chain(partition.next_wake()).min();
         }

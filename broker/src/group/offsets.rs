@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use ringfence_engine::clock::Correction;
+
 use super::GroupError;
 use super::context::Context;
 use super::records::{Key, OffsetValue, RECORD_OVERHEAD, Record, Value};
@@ -14,6 +16,13 @@ const FIXED_BYTES: usize = 56;
 /// By topic name and partition.
 #[derive(Debug, Default)]
 pub(super) struct Offsets(BTreeMap<String, BTreeMap<i32, OffsetValue>>);
+
+impl OffsetValue {
+    /// What the commit chose instead of `offsets.retention.minutes`.
+    pub(super) fn own_retention_ms(&self) -> Option<i64> {
+        (self.expire_ms != -1).then(|| self.expire_ms.saturating_sub(self.commit_ms))
+    }
+}
 
 impl Offsets {
     pub(super) fn is_empty(&self) -> bool {
@@ -50,7 +59,7 @@ impl Offsets {
                 .map(move |part| fixed + part.metadata.as_ref().map_or(0, String::len))
         });
         GroupError::COMMIT_TOO_LARGE.unless(cx.fits(sizes.sum()))?;
-        let commit_ms = cx.env.now.wall_ms;
+        let commit_ms = cx.env.time.stamp();
         let expire_ms = match request.retention_ms {
             -1 => -1,
             retention => commit_ms.saturating_add(retention),
@@ -91,6 +100,19 @@ impl Offsets {
             });
             !partitions.is_empty()
         });
+    }
+
+    /// Stores the offsets again whose times change.
+    pub(super) fn correct_times(&mut self, cx: &mut Context<'_>, correction: &Correction) {
+        for (topic, partitions) in &mut self.0 {
+            for (index, value) in partitions {
+                let retention = value.own_retention_ms();
+                if correction.apply(&mut value.commit_ms) {
+                    value.expire_ms = retention.map_or(-1, |ms| value.commit_ms.saturating_add(ms));
+                    cx.append(&Key::Offset(topic.clone(), *index), Some(value.encode()));
+                }
+            }
+        }
     }
 
     /// The offsets of `topics`, or all of them.

@@ -5,16 +5,19 @@ mod snapshot;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use ringfence_engine::types::TopicId;
+use ringfence_engine::clock::Clock;
+use ringfence_engine::types::{Now, TopicId};
 
 use super::context::{Effects, Env};
 use super::entry::Group;
 use super::log::{LogWriter, Position};
 use super::{
-    GroupCall, GroupError, GroupRequest, GroupResponse, GroupResult, LogOperation, LogResult, Term, Ticket,
+    GroupCall, GroupConfig, GroupError, GroupRequest, GroupResponse, GroupResult, LogOperation, LogResult,
+    Term, Ticket,
 };
 use crate::canary::Mutant;
 use crate::error::WireError;
+use crate::metadata::cache::MetadataCache;
 use loader::Loader;
 use snapshot::Snapshots;
 
@@ -43,6 +46,8 @@ pub(super) struct OffsetsPartition {
     is_stalled: bool,
     timers: BTreeSet<(u64, String)>,
     expire_offsets_at: u64,
+    /// Starts with the first event of this term: the stored times are from other hosts.
+    clock: Option<Clock>,
     deleted_topics: BTreeSet<TopicId>,
 }
 
@@ -64,12 +69,36 @@ impl OffsetsPartition {
             is_stalled: false,
             timers: BTreeSet::new(),
             expire_offsets_at: 0,
+            clock: None,
             deleted_topics: BTreeSet::new(),
         }
     }
 
     pub(super) fn term(&self) -> Term {
         self.effects.term
+    }
+
+    /// What its groups see of an event. `clock` is the coordinator's.
+    pub(super) fn env<'a>(
+        &mut self,
+        now: Now,
+        clock: &Clock,
+        metadata: &'a MetadataCache,
+        config: &'a GroupConfig,
+    ) -> Env<'a> {
+        let time = self.clock.get_or_insert_with(|| clock.restarted(now)).read(now);
+        Env {
+            now,
+            time,
+            metadata,
+            config,
+        }
+    }
+
+    pub(super) fn clock_stepped(&mut self, now: Now) {
+        if let Some(clock) = &mut self.clock {
+            clock.observe(now);
+        }
     }
 
     pub(super) fn group_count(&self) -> usize {
@@ -217,6 +246,11 @@ impl OffsetsPartition {
         if self.expire_offsets_at <= env.now.mono {
             self.expire_offsets_at = env.now.after_ms(env.config.retention_check_ms);
             self.update_all(env, |group, effects| group.expire_offsets(env, effects));
+            if let Some(correction) = self.clock.as_mut().and_then(|clock| clock.settle(env.now)) {
+                self.update_all(env, |group, effects| {
+                    group.correct_times(env, effects, &correction);
+                });
+            }
         }
     }
 

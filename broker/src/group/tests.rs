@@ -15,6 +15,8 @@ use crate::shard::tests::rig;
 
 const TOPIC: TopicId = TopicId([1; 16]);
 const SESSION_MS: i32 = 10_000;
+const START_MS: i64 = 1_700_000_000_000;
+const YEAR_MS: i64 = 365 * 86_400_000;
 
 struct Rig {
     coordinator: GroupCoordinator,
@@ -24,6 +26,8 @@ struct Rig {
     log: BTreeMap<Offset, BufSlice>,
     end: Offset,
     is_full: bool,
+    max_batch_bytes: usize,
+    clock_error_ms: i64,
     calls: u64,
     responses: BTreeMap<u64, GroupResult>,
 }
@@ -47,6 +51,8 @@ impl Rig {
             log: BTreeMap::new(),
             end: Offset(0),
             is_full: false,
+            max_batch_bytes: 16 << 10,
+            clock_error_ms: 0,
             calls: 0,
             responses: BTreeMap::new(),
         };
@@ -56,7 +62,7 @@ impl Rig {
 
     fn fail_over(&mut self) {
         self.term.epoch.0 += 1;
-        self.coordinator.lead(&[self.term], 16 << 10);
+        self.coordinator.lead(&[self.term], self.max_batch_bytes);
         self.run(0);
     }
 
@@ -89,10 +95,14 @@ impl Rig {
 
     fn run(&mut self, ms: u64) {
         let until = self.now.after_ms(ms);
+        let start_ms = START_MS + self.clock_error_ms;
         let at = |mono: u64| Now {
             mono,
-            wall_ms: (mono / 1_000_000) as i64,
+            wall_ms: start_ms + (mono / 1_000_000) as i64,
         };
+        self.now = at(self.now.mono);
+        // A shard polls in every turn.
+        self.coordinator.wake_at = Some(0);
         while let Some(wake) = self.coordinator.next_wake().filter(|wake| *wake <= until) {
             self.now = at(wake.max(self.now.mono));
             for (term, operation) in self.coordinator.poll(self.now, &self.metadata) {
@@ -401,6 +411,79 @@ fn offsets_expire_once_nobody_subscribes() {
         rig.call("g", GroupRequest::Describe).unwrap_err(),
         GroupError::GROUP_NOT_FOUND
     );
+}
+
+impl Rig {
+    fn expiring(minutes: &str) -> Rig {
+        Rig::new(&[
+            ("offsets.retention.minutes", minutes),
+            ("offsets.retention.check.interval.ms", "1000"),
+        ])
+    }
+
+    fn set_clock_error(&mut self, ms: i64) {
+        self.clock_error_ms = ms;
+        self.run(0);
+    }
+
+    /// Another broker takes over, whose clock has been as it is now all along.
+    fn replace_broker(&mut self) {
+        self.coordinator = GroupCoordinator::new(self.coordinator.config.clone());
+        self.fail_over();
+    }
+}
+
+#[test]
+fn a_passing_step_of_the_clock_neither_expires_offsets_nor_keeps_them() {
+    for (error, moves) in [
+        (YEAR_MS, false),
+        (YEAR_MS, true),
+        (-YEAR_MS, false),
+        (-YEAR_MS, true),
+    ] {
+        let mut rig = Rig::expiring("1");
+        rig.commit("before", OUTSIDER, 1).unwrap();
+        rig.set_clock_error(error);
+        rig.commit("during", OUTSIDER, 2).unwrap();
+        rig.run(5_000);
+        rig.set_clock_error(0);
+        if moves {
+            rig.replace_broker();
+        }
+        rig.run(50_000);
+        assert_eq!(["before", "during"].map(|group| rig.committed(group)), [1, 2]);
+        rig.run(15_000);
+        assert_eq!(["before", "during"].map(|group| rig.committed(group)), [-1, -1]);
+    }
+}
+
+#[test]
+fn a_lasting_correction_of_the_clock_is_stored_with_the_offsets() {
+    for error in [YEAR_MS, -YEAR_MS] {
+        let mut rig = Rig::expiring("60");
+        rig.clock_error_ms = error;
+        rig.replace_broker();
+        rig.commit("g", OUTSIDER, 1).unwrap();
+        rig.set_clock_error(0);
+        rig.run(40 * 60_000);
+        rig.replace_broker();
+        rig.run(19 * 60_000);
+        assert_eq!(rig.committed("g"), 1);
+        rig.run(2 * 60_000);
+        assert_eq!(rig.committed("g"), -1);
+    }
+}
+
+#[test]
+fn a_lowered_batch_limit_evicts_no_member() {
+    let mut rig = Rig::new(&[]);
+    let [a, b] = rig.pair();
+    rig.max_batch_bytes = 100;
+    rig.fail_over();
+    let calls = [rig.join(&a.member, None), rig.join(&b.member, Some("b"))];
+    for joined in calls.map(|call| rig.joined(call)) {
+        assert_eq!((joined.generation, rig.sync(&joined)), (2, joined.member.clone()));
+    }
 }
 
 #[test]

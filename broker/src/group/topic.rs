@@ -2,6 +2,7 @@
 
 use ringfence_engine::types::PartitionId;
 
+use crate::canary::Mutant;
 use crate::config::{TopicNameError, check_topic_name};
 use crate::metadata::catalog::Topic;
 use crate::native::{CreateTopic, Setting};
@@ -36,6 +37,11 @@ pub(crate) fn creation(replication_factor: u16) -> CreateTopic {
         settings: settings.into(),
         validate_only: false,
     }
+}
+
+/// The coordinator applies `max.message.bytes` to new records. Its snapshots and tombstones repeat stored ones, which may be larger.
+pub(crate) fn limits_itself(topic: &Topic) -> bool {
+    topic.name == NAME && !Mutant::LimitAppliesToStoredGroups.is_on()
 }
 
 /// The name check of the metadata stores, which hold this topic too. The frontend keeps clients from creating it.

@@ -104,13 +104,22 @@ impl TopicLimits {
 
     /// Checks what a topic sets itself; a default may be more than a small journal takes.
     pub(crate) fn check_settings(self, config: &TopicConfig) -> Result<(), TopicError> {
-        const KEY: &str = "max.message.bytes";
+        self.check_change(&TopicConfig::default(), config)
+    }
+
+    /// The same for a topic that has the settings `stored`. They stay valid when the journal shrinks.
+    pub(crate) fn check_change(self, stored: &TopicConfig, config: &TopicConfig) -> Result<(), TopicError> {
         config.check_lags()?;
-        let settings = config.over(&TopicSettings::default());
-        let (asked, most) = (settings.max_message_bytes, self.message_bytes);
-        match asked <= most || !config.overrides().any(|(key, _)| key == KEY) {
-            true => Ok(()),
-            false => Err(TopicError::MessageBytes { asked, most }),
+        let own_limit = |config: &TopicConfig| {
+            let is_set = config.overrides().any(|(key, _)| key == "max.message.bytes");
+            is_set.then(|| config.over(&TopicSettings::default()).max_message_bytes)
+        };
+        let most = self.message_bytes;
+        match own_limit(config) {
+            Some(asked) if asked > most && Some(asked) > own_limit(stored) => {
+                Err(TopicError::MessageBytes { asked, most })
+            }
+            _ => Ok(()),
         }
     }
 }
@@ -489,13 +498,14 @@ impl<S: MetadataStore> Catalog<S> {
         unset: impl IntoIterator<Item = &'a str>,
     ) -> Result<Arc<Topic>, TopicError> {
         let (mut record, version) = self.record(name)?;
+        let stored = record.settings.clone();
         for key in unset {
             record.settings.unset(key)?;
         }
         for (key, value) in set {
             record.settings.set(key, value)?;
         }
-        self.limits.check_settings(&record.settings)?;
+        self.limits.check_change(&stored, &record.settings)?;
         let topic = self.assemble(name, record.clone())?;
         check_replicas(&topic.settings, topic.replication_factor(), NODES)?;
         let mut transaction = Transaction::default();

@@ -430,7 +430,8 @@ impl Shard {
     ) {
         if let Err(ReadError::Disk(_)) = result {
             // How far that reaches, and that others may have it, is for the scrub to find out: now, and not in its round.
-            self.store.scrub(partition, now.wall_ms - LOOKED_AT_MS);
+            let since_ms = self.store.wall_time(now).steady() - LOOKED_AT_MS;
+            self.store.scrub(partition, since_ms);
         }
         let (key, at) = match self.store_calls.remove(token) {
             Some(StoreCall::Lend { call, index, horizon }) => {

@@ -180,8 +180,6 @@ pub struct Shard {
     healing: Healing,
     /// When followers are looked at next.
     review_at: u64,
-    /// Until then no log line tells of a leader's batch that is too large for the journal here.
-    large_told_until: u64,
     /// When all partitions are reviewed again and what is damaged is healed; and those that cannot wait so long.
     review_all_at: u64,
     restless: BTreeSet<PartitionId>,
@@ -257,7 +255,6 @@ impl Shard {
             links: Links::default(),
             healing: Healing::default(),
             review_at: 0,
-            large_told_until: 0,
             review_all_at: 0,
             restless: BTreeSet::new(),
             fetch_bytes: 0,
@@ -641,6 +638,7 @@ impl Shard {
             self.roles_changed |= self.is_past_session(now);
             self.retry_drops(now, out);
             self.retry_epochs(now, out);
+            self.stats.publish_stalls(&self.store, now.mono);
             if self.figures_at <= now.mono {
                 let many = self.partitions.len() as u64 / COUNTED_AT_ONCE;
                 self.figures_at = now.mono.saturating_add(many * PUBLISH_EVERY);
@@ -743,6 +741,8 @@ impl Shard {
     fn publish(&mut self, now: Now) {
         let gauges = self.store.gauges();
         self.publish_partitions(now);
+        let step_ms = self.store.wall_time(now).step_ms().unsigned_abs();
+        self.stats.private().clock_step_seconds.set(step_ms / 1000);
         self.stats.private().groups.set(self.groups.group_count() as u64);
         let (mean, p99) = self
             .sync_latency

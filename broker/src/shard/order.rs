@@ -249,6 +249,9 @@ impl Shard {
             .create(id, &topic.name, topic.config.log(&topic.settings));
         self.store
             .set_compaction(id, topic.config.compaction(self.compaction_defaults));
+        if crate::group::topic::limits_itself(topic) {
+            self.store.lift_batch_limit(id);
+        }
     }
 
     /// A partition that was not known; its slot.
@@ -519,8 +522,10 @@ impl Shard {
 
     /// Why the shard takes no writes; empty when it does.
     fn refuses_writes(&self, now: Now) -> String {
+        let space = &self.metadata.node().space;
+        let shortage = self.store.shortage().map(|shortage| space.explain(shortage));
         match (self.store.fenced(), self.store.stalled()) {
-            (Some(reason), _) => reason.to_string(),
+            (Some(reason), _) => shortage.map_or(reason.to_string(), |cause| format!("{reason} ({cause})")),
             (None, Some(wait)) => {
                 let seconds = wait.lasted(now.mono) / 1_000_000_000;
                 format!(
@@ -528,10 +533,7 @@ impl Shard {
                     wait.cause
                 )
             }
-            (None, None) if self.store.is_disk_full() => {
-                "its disk is full; writes resume when there is space".to_owned()
-            }
-            (None, None) => String::new(),
+            (None, None) => shortage.unwrap_or_default(),
         }
     }
 

@@ -165,7 +165,8 @@ impl Shard {
         Ok(leader.epoch())
     }
 
-    fn validation_rules(&self, now: Now, partition: PartitionId) -> Rules {
+    fn validation_rules(&mut self, now: Now, partition: PartitionId) -> Rules {
+        let time = self.store.wall_time(now);
         let mut rules = Rules::default();
         rules.decompress = self.validates_compressed;
         if let Some(topic) = self.metadata.topic(partition.topic) {
@@ -174,7 +175,7 @@ impl Shard {
             rules.is_compacted = topic.config.cleanup().compacts;
             rules.max_recompressed_bytes = topic.settings.max_message_bytes;
             rules.timestamp_type = topic.settings.timestamp_type;
-            rules.timestamps = now.wall_ms.saturating_sub(before)..=now.wall_ms.saturating_add(after);
+            rules.timestamps = time.earliest().saturating_sub(before)..=time.stamp().saturating_add(after);
         }
         rules
     }
@@ -236,7 +237,7 @@ impl Shard {
     ) {
         let (task, part, epoch) = match self.store_calls.remove(token) {
             Some(StoreCall::Append { task, part, epoch }) => (task, part, epoch),
-            Some(StoreCall::Copy) => return self.on_copied(now, partition, &result),
+            Some(StoreCall::Copy) => return self.on_copied(now, partition, &result, out),
             _ => return,
         };
         let deposed = self.partitions.get_mut(&partition).is_some_and(|state| {

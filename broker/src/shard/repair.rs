@@ -63,6 +63,11 @@ impl Shard {
         parts: Vec<(u32, PartitionId)>,
         out: &mut Outbox,
     ) {
+        let since_ms = if since_ms < 0 {
+            self.store.wall_time(now).steady()
+        } else {
+            since_ms
+        };
         let answers = parts
             .into_iter()
             .map(|(index, partition)| (index, self.inspect(partition, inspection, since_ms)))

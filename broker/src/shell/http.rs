@@ -26,6 +26,7 @@ use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 use ringfence_engine::io::FileClass;
 use ringfence_engine::io::fault::Effect;
+use ringfence_engine::store::Shortage;
 use ringfence_engine::types::{PartitionId, ShardId};
 
 use crate::controller::{self, Occasion};
@@ -97,6 +98,7 @@ pub(super) struct Health {
     /// Why the node is not ready; empty when it is.
     not_ready: std::cell::RefCell<String>,
     stats: Vec<Arc<ShardStats>>,
+    space: Arc<DiskSpace>,
     registry: Registry,
     group_lags: GroupLags,
     /// Of the controller, while this node is it.
@@ -114,7 +116,7 @@ impl Health {
             Info::new([("version", env!("CARGO_PKG_VERSION"))]),
         );
         registry.register_collector(Box::new(Figures(stats.clone())));
-        registry.register_collector(Box::new(SpaceFigures(space)));
+        registry.register_collector(Box::new(SpaceFigures(Arc::clone(&space))));
         registry.register_collector(Box::new(isr_changes::IsrChanges(stats.clone())));
         registry.register_collector(Box::new(request_latency::RequestLatencyMetrics(stats.clone())));
         let controller = Arc::new(Seated {
@@ -130,6 +132,7 @@ impl Health {
             group_lags,
             not_ready: std::cell::RefCell::new("starting".to_owned()),
             stats,
+            space,
             registry,
             controller,
             metadata,
@@ -155,11 +158,12 @@ impl Health {
             .position(|stats| now.saturating_sub(stats.turned_at.get()) > limit && stats.turned_at.get() > 0)
     }
 
-    /// Shards whose disks hang beyond the limit.
-    pub(super) fn stalled_shards(&self) -> impl Iterator<Item = ShardId> {
+    /// Shards whose disks hang beyond the limit, and those that lack a resource, as a heartbeat lists them.
+    pub(super) fn impaired_shards(&self) -> impl Iterator<Item = ShardId> {
         let shards = (0u16..).zip(&self.stats);
         let stalled = shards.filter(|(_, stats)| stats.stalled_since.get() > 0);
-        stalled.map(|(shard, _)| ShardId(shard))
+        let exhausted = controller::exhaustion::report(self.stats.iter().map(Arc::as_ref));
+        stalled.map(|(shard, _)| ShardId(shard)).chain(exhausted)
     }
 
     /// What shards say whose disks hang, a line each.
@@ -176,16 +180,19 @@ impl Health {
         self.stats.iter().enumerate().filter_map(line).collect()
     }
 
-    /// What shards say whose disks are full, a line each. They serve readers, and whoever deletes.
-    fn full(&self) -> String {
-        let full = self
-            .stats
-            .iter()
-            .enumerate()
-            .filter(|(_, stats)| stats.disk_full.get() > 0);
-        let error = WireError::DiskFull.name();
-        full.map(|(shard, _)| format!("shard {shard} refuses new records ({error}): its disk is full\n"))
-            .collect()
+    /// A line for each shard that lacks a resource. It stays ready: it serves readers, and those who delete to make room.
+    fn shortages(&self) -> String {
+        let line = |(shard, stats): (usize, &Arc<ShardStats>)| {
+            let shortage = stats.shortage()?;
+            let error = match shortage {
+                Shortage::Space | Shortage::JournalSpace => WireError::DiskFull,
+                Shortage::Descriptors => WireError::Overloaded,
+                _ => WireError::StorageError,
+            };
+            let (error, cause) = (error.name(), self.space.explain(shortage));
+            Some(format!("shard {shard} refuses new records ({error}): {cause}\n"))
+        };
+        self.stats.iter().enumerate().filter_map(line).collect()
     }
 
     pub(super) fn with_collector(mut self, collector: impl Collector) -> Health {
@@ -204,7 +211,7 @@ impl Health {
     fn readiness(&self) -> (u16, String) {
         match (self.not_ready.borrow().as_str(), self.stuck()) {
             ("", None) => match self.stalled() + &self.metadata.local_failure() {
-                lines if lines.is_empty() => (200, format!("ok\n{}", self.full())),
+                lines if lines.is_empty() => (200, "ok\n".to_owned()),
                 lines => (503, lines),
             },
             ("", Some(shard)) => (503, format!("shard {shard} is unresponsive\n")),
@@ -220,7 +227,7 @@ impl Health {
             },
             "/readyz" => {
                 let (status, text) = self.readiness();
-                (status, TEXT, text + &self.metadata.warnings())
+                (status, TEXT, text + &self.shortages() + &self.metadata.warnings())
             }
             "/metrics" => {
                 let mut text = String::new();
@@ -663,7 +670,7 @@ mod tests {
         stats[1].stalled_since.set(0);
         assert_eq!(health.page("/readyz").2, "ok\n");
         // It serves readers, but whoever looks shall know.
-        stats[0].disk_full.set(1);
+        stats[0].set_shortage(Some(Shortage::Space));
         let (status, _, why) = health.page("/readyz");
         assert_eq!(status, 200);
         assert!(why.contains("shard 0") && why.contains("DISK_FULL"), "{why}");

@@ -1,6 +1,7 @@
 //! Recent elections, ISR changes and truncations of a shard's partitions. They are kept in memory only.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::RangeInclusive;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use ringfence_engine::types::{PartitionId, TopicId};
@@ -182,7 +183,11 @@ impl EventLog {
     }
 
     /// Topic, partition and number of ISR changes since `since_ms`, for the `most` partitions that had the most.
-    pub(crate) fn isr_changes(&self, since_ms: i64, most: usize) -> Vec<(String, u32, u64)> {
+    pub(crate) fn isr_changes(
+        &self,
+        window_ms: &RangeInclusive<i64>,
+        most: usize,
+    ) -> Vec<(String, u32, u64)> {
         // The shard waits for the lock, so counting happens outside it.
         let mut changed: Vec<PartitionId> = {
             let events = self.events();
@@ -190,8 +195,7 @@ impl EventLog {
                 .observed
                 .0
                 .iter()
-                .rev()
-                .take_while(|(_, change)| change.time_ms >= since_ms);
+                .filter(|(_, change)| window_ms.contains(&change.time_ms));
             recent
                 .filter(|(_, change)| change.before.isr != change.after.isr)
                 .map(|(id, _)| *id)

@@ -138,10 +138,15 @@ fn a_flapping_isr_is_counted_and_displaces_no_truncation() {
     log.observed("t", quiet, election(50_000, false));
     assert_eq!((log.of(quiet).1.len(), log.of(flapping).0.len()), (1, 100));
     assert_eq!(
-        log.isr_changes(49_996, 9),
+        log.isr_changes(&(49_996..=i64::MAX), 9),
         [("t".to_owned(), 7, 4), ("t".to_owned(), 0, 1)]
     );
-    assert_eq!(log.isr_changes(0, 1), [("t".to_owned(), 7, 16_383)]);
+    assert_eq!(log.isr_changes(&(0..=i64::MAX), 1), [("t".to_owned(), 7, 16_383)]);
+    assert_eq!(
+        log.isr_changes(&(0..=9), 1),
+        [],
+        "stamped by a clock that was ahead"
+    );
     log.topic_deleted(quiet.topic);
-    assert_eq!(log.isr_changes(0, 1), []);
+    assert_eq!(log.isr_changes(&(0..=i64::MAX), 1), []);
 }

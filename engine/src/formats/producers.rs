@@ -28,6 +28,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::canary::Mutant;
+use crate::clock::Correction;
 use crate::formats::batch::BatchHeader;
 use crate::types::Offset;
 
@@ -235,12 +236,22 @@ impl ProducerTable {
     /// Drops producers that were silent for `expiration_ms` at wall time `now_ms`; how many. A clock that went back
     /// expires nothing.
     pub fn expire(&mut self, now_ms: i64, expiration_ms: u64) -> usize {
+        self.expire_if(|last_ms| {
+            u64::try_from(now_ms.saturating_sub(last_ms)).is_ok_and(|silent| silent >= expiration_ms)
+        })
+    }
+
+    /// Drops producers by the time of their last batch; how many.
+    pub(crate) fn expire_if(&mut self, is_expired: impl Fn(i64) -> bool) -> usize {
         let before = self.producers.len();
-        self.retain(|_, producer| {
-            let silent = now_ms.saturating_sub(producer.last_ms);
-            u64::try_from(silent).map_or(true, |silent| silent < expiration_ms)
-        });
+        self.retain(|_, producer| !is_expired(producer.last_ms));
         before - self.producers.len()
+    }
+
+    pub(crate) fn correct_times(&mut self, correction: &Correction) {
+        for producer in self.producers.values_mut() {
+            correction.apply(&mut producer.last_ms);
+        }
     }
 
     fn retain(&mut self, mut keep: impl FnMut(i64, &mut Producer) -> bool) {

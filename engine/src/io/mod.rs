@@ -141,7 +141,7 @@ pub enum DiskError {
     #[error("the file exists or the directory is not empty")]
     Exists,
     /// EACCES, EPERM or EROFS.
-    #[error("permission denied (errno {0})")]
+    #[error("{} (errno {})", if *.0 == libc::EROFS { "read-only file system" } else { "permission denied" }, .0)]
     Denied(i32),
     /// EMFILE or ENFILE.
     #[error("too many open files; raise LimitNOFILE")]

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use crate::canary::Mutant;
+use crate::clock::WallTime;
 use crate::config::StoreConfig;
 use crate::io::FileIds;
 use crate::partition::compaction::Compaction;
@@ -16,6 +17,7 @@ use crate::types::{LogNo, Now, Offset};
 /// The current state of the store, as far as jobs need it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Conditions {
+    pub(crate) time: WallTime,
     /// The shard is fenced or stopping.
     pub(crate) is_halted: bool,
     pub(crate) has_journal_room: bool,
@@ -23,7 +25,6 @@ pub(crate) struct Conditions {
     pub(crate) is_contended: bool,
     /// The largest write that the I/O scheduler wants now.
     pub(crate) write_bytes: usize,
-    pub(crate) max_batch_bytes: usize,
     pub(crate) checkpoints_begun: u64,
     pub(crate) checkpoints_completed: u64,
 }
@@ -104,8 +105,9 @@ impl<'a> Context<'a> {
     /// A batch from another replica replaces a damaged one.
     pub(super) fn note_restored(&mut self, now: Now, no: LogNo, batch: &[u8]) {
         self.stats.restored_bytes += batch.len() as u64;
+        let wall_ms = self.store.time.stamp();
         if let Some(log) = self.log_mut(no) {
-            log.tell_producers(batch, now);
+            log.tell_producers(batch, Now { wall_ms, ..now });
         }
     }
 

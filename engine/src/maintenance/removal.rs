@@ -12,8 +12,8 @@ pub use crate::names::DELETE_SUFFIX;
 use crate::names::is_partition_file;
 use crate::types::{LogNo, Now, PartitionId, Term};
 
-/// After so long a rename that found the disk full is tried again.
-const RENAME_AGAIN_MS: u64 = 500;
+/// After so long a step that lacked space or a descriptor is tried again.
+const RETRY_MS: u64 = 500;
 const DROPS_AT_ONCE: usize = 32;
 /// A name set aside.
 #[derive(Debug)]
@@ -145,7 +145,7 @@ impl Removal {
 
     /// A rename found no space. All that waits for it goes on waiting.
     pub(crate) fn retry_later(&mut self, now: Now, no: LogNo, rename: Rename) {
-        self.again.push_back((now.after_ms(RENAME_AGAIN_MS), no, rename));
+        self.again.push_back((now.after_ms(RETRY_MS), no, rename));
     }
 
     pub(crate) fn next_retry(&mut self, now: Now) -> Option<(LogNo, Rename)> {
@@ -216,6 +216,7 @@ impl Removal {
     /// Takes the end of a step and returns the next. A failure leaves the name behind: it is met again when its directory is listed.
     pub(crate) fn completed(
         &mut self,
+        now: Now,
         result: Result<Done, DiskError>,
         shrink_by: u64,
         files: &mut FileIds,
@@ -235,6 +236,12 @@ impl Removal {
                 self.unlink_top()
             }
             (Step::List, Ok(Done::Listed(entries))) => self.empty_top(entries, files),
+            // Its space must not stay in use until the next start.
+            (Step::List, Err(DiskError::TooManyFiles)) => {
+                let (path, is_dir) = self.stack.drain(..).next()?;
+                self.doom(path, is_dir, now.after_ms(RETRY_MS), 0);
+                None
+            }
             // A link stood in for the directory.
             (Step::RemoveDir, Err(DiskError::Io(libc::ENOTDIR))) => self.unlink_top(),
             (Step::Unlink | Step::RemoveDir, Ok(_)) => {

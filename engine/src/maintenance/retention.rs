@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
+use crate::clock::WallTime;
 use crate::config::StoreConfig;
-use crate::partition::append_times::is_past;
 use crate::partition::log::{Listing, Log, LogState};
 use crate::partition::segment::SegmentState;
 use crate::types::{Now, Offset};
@@ -79,19 +79,19 @@ impl<'a> RetainedLog<'a> {
     }
 
     /// After a restart an active segment's index is loaded on demand; retention is such a demand.
-    pub(crate) fn needs_active_index(&self, now: Now) -> Option<NeedsIndex> {
+    pub(crate) fn needs_active_index(&self, time: WallTime) -> Option<NeedsIndex> {
         self.0
-            .active_age_is_unknown(now)
+            .active_age_is_unknown(time)
             .then(|| NeedsIndex(self.0.active().base))
     }
 
     /// Only a sealed segment can be removed.
-    pub(crate) fn needs_roll(&self, now: Now) -> bool {
-        self.0.active_expired(now) && self.0.high_watermark == self.0.log_end()
+    pub(crate) fn needs_roll(&self, time: WallTime) -> bool {
+        self.0.is_active_expired(time) && self.0.high_watermark == self.0.log_end()
     }
 
     /// The new log start, if retention asks for one. It never passes the high watermark.
-    pub(crate) fn new_start(&self, now: Now) -> Result<Option<Offset>, NeedsIndex> {
+    pub(crate) fn new_start(&self, time: WallTime) -> Result<Option<Offset>, NeedsIndex> {
         let log = self.0;
         let mut start = log.log_start;
         let mut total: u64 = log.segments.iter().map(|s| s.end().0).sum();
@@ -102,7 +102,7 @@ impl<'a> RetainedLog<'a> {
         {
             let rest = total.saturating_sub(segment.end().0);
             let too_much = log.settings.retention_bytes.is_some_and(|most| rest >= most);
-            if !(too_much || self.is_expired(segment.base, now)?) || segment.next > log.high_watermark {
+            if !(too_much || self.is_expired(segment.base, time)?) || segment.next > log.high_watermark {
                 break;
             }
             total = rest;
@@ -111,7 +111,7 @@ impl<'a> RetainedLog<'a> {
         Ok((start > log.log_start).then_some(start))
     }
 
-    fn is_expired(&self, base: Offset, now: Now) -> Result<bool, NeedsIndex> {
+    fn is_expired(&self, base: Offset, time: WallTime) -> Result<bool, NeedsIndex> {
         let log = self.0;
         let Some(keep) = log.settings.retention_ms else {
             return Ok(false);
@@ -121,13 +121,13 @@ impl<'a> RetainedLog<'a> {
         let mut newest = -1;
         for segment in log.segments.iter().filter(|s| s.base >= base) {
             let stated = segment.max_timestamp().ok_or(NeedsIndex(segment.base))?;
-            if log.tells_age(segment, now) {
-                return Ok(is_past(keep, newest.max(stated), now));
+            if log.tells_age(segment, time) {
+                return Ok(time.has_outlived(newest.max(stated), keep));
             }
             if segment.last_append_ms > 0 {
-                return Ok(is_past(keep, segment.last_append_ms, now));
+                return Ok(time.age(segment.last_append_ms) > keep);
             }
-            newest = newest.max(if stated > now.wall_ms { -1 } else { stated });
+            newest = newest.max(if stated > time.earliest() { -1 } else { stated });
         }
         Ok(false)
     }

@@ -156,7 +156,7 @@ impl Scrub {
             self.aside = Some(scan);
         }
         if let Some(no) = self.asked.pop_front() {
-            return Some(Scan::new(no, true, now));
+            return Some(Scan::new(no, true, cx.store.time));
         }
         self.aside.take().or_else(|| self.next_of_round(now, cx))
     }
@@ -184,13 +184,13 @@ impl Scrub {
             self.next_round = Some(next.max(now.mono.saturating_add(WAIT_NS)));
             self.round = None;
             cx.stats.scrub_rounds += 1;
-            cx.stats.scrub_round_ms = now.wall_ms;
+            cx.stats.scrub_round_ms = cx.store.time.steady();
             return None;
         }
         let no = LogNo((round.next % count) as u32);
         round.next = round.next.wrapping_add(1);
         round.left -= 1;
-        Some(Scan::new(no, false, now))
+        Some(Scan::new(no, false, cx.store.time))
     }
 
     /// Does one step of a scan. Whether there may be another one in this turn.

@@ -9,12 +9,13 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Range;
 
 use crate::canary::Mutant;
+use crate::clock::Correction;
 use crate::formats::codec::{Put, Reader};
 use crate::partition::compaction::SECTION;
 use crate::partition::log::Log;
 use crate::partition::segment::Segment;
 use crate::partition::snapshot::SnapshotHeader;
-use crate::types::{Now, Offset, PartitionId, TopicId};
+use crate::types::{Offset, PartitionId, TopicId};
 
 const SEGMENT_BYTES: usize = 33;
 
@@ -70,6 +71,17 @@ impl AppendTimes {
             let times = self.of(segment);
             (segment.first_append_ms, segment.last_append_ms) = (times.first_append, times.last_append);
         }
+    }
+
+    pub(crate) fn correct(&mut self, segments: &mut VecDeque<Segment>, correction: &Correction) {
+        let saved = self
+            .0
+            .values_mut()
+            .flat_map(|times| [&mut times.first_append, &mut times.last_append]);
+        let listed = segments
+            .iter_mut()
+            .flat_map(|s| [&mut s.first_append_ms, &mut s.last_append_ms]);
+        saved.chain(listed).for_each(|time| _ = correction.apply(time));
     }
 
     /// The segments within `offsets` have become one; `known` are those that were in memory.
@@ -162,9 +174,4 @@ fn decode_partition(reader: &mut Reader<'_>) -> Option<(PartitionId, AppendTimes
         Some((base, times))
     });
     Some((id, AppendTimes(segments.collect::<Option<_>>()?)))
-}
-
-/// Whether a time lies more than `keep` milliseconds back.
-pub(crate) fn is_past(keep: u64, time_ms: i64, now: Now) -> bool {
-    u64::try_from(now.wall_ms.saturating_sub(time_ms)).is_ok_and(|age| age > keep)
 }

@@ -5,10 +5,10 @@
 use std::collections::HashMap;
 use std::ops::Range;
 
+use crate::clock::{Correction, WallTime};
 use crate::formats::codec::{Put, Reader};
 use crate::journal::Record;
-use crate::partition::append_times::is_past;
-use crate::types::{LeaderEpoch, Now, Offset, PartitionId, TopicId};
+use crate::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 
 /// More marks are merged into the last one, which only delays purging.
 const MAX_MARKS: usize = 16;
@@ -151,24 +151,36 @@ impl Progress {
     }
 
     /// Where the tombstones end that have been kept for `retention_ms`.
-    pub(crate) fn expired_tombstones(&self, retention_ms: u64, now: Now) -> Offset {
+    pub(crate) fn expired_tombstones(&self, retention_ms: u64, time: WallTime) -> Offset {
         let expired = self
             .marks
             .iter()
-            .take_while(|mark| is_past(retention_ms, mark.cleaned_ms, now));
+            .take_while(|mark| time.age(mark.cleaned_ms) > retention_ms);
         expired.last().map_or(Offset(0), |mark| mark.end)
     }
 
     /// A pass has cleaned up to `end` and purged below `purged`; `tombstone` is the last one that it met for the first time.
-    pub(crate) fn finish_pass(&mut self, end: Offset, purged: Offset, tombstone: Option<Offset>, now: Now) {
+    pub(crate) fn finish_pass(
+        &mut self,
+        end: Offset,
+        purged: Offset,
+        tombstone: Option<Offset>,
+        time: WallTime,
+    ) {
         self.deduplicated = self.deduplicated.max(end);
         self.marks.retain(|mark| mark.end > purged);
         if let Some(last) = tombstone {
             self.marks.truncate(MAX_MARKS - 1);
             self.marks.push(Mark {
                 end: last.plus(1),
-                cleaned_ms: now.wall_ms,
+                cleaned_ms: time.stamp(),
             });
+        }
+    }
+
+    pub(crate) fn correct_times(&mut self, correction: &Correction) {
+        for mark in &mut self.marks {
+            correction.apply(&mut mark.cleaned_ms);
         }
     }
 

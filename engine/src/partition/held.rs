@@ -23,6 +23,8 @@ pub(crate) struct Straight {
     pub(crate) segment: Offset,
     pub(crate) place: ExtentPlace,
     pub(crate) written: bool,
+    /// No frame can hold the batch, so the record has no body to fall back on.
+    pub(crate) is_oversized: bool,
 }
 
 impl Held {
@@ -30,9 +32,17 @@ impl Held {
         self.straight.as_ref().is_none_or(|straight| straight.written)
     }
 
+    pub(crate) fn is_oversized(&self) -> bool {
+        self.straight
+            .as_ref()
+            .is_some_and(|straight| straight.is_oversized)
+    }
+
     /// Bytes that the journal keeps free for it.
     pub(crate) fn room(&self) -> u64 {
-        (self.record.dir_bytes() + self.body.bytes()) as u64
+        let oversized = self.straight.as_ref().filter(|straight| straight.is_oversized);
+        let body = oversized.map_or(self.body.bytes(), |straight| straight.rest.len());
+        (self.record.dir_bytes() + body) as u64
     }
 
     /// The command that waits for it.

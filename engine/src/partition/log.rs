@@ -7,6 +7,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
+use crate::clock::{Correction, WallTime};
 use crate::error::FenceReason;
 use crate::formats::batch::BatchHeader;
 use crate::formats::epochs::EpochTable;
@@ -16,7 +17,6 @@ use crate::io::DiskError;
 use crate::limits::BLOCK;
 use crate::names::SegmentName;
 use crate::partition::append_times::AppendTimes;
-use crate::partition::append_times::is_past;
 use crate::partition::compaction::Compaction;
 use crate::partition::damage::{Damage, GivenUp};
 use crate::partition::held::Held;
@@ -111,6 +111,8 @@ pub struct Log {
     pub segments: VecDeque<Segment>,
     /// Nobody waited for its last batch, so nobody is about to read it.
     pub(crate) is_catching_up: bool,
+    /// No limit applies to the size of its batches.
+    pub(crate) takes_any_batch: bool,
     pub(crate) append_times: AppendTimes,
     pub(crate) compaction: Compaction,
     /// The truncation under way removes everything.
@@ -212,6 +214,7 @@ impl Log {
             durable_end: Offset(0),
             segments: VecDeque::from([Segment::empty(id, Offset(0))]),
             is_catching_up: false,
+            takes_any_batch: false,
             append_times: AppendTimes::default(),
             compaction: Compaction::default(),
             is_clearing: false,
@@ -500,6 +503,10 @@ impl Log {
     /// Whether the active segment must be closed before a batch of `len` bytes.
     #[must_use]
     pub fn wants_roll(&self, now: Now, header: &BatchHeader, len: u64) -> bool {
+        self.rolls_before(WallTime::trusted(now), header, len)
+    }
+
+    pub(crate) fn rolls_before(&self, time: WallTime, header: &BatchHeader, len: u64) -> bool {
         let active = self.active();
         if active.next == active.base {
             return false;
@@ -510,37 +517,48 @@ impl Log {
             partition: self.id,
             base: active.base,
         };
-        let age = now.wall_ms.saturating_sub(active.first_append_ms);
-        let old =
-            active.first_append_ms > 0 && u64::try_from(age).is_ok_and(|age| age >= self.settings.segment_ms);
+        let old = active.first_append_ms > 0 && time.age(active.first_append_ms) >= self.settings.segment_ms;
         end.0 > self.settings.segment_bytes || !key.fits(end, next) || old
+    }
+
+    /// Whether all of its records have been deleted, and nothing else is changing it.
+    pub(crate) fn is_all_deleted(&self) -> bool {
+        self.durable_start == self.log_end() && self.fenced.is_none() && self.state == LogState::Open
     }
 
     /// Whether every record of the active segment is past `retention.ms`.
     #[must_use]
     pub fn active_expired(&self, now: Now) -> bool {
+        self.is_active_expired(WallTime::trusted(now))
+    }
+
+    pub(crate) fn is_active_expired(&self, time: WallTime) -> bool {
         let active = self.active();
         let Some(keep) = self.settings.retention_ms.filter(|_| active.next > active.base) else {
             return false;
         };
-        let newest = match self.tells_age(active, now) {
-            true => active.max_timestamp(),
-            false => Some(active.last_append_ms),
-        };
-        newest.is_some_and(|newest| is_past(keep, newest, now))
+        self.is_older(active, keep, time)
+    }
+
+    /// Whether all records of a segment are older than `keep_ms`, by their timestamps or else by its last append.
+    pub(crate) fn is_older(&self, segment: &Segment, keep_ms: u64, time: WallTime) -> bool {
+        match segment.max_timestamp().filter(|_| self.tells_age(segment, time)) {
+            Some(newest) => time.has_outlived(newest, keep_ms),
+            None => time.age(segment.last_append_ms) > keep_ms,
+        }
     }
 
     /// Whether a segment's largest timestamp tells its age. That of a segment with nothing but fillers does not.
-    pub(crate) fn tells_age(&self, segment: &Segment, now: Now) -> bool {
+    pub(crate) fn tells_age(&self, segment: &Segment, time: WallTime) -> bool {
         let is_emptied =
             segment.max_timestamp() == Some(0) && segment.base < self.compaction.progress.horizon().removed;
-        self.append_times.tells_age(segment, now.wall_ms) && !is_emptied
+        self.append_times.tells_age(segment, time.earliest()) && !is_emptied
     }
 
     /// Whether the active segment may be past `retention.ms`, and only its index, which is not loaded, can tell.
-    pub(crate) fn active_age_is_unknown(&self, now: Now) -> bool {
+    pub(crate) fn active_age_is_unknown(&self, time: WallTime) -> bool {
         let active = self.active();
-        let may_be_past = |keep| is_past(keep, self.append_times.known_max_timestamp(active), now);
+        let may_be_past = |keep| time.has_outlived(self.append_times.known_max_timestamp(active), keep);
         matches!(active.index, IndexState::Unloaded) && self.settings.retention_ms.is_some_and(may_be_past)
     }
 
@@ -561,12 +579,20 @@ impl Log {
     }
 
     /// Snapshots of earlier versions have no append times: their records count as written now.
-    pub(crate) fn complete_append_times(&mut self, now: Now) {
+    pub(crate) fn complete_append_times(&mut self, time: WallTime) {
         self.restore_append_times();
         let last = self.segments.iter_mut().rev().find(|s| s.next > s.base);
         if let Some(last) = last.filter(|last| last.last_append_ms == 0) {
-            last.last_append_ms = now.wall_ms;
+            last.last_append_ms = time.stamp();
         }
+    }
+
+    /// Corrects every time that a timer of this log counts from.
+    pub(crate) fn correct_times(&mut self, correction: &Correction) {
+        self.append_times.correct(&mut self.segments, correction);
+        self.producers.correct_times(correction);
+        self.compaction.progress.correct_times(correction);
+        self.scrubbed_ms = None;
     }
 
     /// Adds a new active segment that begins at `base`.

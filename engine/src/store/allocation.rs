@@ -22,8 +22,6 @@ const MAX_STEP: u64 = 16 << 20;
 const MIN_STEP: u64 = 64 << 10;
 /// How long a refused allocation is not tried again.
 const RETRY_MS: u64 = 100;
-/// A full disk is told once in so long, and its end not before.
-const TELL_NS: u64 = 10_000_000_000;
 
 /// What a segment needs next before it can take (or write back) its bytes.
 enum Need {
@@ -90,8 +88,14 @@ impl Store {
                 create: segment.written == Pos(0),
             },
             (DirState::Made, FileState::Open(_)) => {
-                let next = log.waiting.front().filter(|_| base == log.active().base);
-                let waiting: u64 = next.map_or(0, |w| w.request.batch.len() as u64);
+                let is_active = base == log.active().base;
+                let waiting = match log.waiting.front().filter(|_| is_active) {
+                    Some(next) => next.request.batch.len() as u64,
+                    None if is_active && self.shortages.is_probing(no) => {
+                        segment.allocated.0.saturating_sub(segment.end().0) + MIN_STEP
+                    }
+                    None => 0,
+                };
                 room_need(segment, waiting, log.place_step, log.settings.segment_bytes)
             }
         }
@@ -245,10 +249,15 @@ impl Store {
         if is_missing {
             return;
         }
+        let segment = self.log(no).and_then(|log| log.segment(base));
+        let is_sealed = segment.is_some_and(|segment| segment.state() == SegmentState::Sealed);
         if error == DiskError::NotFound {
             self.remake_segment(now, no, base, out);
         } else if error == DiskError::DANGLING_LINK {
             self.fence_partition(no, FenceReason::FilesMissing, out);
+        } else if is_sealed && error != DiskError::TooManyFiles {
+            // That an old file cannot be read says nothing about writes.
+            self.retry_place_later(now, no, error, out);
         } else {
             self.place_failed(now, no, error, out);
         }
@@ -337,7 +346,7 @@ impl Store {
                 self.give_up_load(no, base);
                 self.reads_of_segment_failed(now, no, base, error, out);
                 match error {
-                    DiskError::NoSpace => self.place_failed(now, no, error, out),
+                    DiskError::NoSpace | DiskError::TooManyFiles => self.place_failed(now, no, error, out),
                     _ => self.fence_partition(no, FenceReason::FilesMissing, out),
                 }
             }
@@ -387,7 +396,7 @@ impl Store {
                     log.is_displaced &= log.lacks_place();
                 }
                 self.write_back.full = false;
-                self.tell_space(now, true);
+                self.shortages.log_recovered(no);
                 self.segment_written(no, base, out);
                 self.file_became_ready(now, no, base, out);
             }
@@ -429,6 +438,11 @@ impl Store {
 
     /// Placing failed: what waits to be appended is refused, what is already accepted waits for another try.
     pub(crate) fn place_failed(&mut self, now: Now, no: LogNo, error: DiskError, out: &mut Outbox) {
+        self.shortages.log_failed(now.mono, no, error);
+        self.retry_place_later(now, no, error, out);
+    }
+
+    fn retry_place_later(&mut self, now: Now, no: LogNo, error: DiskError, out: &mut Outbox) {
         let Some(log) = self.log_mut(no) else { return };
         log.place_retry_at = now.after_ms(RETRY_MS);
         log.place_error = error;
@@ -437,28 +451,10 @@ impl Store {
         if error == DiskError::NoSpace {
             log.is_displaced = log.lacks_place();
             self.write_back.full |= accepted;
-            self.tell_space(now, false);
             self.go_on_without_place(no);
         }
         self.refuse_waiting(no, &AppendError::of_place(error), out);
         self.write_back.retry.push(no);
-    }
-
-    /// Tells whoever reads the process's log that the disk is full, and that it no longer is.
-    fn tell_space(&mut self, now: Now, there_is: bool) {
-        let told = self.write_back.told_full;
-        let due = told.is_none_or(|at| now.mono.saturating_sub(at) > TELL_NS);
-        match (there_is, told) {
-            (false, None) => {
-                tracing::error!("the disk is full: new records are refused until there is space again");
-                self.write_back.told_full = Some(now.mono);
-            }
-            (true, Some(_)) if due => {
-                tracing::info!("the disk has space again: accepting new records");
-                self.write_back.told_full = None;
-            }
-            _ => {}
-        }
     }
 
     /// Tries again what is accepted but could not be placed.

@@ -127,11 +127,7 @@ impl Store {
         if let Some(reason) = log.fenced {
             return Err(AppendError::Fenced(reason));
         }
-        let own = match copied {
-            true => usize::MAX,
-            false => log.settings.max_message_bytes,
-        };
-        let max = own.min(self.cfg.max_batch_bytes(self.grain));
+        let max = self.batch_limit(log, copied);
         if request.batch.len() > max {
             return Err(AppendError::TooLarge {
                 size: request.batch.len(),
@@ -289,7 +285,10 @@ impl Store {
         let len = request.batch.len() as u64;
         let is_its_turn =
             request.is_awaited || (self.io.admits_copy() && (!self.io.is_gentle() || self.extents.is_idle()));
-        let room = is_its_turn && self.has_room(len) && !self.is_straight_way_full(request.batch.len());
+        let in_journal = len.min(self.cfg.max_batch_bytes(self.grain) as u64);
+        let room =
+            is_its_turn && self.has_room(in_journal) && !self.is_straight_way_full(request.batch.len());
+        let time = self.wall_time(now);
         let early = self.cfg.has(Canary::DuplicateBeforeDurable);
         let Some(log) = self.log_mut(no) else {
             return Err(AppendError::UnknownPartition(partition));
@@ -324,7 +323,7 @@ impl Store {
                 false => Ok(Verdict::WaitForRoom),
             };
         }
-        if log.wants_roll(now, header, len) {
+        if log.rolls_before(time, header, len) {
             self.roll(no, out);
         }
         let Some(log) = self.log_mut(no) else {
@@ -335,6 +334,9 @@ impl Store {
             if now.mono < log.place_retry_at {
                 return Err(AppendError::of_place(log.place_error));
             }
+            return Ok(Verdict::WaitForPlace);
+        }
+        if self.is_oversized(request.batch.len()) && !self.has_durable_name(no, out) {
             return Ok(Verdict::WaitForPlace);
         }
         if *copied {
@@ -383,7 +385,7 @@ impl Store {
     ) -> Appended {
         let partition = request.partition;
         let straight = self.goes_straight(now, no, request, out);
-        let room_ahead = self.has_memory_to_spare();
+        let (room_ahead, clock) = (self.has_memory_to_spare(), self.wall_time(now));
         let log = self.logs[no.0 as usize]
             .as_deref_mut()
             .expect("the caller found the log");
@@ -391,7 +393,7 @@ impl Store {
         let time = match log.settings.timestamp_type {
             TimestampType::CreateTime => None,
             TimestampType::LogAppendTime if copied => None,
-            TimestampType::LogAppendTime => Some(now.wall_ms),
+            TimestampType::LogAppendTime => Some(clock.append_time(header.max_timestamp)),
         };
         let stamped = stamped(&request.batch, header, base, request.epoch, time);
         let header = batch::peek(&stamped.head).expect("the batch was validated and only stamped");
@@ -410,7 +412,7 @@ impl Store {
             false => Body::Inline(segment.tail.slices(pos, end)),
         };
         let segment_base = segment.base;
-        log.record_append(&header, now.wall_ms);
+        log.record_append(&header, clock.stamp());
         log.is_catching_up = !request.is_awaited;
 
         let next = header.next_offset();

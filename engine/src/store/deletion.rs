@@ -110,10 +110,10 @@ impl Store {
         }
     }
 
-    pub(crate) fn removal_step(&mut self, result: Result<Done, DiskError>, out: &mut Outbox) {
+    pub(crate) fn removal_step(&mut self, now: Now, result: Result<Done, DiskError>, out: &mut Outbox) {
         if let Some(op) = self
             .removal
-            .completed(result, self.io.shrink_bytes(), &mut self.ops.files)
+            .completed(now, result, self.io.shrink_bytes(), &mut self.ops.files)
         {
             self.schedule(IoClass::Deletion, Pending::Remove, op, out);
         }

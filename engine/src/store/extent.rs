@@ -7,7 +7,7 @@
 //! Invariants: an `Extent` record enters the journal only when its write has completed (with O_DSYNC), and only for a file
 //! whose name is durable; records of a log enter the journal in the order in which they were taken, so what is accepted
 //! behind an extent waits for it (`Log::held`) while other logs go on; what an extent could not carry after all goes
-//! through the journal like everything else.
+//! through the journal like everything else, unless it is [oversized](super::oversized).
 
 use std::collections::VecDeque;
 
@@ -66,6 +66,7 @@ pub(crate) struct Wanted {
     pub(crate) from: Pos,
     pub(crate) to: Pos,
     class: IoClass,
+    is_oversized: bool,
 }
 
 impl Wanted {
@@ -179,6 +180,9 @@ impl Store {
         out: &mut Outbox,
     ) -> bool {
         let len = request.batch.len();
+        if self.is_oversized(len) {
+            return true;
+        }
         if len < self.cfg.extent_bytes.max(ExtentPlace::LEAST) {
             return false;
         }
@@ -192,12 +196,12 @@ impl Store {
 
     /// Whether a batch of `len` bytes has to wait until others are in their segments.
     pub(crate) fn is_straight_way_full(&self, len: usize) -> bool {
-        let is_large = len >= self.cfg.extent_bytes.max(ExtentPlace::LEAST);
+        let is_large = len >= self.cfg.extent_bytes.max(ExtentPlace::LEAST) || self.is_oversized(len);
         is_large && self.extents.backlog > self.cfg.dirty_bytes / BACKLOG_SHARE
     }
 
     /// Whether the active segment's name is durable; sees to it when it is not.
-    fn has_durable_name(&mut self, no: LogNo, out: &mut Outbox) -> bool {
+    pub(super) fn has_durable_name(&mut self, no: LogNo, out: &mut Outbox) -> bool {
         if self.cfg.has(Canary::ExtentWithoutName) {
             return true;
         }
@@ -219,6 +223,7 @@ impl Store {
 
     pub(crate) fn name_synced(
         &mut self,
+        now: Now,
         no: LogNo,
         base: Offset,
         result: Result<Done, DiskError>,
@@ -241,6 +246,7 @@ impl Store {
             // What the kernel dropped is not known, and it will not tell the next checkpoint.
             (Err(_), _) => self.fence_shard(FenceReason::SyncFailed, out),
         }
+        self.drain_waiting(now, no, out);
     }
 
     /// Takes a batch at the end of the active segment on its way. `body` is what the journal gets if that fails.
@@ -254,13 +260,16 @@ impl Store {
         class: IoClass,
     ) {
         let Some(log) = self.log(no) else { return };
-        let straight = Straight::of(log.active(), batch);
+        let is_oversized = self.is_oversized(batch.len as usize);
+        let straight = Straight::of(log.active(), batch, is_oversized);
+        let body = if is_oversized { Body::None } else { body };
         let wanted = Wanted {
             log: no,
             segment: batch.segment,
             from: straight.place.from,
             to: straight.place.to,
             class,
+            is_oversized,
         };
         self.extents.backlog += wanted.len();
         self.extents.queue.push_back(wanted);
@@ -353,7 +362,9 @@ impl Store {
         result: Result<Done, DiskError>,
         out: &mut Outbox,
     ) {
-        let log = self.log(extent.log).filter(|log| log.fenced.is_none());
+        let log = self
+            .log(extent.log)
+            .filter(|log| log.fenced.is_none() || extent.is_oversized);
         let goes_on = self.fenced.is_none() && log.is_some_and(|log| log.segment(extent.segment).is_some());
         if result.is_ok() && end < extent.to && goes_on {
             self.extents.touch(&extent, now);
@@ -375,6 +386,9 @@ impl Store {
         let written = result == Ok(true);
         if let Some(segment) = self.log_mut(no).and_then(|log| log.segment_mut(base)) {
             segment.extent_ended(from, written);
+        }
+        if extent.is_oversized && !written {
+            return self.fence_shard(FenceReason::JournalFailed, out);
         }
         self.extent_is_there(no, base, from, written);
         match result {
@@ -412,11 +426,16 @@ impl Store {
     /// What of a log waits for extents goes through the journal instead: its segment failed, or it is to be dropped.
     pub(crate) fn give_up_extents(&mut self, no: LogNo) {
         let extents = &mut self.extents;
-        let given_up = extents.queue.iter().filter(|wanted| wanted.log == no);
+        let is_given_up = |wanted: &Wanted| wanted.log == no && !wanted.is_oversized;
+        let given_up = extents.queue.iter().filter(|wanted| is_given_up(wanted));
         extents.backlog -= given_up.map(Wanted::len).sum::<u64>();
-        extents.queue.retain(|wanted| wanted.log != no);
+        extents.queue.retain(|wanted| !is_given_up(wanted));
         let Some(log) = self.log_mut(no) else { return };
-        for held in log.held.iter_mut().filter(|held| !held.is_ready()) {
+        for held in log
+            .held
+            .iter_mut()
+            .filter(|held| !held.is_ready() && !held.is_oversized())
+        {
             held.straight = None;
         }
         if !log.held.is_empty() {
@@ -439,7 +458,7 @@ impl Store {
 
 impl Straight {
     /// What the journal gets of a batch at the end of `segment`.
-    fn of(segment: &Segment, batch: PlacedBatch) -> Straight {
+    fn of(segment: &Segment, batch: PlacedBatch, is_oversized: bool) -> Straight {
         let place = ExtentPlace::of(&batch).expect("the caller looked at the length");
         let slices = |from, to| segment.tail.slices(from, to);
         let mut rest = AppendBuf::with_capacity(HEADER_BYTES + place.rest);
@@ -452,6 +471,7 @@ impl Straight {
             segment: batch.segment,
             place,
             written: false,
+            is_oversized,
         }
     }
 }

@@ -103,10 +103,11 @@ impl Store {
                 // A file that was begun at an earlier log start may have the same name.
                 self.with_repair(now, no, out, |repair| repair.discard_stale_files());
             }
+            let stamped = self.stamped(now);
             let begun = self.with_repair(now, no, out, |repair| {
                 repair
-                    .begin_new_file(now, token, batches)
-                    .unwrap_or_else(|| repair.begin_in_place(now, token, batches))
+                    .begin_new_file(stamped, token, batches)
+                    .unwrap_or_else(|| repair.begin_in_place(stamped, token, batches))
             });
             begun.unwrap_or(Err(CommandError::Busy))
         });
@@ -120,6 +121,7 @@ impl Store {
         let Some(slice) = self.retention.poll(now, self.logs.len(), &self.cfg) else {
             return;
         };
+        let time = self.wall_time(now);
         let logs = slice.logs.map(|no| LogNo(no as u32));
         for no in logs.clone() {
             self.with_repair(now, no, out, |repair| repair.discard_stale_files());
@@ -131,7 +133,7 @@ impl Store {
         self.with_cleaner(now, out, |cleaner, cx| {
             logs.clone().for_each(|no| cleaner.examine(now, no, cx));
         });
-        let unloaded = logs.filter_map(|no| Some((no, self.retained(no)?.needs_active_index(now)?)));
+        let unloaded = logs.filter_map(|no| Some((no, self.retained(no)?.needs_active_index(time)?)));
         for (no, NeedsIndex(base)) in unloaded.take(LOADS_PER_SLICE).collect::<Vec<_>>() {
             self.load_index(no, base, out);
         }
@@ -142,10 +144,10 @@ impl Store {
     }
 
     fn expire_producers(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
-        let expiry = self.cfg.producer_expiry_ms;
+        let (expiry, time) = (self.cfg.producer_expiry_ms, self.wall_time(now));
         if self
             .log_mut(no)
-            .is_some_and(|log| log.producers.expire(now.wall_ms, expiry) > 0)
+            .is_some_and(|log| log.producers.expire_if(|last_ms| time.age(last_ms) >= expiry) > 0)
         {
             // Appends may be waiting for a rebuild of the table that is no longer needed.
             self.drain_waiting(now, no, out);
@@ -153,16 +155,21 @@ impl Store {
     }
 
     fn apply_retention(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
+        let time = self.wall_time(now);
         let Some(log) = self.log_mut(no) else { return };
-        log.complete_append_times(now);
+        log.complete_append_times(time);
+        // Only a sealed segment is removed, and the deleted records of the active one may be all the space there is to free.
+        if log.is_all_deleted() && self.is_disk_full() {
+            self.roll(no, out);
+        }
         let Some(log) = self.retained(no) else { return };
         if log.needs_listing() {
             return self.list_segments(no, out);
         }
-        if log.needs_roll(now) {
+        if log.needs_roll(time) {
             self.roll(no, out);
         }
-        match self.retained(no).map(|log| log.new_start(now)) {
+        match self.retained(no).map(|log| log.new_start(time)) {
             Some(Err(NeedsIndex(base))) => self.load_index(no, base, out),
             Some(Ok(Some(start))) if self.commit.has_command_room() => {
                 self.raise_log_start(now, no, start, None);
@@ -218,7 +225,8 @@ impl Store {
                 self.with_cleaner(now, out, |cleaner, cx| cleaner.disk_completed(job, &result, cx));
             }
             Purpose::RepairInPlace => {
-                _ = self.with_repair(now, no, out, |repair| repair.in_place_completed(now, result));
+                let stamped = self.stamped(now);
+                _ = self.with_repair(now, no, out, |repair| repair.in_place_completed(stamped, result));
             }
             Purpose::RepairNewFile => {
                 _ = self.with_repair(now, no, out, |repair| repair.new_file_completed(result));
@@ -246,7 +254,7 @@ impl Store {
         out: &mut Outbox,
         step: impl FnOnce(&mut Scrub, &mut Cleaner, &mut Context<'_>) -> T,
     ) -> T {
-        let conditions = self.conditions();
+        let conditions = self.conditions(now);
         let mut cx = Context::new(
             &self.cfg,
             &mut self.logs,
@@ -261,8 +269,9 @@ impl Store {
         result
     }
 
-    fn conditions(&self) -> Conditions {
+    fn conditions(&mut self, now: Now) -> Conditions {
         Conditions {
+            time: self.wall_time(now),
             is_halted: self.fenced.is_some() || self.is_stopping(),
             has_journal_room: self.commit.has_command_room(),
             is_contended: self.io.is_contended(),
@@ -271,7 +280,6 @@ impl Store {
             } else {
                 MAX_WRITE_BYTES
             }) as usize,
-            max_batch_bytes: self.cfg.max_batch_bytes(self.grain),
             checkpoints_begun: self.checkpoint.begun(),
             checkpoints_completed: self.checkpoint.completed(),
         }
@@ -333,7 +341,10 @@ impl Store {
             Task::Checkpoint => self.request_checkpoint(),
             Task::Read(job, request) => self.read_for_cleaner(now, job, request, out),
             Task::Roll => self.roll(no, out),
-            Task::Scrub => self.scrub.request(no, now.wall_ms),
+            Task::Scrub => {
+                let since_ms = self.wall_time(now).steady();
+                self.scrub.request(no, since_ms);
+            }
             Task::RecordHorizon => self.record_horizon(now, no),
             Task::EndSwap(segment) => self.end_swap(now, no, segment.map(|segment| *segment), out),
             Task::Fence(reason) => self.fence_partition(no, reason, out),

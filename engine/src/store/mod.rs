@@ -14,12 +14,15 @@ pub(crate) mod index_loading;
 pub(crate) mod listing;
 mod log_start;
 mod maintenance;
+mod oversized;
 mod pending;
 pub(crate) mod producer_rebuild;
 pub(crate) mod read;
+pub(crate) mod shortage;
 pub(crate) mod shutdown;
 pub(crate) mod small_files;
 pub(crate) mod stall;
+mod time;
 pub(crate) mod truncate;
 pub(crate) mod validation;
 pub(crate) mod view;
@@ -29,6 +32,7 @@ use std::collections::VecDeque;
 
 use foldhash::HashMap;
 
+use crate::clock::Clock;
 use crate::config::StoreConfig;
 use crate::error::{AppendError, CommandError, FenceReason, ReadError};
 use crate::formats::epochs::EpochTable;
@@ -42,6 +46,7 @@ use crate::maintenance::inventory::Inventory;
 use crate::maintenance::removal::Removal;
 use crate::maintenance::retention::Retention;
 use crate::maintenance::scrub::Scrub;
+use crate::partition::held::Held;
 pub use crate::partition::log::PartitionView;
 use crate::partition::log::{Log, LogState};
 pub use crate::partition::requests::{AppendRequest, Appended, ReadBytes, ReadRequest};
@@ -51,6 +56,8 @@ pub use crate::stats::{StoreGauges, StoreStats};
 use crate::store::checkpoint::Checkpointer;
 use crate::store::extent::{Extents, Wanted};
 use crate::store::read::Reads;
+pub use crate::store::shortage::Shortage;
+use crate::store::shortage::ShortageWatch;
 use crate::store::shutdown::Stop;
 use crate::store::small_files::SmallFiles;
 use crate::store::stall::{Stalls, Wait};
@@ -131,6 +138,8 @@ pub struct Unread;
 pub struct Store {
     pub(crate) cfg: StoreConfig,
     pub(crate) grain: usize,
+    /// Starts after recovery, which may take long.
+    clock: Option<Clock>,
     pub(crate) logs: Vec<Option<Box<Log>>>,
     pub(crate) by_id: HashMap<PartitionId, LogNo>,
     pub(crate) commit: Commit,
@@ -148,6 +157,7 @@ pub struct Store {
     pub(crate) cleaner: Cleaner,
     pub(crate) inventory: Inventory,
     pub(crate) stalls: Stalls,
+    pub(crate) shortages: ShortageWatch,
     /// Logs whose waiting appends wait for room in the journal or in memory, in order.
     pub(crate) admission: VecDeque<LogNo>,
     /// Cuts that wait for what is in flight.
@@ -170,9 +180,11 @@ impl Store {
         secret: u128,
     ) -> Store {
         Store {
+            clock: None,
             retention: Retention::default(),
             stalls: Stalls::new(cfg.stall_ns),
             cleaner: Cleaner::new(cfg.memory_bytes, secret),
+            shortages: ShortageWatch::default(),
             cfg,
             grain,
             logs: Vec::new(),
@@ -414,7 +426,10 @@ impl Store {
             known.and_then(|no| self.log_mut(no).map(|log| (no, log))),
         ) {
             (Some(reason), _) => Err(CommandError::Fenced(reason)),
-            (None, Some((no, log))) if log.state == LogState::Open => {
+            // The `Drop` record must not overtake a batch that cannot be hurried through the journal.
+            (None, Some((no, log)))
+                if log.state == LogState::Open && !log.held.iter().any(Held::is_oversized) =>
+            {
                 log.state = LogState::Dropping { token };
                 self.give_up_extents(no);
                 self.release(now, no);
@@ -455,8 +470,43 @@ impl Store {
             (pending, _) => pending,
         };
         let owner = self.owner_of(&pending);
+        match result {
+            Err(error) => self.complete_failed(now, completion.op, pending, error, out),
+            done => self.complete(now, completion.op, pending, done, out),
+        }
+        // Here and not in each handler: what waits for the end of all of them must not miss one (a rename did).
+        if let Some(no) = owner {
+            self.something_ended(now, no, out);
+        }
+        self.dispatch_early(out);
+    }
+
+    /// A [`FenceReason`] says what failed, but not why.
+    fn complete_failed(&mut self, now: Now, op: OpId, pending: Pending, error: DiskError, out: &mut Outbox) {
+        let (owner, was_fenced) = (self.owner_of(&pending), self.fenced.is_some());
+        let writable = owner.filter(|no| self.log(*no).is_some_and(|log| log.fenced.is_none()));
+        self.complete(now, op, pending, Err(error), out);
+        if self.fenced.is_some() && !was_fenced {
+            tracing::error!(shard = self.cfg.shard.0, %error, "a disk error fences the shard");
+            self.shortages.shard_failed(error, owner.is_none());
+        } else if let Some(log) = writable
+            .and_then(|no| self.log(no))
+            .filter(|log| log.fenced.is_some())
+        {
+            tracing::error!(partition = %log.id, %error, "a disk error fences the partition");
+        }
+    }
+
+    fn complete(
+        &mut self,
+        now: Now,
+        op: OpId,
+        pending: Pending,
+        result: Result<Done, DiskError>,
+        out: &mut Outbox,
+    ) {
         match pending {
-            Pending::Journal => self.journal_done(now, completion.op, result, out),
+            Pending::Journal => self.journal_done(now, op, result, out),
             Pending::MakeDir { log } => self.directory_made(now, log, result, out),
             Pending::OpenSegment { log, base, file } => {
                 self.segment_opened(now, log, base, file, result, out);
@@ -492,7 +542,7 @@ impl Store {
                 self.write_back_done(now, log, base, end, bytes, result, out);
             }
             Pending::Extent { extent, end } => self.extent_written(now, extent, end, result, out),
-            Pending::SyncName { log, base } => self.name_synced(log, base, result, out),
+            Pending::SyncName { log, base } => self.name_synced(now, log, base, result, out),
             Pending::CutFile { log, base } => self.file_cut(log, base, result, out),
             Pending::Small { file } => self.small_step(now, file, result, out),
             Pending::Close { file } => self.ops.files.release(file),
@@ -502,15 +552,10 @@ impl Store {
             Pending::Rebuild { log } => self.rebuild_file_step(now, log, result, out),
             Pending::Read { read, log, segment } => self.read_done(now, read, log, segment, result, out),
             Pending::SetAside { log, rename } => self.was_set_aside(now, log, rename, result, out),
-            Pending::Remove => self.removal_step(result, out),
+            Pending::Remove => self.removal_step(now, result, out),
             Pending::Superseded { log, paths } => self.superseded_synced(log, paths, &result, out),
             Pending::Task { log, purpose } => self.task_completed(now, log, purpose, result, out),
         }
-        // Here and not in each handler: what waits for the end of all of them must not miss one (a rename did).
-        if let Some(no) = owner {
-            self.something_ended(now, no, out);
-        }
-        self.dispatch_early(out);
     }
 
     /// The log on whose files an operation works; effects of the journal find theirs by themselves.
@@ -611,11 +656,14 @@ impl Store {
         self.refuse_for_space(now, out);
         self.drain_admission(now, out);
         self.watch_for_stalls(now, out);
+        self.watch_shortages(now, out);
         self.pump_extents(now, out);
         if self.fenced.is_none() {
+            // Replay takes the times of appends from the frames.
+            let stamped = self.stamped(now);
             let (ops, before) = (&mut self.ops, out.ops.len());
             self.commit
-                .issue(now, &mut || ops.id(Pending::Journal), &mut out.ops);
+                .issue(stamped, &mut || ops.id(Pending::Journal), &mut out.ops);
             out.ops[before..]
                 .iter()
                 .for_each(|(id, op)| self.io.note_journal_write(*id, op));
@@ -639,7 +687,7 @@ impl Store {
     /// Whether new records are refused because the disk is full.
     #[must_use]
     pub fn is_disk_full(&self) -> bool {
-        self.is_out_of_space() || self.write_back.told_full.is_some()
+        self.is_out_of_space() || matches!(self.shortage(), Some(Shortage::Space | Shortage::JournalSpace))
     }
 
     /// Nothing waits for somebody to free space: appends without room, and cuts that cannot go on, are refused.
@@ -677,6 +725,7 @@ impl Store {
 
     /// To be called when [`Store::next_wake`] has passed: retention and whatever waits for time.
     pub fn tick(&mut self, now: Now, out: &mut Outbox) {
+        self.settle_clock(now);
         self.run_retention(now, out);
         self.retry_places(now, out);
     }
@@ -697,6 +746,7 @@ impl Store {
                 .next_wake()
                 .filter(|_| self.fenced.is_none() && !self.is_stopping()),
             self.stall_due(),
+            self.shortage_due(),
             self.io.next_wake(),
             self.io.copies_resume_at(),
             self.stop.next_wake(),

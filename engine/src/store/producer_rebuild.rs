@@ -236,6 +236,7 @@ impl Store {
     }
 
     fn rebuild_done(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
+        let stamp = self.wall_time(now).stamp();
         if let Some(log) = self.log_mut(no)
             && let Some(rebuild) = log.rebuild.take()
         {
@@ -247,7 +248,7 @@ impl Store {
                 table.keep_known(&log.producers, rebuild.first);
             }
             for header in &rebuild.late {
-                table.missed(header, now.wall_ms);
+                table.missed(header, stamp);
             }
             log.producers = table;
         }

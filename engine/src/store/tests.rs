@@ -3,6 +3,7 @@
 
 mod ageing;
 mod belief;
+mod clocks;
 mod compaction;
 mod damage;
 mod extents;
@@ -13,12 +14,14 @@ mod layout;
 mod lifecycle;
 mod liveness;
 mod old_epochs;
+mod oversized;
 mod plain;
 mod producer_limit;
 mod progress;
 mod reading;
 mod restoring;
 mod scrub;
+mod shortages;
 mod stalls;
 mod timestamps;
 mod truncation;
@@ -350,10 +353,15 @@ impl Rig {
     }
 }
 
+thread_local! {
+    /// By how much the host's clock is wrong.
+    static CLOCK_ERROR_MS: std::cell::Cell<i64> = const { std::cell::Cell::new(0) };
+}
+
 fn now_of(disk: &SimDisk) -> Now {
     Now {
         mono: disk.now(),
-        wall_ms: START_MS + (disk.now() / 1_000_000) as i64,
+        wall_ms: START_MS + CLOCK_ERROR_MS.get() + (disk.now() / 1_000_000) as i64,
     }
 }
 

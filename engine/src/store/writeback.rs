@@ -38,8 +38,6 @@ pub(crate) struct WriteBack {
     pub(crate) retry: Vec<LogNo>,
     /// What was accepted met a full disk, and nothing found place since.
     pub(crate) full: bool,
-    /// Mono time at which a full disk was told.
-    pub(crate) told_full: Option<u64>,
     /// Operations in flight.
     pub(crate) in_flight: usize,
     /// Accepted bytes not yet in segments.

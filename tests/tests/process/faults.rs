@@ -13,7 +13,7 @@ use ringfence_tests::process::{Broker, PATIENCE, http_get, scratch, wait_until};
 
 use super::{Fixture, partition, plain, setup, values};
 
-const ENABLED: [&str; 1] = ["--enable-fault-injection"];
+pub(super) const ENABLED: [&str; 1] = ["--enable-fault-injection"];
 
 pub(super) fn enabled() -> Fixture {
     Fixture::with(|setup| setup.args(&ENABLED))

@@ -12,6 +12,7 @@ mod connections;
 mod console;
 mod damage;
 mod etcd;
+mod exhaustion;
 mod faults;
 mod gone;
 mod groups;

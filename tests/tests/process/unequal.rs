@@ -4,7 +4,7 @@ use ringfence_broker::error::WireError;
 use ringfence_tests::batch::{self, Producer};
 use ringfence_tests::members::Members;
 use ringfence_tests::native::Native;
-use ringfence_tests::process::{program, scratch};
+use ringfence_tests::process::{program, scratch, wait_until};
 
 use super::log_start::{leader_client, patient, reassign};
 use super::partition;
@@ -100,4 +100,34 @@ fn a_follower_fits_its_requests_to_the_leaders_limit() {
         let mut client = leader_client(&cluster, partition(topic, index));
         assert_eq!(client.produce("t", index as i32, &batch_of(2_000)).error_code, 0);
     }
+}
+
+#[test]
+fn a_stored_batch_moves_to_a_broker_whose_journal_is_too_small_for_it() {
+    let large = [
+        ("message.max.bytes", "1000000"),
+        ("log.journal.bytes", "67108864"),
+    ];
+    let Some(mut cluster) = pair("a_stored_batch_moves", [&large, &[]]) else {
+        return;
+    };
+    let mut create = Native::connect(cluster.node(1).setup.native, None).expect("it listens");
+    let at = partition(
+        create
+            .create_topic("t", 1, &[("retention.ms", "-1")])
+            .expect("a good topic"),
+        0,
+    );
+    reassign(&cluster, "t", &[1]);
+    let batch = batch_of(900_000);
+    wait_until("the batch is stored", || {
+        leader_client(&cluster, at).produce("t", 0, &batch).error_code == 0
+    });
+    reassign(&cluster, "t", &[2]);
+    cluster.node(2).kill();
+    cluster.restart(2);
+    wait_until("the broker with the small journal serves it", || {
+        let fetched = leader_client(&cluster, at).fetch("t", 0, 0).records;
+        fetched.is_some_and(|bytes| bytes.len() == batch.len())
+    });
 }

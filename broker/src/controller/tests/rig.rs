@@ -19,6 +19,7 @@ pub(super) struct Mind {
     pub(super) port: u16,
     pub(super) leaving: bool,
     pub(super) fenced: bool,
+    pub(super) exhausted: bool,
     pub(super) suspect: Vec<SuspectCopy>,
     pub(super) rebooted: bool,
     /// Of this disk.
@@ -298,6 +299,10 @@ impl Rig {
                 .fenced
                 .then_some(ringfence_engine::types::ShardId(0))
                 .into_iter()
+                .chain(
+                    mind.exhausted
+                        .then_some(crate::controller::exhaustion::marked(Default::default())),
+                )
                 .collect(),
             suspect: mind.suspect.clone(),
             rebooted: mind.rebooted,

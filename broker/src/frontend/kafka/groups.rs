@@ -268,7 +268,7 @@ impl<'a> GroupHandler<'a> {
                 ..LeavingMember::default()
             });
         }
-        let admitted = GroupError::INVALID_REQUEST.unless(request.members.len() <= self.config.max_members);
+        let admitted = GroupError::INVALID_REQUEST.unless(request.members.len() <= self.config.max_leaving());
         let call =
             admitted.and_then(|()| self.call_named(request.group, GroupRequest::Leave(request.members)));
         call_one(call, move |result| {

@@ -20,19 +20,21 @@ use crate::shard::{Shard, StoreCall};
 use crate::stats::CutCause;
 use crate::timeline::TruncationCause;
 
-/// What stays wrong is told again after so long.
-const TELL_AGAIN_MS: u64 = 60_000;
-
-/// The request with which an eligible replica gives up its eligibility, so that it may truncate below damage or be refilled: an empty ISR.
+/// The request with which an eligible replica gives up its eligibility, so that it may truncate below damage or be refilled.
 pub(super) fn withdrawal(partition: PartitionId, follower: &Follower) -> Option<(Peer, Mail)> {
+    let is_needed = follower.is_eligible() && !Mutant::DamagedStaysEligible.is_on();
+    is_needed.then(|| step_down(partition, follower))
+}
+
+/// An empty ISR from a follower takes it out of the ISR, or else out of the eligible set.
+fn step_down(partition: PartitionId, follower: &Follower) -> (Peer, Mail) {
     let request = News::AlterIsr {
         partition,
         leader_epoch: follower.epoch(),
         partition_epoch: follower.partition_epoch(),
         isr: Vec::new(),
     };
-    let is_needed = follower.is_eligible() && !Mutant::DamagedStaysEligible.is_on();
-    is_needed.then_some((Peer::Control, Mail::News(request)))
+    (Peer::Control, Mail::News(request))
 }
 
 impl Shard {
@@ -331,6 +333,7 @@ impl Shard {
         now: Now,
         id: PartitionId,
         result: &Result<Appended, AppendError>,
+        out: &mut Outbox,
     ) {
         let Some(state) = self.partitions.get_mut(&id) else {
             return;
@@ -345,13 +348,9 @@ impl Shard {
                 }
             }
             Err(error) => {
-                if matches!(error, AppendError::TooLarge { .. }) && self.large_told_until <= now.mono {
-                    self.large_told_until = now.after_ms(TELL_AGAIN_MS);
-                    tracing::error!(
-                        partition = %id, %error,
-                        "a batch from the leader exceeds this journal's batch limit, so this replica cannot \
-                         catch up: restart with --journal-bytes as large as the leader's"
-                    );
+                if matches!(error, AppendError::NoSpace | AppendError::Place(_)) && !state.failed {
+                    let in_sync = state.follower().filter(|follower| follower.is_in_sync());
+                    out.mail.extend(in_sync.map(|follower| step_down(id, follower)));
                 }
                 // Behind one that was refused the others do not continue the log.
                 if !state.failed {

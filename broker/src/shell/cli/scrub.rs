@@ -54,7 +54,8 @@ impl Scrub {
                 false => line(&format!("asked for a scrub of {} partition(s)", found.len())),
             };
         }
-        let since = found.first().map_or(0, |(_, first)| first.since_ms);
+        // Each shard tells its own time. A later one would make the others scrub twice.
+        let since = found.iter().map(|(_, answer)| answer.since_ms).min().unwrap_or(0);
         let bar = progress();
         let mut pauses = PAUSES.into_iter();
         let mut pause = PAUSES[0];

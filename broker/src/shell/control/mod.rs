@@ -160,9 +160,9 @@ async fn watch_space(node: NodeInfo) {
         for (name, usage) in [(LOGS, &node.space.segments), (JOURNAL, &node.space.journal)] {
             let data = node.data_dir.clone();
             // On a network file system it may wait for long, and this thread must not.
-            let look = move || layout::space(&layout::home_of(data.as_ref(), name));
-            if let Ok(Some((total, free))) = tokio::task::spawn_blocking(look).await {
-                usage.set(total, free);
+            let look = move || rustix::fs::statvfs(layout::home_of(data.as_ref(), name));
+            if let Ok(Ok(stat)) = tokio::task::spawn_blocking(look).await {
+                usage.update(name, &stat);
             }
         }
         tokio::time::sleep(LOOK_AT_SPACE).await;
@@ -580,7 +580,7 @@ impl Control {
             }
             member.dropped(dropped);
             member.suspect(self.desk.suspects());
-            member.fenced(self.desk.fenced().chain(self.health.stalled_shards()).collect());
+            member.fenced(self.desk.fenced().chain(self.health.impaired_shards()).collect());
         }
     }
 

@@ -19,11 +19,12 @@ pub(super) struct IsrChanges(pub(super) Vec<Arc<ShardStats>>);
 
 impl Collector for IsrChanges {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let since_ms = now().wall_ms - WINDOW_MS;
+        let now_ms = now().wall_ms;
+        let window_ms = now_ms - WINDOW_MS..=now_ms;
         let shards = self
             .0
             .iter()
-            .flat_map(|stats| stats.private().events.isr_changes(since_ms, MAX_SERIES));
+            .flat_map(|stats| stats.private().events.isr_changes(&window_ms, MAX_SERIES));
         let mut partitions: Vec<_> = shards.collect();
         partitions.sort_by_key(|(.., count)| std::cmp::Reverse(*count));
         let help = "ISR changes that this broker's replica saw in the last 10 minutes, by topic and partition; the 100 highest";

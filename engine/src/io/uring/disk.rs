@@ -553,6 +553,16 @@ impl DiskDriver {
                         Err(error) => Next::End(Err(error)),
                     }
                 }
+                // A failed sync fences the shard. Syncing everything covers the directory too, and needs no descriptor.
+                Step::OpenDir(path) if matches!(result, Err(libc::EMFILE | libc::ENFILE)) => {
+                    let directory = [path.to_string_lossy().into_owned()].into();
+                    let work = Work::SyncFs(Arc::clone(&self.root), Arc::clone(&self.syncs), directory);
+                    flight.step = Step::Helper;
+                    match self.helper.run(key, work) {
+                        Ok(()) => return None,
+                        Err(error) => Next::End(Err(error)),
+                    }
+                }
                 Step::OpenDir(_) => opened_dir(&mut flight.step, result),
                 Step::Write(write) => write.advance(result),
                 Step::Read(read) => read.advance(result),

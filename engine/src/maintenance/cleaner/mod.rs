@@ -89,9 +89,7 @@ enum Failure {
     Disk(DiskError),
     #[error("the batch at offset {at} cannot be read: {error}; delete the records up to it")]
     Batch { at: Offset, error: BatchError },
-    #[error(
-        "the batch at offset {0} outgrew the journal's batch limit when it was recompressed; raise --journal-bytes"
-    )]
+    #[error("the batch at offset {0} outgrew 64 MiB when it was recompressed; delete the records up to it")]
     BatchGrew(Offset),
     #[error("the batches do not continue at offset {0}; run `ringfence scrub`")]
     Gap(Offset),
@@ -204,7 +202,8 @@ impl Cleaner {
         }
         let is_idle =
             !history.is_queued && !is_splicing && history.retry_at <= now.mono && !cx.store.is_halted;
-        let Some(compacted) = CompactedLog::of(log, now).filter(|_| is_idle && !history.is_damaged) else {
+        let Some(compacted) = CompactedLog::of(log, cx.store.time).filter(|_| is_idle && !history.is_damaged)
+        else {
             return;
         };
         let (revision, purged) = history.purged;
@@ -399,10 +398,11 @@ impl Cleaner {
         outcome: &Outcome,
         cx: &mut Context<'_>,
     ) {
+        let time = cx.store.time;
         let Some(state) = cx.compaction(log) else { return };
         state
             .progress
-            .finish_pass(outcome.cleaned_to, plan.purge_below, outcome.last_tombstone, now);
+            .finish_pass(outcome.cleaned_to, plan.purge_below, outcome.last_tombstone, time);
         self.stats.passes += 1;
         let is_behind = outcome.cleaned_to < plan.map_to;
         self.history.insert(

@@ -15,6 +15,7 @@ use crate::formats::batch::scheduler::Budget;
 use crate::formats::batch::{BatchHeader, Record, empty};
 use crate::io::buf::BufSlice;
 use crate::io::{DiskError, Done};
+use crate::limits::MAX_BATCH_BYTES;
 use crate::maintenance::Context;
 use crate::partition::log::Log;
 use crate::partition::requests::ReadBytes;
@@ -387,8 +388,7 @@ impl Rewriter<'_> {
         let writer = &mut self.swap.writer;
         match filtered {
             Filtered::Unchanged(bytes) => writer.keep(header, &bytes),
-            // A follower has to take it into its journal.
-            Filtered::Rebuilt(bytes) if bytes.len() > self.cx.store.max_batch_bytes.max(header.size) => {
+            Filtered::Rebuilt(bytes) if bytes.len() > MAX_BATCH_BYTES => {
                 Err(Failure::BatchGrew(header.base_offset))
             }
             Filtered::Rebuilt(bytes) => writer.keep_bytes(&bytes),

@@ -2,12 +2,12 @@
 use std::ops::Range;
 
 use crate::canary::Mutant;
+use crate::clock::WallTime;
 use crate::formats::index::SegmentKey;
-use crate::partition::append_times::is_past;
 use crate::partition::compaction::CompactionPolicy;
 use crate::partition::log::{Listing, Log, LogState};
 use crate::partition::segment::{Segment, SegmentState};
-use crate::types::{Now, Offset, Pos};
+use crate::types::{Offset, Pos};
 
 /// With `retention.ms`, merged segments were written within this fraction of it. Their newest record keeps all of them.
 const MERGED_PER_RETENTION: u64 = 4;
@@ -52,18 +52,18 @@ pub(super) enum Missing {
 pub(super) struct CompactedLog<'a> {
     log: &'a Log,
     policy: CompactionPolicy,
-    now: Now,
+    time: WallTime,
 }
 
 impl<'a> CompactedLog<'a> {
-    pub(super) fn of(log: &'a Log, now: Now) -> Option<CompactedLog<'a>> {
+    pub(super) fn of(log: &'a Log, time: WallTime) -> Option<CompactedLog<'a>> {
         let policy = log.compaction.policy?;
         // A partial copy of a cleaned log is completed first.
         let is_whole = log.log_end() >= log.compaction.progress.horizon().removed;
         (is_writable(log) && is_whole && log.log_start < log.log_end()).then_some(CompactedLog {
             log,
             policy,
-            now,
+            time,
         })
     }
 
@@ -74,7 +74,7 @@ impl<'a> CompactedLog<'a> {
     }
 
     fn is_overdue(&self, segment: &Segment) -> bool {
-        is_past(self.policy.max_lag_ms, segment.first_append_ms, self.now)
+        self.time.age(segment.first_append_ms) > self.policy.max_lag_ms
     }
 
     /// The next pass, if one is due. The last one has purged below `purged`; `is_behind` if its key map was too small.
@@ -117,12 +117,8 @@ impl<'a> CompactedLog<'a> {
         if self.policy.min_lag_ms == 0 {
             return Ok(false);
         }
-        let stated = segment.max_timestamp().ok_or(Missing::Index(segment.base))?;
-        let newest = match self.log.tells_age(segment, self.now) {
-            true => stated,
-            false => segment.last_append_ms,
-        };
-        Ok(!is_past(self.policy.min_lag_ms, newest, self.now))
+        segment.max_timestamp().ok_or(Missing::Index(segment.base))?;
+        Ok(!self.log.is_older(segment, self.policy.min_lag_ms, self.time))
     }
 
     fn is_dirty_enough(&self, dirty_from: Offset, limit: Offset) -> bool {
@@ -140,7 +136,7 @@ impl<'a> CompactedLog<'a> {
         let state = &self.log.compaction;
         let expired = state
             .progress
-            .expired_tombstones(self.policy.delete_retention_ms, self.now);
+            .expired_tombstones(self.policy.delete_retention_ms, self.time);
         let allowed = state
             .purge_limit
             .map_or(expired, |limit| limit.max(state.progress.horizon().purged));

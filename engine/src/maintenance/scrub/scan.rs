@@ -1,11 +1,12 @@
 //! One partition on its way through the scrub, and what it does next.
 
+use crate::clock::WallTime;
 use crate::formats::index::SegmentIndex;
 use crate::io::FileId;
 use crate::partition::damage::{Cause, Damage};
 use crate::partition::log::{Listing, Log, LogState};
 use crate::partition::segment::{FileState, IndexState, Segment};
-use crate::types::{LogNo, Now, Offset, Pos};
+use crate::types::{LogNo, Offset, Pos};
 
 /// About so much is read at once; at least one interval.
 const READ: u64 = 128 << 10;
@@ -45,11 +46,11 @@ pub(super) struct Scan {
 }
 
 impl Scan {
-    pub(super) fn new(log: LogNo, asked: bool, now: Now) -> Scan {
+    pub(super) fn new(log: LogNo, asked: bool, time: WallTime) -> Scan {
         Scan {
             log,
             asked,
-            began_ms: now.wall_ms,
+            began_ms: time.steady(),
             segment: Offset(0),
             pos: Pos(0),
             doubt: Doubt::Nothing,

@@ -18,7 +18,7 @@ pub(super) fn batches(rig: &mut Rig, from: u64) -> Vec<Vec<u8>> {
 }
 
 impl Rig {
-    fn copy(&mut self, batch: &[u8]) -> Result<Appended, AppendError> {
+    pub(super) fn copy(&mut self, batch: &[u8]) -> Result<Appended, AppendError> {
         let batch = BufSlice::copy_of(batch);
         self.call(|store, now, out| store.copy(now, 9, P, batch, true, out));
         self.appended()

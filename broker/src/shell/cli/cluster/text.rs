@@ -81,6 +81,14 @@ fn brokers(look: &Look) -> String {
         away.remove(&broker.node);
         let state = match look.silent.contains(&broker.node) {
             true => "does not respond",
+            false
+                if info
+                    .shards
+                    .iter()
+                    .any(|shard| shard.node == broker.node && !shard.fenced.is_empty()) =>
+            {
+                "refuses writes"
+            }
             false if info.controller == Some(broker.node) => "controller",
             false => "ok",
         };

@@ -1,0 +1,299 @@
+//! Wall time for timers that outlive the process, on a host whose clock may be wrong for a while.
+//!
+//! A [`Clock`] keeps a *steady* time: the host's time at startup, advanced by the monotonic clock. When the host's clock steps, nobody can
+//! tell which of the two is right. So the later one is stored and the earlier one decides what has expired, until the step has lasted
+//! for [`SETTLE_MS`]. Then the host's time becomes the steady one, and a [`Correction`] moves the stored times along.
+
+use std::ops::RangeInclusive;
+
+use crate::canary::Mutant;
+use crate::types::Now;
+
+/// A step of the host's clock that lasts this long is a correction. NTP polls at least every 17 minutes.
+pub const SETTLE_MS: i64 = 30 * 60_000;
+/// Smaller steps are followed at once.
+const TOLERANCE_MS: i64 = 1_000;
+/// A producer's timestamp this close to a time confirms it.
+const CONFIRMS_MS: u64 = 3_600_000;
+
+fn mono_ms(now: Now) -> i64 {
+    (now.mono / 1_000_000).cast_signed()
+}
+
+fn is_near(a: i64, b: i64) -> bool {
+    a.abs_diff(b) <= TOLERANCE_MS.cast_unsigned()
+}
+
+/// Watches the host's clock. Its offsets are wall time minus monotonic time, and its moments are monotonic; all in milliseconds.
+#[derive(Debug, Clone)]
+pub struct Clock {
+    steady_offset: i64,
+    host_offset: i64,
+    started: i64,
+    /// The last step of the host's clock, or the start.
+    stepped: i64,
+    is_settled: bool,
+}
+
+impl Clock {
+    /// Trusts the host's clock as it is now.
+    #[must_use]
+    pub fn new(now: Now) -> Clock {
+        let offset = now.wall_ms.saturating_sub(mono_ms(now));
+        Clock {
+            steady_offset: offset,
+            host_offset: offset,
+            started: mono_ms(now),
+            stepped: mono_ms(now),
+            is_settled: false,
+        }
+    }
+
+    /// The same clock, for times that were stored elsewhere until now.
+    #[must_use]
+    pub fn restarted(&self, now: Now) -> Clock {
+        Clock {
+            steady_offset: self.steady_offset,
+            ..Clock::new(now)
+        }
+    }
+
+    /// Takes note of a step of the host's clock; returns its size.
+    pub fn observe(&mut self, now: Now) -> Option<i64> {
+        let offset = now.wall_ms.saturating_sub(mono_ms(now));
+        if is_near(offset, self.host_offset) {
+            return None;
+        }
+        (self.stepped, self.is_settled) = (mono_ms(now), false);
+        Some(offset.saturating_sub(std::mem::replace(&mut self.host_offset, offset)))
+    }
+
+    /// The time, for storing and for judging stored times.
+    pub fn read(&mut self, now: Now) -> WallTime {
+        self.observe(now);
+        self.peek(now)
+    }
+
+    /// The same without taking note of a step, which is enough for judging.
+    pub(crate) fn peek(&self, now: Now) -> WallTime {
+        if Mutant::TrustsWallClock.is_on() {
+            return WallTime::trusted(now);
+        }
+        let at = |moment: i64| moment.saturating_add(self.steady_offset);
+        let steady = at(mono_ms(now));
+        let is_noted = is_near(now.wall_ms, mono_ms(now).saturating_add(self.host_offset));
+        WallTime {
+            steady: if is_near(steady, now.wall_ms) {
+                now.wall_ms
+            } else {
+                steady
+            },
+            host: now.wall_ms,
+            started: at(self.started),
+            stepped: if is_noted { at(self.stepped) } else { steady },
+        }
+    }
+
+    /// Once the host's clock has run for [`SETTLE_MS`] since its last step or the start: what to do with every stored time.
+    pub fn settle(&mut self, now: Now) -> Option<Correction> {
+        let before = self.read(now);
+        if self.is_settled || mono_ms(now) - self.stepped < SETTLE_MS {
+            return None;
+        }
+        (self.steady_offset, self.is_settled) = (self.host_offset, true);
+        let after = self.peek(now);
+        Some(Correction {
+            stored: before.started..=before.steady,
+            by: after.steady.saturating_sub(before.steady),
+            after,
+        })
+    }
+}
+
+/// One reading of a [`Clock`], in milliseconds since 1970.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct WallTime {
+    steady: i64,
+    host: i64,
+    started: i64,
+    stepped: i64,
+}
+
+impl WallTime {
+    /// For a caller that has no [`Clock`].
+    pub(crate) fn trusted(now: Now) -> WallTime {
+        WallTime {
+            steady: now.wall_ms,
+            host: now.wall_ms,
+            started: now.wall_ms,
+            stepped: now.wall_ms,
+        }
+    }
+
+    /// The time to store. One that is too late only delays a timer; one that is too early would fire it.
+    #[must_use]
+    pub fn stamp(self) -> i64 {
+        self.steady.max(self.host)
+    }
+
+    /// It is at least this late.
+    #[must_use]
+    pub fn earliest(self) -> i64 {
+        self.steady.min(self.host)
+    }
+
+    /// The time that no passing step affects, for what is not stored.
+    #[must_use]
+    pub fn steady(self) -> i64 {
+        self.steady
+    }
+
+    /// By how much the host's clock is ahead of the steady time.
+    #[must_use]
+    pub fn step_ms(self) -> i64 {
+        self.host.saturating_sub(self.steady)
+    }
+
+    /// Milliseconds that have surely passed since a [`WallTime::stamp`], which may be from an earlier run or from another host.
+    #[must_use]
+    pub fn age(self, stamp: i64) -> u64 {
+        let since = |now: i64, then: i64| u64::try_from(now.saturating_sub(then)).unwrap_or(0);
+        if stamp < self.started {
+            since(self.earliest(), stamp).max(since(self.steady, self.started))
+        } else if !is_ahead(stamp, self.steady) {
+            since(self.steady, stamp)
+        } else if !is_ahead(stamp, self.host) {
+            since(self.host, stamp).min(since(self.steady, self.stepped))
+        } else {
+            // The clock that gave it has been set back since.
+            since(self.steady, self.stepped)
+        }
+    }
+
+    /// Whether a record's timestamp surely lies more than `keep_ms` back.
+    pub(crate) fn has_outlived(self, timestamp: i64, keep_ms: u64) -> bool {
+        u64::try_from(self.earliest().saturating_sub(timestamp)).is_ok_and(|age| age > keep_ms)
+    }
+
+    /// `LogAppendTime` for a batch that its producer stamped with `created`. No correction reaches it, so that third clock decides.
+    pub(crate) fn append_time(self, created: i64) -> i64 {
+        let [early, late] = [self.earliest(), self.stamp()].map(|time| time.abs_diff(created));
+        match early < late.min(CONFIRMS_MS) {
+            true => self.earliest(),
+            false => self.stamp(),
+        }
+    }
+}
+
+/// By more than two tolerated steps can explain.
+fn is_ahead(stamp: i64, now: i64) -> bool {
+    stamp.saturating_sub(now) > 2 * TOLERANCE_MS
+}
+
+/// Brings stored times in line with a clock that has settled, so that their ages also survive a restart.
+#[derive(Debug, Clone)]
+pub struct Correction {
+    /// The steady times of this run.
+    stored: RangeInclusive<i64>,
+    by: i64,
+    after: WallTime,
+}
+
+impl Correction {
+    /// By how much the steady time has moved.
+    #[must_use]
+    pub fn step_ms(&self) -> i64 {
+        self.by
+    }
+
+    /// Corrects a stamp; returns whether it changed. 0 stands for an unknown time, and stays.
+    pub fn apply(&self, stamp: &mut i64) -> bool {
+        let corrected = match *stamp {
+            0 => 0,
+            own if self.stored.contains(&own) => own.saturating_add(self.by),
+            future if is_ahead(future, self.after.steady) => self.after.stepped,
+            other => other,
+        };
+        std::mem::replace(stamp, corrected) != corrected
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const START: i64 = 1_700_000_000_000;
+    const YEAR: i64 = 365 * 86_400_000;
+
+    /// `ms` after the start, on a host whose clock is off by `error`.
+    fn at(ms: i64, error: i64) -> Now {
+        Now {
+            mono: (ms + 5_000).cast_unsigned() * 1_000_000,
+            wall_ms: START + ms + error,
+        }
+    }
+
+    #[test]
+    fn a_passing_step_ages_nothing_and_stops_no_timer() {
+        for error in [YEAR, -YEAR] {
+            let mut clock = Clock::new(at(0, 0));
+            let before = clock.read(at(10_000, 0)).stamp();
+            let during = clock.read(at(20_000, error)).stamp();
+            let wrong = clock.read(at(30_000, error));
+            assert_eq!([before, during].map(|stamp| wrong.age(stamp)), [20_000, 10_000]);
+            assert!(!wrong.has_outlived(START, 60_000));
+            assert!(wrong.age(START - 5_000) <= 35_000, "from an earlier run");
+            clock.read(at(40_000, 0));
+            let after = clock.read(at(100_000, 0));
+            assert_eq!(after.age(before), 90_000);
+            assert!((60_000..=80_000).contains(&after.age(during)));
+        }
+    }
+
+    #[test]
+    fn a_lasting_step_is_followed_and_keeps_the_ages_of_this_run() {
+        for error in [YEAR, -YEAR] {
+            let mut clock = Clock::new(at(0, error));
+            let mut stamps = [at(10_000, error), at(20_000, 0)].map(|now| clock.read(now).stamp());
+            assert!(clock.settle(at(SETTLE_MS, 0)).is_none());
+            let now = at(SETTLE_MS + 20_000, 0);
+            let correction = clock.settle(now).expect("it has lasted");
+            stamps.iter_mut().for_each(|stamp| _ = correction.apply(stamp));
+            assert_eq!(stamps, [START + 10_000, START + 20_000]);
+            assert_eq!(
+                (clock.read(now).stamp(), clock.read(now).earliest()),
+                (now.wall_ms, now.wall_ms)
+            );
+            assert!(clock.settle(now).is_none());
+        }
+    }
+
+    #[test]
+    fn a_future_time_of_an_earlier_run_counts_from_the_start() {
+        let (mut clock, mut stamp) = (Clock::new(at(0, 0)), START + YEAR);
+        assert_eq!(clock.read(at(7_000, 0)).age(stamp), 7_000);
+        assert!(
+            clock
+                .settle(at(SETTLE_MS, 0))
+                .expect("it has lasted")
+                .apply(&mut stamp)
+        );
+        assert_eq!(stamp, START);
+    }
+
+    #[test]
+    fn a_small_step_back_does_not_make_a_fresh_stamp_old() {
+        let mut clock = Clock::new(at(0, 0));
+        let stamp = clock.read(at(900_000, 900)).stamp();
+        assert_eq!(clock.read(at(900_001, -900)).age(stamp), 0);
+    }
+
+    #[test]
+    fn the_producer_decides_between_two_append_times() {
+        for (at_start, later) in [(0, YEAR), (0, -YEAR), (YEAR, 0), (-YEAR, 0)] {
+            let time = Clock::new(at(0, at_start)).read(at(50, later));
+            assert_eq!(time.append_time(START), START + 50);
+            assert_eq!(time.append_time(-1), time.stamp());
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! Shortages: the store lacks something that new records need, such as space or descriptors.
+//!
+//! A shortage refuses nothing by itself: logs that have allocated space go on. It tells the owner to move work elsewhere. Then no
+//! append may come that would show its end, so the store probes: each log that failed has to allocate again.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use crate::io::DiskError;
+use crate::store::{Outbox, Store};
+use crate::types::{LogNo, Now};
+
+const SECOND: u64 = 1_000_000_000;
+/// From a failure to the next probe.
+const PROBE_NS: u64 = SECOND;
+/// A shortage lasts this long after its last failure. Each relapse doubles it, so that a nearly full disk does not flap.
+const MIN_HOLD_NS: u64 = 2 * SECOND;
+const MAX_HOLD_NS: u64 = 32 * SECOND;
+/// A shortage that begins so soon after the last one ended is a relapse.
+const RELAPSE_NS: u64 = 60 * SECOND;
+
+/// Why a store cannot take new records.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Shortage {
+    /// The volume of the segments is out of blocks, inodes or quota.
+    Space,
+    /// The same for the volume of the journal and its snapshots.
+    JournalSpace,
+    /// The process or the shard has reached its limit of open files.
+    Descriptors,
+    /// The file system refuses for another reason: it is read-only, or failing.
+    Refused(DiskError),
+}
+
+impl Shortage {
+    fn of(error: DiskError) -> Shortage {
+        match error {
+            DiskError::NoSpace => Shortage::Space,
+            DiskError::TooManyFiles => Shortage::Descriptors,
+            other => Shortage::Refused(other),
+        }
+    }
+}
+
+impl fmt::Display for Shortage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Shortage::Space => f.write_str("the disk is full, or out of inodes or quota"),
+            Shortage::JournalSpace => f.write_str("the journal's disk is full, or out of quota"),
+            Shortage::Descriptors => DiskError::TooManyFiles.fmt(f),
+            Shortage::Refused(error) => write!(f, "the file system refuses writes: {error}"),
+        }
+    }
+}
+
+/// When shortages begin and end. Times are monotonic nanoseconds.
+#[derive(Debug, Default)]
+pub(crate) struct ShortageWatch {
+    current: Option<Shortage>,
+    /// Logs that have not allocated since they failed.
+    failed: BTreeSet<LogNo>,
+    probing: Option<LogNo>,
+    probe_at: u64,
+    failed_at: u64,
+    hold: u64,
+    ended_at: Option<u64>,
+}
+
+impl ShortageWatch {
+    fn note(&mut self, now: u64, shortage: Shortage) {
+        self.failed_at = now;
+        if self.current.replace(shortage).is_some() {
+            return;
+        }
+        tracing::error!("{shortage}: new records are refused until that is resolved");
+        let is_relapse = self.ended_at.is_some_and(|at| now - at < RELAPSE_NS);
+        self.hold = if is_relapse {
+            (2 * self.hold).min(MAX_HOLD_NS)
+        } else {
+            MIN_HOLD_NS
+        };
+    }
+
+    /// A log could not get its directory, a file or space.
+    pub(crate) fn log_failed(&mut self, now: u64, no: LogNo, error: DiskError) {
+        self.failed.insert(no);
+        (self.probing, self.probe_at) = (None, now + PROBE_NS);
+        self.note(now, Shortage::of(error));
+    }
+
+    /// A log has allocated space, or needs none any more.
+    pub(crate) fn log_recovered(&mut self, no: LogNo) {
+        self.failed.remove(&no);
+        if self.probing.take_if(|probed| *probed == no).is_some() {
+            self.probe_at = 0;
+        }
+    }
+
+    /// The error that fenced the shard. Only a restart ends this shortage.
+    pub(crate) fn shard_failed(&mut self, error: DiskError, is_journal: bool) {
+        self.current = Some(match error {
+            DiskError::NoSpace if is_journal => Shortage::JournalSpace,
+            other => Shortage::of(other),
+        });
+    }
+
+    /// Whether the log has to allocate, although no append may be waiting.
+    pub(crate) fn is_probing(&self, no: LogNo) -> bool {
+        self.probing == Some(no)
+    }
+
+    /// One log at a time: thousands would fail for the same reason.
+    fn next_probe(&mut self, now: u64) -> Option<LogNo> {
+        let no = self.failed.first().copied().filter(|_| now >= self.probe_at)?;
+        (self.probing, self.probe_at) = (Some(no), now + PROBE_NS);
+        Some(no)
+    }
+
+    fn end_if_over(&mut self, now: u64) {
+        if self.failed.is_empty() && now >= self.failed_at + self.hold && self.current.take().is_some() {
+            tracing::info!("the disk takes writes again: accepting new records");
+            self.ended_at = Some(now);
+        }
+    }
+
+    fn next_wake(&self) -> Option<u64> {
+        self.current.map(|_| match self.failed.is_empty() {
+            true => self.failed_at + self.hold,
+            false => self.probe_at,
+        })
+    }
+}
+
+impl Store {
+    /// What keeps this store from taking new records, in some partitions or all. It outlasts its cause by a few seconds. For a
+    /// fenced shard it is the error that fenced it.
+    #[must_use]
+    pub fn shortage(&self) -> Option<Shortage> {
+        self.shortages.current
+    }
+
+    fn watches_shortages(&self) -> bool {
+        self.fenced.is_none() && !self.is_stopping()
+    }
+
+    pub(super) fn shortage_due(&self) -> Option<u64> {
+        self.shortages.next_wake().filter(|_| self.watches_shortages())
+    }
+
+    /// Once per turn.
+    pub(super) fn watch_shortages(&mut self, now: Now, out: &mut Outbox) {
+        if !self.watches_shortages() {
+            return;
+        }
+        if self.checkpoint.is_full() {
+            self.shortages.note(now.mono, Shortage::JournalSpace);
+        } else if self.removal.is_full() {
+            self.shortages.note(now.mono, Shortage::Space);
+        }
+        if self.shortages.current.is_none() {
+            return;
+        }
+        while let Some(no) = self.shortages.next_probe(now.mono) {
+            match self
+                .log(no)
+                .is_some_and(|log| log.fenced.is_none() && !log.is_dropping())
+            {
+                true => self.advance_active_place(now, no, out),
+                false => self.shortages.log_recovered(no),
+            }
+        }
+        // The logs whose accepted bytes had no space may have been deleted.
+        self.write_back.full &= !self.shortages.failed.is_empty();
+        self.shortages.end_if_over(now.mono);
+    }
+}

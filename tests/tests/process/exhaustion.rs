@@ -1,0 +1,104 @@
+//! Brokers that run out of space or descriptors.
+
+use ringfence_broker::error::WireError;
+use ringfence_tests::kafka::EARLIEST;
+use ringfence_tests::members::Members;
+use ringfence_tests::process::{Broker, wait_until};
+
+use super::log_start::{leader_client, patient};
+use super::{Fixture, partition, plain};
+
+fn fault(broker: &Broker, args: &[&str]) {
+    let output = broker.cli(&[&["fault"], args].concat(), b"");
+    assert_eq!(output.code, 0, "{}", output.stderr);
+}
+
+fn fill(broker: &Broker) {
+    fault(
+        broker,
+        &["add", "enospc", "--operation", "allocate", "--class", "segment"],
+    );
+}
+
+fn assert_named(broker: &Broker, cause: &str) {
+    wait_until("every report names the cause", || {
+        let cluster = String::from_utf8(broker.cli(&["cluster"], b"").stdout).expect("text");
+        [
+            cluster,
+            broker.admin("/readyz"),
+            broker.admin("/api/v1/health"),
+            broker.output(),
+        ]
+        .iter()
+        .all(|text| text.contains(cause))
+    });
+}
+
+#[test]
+fn a_full_leader_hands_over_and_a_full_cluster_still_reads_and_deletes() {
+    let Some(cluster) = Members::start("a_full_leader_hands_over", 3, |setup| {
+        patient(setup).args(&super::faults::ENABLED)
+    }) else {
+        return;
+    };
+    let at = partition(cluster.create("t", 1, &[]), 0);
+    cluster.wait_in_sync(at.topic, 1);
+    let first = cluster.wait_other_leader(at, 0);
+    let full = &cluster.brokers[first as usize - 1];
+    let produce = || {
+        leader_client(&cluster, at)
+            .produce("t", 0, &plain(&[&[7; 50_000]]))
+            .error_code
+    };
+    fill(full);
+    assert_eq!(produce(), WireError::StorageError.code());
+    cluster.wait_other_leader(at, first);
+    // Long before `replica.lag.time.max.ms`.
+    wait_until("the others take writes", || produce() == 0);
+    assert_named(full, "disk is full");
+    fault(full, &["clear"]);
+    cluster.wait_in_sync(at.topic, 1);
+    wait_until("the broker is healthy", || full.admin("/readyz") == "ok\n");
+
+    cluster.brokers.iter().for_each(fill);
+    wait_until("all are full", || {
+        produce() != 0
+            && cluster
+                .brokers
+                .iter()
+                .all(|broker| broker.admin("/readyz").contains("DISK_FULL"))
+    });
+    wait_until("records are read", || {
+        leader_client(&cluster, at)
+            .fetch("t", 0, 0)
+            .records
+            .is_some_and(|bytes| !bytes.is_empty())
+    });
+    wait_until("records are deleted", || {
+        leader_client(&cluster, at).delete_records("t", 0, 1).error_code == 0
+    });
+    assert_eq!(
+        leader_client(&cluster, at).list_offsets("t", 0, EARLIEST).offset,
+        1
+    );
+    assert_eq!(full.cli(&["topics", "delete", "t"], b"").code, 0);
+    wait_until("nothing lacks space any more", || {
+        cluster
+            .brokers
+            .iter()
+            .all(|broker| broker.admin("/readyz") == "ok\n")
+    });
+}
+
+#[test]
+fn a_lack_of_descriptors_is_named_and_ends_with_the_topic() {
+    let limit = ["sh", "-c", "ulimit -n 300 && exec \"$0\" \"$@\""];
+    let f = Fixture::with(|setup| setup.small().config("max.connections", "16").wrapper(&limit));
+    let mut native = f.connect();
+    let topic = native.create_topic("t", 300, &[]).expect("a good topic");
+    let refused = (0..300).find_map(|index| native.produce(partition(topic, index), &plain(&[b"v"])).err());
+    assert_eq!(refused, Some(WireError::Overloaded));
+    assert_named(&f.broker, "too many open files");
+    native.delete_topic("t").expect("deletion works");
+    wait_until("the broker is healthy", || f.broker.admin("/readyz") == "ok\n");
+}
