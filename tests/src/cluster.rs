@@ -8,6 +8,7 @@
 mod clients;
 mod compaction;
 mod control;
+mod environment;
 mod faults;
 mod groups;
 mod judge;
@@ -50,6 +51,7 @@ pub use scenarios::Scenario;
 
 use clients::Clients;
 use control::{Asker, Carried, Control, Member, Past};
+use environment::Environment;
 use judge::Judge;
 use network::Network;
 use orders::PendingDrop;
@@ -158,6 +160,7 @@ struct Cluster {
     rng: Rng,
     now: u64,
     variety: Variety,
+    environment: Environment,
     hosts: BTreeMap<u32, Host>,
     network: Network,
     control: Control,
@@ -198,6 +201,9 @@ pub fn run(plan: Plan) -> Result<Summary, Violation> {
     Canary::set(plan.canary);
     let mut cluster = Cluster::new(plan);
     cluster.run_for(200 * MS)?;
+    if !plan.groups {
+        cluster.begin_environment()?;
+    }
     if plan.groups {
         groups::GroupRun::run(&mut cluster)?;
     } else if let Some(compaction) = plan.compaction {
@@ -228,7 +234,8 @@ impl Cluster {
         let mut variety = Variety::new(plan);
         let count = *rng.pick(&[3, 3, 4, 5]);
         let nodes: Vec<u32> = (1..=if plan.is_scripted() { 3 } else { count }).collect();
-        let wanted = settings::topic(&mut rng, plan);
+        let (mut wanted, environment) = (settings::topic(&mut rng, plan), Environment::new(plan));
+        environment.adapt(&mut wanted);
         let partitions: Vec<PartitionId> = (0..wanted.partitions)
             .map(|index| PartitionId { topic: TOPIC, index })
             .collect();
@@ -259,6 +266,7 @@ impl Cluster {
             plan,
             now: 0,
             variety,
+            environment,
             hosts,
             network: Network::new(rng.fork()),
             control: Control::new(),
@@ -297,7 +305,7 @@ impl Cluster {
         let skew = self.hosts.get(&node).map_or(0, |host| host.skew_ms);
         Now {
             mono: self.clock_of(node, self.now),
-            wall_ms: EPOCH_MS + skew + (self.now / MS) as i64,
+            wall_ms: EPOCH_MS + skew + self.environment.clocks.error_ms(node) + (self.now / MS) as i64,
         }
     }
 
@@ -315,6 +323,7 @@ impl Cluster {
     // Processes.
 
     fn start(&mut self, node: u32) {
+        self.set_boot_clock(node);
         let now = self.now_at(node);
         let Some(host) = self.hosts.get_mut(&node) else {
             return;
@@ -326,11 +335,13 @@ impl Cluster {
             disk.pass_time(self.now);
         }
         self.variety.reconfigure(&mut host.settings);
+        let resize_journal = self.environment.limits.apply(node, &mut host.settings);
         host.generation += 1;
         host.past.begin(host.generation);
         let config = StoreConfig {
             journal_file_bytes: host.settings.journal_file_bytes,
             journal_files: 8,
+            resize_journal,
             frame_bytes: 64 << 10,
             checkpoint_bytes: 300 << 10,
             memory_bytes: 8 << 20,
@@ -448,6 +459,7 @@ impl Cluster {
 
     /// Lets time pass for the controller and the control threads of the nodes.
     fn look(&mut self) {
+        self.vary_environment();
         let now = self.now_at(0);
         self.control.step(now, ControlEvent::Tick);
         let (topic, index) = (self.topic, 0);
@@ -488,6 +500,7 @@ impl Cluster {
             request
                 .ends
                 .extend_from_slice(&self.hosts[&node].settings.profile);
+            request.fenced.extend(self.exhausted_shards(node));
             self.post(delay, Post::Session { question, request });
         }
     }

@@ -478,3 +478,62 @@ fn compaction_that_passes_over_damage_is_caught() {
     let canary = Canary::Engine(Engine::CleanerSkipsDamage);
     assert_compaction_catches(canary, Compaction::Damage, &["is lost", "blocked"]);
 }
+
+/// Some random seed of the mode must fail with the symptom, and pass without the bug.
+fn assert_mode_catches(canary: Canary, mode: Plan, symptom: &str) {
+    let canary = Some(canary);
+    let found = (1..100).map(|seed| Plan { seed, ..mode }).find(|plan| {
+        run(Plan { canary, ..*plan }).is_err_and(|violation| violation.to_string().contains(symptom))
+    });
+    let plan = found.unwrap_or_else(|| panic!("no seed shows '{symptom}' with {canary:?}"));
+    println!("{canary:?}: seed {}", plan.seed);
+    run(plan).expect("the seed passes without the bug");
+}
+
+const RECORDS: Plan = Plan::new(0, 12);
+const GROUPS: Plan = Plan {
+    groups: true,
+    ..RECORDS
+};
+const COMPACTION: Plan = Plan {
+    compaction: Some(Compaction::Random),
+    ..RECORDS
+};
+
+#[test]
+fn a_full_leader_that_stays_is_caught_in_every_mode() {
+    for mode in [RECORDS, GROUPS, COMPACTION] {
+        assert_mode_catches(
+            Canary::Mutant(Mutant::ExhaustedLeaderStays),
+            mode,
+            "a full leader hands over",
+        );
+    }
+}
+
+#[test]
+fn limits_that_apply_to_stored_data_are_caught_in_every_mode() {
+    for mode in [RECORDS, COMPACTION] {
+        assert_mode_catches(
+            Canary::Engine(Engine::JournalLimitsCopies),
+            mode,
+            "has copied the stored batches",
+        );
+    }
+    assert_mode_catches(
+        Canary::Mutant(Mutant::LimitAppliesToStoredGroups),
+        GROUPS,
+        "above the lowered limit",
+    );
+}
+
+#[test]
+fn a_trusted_wall_clock_is_caught_in_every_mode() {
+    for (mode, symptom) in [
+        (RECORDS, "nobody deleted beyond"),
+        (GROUPS, "was acknowledged"),
+        (COMPACTION, "tombstone"),
+    ] {
+        assert_mode_catches(Canary::Engine(Engine::TrustsWallClock), mode, symptom);
+    }
+}

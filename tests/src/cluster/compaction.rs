@@ -40,7 +40,7 @@ pub(super) struct Keyed {
     /// Whether `cleanup.policy` may include `compact` by now.
     is_compacted: bool,
     /// The shortest `delete.retention.ms` so far, in nanoseconds.
-    retention_ns: u64,
+    pub(super) retention_ns: u64,
     /// Nodes that may still hold records that an unclean election discarded.
     stale: BTreeSet<u32>,
     /// Since when every replica is completely cleaned.

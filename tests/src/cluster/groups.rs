@@ -1,6 +1,7 @@
 //! Consumer groups in a simulated cluster: acknowledged commits survive, and a partition has one owner at a time.
 
 mod members;
+mod stored;
 
 use ringfence_broker::native::{CreateTopic, Request, Setting};
 use ringfence_broker::shard::KAFKA_LISTENER;
@@ -21,11 +22,12 @@ const STEP_NS: u64 = 5 * MS;
 const TIMEOUT_NS: u64 = 2 * SECOND;
 
 /// Short sessions and frequent snapshots.
-pub(super) const SETTINGS: [(&str, &str); 5] = [
+pub(super) const SETTINGS: [(&str, &str); 6] = [
     ("group.min.session.timeout.ms", "100"),
     ("group.initial.rebalance.delay.ms", "50"),
     ("group.consumer.session.timeout.ms", "3000"),
     ("offsets.commit.timeout.ms", "1000"),
+    ("offsets.retention.check.interval.ms", "200"),
     ("offsets.snapshot.min.bytes", "1"),
 ];
 
@@ -59,6 +61,7 @@ impl GroupRun<'_> {
             owners: Owners::default(),
         };
         run.create_offsets_topic()?;
+        run.begin_environment()?;
         for _ in 0..run.cluster.plan.faults {
             for _ in 0..run.cluster.rng.between(20, 300) {
                 run.step()?;

@@ -30,6 +30,8 @@ pub(super) struct Judge {
     pub(super) keyed: Option<Keyed>,
     producer_ids: BTreeSet<i64>,
     pub(super) distrusts: bool,
+    /// Producers add so many records to a batch for each that they would write.
+    pub(super) extra_records: u64,
     /// Disks may break their promises: then a leader may lack what a replica in sync knows to be committed.
     expects_losses: bool,
 }

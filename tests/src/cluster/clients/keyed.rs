@@ -44,7 +44,7 @@ impl Workload for KeyedRecords {
         let (keyed, rng) = (cx.judge.keyed.as_mut().expect("this run compacts"), &mut *cx.rng);
         let (profile, keyless) = (keyed.profile, keyed.keyless(session.partition));
         let history = keyed.history(session.partition);
-        let (base, count) = (history.end(), rng.between(1, 6));
+        let (base, count) = (history.end(), rng.between(1, 6) * (1 + cx.judge.extra_records));
         let mut builder = BatchBuilder::new();
         builder.producer(id, 0, session.sequence);
         for offset in base..base + count {
@@ -114,10 +114,10 @@ impl Workload for KeyedRecords {
 }
 
 impl KeyedRecords {
-    /// A deleted batch is forgotten with its producer, and one without keys is refused by now.
+    /// A deleted batch is forgotten with its producer, and a large one or one without keys is refused by now.
     fn retire(&mut self, cx: &Context<'_>, partition: PartitionId, batch: Batch) {
         let keyed = cx.judge.keyed.as_ref().expect("this run compacts");
-        if !keyed.profile.deletes && batch.base >= keyed.keyless(partition) {
+        if !keyed.profile.deletes && batch.count <= 6 && batch.base >= keyed.keyless(partition) {
             self.retired.push(Batch {
                 is_duplicate: true,
                 ..batch

@@ -144,7 +144,7 @@ impl Workload for Numbered {
     }
 
     fn begin(&mut self, cx: &mut Context<'_>, session: &Session, id: i64) {
-        let count = cx.rng.between(1, 4);
+        let count = cx.rng.between(1, 4) * (1 + cx.judge.extra_records);
         let values: Vec<Vec<u8>> = (self.next..self.next + count).map(value).collect();
         let values: Vec<&[u8]> = values.iter().map(Vec::as_slice).collect();
         let producer = batch::Producer {
