@@ -267,6 +267,7 @@ figures! {
     @private
     Gauge write_shortage by shard "1 while the shard lacks space, inodes, quota, descriptors or a writable file system for new records.";
     Gauge clock_step_seconds by shard "Size of a step of the host's clock that has not lasted long enough to be followed.";
+    Gauge partitions_below_default_factor "Partitions led here that have fewer replicas than the default replication factor that their topic was created with.";
     Gauge groups "Consumer groups that this broker coordinates.";
     Counter group_errors "Group requests that the coordinator refused, rebalances in progress included.";
     Counter authorization_denials "Items of requests that the authorizer denied.";

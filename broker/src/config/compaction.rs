@@ -9,10 +9,10 @@ use super::keys::number;
 use super::topic::{TopicConfig, TopicConfigError, TopicSettings};
 
 pub(super) const POLICY: &str = "cleanup.policy";
-pub(super) const DIRTY_RATIO: &str = "min.cleanable.dirty.ratio";
-pub(super) const MIN_LAG: &str = "min.compaction.lag.ms";
-pub(super) const MAX_LAG: &str = "max.compaction.lag.ms";
-pub(super) const DELETE_RETENTION: &str = "delete.retention.ms";
+pub(crate) const DIRTY_RATIO: &str = "min.cleanable.dirty.ratio";
+pub(crate) const MIN_LAG: &str = "min.compaction.lag.ms";
+pub(crate) const MAX_LAG: &str = "max.compaction.lag.ms";
+pub(crate) const DELETE_RETENTION: &str = "delete.retention.ms";
 /// Each topic setting with the broker setting that gives its default.
 pub(super) const TUNING: [(&str, &str); 4] = [
     (DIRTY_RATIO, "log.cleaner.min.cleanable.ratio"),

@@ -107,7 +107,7 @@ keys! {
         |d, v| put(&mut d.config.cluster.recovery_wait_ms, number(v, 0, 86_400_000)?);
     "broker.rack", "Rack of this broker. Replicas of a partition are spread over racks.",
         |d, v| put(&mut d.config.cluster.rack, v.to_owned());
-    "default.replication.factor", "Default replication factor; 0 means three, or the number of brokers if that is lower.",
+    "default.replication.factor", "Default replication factor; 0 means three, of which those that lack a broker are added when it joins.",
         |d, v| put(&mut d.config.cluster.replication_factor, number(v, 0, 100)? as u16);
     "delete.topic.enable", "Whether topics of a cluster can be deleted.",
         |d, v| put(&mut d.config.cluster.deletion, truth(v)?);
@@ -217,7 +217,7 @@ keys! {
         |_, v| number(v, 1, i32::MAX as u64).map(drop);
     "offsets.snapshot.min.bytes", "A partition of __consumer_offsets is rewritten when it exceeds this and four times its live records.",
         |_, v| number(v, 1, i32::MAX as u64).map(drop);
-    "offsets.topic.replication.factor", "Replicas of __consumer_offsets when it is created; 0 is three, or as many as there are brokers.",
+    "offsets.topic.replication.factor", "Replicas of __consumer_offsets; 0 means three, or default.replication.factor if that is higher, as far as there are brokers.",
         |_, v| number(v, 0, 100).map(drop);
     "max.incremental.fetch.session.partitions", "Most partitions in the fetch sessions of one shard; beyond it consumers get full fetches.",
         |_, v| number(v, 0, i32::MAX as u64).map(drop);

@@ -10,6 +10,7 @@ mod environment;
 mod exposure;
 pub(crate) mod file;
 mod foreign;
+pub(crate) mod goal;
 mod inert;
 mod keys;
 mod layering;

@@ -307,6 +307,9 @@ pub enum TopicConfigError {
 #[serde(transparent)]
 pub struct TopicConfig {
     overrides: BTreeMap<String, String>,
+    /// Stored and sent apart from the settings: older brokers discard all of them when one is unknown.
+    #[serde(skip)]
+    pub(crate) goal: Option<super::goal::ReplicaGoal>,
 }
 
 impl TopicConfig {
@@ -344,6 +347,7 @@ impl TopicConfig {
         })?;
         self.overrides
             .insert(key.to_owned(), compaction::canonical(key, value));
+        self.note_min_isr(key, false);
         Ok(())
     }
 
@@ -355,7 +359,20 @@ impl TopicConfig {
         if InertKey::find(key).is_none() {
             find(key)?;
         }
+        self.note_min_isr(key, true);
         Ok(self.overrides.remove(key).is_some())
+    }
+
+    fn note_min_isr(&mut self, key: &str, is_derived: bool) {
+        if let Some(goal) = self.goal.as_mut().filter(|_| key == super::goal::MIN_ISR) {
+            goal.derives_min_isr = is_derived;
+        }
+    }
+
+    /// Writes down a `min.insync.replicas` that nobody chose.
+    pub(crate) fn derive_min_isr(&mut self, replicas: u32) {
+        self.overrides
+            .insert(super::goal::MIN_ISR.to_owned(), replicas.to_string());
     }
 
     /// What was set for this topic.

@@ -15,7 +15,8 @@ use ringfence_engine::types::{Offset, PartitionId, TopicId};
 use serde::{Deserialize, Serialize};
 
 use crate::canary::Mutant;
-use crate::config::{Durability, TopicSettings};
+use crate::config::goal::{DEFAULT_FACTOR, Factors, OFFSETS_FACTOR, ReplicaGoal};
+use crate::config::{Durability, TopicSettings, compaction, number_or_default};
 use crate::metadata::catalog::Topic;
 use crate::native::{ReplicaEnd, Setting};
 
@@ -23,6 +24,7 @@ const CARRIER: TopicId = TopicId(*b"broker-defaults.");
 const UNLIMITED: u64 = i64::MAX as u64;
 const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 const MAX_BATCH_BYTES: &str = "journal.max.batch.bytes";
+const DIFFERENT: &str = "brokers differ in a topic default, and all use this value; configure them alike";
 
 /// A topic default as a number of which the largest wins.
 struct Rule {
@@ -91,22 +93,79 @@ const RULES: &[Rule] = &[
     },
 ];
 
-fn keys() -> impl Iterator<Item = &'static str> {
-    std::iter::once(MAX_BATCH_BYTES).chain(RULES.iter().map(|rule| rule.key))
+const PARTITIONS: &str = "num.partitions";
+/// The defaults that are no [`TopicSettings`]; the largest wins too. They have the positions from [`FIRST_EXTRA`] on.
+const EXTRAS: [&str; 7] = [
+    compaction::DELETE_RETENTION,
+    compaction::MIN_LAG,
+    compaction::MAX_LAG,
+    compaction::DIRTY_RATIO,
+    DEFAULT_FACTOR,
+    OFFSETS_FACTOR,
+    PARTITIONS,
+];
+/// So many of them are settings of compacted topics.
+const COMPACTION_EXTRAS: usize = 4;
+const FIRST_EXTRA: u32 = 100;
+/// Carries a topic's [`ReplicaGoal`] among its settings, to brokers that report the extras.
+const GOAL: &str = "replica.goal";
+
+fn key_at(index: u32) -> Option<&'static str> {
+    match index.checked_sub(FIRST_EXTRA) {
+        Some(extra) => EXTRAS.get(extra as usize).copied(),
+        None => std::iter::once(MAX_BATCH_BYTES)
+            .chain(RULES.iter().map(|rule| rule.key))
+            .nth(index as usize),
+    }
 }
 
-/// What a broker adds to the `ends` of each heartbeat: its topic defaults, and the largest batch that it can store.
-#[must_use]
-pub fn report(defaults: &TopicSettings, max_batch_bytes: usize) -> Vec<ReplicaEnd> {
-    let values = std::iter::once(max_batch_bytes as u64).chain(RULES.iter().map(|rule| (rule.get)(defaults)));
-    let entry = |(index, value)| ReplicaEnd {
+fn entry((index, value): (u32, u64)) -> ReplicaEnd {
+    ReplicaEnd {
         partition: PartitionId {
             topic: CARRIER,
             index,
         },
         epoch: None,
         end: Offset(value),
-    };
+    }
+}
+
+/// The rest of a broker's [`report`], from the settings that it was given.
+pub(crate) fn report_extras(given: &BTreeMap<String, String>) -> impl Iterator<Item = ReplicaEnd> {
+    let policy = compaction::defaults(given);
+    // The bits of positive numbers are ordered as they are.
+    let ratio = policy.min_dirty_ratio.abs().to_bits();
+    let compaction = [
+        policy.delete_retention_ms,
+        policy.min_lag_ms,
+        policy.max_lag_ms,
+        ratio,
+    ];
+    let others = EXTRAS[COMPACTION_EXTRAS..]
+        .iter()
+        .map(|key| number_or_default(given, key));
+    (FIRST_EXTRA..)
+        .zip(compaction.into_iter().chain(others))
+        .map(entry)
+}
+
+fn show_extra(key: &str, value: u64) -> String {
+    match key {
+        compaction::DIRTY_RATIO => f64::from_bits(value).to_string(),
+        _ => value.to_string(),
+    }
+}
+
+/// Removes what [`ClusterDefaults::complete`] has added to a topic's settings although it is none.
+pub(super) fn take_goal(settings: &mut Vec<Setting>) -> Option<ReplicaGoal> {
+    let at = settings.iter().position(|setting| setting.key == GOAL)?;
+    serde_json::from_str(&settings.remove(at).value).ok()
+}
+
+/// What a broker adds to the `ends` of each heartbeat: its topic defaults, and the largest batch that it can store.
+#[must_use]
+pub fn report(defaults: &TopicSettings, max_batch_bytes: usize) -> Vec<ReplicaEnd> {
+    let values = std::iter::once(max_batch_bytes as u64).chain(RULES.iter().map(|rule| (rule.get)(defaults)));
     (0..).zip(values).map(entry).collect()
 }
 
@@ -120,8 +179,7 @@ pub(super) struct Profile {
 impl Profile {
     pub(super) fn reported(ends: &[ReplicaEnd]) -> Profile {
         let entries = ends.iter().filter(|end| end.partition.topic == CARRIER);
-        let entry =
-            |end: &ReplicaEnd| Some((keys().nth(end.partition.index as usize)?.to_owned(), end.end.0));
+        let entry = |end: &ReplicaEnd| Some((key_at(end.partition.index)?.to_owned(), end.end.0));
         Profile {
             profile: entries.filter_map(entry).collect(),
         }
@@ -193,8 +251,43 @@ impl ClusterDefaults {
         agreed
     }
 
+    fn largest(&self, key: &str) -> Option<u64> {
+        self.profiles
+            .values()
+            .filter_map(|profile| profile.get(key))
+            .max()
+    }
+
+    /// The agreed value of one of the [`EXTRAS`], if this profile has another.
+    fn overruling(&self, profile: &Profile, key: &str) -> Option<String> {
+        let (own, agreed) = (profile.get(key)?, self.largest(key)?);
+        (own != agreed).then(|| show_extra(key, agreed))
+    }
+
+    /// They must not depend on which broker is the controller when a topic is created; `own` is its default factor.
+    pub(super) fn factors(&self, own: u16) -> Factors {
+        let agreed = |key| self.largest(key).unwrap_or(0) as u16;
+        Factors {
+            default: agreed(DEFAULT_FACTOR).max(own),
+            offsets: agreed(OFFSETS_FACTOR),
+        }
+    }
+
+    /// The same for `num.partitions`.
+    pub(super) fn partitions(&self, own: u32) -> u32 {
+        own.max(self.largest(PARTITIONS).unwrap_or(0) as u32)
+    }
+
     /// Names the brokers whose defaults are not used.
     pub(super) fn warn_of_differences(&self) {
+        for (node, profile) in &self.profiles {
+            for (setting, value) in EXTRAS
+                .iter()
+                .filter_map(|key| Some((key, self.overruling(profile, key)?)))
+            {
+                tracing::warn!(setting, value, overruled = node, "{DIFFERENT}");
+            }
+        }
         for rule in RULES {
             let overruled: Vec<_> = self
                 .profiles
@@ -204,12 +297,7 @@ impl ClusterDefaults {
                 .collect();
             if !overruled.is_empty() {
                 let (setting, value) = (rule.key, &self.agreed.describe()[rule.key]);
-                tracing::warn!(
-                    setting,
-                    value,
-                    ?overruled,
-                    "brokers differ in a topic default, and all use this value; configure them alike"
-                );
+                tracing::warn!(setting, value, ?overruled, "{DIFFERENT}");
             }
         }
     }
@@ -240,6 +328,25 @@ impl ClusterDefaults {
                         .map(|value| setting(rule.key, value)),
                 );
             }
+        }
+        for key in EXTRAS[..COMPACTION_EXTRAS]
+            .iter()
+            .filter(|_| topic.config.cleanup().compacts)
+        {
+            if settings.iter().all(|own| own.key != *key) {
+                settings.extend(self.overruling(profile, key).map(|value| setting(key, value)));
+            }
+        }
+        if let Some(goal) = topic
+            .config
+            .goal
+            .filter(|_| profile.get(DEFAULT_FACTOR).is_some())
+        {
+            settings.extend(
+                serde_json::to_string(&goal)
+                    .ok()
+                    .map(|value| setting(GOAL, value)),
+            );
         }
         if let Some(limit) = self.replica_limit(profile, topic) {
             settings.retain(|own| own.key != MAX_MESSAGE_BYTES);
@@ -334,6 +441,52 @@ mod tests {
         );
         assert!(cluster.set(2, Profile::reported(&report(&careless(), LARGE))));
         assert_eq!(applied(&cluster, &[], &[1]), careless());
+    }
+
+    fn with_extras(given: &[(&str, &str)]) -> Profile {
+        let given = given
+            .iter()
+            .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
+            .collect();
+        let mut ends = report(&careful(), LARGE);
+        ends.extend(report_extras(&given));
+        Profile::reported(&ends)
+    }
+
+    #[test]
+    fn compaction_defaults_and_factors_are_agreed_and_older_brokers_get_no_unknown_key() {
+        let mut cluster = cluster(LARGE);
+        cluster.set(
+            3,
+            with_extras(&[("log.cleaner.delete.retention.ms", "5"), (DEFAULT_FACTOR, "4")]),
+        );
+        assert!(cluster.set(
+            4,
+            with_extras(&[("log.cleaner.min.cleanable.ratio", "0.75"), (PARTITIONS, "6")])
+        ));
+        assert_eq!((cluster.factors(2).default, cluster.partitions(1)), (4, 6));
+        let mut config = TopicConfig::new([("cleanup.policy", "compact")]).unwrap();
+        config.goal = Some(cluster.factors(0).goal("t"));
+        let topic = Topic {
+            id: TopicId([1; 16]),
+            name: "t".to_owned(),
+            settings: careful(),
+            config,
+            partitions: Vec::new(),
+        };
+        let [mut older, mut newer] = [TopicState::of(&topic), TopicState::of(&topic)];
+        cluster.complete(2, &topic, &mut older.settings);
+        assert_eq!(older, TopicState::of(&topic));
+        cluster.complete(3, &topic, &mut newer.settings);
+        let told = newer.into_topic(None, &careful()).config;
+        let own =
+            compaction::defaults(&[("log.cleaner.delete.retention.ms".to_owned(), "5".to_owned())].into());
+        let policy = told.compaction(own).unwrap();
+        assert_eq!(
+            (policy.delete_retention_ms, policy.min_dirty_ratio),
+            (86_400_000, 0.75)
+        );
+        assert_eq!(told.goal, topic.config.goal);
     }
 
     #[test]

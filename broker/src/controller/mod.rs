@@ -26,6 +26,7 @@ mod placement;
 pub mod records;
 pub mod replica_machine;
 mod restored;
+mod shortfall;
 mod state;
 pub mod suspects;
 #[cfg(test)]
@@ -211,6 +212,7 @@ pub struct Controller {
     /// Brokers that lead, or could lead, something by the records that the term began with.
     placed: BTreeSet<u32>,
     balance: Balance,
+    shortfalls: shortfall::Shortfalls,
     /// Nothing is written before: the store has no room.
     paused_until: u64,
     /// Bytes per second that each broker sends to replicas outside the in-sync sets; 0 leaves it to them.
@@ -270,6 +272,7 @@ impl Controller {
             in_doubt: false,
             placed: BTreeSet::new(),
             balance: Balance::default(),
+            shortfalls: shortfall::Shortfalls::default(),
             paused_until: 0,
             throttle: 0,
             restored: RestoredRecord::default(),
@@ -497,6 +500,7 @@ impl Controller {
             return;
         }
         self.rebalance(now.mono);
+        self.make_up_shortfalls(now.mono, out);
         self.survey_leaderless(now.mono);
         self.end_surveys(now.mono);
         self.write_records(out);

@@ -1,36 +1,78 @@
 //! Which brokers get the replicas of new partitions.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-/// Spreads leaders evenly, then followers, and puts the replicas of a partition on as many racks as there are.
+/// A broker and its rack.
+pub(super) type Home<'a> = (u32, &'a str);
+
+/// Spreads leaders evenly over the live brokers, and the replicas of each partition evenly over the racks.
 ///
-/// `brokers` are nodes with their racks; `factor` of them are chosen for each of the partitions `range`, the preferred leader
-/// first. `start` moves the pattern, so that small topics do not all begin at the same broker.
-pub(super) fn place(
-    brokers: &[(u32, &str)],
-    factor: usize,
-    range: std::ops::Range<u32>,
+/// An offline broker gets a replica only where no live one would do: there are too few, or its rack would be left out for good.
+pub(super) struct Placement<'a> {
+    live: Vec<Home<'a>>,
+    offline: Vec<Home<'a>>,
+    /// Live replicas that a partition needs to take writes, which comes before racks.
+    min_isr: usize,
+    /// Moves the pattern, so that small topics do not all begin at the same broker.
     start: usize,
-) -> Vec<Vec<u32>> {
-    let order = alternate_racks(brokers);
-    let count = order.len();
-    if count == 0 {
-        return Vec::new();
+}
+
+impl<'a> Placement<'a> {
+    pub(super) fn new(
+        live: &[Home<'a>],
+        offline: Vec<Home<'a>>,
+        min_isr: usize,
+        start: usize,
+    ) -> Placement<'a> {
+        Placement {
+            live: alternate_racks(live),
+            offline,
+            min_isr,
+            start: start % live.len().max(1),
+        }
     }
-    let places = range.map(|index| {
-        let index = start % count + index as usize;
-        let leader = index % count;
-        // Each round over the brokers pairs a leader with others.
-        let others = (0..count - 1).map(|step| (leader + 1 + (index / count + step) % (count - 1)) % count);
-        let others: Vec<usize> = others.collect();
-        let mut racks = BTreeSet::from([order[leader].1]);
-        let (apart, beside): (Vec<usize>, Vec<usize>) = others
-            .into_iter()
-            .partition(|other| racks.insert(order[*other].1));
-        let chosen = [leader].into_iter().chain(apart).chain(beside);
-        chosen.take(factor).map(|at| order[at].0).collect()
-    });
-    places.collect()
+
+    /// The replicas of a new partition, the preferred leader first.
+    pub(super) fn place(&self, partition: u32, factor: usize) -> Vec<u32> {
+        self.complete(Vec::new(), partition, factor)
+    }
+
+    /// Adds to `replicas` until they are `factor`, or all brokers.
+    pub(super) fn complete(&self, mut replicas: Vec<u32>, partition: u32, factor: usize) -> Vec<u32> {
+        let candidates = self.in_turn(partition);
+        while replicas.len() < factor {
+            let chosen = || candidates.iter().filter(|(node, _)| replicas.contains(node));
+            let live = replicas.iter().filter(|node| self.is_live(**node)).count();
+            let needs_live = live + (factor - replicas.len()) <= self.min_isr;
+            let free = candidates.iter().filter(|(node, _)| !replicas.contains(node));
+            let best = free.min_by_key(|(node, rack)| {
+                (
+                    needs_live && !self.is_live(*node),
+                    chosen().filter(|other| other.1 == *rack).count(),
+                )
+            });
+            let Some((node, _)) = best else { break };
+            replicas.push(*node);
+        }
+        replicas
+    }
+
+    pub(super) fn is_live(&self, node: u32) -> bool {
+        self.live.iter().any(|home| home.0 == node)
+    }
+
+    /// All brokers in the order in which a partition prefers them. Each round over the brokers pairs a leader with other followers.
+    fn in_turn(&self, partition: u32) -> Vec<Home<'a>> {
+        let (turn, count) = (self.start + partition as usize, self.live.len());
+        let mut order = self.live.clone();
+        if count > 1 {
+            order.rotate_left(turn % count);
+            order[1..].rotate_left(turn / count % (count - 1));
+        }
+        let offline = self.offline.iter().cycle().skip(turn % self.offline.len().max(1));
+        order.extend(offline.take(self.offline.len()));
+        order
+    }
 }
 
 /// Brokers so that neighbours are on different racks, as far as that goes.
@@ -46,7 +88,51 @@ fn alternate_racks<'a>(brokers: &[(u32, &'a str)]) -> Vec<(u32, &'a str)> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
+
+    fn place(live: &[Home<'_>], factor: usize, range: std::ops::Range<u32>, start: usize) -> Vec<Vec<u32>> {
+        let placement = Placement::new(live, Vec::new(), 1, start);
+        range.map(|index| placement.place(index, factor)).collect()
+    }
+
+    /// Brokers from 1 on, each on the rack that its letter names; capitals are offline.
+    fn racks_of(racks: &str, factor: usize, min_isr: usize) -> BTreeSet<String> {
+        let lower = racks.to_lowercase();
+        let rack = |node: &u32| char::from(racks.as_bytes()[*node as usize - 1]);
+        let homes = (0..racks.len()).map(|at| (at as u32 + 1, &lower[at..=at]));
+        let (live, offline): (Vec<_>, Vec<_>) = homes.partition(|home| rack(&home.0).is_lowercase());
+        let placement = Placement::new(&live, offline, min_isr, 3);
+        let places = (0..60).map(|index| placement.place(index, factor));
+        let sorted = |place: Vec<u32>| {
+            assert!(placement.is_live(place[0]), "{place:?}");
+            let mut racks: Vec<char> = place.iter().map(rack).collect();
+            racks.sort_unstable();
+            racks.into_iter().collect()
+        };
+        places.map(sorted).collect()
+    }
+
+    #[test]
+    fn racks_get_equal_shares_also_while_brokers_are_offline() {
+        for (racks, factor, min_isr, expected) in [
+            ("aaabbb", 4, 2, "aabb"),
+            ("aaaaabbc", 5, 2, "aabbc"),
+            ("aabC", 3, 2, "Cab"),
+            ("aAbc", 3, 2, "abc"),
+            ("abcD", 3, 2, "abc"),
+            ("aaBB", 3, 2, "Baa"),
+            ("aaaB", 3, 3, "aaa"),
+            ("aAA", 3, 2, "AAa"),
+        ] {
+            assert_eq!(
+                racks_of(racks, factor, min_isr),
+                [expected.to_owned()].into(),
+                "{racks}"
+            );
+        }
+    }
 
     #[test]
     fn leaders_and_followers_are_spread_evenly() {
@@ -79,6 +165,6 @@ mod tests {
     #[test]
     fn one_broker_takes_everything() {
         assert_eq!(place(&[(4, "")], 1, 3..5, 9), [[4], [4]]);
-        assert!(place(&[], 1, 0..1, 0).is_empty());
+        assert!(place(&[], 1, 0..1, 0)[0].is_empty());
     }
 }

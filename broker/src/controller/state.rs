@@ -44,16 +44,18 @@ impl TopicState {
 
     /// The topic, over the defaults of the broker that was told. `known` has the partitions that this does not speak of.
     #[must_use]
-    pub fn into_topic(self, known: Option<&Topic>, defaults: &TopicSettings) -> Topic {
+    pub fn into_topic(mut self, known: Option<&Topic>, defaults: &TopicSettings) -> Topic {
+        let goal = super::defaults::take_goal(&mut self.settings);
         let pairs = self
             .settings
             .iter()
             .map(|setting| (&*setting.key, &*setting.value));
         // A controller of another version may know settings that are unknown here: the defaults stay.
-        let config = TopicConfig::new(pairs).unwrap_or_else(|error| {
+        let mut config = TopicConfig::new(pairs).unwrap_or_else(|error| {
             tracing::warn!(topic = %self.name, %error, "invalid topic settings from the controller");
             TopicConfig::default()
         });
+        config.goal = goal;
         let mut partitions = known.map_or_else(Vec::new, |known| known.partitions.clone());
         partitions.resize_with(self.count as usize, || PartitionRecord::unled(Vec::new()));
         for state in self.partitions {

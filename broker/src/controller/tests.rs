@@ -6,6 +6,7 @@ mod features;
 mod isolation;
 mod moves;
 mod rig;
+mod shortfalls;
 mod stale;
 mod takeover;
 mod upkeep;

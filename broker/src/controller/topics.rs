@@ -4,7 +4,6 @@
 //! and the next one sweeps it away.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::Range;
 
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{Now, PartitionId, TopicId};
@@ -12,12 +11,14 @@ use ringfence_engine::types::{Now, PartitionId, TopicId};
 use super::changes::Item;
 use super::deletion::Deletion;
 use super::election::{Causes, Wanted, settled};
-use super::placement::place;
+use super::placement::Placement;
+use super::shortfall;
 use super::unclean::Among;
 use super::writes::{Parcel, Waiter, Write, chunk_bytes};
 use super::{ChunkId, Controller, Held, Outbox, answer, chunk_of};
 use crate::config::TopicConfig;
 use crate::config::compaction::Cleanup;
+use crate::config::goal::{Factors, MIN_ISR, warn_of_shortfall};
 use crate::error::WireError;
 use crate::features::FeatureLevel;
 use crate::group::topic::{NAME as OFFSETS_TOPIC, check_stored_name};
@@ -32,16 +33,14 @@ use crate::native::{
     Refusal, Request, Response, TopicCreated,
 };
 
-/// Replicas of a topic that nobody said more of.
-const USUAL_REPLICAS: u16 = 3;
-
 /// So many chunks fit into the transaction that names them.
 const SMALL: usize = 8;
 
 /// A change of a topic on its way to the store.
 #[derive(Debug)]
 pub(super) struct Job {
-    call: u64,
+    /// `None` for a change that the controller makes by itself.
+    call: Option<u64>,
     /// Transactions that are left, and the chunks in each; the last one makes the change.
     rest: VecDeque<(Transaction, Vec<u32>)>,
     /// Chunks in the one under way.
@@ -122,7 +121,7 @@ impl Controller {
             Request::AlterTopic(request) => self.alter(call, request, out),
             Request::AddPartitions(request) => self.grow(call, request, out),
             Request::Elect(request) => self.elect(now, call, request),
-            Request::Reassign(request) => self.reassign(call, request),
+            Request::Reassign(request) => self.reassign(call, request, out),
             Request::ListDeletions => {
                 let left = self.deletions_left();
                 Ok(Outcome::Answered(Response::ListDeletions(left)))
@@ -186,15 +185,21 @@ impl Controller {
         }
     }
 
-    /// Brokers for new partitions: those that live, and only where they are too few also those that are away.
-    fn places(&self, factor: usize, range: Range<u32>, start: usize) -> Vec<Vec<u32>> {
-        let (homes, away) = (self.homes(), self.away());
-        let mut places = place(&homes, factor.min(homes.len()), range, start);
-        for (turn, place) in places.iter_mut().enumerate() {
-            let missing = factor.saturating_sub(place.len());
-            place.extend(away.iter().cycle().skip(turn).take(missing));
-        }
-        places
+    /// Where the replicas of a topic go.
+    pub(super) fn placement(&self, topic: &Topic) -> Placement<'_> {
+        let rack = |node| Some((node, self.brokers.get(node)?.info.rack.as_str()));
+        let offline = self.away().into_iter().filter_map(rack).collect();
+        let start = usize::from(topic.id.0[0]) + usize::from(topic.id.0[15]);
+        Placement::new(
+            &self.homes(),
+            offline,
+            topic.settings.min_insync_replicas as usize,
+            start,
+        )
+    }
+
+    pub(super) fn factors(&self) -> Factors {
+        self.defaults.factors(self.settings.replication_factor)
     }
 
     fn create(
@@ -223,7 +228,8 @@ impl Controller {
             .map(|setting| (&*setting.key, &*setting.value));
         let mut config = TopicConfig::new(pairs).map_err(|error| refused(error.into()))?;
         self.check_cleanup(&config)?;
-        self.name_minimum(&mut config, factor)?;
+        config.goal = self.factors().shortfall(request, factor);
+        self.name_minimum(&mut config, factor);
         let settings = config.over(self.defaults.agreed());
         self.settings.limits.check_settings(&config).map_err(refused)?;
         check_replicas(&settings, factor, self.size()).map_err(refused)?;
@@ -271,44 +277,44 @@ impl Controller {
         }
     }
 
-    /// Partitions and replicas of each: what the request says, else the defaults.
+    /// Partitions and replicas of each: what the request says, else the defaults. A configured factor that cannot be met is refused, but
+    /// not for the offsets topic: no client could choose another.
     fn usual_shape(&self, request: &CreateTopic) -> (u32, u16) {
         let count = match request.partitions {
-            0 => self.settings.partitions,
+            0 => self.defaults.partitions(self.settings.partitions),
             count => count,
         };
-        let factor = match (request.replication_factor, self.settings.replication_factor) {
-            (0, usual) if usual == 0 || request.name == OFFSETS_TOPIC => self.size().clamp(1, USUAL_REPLICAS),
-            (0, usual) => usual,
-            (asked, _) => asked,
+        let goal = self.factors().goal(&request.name);
+        let factor = match request.replication_factor {
+            0 if goal.configured == 0 || request.name == OFFSETS_TOPIC => self.size().clamp(1, goal.replicas),
+            0 => goal.replicas,
+            asked => asked,
         };
         (count, factor)
     }
 
-    /// Everybody has to go by the same minimum, whatever defaults his broker has: it is written down.
-    fn name_minimum(&self, config: &mut TopicConfig, factor: u16) -> Result<()> {
-        const KEY: &str = "min.insync.replicas";
-        if config.overrides().any(|(key, _)| key == KEY) {
-            return Ok(());
-        }
+    /// The `min.insync.replicas` of a topic that chooses none.
+    pub(super) fn derived_min_isr(&self, factor: u16) -> u32 {
         let usual = if factor >= 3 { 2 } else { 1 };
-        let least = self
-            .defaults
-            .agreed()
-            .min_insync_replicas
-            .max(usual)
-            .min(u32::from(factor).max(1));
-        config
-            .set(KEY, &least.to_string())
-            .map_err(|error| refuse(&error.into()))
+        let configured = self.defaults.agreed().min_insync_replicas;
+        configured.max(usual).min(u32::from(factor).max(1))
+    }
+
+    /// Everybody has to go by the same minimum, whatever defaults his broker has: it is written down.
+    fn name_minimum(&self, config: &mut TopicConfig, factor: u16) {
+        if config.overrides().all(|(key, _)| key != MIN_ISR) {
+            config.derive_min_isr(self.derived_min_isr(factor));
+        }
     }
 
     /// Gives a topic partitions up to `total`, each on the brokers of the assignment or else on any `factor` that live, and led at once.
     fn extend(&self, topic: &mut Topic, total: u32, factor: u16, assignment: &[Vec<NodeId>]) {
         let first = topic.partitions.len() as u32;
-        let start = usize::from(topic.id.0[0]) + usize::from(topic.id.0[15]);
-        let places = match assignment {
-            [] => self.places(usize::from(factor), first..total, start),
+        let placement = self.placement(topic);
+        let places: Vec<Vec<u32>> = match assignment {
+            [] => (first..total)
+                .map(|index| placement.place(index, factor.into()))
+                .collect(),
             chosen => chosen.iter().map(|replicas| numbers(replicas)).collect(),
         };
         for (index, replicas) in (first..).zip(places) {
@@ -371,24 +377,41 @@ impl Controller {
         }
         let factor = topic.replication_factor();
         self.check_cleanup(&topic.config)?;
-        self.name_minimum(&mut topic.config, factor)?;
+        self.name_minimum(&mut topic.config, factor);
         topic.settings = topic.config.over(self.defaults.agreed());
         self.settings
             .limits
             .check_change(&held.topic.config, &topic.config)
             .map_err(refused)?;
         check_replicas(&topic.settings, factor, u16::MAX).map_err(refused)?;
+        Ok(
+            match self.store_config(Some(call), changed.topic.id, changed.topic.config, out) {
+                true => Outcome::Begun,
+                false => Outcome::Busy,
+            },
+        )
+    }
+
+    /// Begins to write a topic's settings, unless something else of it is being written; returns whether it did.
+    pub(super) fn store_config(
+        &mut self,
+        call: Option<u64>,
+        id: TopicId,
+        config: TopicConfig,
+        out: &mut Outbox,
+    ) -> bool {
+        let held = &self.topics[&id];
         // The records of its partitions have to follow the last change first: a minimum that is lowered and raised again leaves its trace there.
-        let chunks = (0..held.chunks.len() as u32).map(|chunk| (changed.topic.id, chunk));
-        let follows = |chunk: ChunkId| !self.dirty.contains(&chunk) && !self.writes.has(chunk);
-        if held.busy || !chunks.into_iter().all(follows) {
-            return Ok(Outcome::Busy);
+        let mut chunks = (0..held.chunks.len() as u32).map(|chunk| (id, chunk));
+        if held.busy || chunks.any(|chunk| self.dirty.contains(&chunk) || self.writes.has(chunk)) {
+            return false;
         }
-        let mut transaction = Transaction::default();
+        let (mut changed, mut transaction) = (held.clone(), Transaction::default());
+        changed.topic.config = config;
         put_topic(&mut transaction, &changed);
         let steps = VecDeque::from([(transaction, Vec::new())]);
         self.begin(call, steps, Finish::Alter(Box::new(changed.topic)), out);
-        Ok(Outcome::Begun)
+        true
     }
 
     fn delete(&mut self, now: Now, call: u64, request: &DeleteTopic, out: &mut Outbox) -> Result<Outcome> {
@@ -454,7 +477,7 @@ impl Controller {
 
     fn begin(
         &mut self,
-        call: u64,
+        call: impl Into<Option<u64>>,
         steps: VecDeque<(Transaction, Vec<u32>)>,
         finish: Finish,
         out: &mut Outbox,
@@ -463,7 +486,7 @@ impl Controller {
             held.busy = true;
         }
         let job = Job {
-            call,
+            call: call.into(),
             rest: steps,
             flying: Vec::new(),
             written: BTreeMap::new(),
@@ -504,6 +527,7 @@ impl Controller {
                     partitions: held.topic.partitions.len() as u32,
                     replication_factor: held.topic.replication_factor(),
                 };
+                warn_of_shortfall(&held.topic.name, made.replication_factor, held.topic.config.goal);
                 self.hold(*held);
                 self.look_again(id);
                 Response::CreateTopic(made)
@@ -536,7 +560,9 @@ impl Controller {
                 Response::Throttle
             }
         };
-        answer(call, response, out);
+        if let Some(call) = call {
+            answer(call, response, out);
+        }
     }
 
     /// A change that the store has no room for: everything is as before.
@@ -558,7 +584,9 @@ impl Controller {
             held.busy = false;
         }
         let refusal = Refusal::because(WireError::StorageError, error.to_string());
-        answer(call, Response::Refused(refusal), out);
+        if let Some(call) = call {
+            answer(call, Response::Refused(refusal), out);
+        }
     }
 
     fn count_of(&self, id: TopicId) -> u32 {
@@ -664,7 +692,7 @@ impl Controller {
         Ok(Outcome::Begun)
     }
 
-    fn reassign(&mut self, call: u64, request: &ReassignRequest) -> Result<Outcome> {
+    fn reassign(&mut self, call: u64, request: &ReassignRequest, out: &mut Outbox) -> Result<Outcome> {
         let indexes: Vec<u32> = request.moves.iter().map(|wanted| wanted.partition).collect();
         if indexes.is_empty() {
             let message = "no partition is named";
@@ -700,6 +728,16 @@ impl Controller {
                 index: wanted.partition,
             };
             moves.push((at, target));
+        }
+        let reduces = |(at, target): &(PartitionId, Vec<u32>)| {
+            target.len() < topic.partitions[at.index as usize].copies().into()
+        };
+        if moves.iter().any(reduces) && topic.config.goal != shortfall::overruled(topic) {
+            // First, or the replicas would be added again.
+            let mut config = topic.config.clone();
+            config.goal = shortfall::overruled(topic);
+            self.store_config(None, id, config, out);
+            return Ok(Outcome::Busy);
         }
         let partitions: Vec<PartitionId> = moves.iter().map(|(at, _)| *at).collect();
         self.dirty.extend(partitions.iter().map(|at| chunk_of(*at)));

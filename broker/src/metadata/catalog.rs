@@ -58,6 +58,12 @@ impl Topic {
         self.copies().max().unwrap_or(0)
     }
 
+    /// Whether a partition has fewer replicas than it should have with so many brokers.
+    pub(crate) fn lacks_replicas(&self, index: u32, brokers: usize) -> bool {
+        let record = self.config.goal.zip(self.partitions.get(index as usize));
+        record.is_some_and(|(goal, record)| record.replicas.len() - record.adding.len() < goal.due(brokers))
+    }
+
     /// Of each partition; a broker may not have heard of all of them yet.
     fn copies(&self) -> impl Iterator<Item = u16> {
         let copies = self.partitions.iter().map(PartitionRecord::copies);
@@ -771,6 +777,18 @@ mod tests {
         catalog.deletion_finished(TopicId([2; 16])).unwrap();
         assert_eq!(deletions(&catalog), []);
         assert_eq!(catalog.producer_block().unwrap(), 1000..2000);
+    }
+
+    #[test]
+    fn a_topic_can_be_altered_after_the_journal_has_shrunk_below_its_batches() {
+        let dir = tempfile::tempdir().unwrap();
+        let (_, mut catalog) = start(&dir.path().join("metadata.redb"));
+        catalog.create(new("a", 1, 1), 0, false).unwrap();
+        catalog.alter("a", [("max.message.bytes", "90000")], []).unwrap();
+        catalog.limits.message_bytes = 1_000;
+        catalog.alter("a", [("retention.ms", "1")], []).unwrap();
+        catalog.alter("a", [("max.message.bytes", "80000")], []).unwrap();
+        assert!(catalog.alter("a", [("max.message.bytes", "80001")], []).is_err());
     }
 
     #[test]

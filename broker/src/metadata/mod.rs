@@ -13,6 +13,7 @@ pub mod etcd;
 pub mod memory;
 pub mod producer_ids;
 pub mod records;
+mod stored_topic;
 
 use thiserror::Error;
 

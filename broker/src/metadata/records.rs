@@ -177,6 +177,10 @@ pub struct ThrottleRecord {
 
 /// A topic: its name is in the key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(
+    from = "super::stored_topic::StoredTopic",
+    into = "super::stored_topic::StoredTopic"
+)]
 pub struct TopicRecord {
     /// 32 hexadecimal digits.
     pub id: String,

@@ -17,8 +17,13 @@ impl Shard {
     pub(super) fn publish_partitions(&self, now: Now) {
         let mut nodes: BTreeMap<u32, FollowerLag> = BTreeMap::new();
         let (mut leading, mut memory, mut under_replicated, mut under_min) = (0, 0, 0, 0);
+        let mut short = 0;
         for (id, state) in &self.partitions {
             let Some(leader) = state.leader() else { continue };
+            let topic = self.metadata.topic(id.topic);
+            short += u64::from(
+                topic.is_some_and(|topic| topic.lacks_replicas(id.index, self.metadata.brokers().len())),
+            );
             if state.role() == Role::Leading {
                 leading += 1;
                 memory += u64::from(leader.is_memory());
@@ -42,6 +47,7 @@ impl Shard {
         }
         self.stats.partitions.set(self.partitions.len() as u64);
         self.stats.partitions_leading.set(leading);
+        self.stats.private().partitions_below_default_factor.set(short);
         self.stats.partitions_memory.set(memory);
         self.stats.partitions_under_replicated.set(under_replicated);
         self.stats.partitions_under_min_isr.set(under_min);

@@ -24,6 +24,7 @@ mod leaderless;
 mod log_start;
 mod monitoring;
 mod security;
+mod shortfall;
 mod stale;
 mod topics;
 mod typed_input;

@@ -388,8 +388,10 @@ impl Rig {
     /// Every broker that lives knows what the store says.
     pub(super) fn check_all_told(&self) {
         for (node, mind) in self.brokers.iter().filter(|(_, mind)| mind.up) {
-            let told: Vec<&Topic> = mind.topics.values().collect();
-            let true_ones: Vec<&Topic> = self.controller.topics().collect();
+            let told: Vec<Topic> = mind.topics.values().cloned().collect();
+            let mut true_ones: Vec<Topic> = self.controller.topics().cloned().collect();
+            // These brokers report no profile, so they are told no goal.
+            true_ones.iter_mut().for_each(|topic| topic.config.goal = None);
             assert_eq!(told, true_ones, "broker {node}");
         }
         let mut out = Vec::new();

@@ -1,5 +1,8 @@
 //! What is wrong with the cluster, why, and what to do next.
 
+use std::collections::BTreeMap;
+
+use ringfence_engine::clock::SETTLE_MS;
 use ringfence_engine::io::uring::now;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -74,6 +77,7 @@ pub(super) async fn get(cluster: &Cluster, request: &ApiRequest) -> Value {
             problems.extend(of_partitions(snapshot, &request.access));
             problems.extend(of_shards(snapshot));
             problems.extend(of_metrics(snapshot));
+            problems.extend(of_clocks(snapshot));
         }
         Err(error) => problems.push(problem(
             Severity::Critical,
@@ -113,6 +117,18 @@ fn of_brokers(snapshot: &Snapshot) -> impl Iterator<Item = Problem> {
             detail,
         )
     }))
+}
+
+fn of_clocks(snapshot: &Snapshot) -> impl Iterator<Item = Problem> {
+    let steps: BTreeMap<_, _> = snapshot
+        .nonzero("clock_step_seconds")
+        .map(|(shard, seconds)| (shard.node, seconds))
+        .collect();
+    steps.into_iter().map(|(node, seconds)| {
+        let minutes = SETTLE_MS / 60_000;
+        let detail = format!("Check the host's time. Nothing expires by it until it has lasted {minutes} minutes, or the broker restarts.");
+        problem(Severity::Warning, format!("The clock of broker {node} stepped by {seconds} s"), detail)
+    })
 }
 
 /// One problem per kind of state.
@@ -211,7 +227,7 @@ fn of_shards(snapshot: &Snapshot) -> impl Iterator<Item = Problem> {
 }
 
 /// Metric, severity, what it counts, the rest of the title, and the detail.
-const ALARMING: [(&str, Severity, &str, &str, &str); 5] = [
+const ALARMING: [(&str, Severity, &str, &str, &str); 6] = [
     (
         "partitions_under_min_isr",
         Severity::Critical,
@@ -239,6 +255,13 @@ const ALARMING: [(&str, Severity, &str, &str, &str); 5] = [
         "replica",
         "fenced",
         "A write failed or recovery found damage. They are resynced if another replica can lead.",
+    ),
+    (
+        "partitions_below_default_factor",
+        Severity::Warning,
+        "partition",
+        "below the default replication factor",
+        "Their topics were created while there were too few brokers. Replicas are added as brokers join.",
     ),
     (
         "fault_rules",

@@ -13,6 +13,7 @@ use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId, TopicId};
 use super::Asker;
 use crate::config::TopicConfig;
 use crate::config::describe::Describer;
+use crate::config::goal::{Factors, warn_of_shortfall};
 use crate::controller::records::Records;
 use crate::controller::suspects::Suspects;
 use crate::error::WireError;
@@ -555,12 +556,14 @@ impl<S: MetadataStore> Desk<S> {
             request.replication_factor.max(1),
         );
         let (partitions, replication_factor) = of_new(request, &[self.node.node.0])?.unwrap_or(counted);
+        let mut config = TopicConfig::new(settings)?;
+        config.goal = Factors::new(&self.node.settings).shortfall(request, replication_factor);
         let new = NewTopic {
             name: &request.name,
             id,
             partitions,
             replication_factor,
-            config: TopicConfig::new(settings)?,
+            config,
         };
         let topic = self.catalog.create(new, now_ms, request.validate_only)?;
         let made = TopicCreated {
@@ -577,6 +580,7 @@ impl<S: MetadataStore> Desk<S> {
             return Ok(());
         }
         tracing::info!(topic = %topic.name, %id, partitions = topic.partitions.len(), "topic created");
+        warn_of_shortfall(&topic.name, replication_factor, topic.config.goal);
         let response = Box::new(Response::CreateTopic(made));
         self.order_topics(Job::Answer { asker, response }, vec![topic], orders);
         Ok(())

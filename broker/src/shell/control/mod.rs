@@ -529,7 +529,9 @@ impl Control {
         tokio::task::spawn_local(port::serve(listener, port));
         let settings = &membership.settings;
         let session_ms = settings.session_ms;
-        let profile = crate::controller::defaults::report(&settings.defaults, settings.limits.message_bytes);
+        let mut profile =
+            crate::controller::defaults::report(&settings.defaults, settings.limits.message_bytes);
+        profile.extend(crate::controller::defaults::report_extras(&self.node.settings));
         let heard = Rc::new(Cell::new(Instant::now()));
         self.health.not_ready("waiting for the cluster");
         let session = Duration::from_millis(session_ms);

@@ -36,6 +36,11 @@ pub(super) fn cluster(look: &Look, figures: bool) -> String {
             figure(info, "faults_fired").unwrap_or(0)
         );
     }
+    if let Some(short @ 1..) = figure(info, "partitions_below_default_factor") {
+        text += &format!(
+            "{short} partition(s) have fewer replicas than the default replication factor; replicas are added as brokers join\n"
+        );
+    }
     text += &followers::text(&info.shards);
     if figures {
         text += &shards(&info.shards);

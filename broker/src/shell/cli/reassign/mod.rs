@@ -168,6 +168,20 @@ impl Reassign {
                 "broker {missing} is not in the cluster, or is offline; `ringfence cluster` lists the live ones"
             )));
         }
+        let holders = look
+            .info
+            .partitions
+            .iter()
+            .flat_map(|standing| &standing.replicas);
+        let down: BTreeSet<u32> = holders
+            .map(|node| node.0)
+            .filter(|node| !racks.contains_key(node))
+            .collect();
+        for node in down.iter().filter(|_| self.brokers.is_empty()) {
+            eprintln!(
+                "Broker {node} is down, so this plan moves its replicas away. If it is only restarting, generate the plan again later."
+            );
+        }
         racks.retain(|node, _| self.brokers.is_empty() || self.brokers.contains(node));
         Ok(racks)
     }

@@ -1,6 +1,6 @@
 //! Spreads replicas and leaders evenly over brokers, and moves little.
 //!
-//! As with new topics, the replicas of a partition are on as many racks as there are, before anything else. Replicas that are on the wanted
+//! As with new topics, the replicas of a partition are spread evenly over the racks, before anything else. Replicas that are on the wanted
 //! brokers stay where they are as far as racks and evenness allow; only what is copied costs anything. Who leads is a matter of order
 //! within a partition and free, so that is evened out last.
 
@@ -63,9 +63,11 @@ fn change(load: &mut Load, node: u32, by: isize) {
     *count = count.saturating_add_signed(by);
 }
 
-/// Whether one of these replicas is on the rack of a broker.
-fn has_rack<'a>(mut replicas: impl Iterator<Item = &'a u32>, node: u32, racks: &Racks) -> bool {
-    replicas.any(|other| racks.get(other) == racks.get(&node))
+/// How many of these replicas are on the rack of a broker.
+fn on_rack<'a>(replicas: impl Iterator<Item = &'a u32>, node: u32, racks: &Racks) -> usize {
+    replicas
+        .filter(|other| racks.get(other) == racks.get(&node))
+        .count()
 }
 
 /// The replicas of a partition without one of them.
@@ -78,7 +80,7 @@ fn resize(place: &mut Vec<u32>, factor: usize, load: &mut Load, racks: &Racks) {
     while place.len() > factor {
         let weight = |position: &usize| {
             let node = place[*position];
-            (has_rack(without(place, *position), node, racks), load[&node])
+            (on_rack(without(place, *position), node, racks), load[&node])
         };
         let heaviest = (0..place.len()).max_by_key(weight);
         let node = place.remove(heaviest.unwrap_or(0));
@@ -86,7 +88,7 @@ fn resize(place: &mut Vec<u32>, factor: usize, load: &mut Load, racks: &Racks) {
     }
     while place.len() < factor {
         let free = load.iter().filter(|(node, _)| !place.contains(node));
-        let best = free.min_by_key(|(node, count)| (has_rack(place.iter(), **node, racks), **count));
+        let best = free.min_by_key(|(node, count)| (on_rack(place.iter(), **node, racks), **count));
         let Some(node) = best.map(|(node, _)| *node) else {
             return;
         };
@@ -95,18 +97,19 @@ fn resize(place: &mut Vec<u32>, factor: usize, load: &mut Load, racks: &Racks) {
     }
 }
 
-/// Moves replicas that share a rack to racks where the partition has none; the preferred leader last.
+/// Moves replicas to racks where the partition has fewer; the preferred leader last.
 fn use_all_racks(place: &mut [u32], load: &mut Load, racks: &Racks) {
     for position in (0..place.len()).rev() {
         let from = place[position];
-        if !has_rack(without(place, position), from, racks) {
-            continue;
-        }
+        let crowd = |node: u32| on_rack(without(place, position), node, racks);
         let free = load
             .iter()
-            .filter(|(node, _)| !has_rack(place.iter(), **node, racks));
-        let Some(to) = free.min_by_key(|(_, count)| **count).map(|(node, _)| *node) else {
-            return;
+            .filter(|(node, _)| !place.contains(node) && crowd(**node) < crowd(from));
+        let Some(to) = free
+            .min_by_key(|(node, count)| (crowd(**node), **count))
+            .map(|(node, _)| *node)
+        else {
+            continue;
         };
         place[position] = to;
         change(load, from, -1);
@@ -114,13 +117,12 @@ fn use_all_racks(place: &mut [u32], load: &mut Load, racks: &Racks) {
     }
 }
 
-/// The broker with least that can have a replica of a partition in the place of one of its own, on no fewer racks.
+/// The broker with least that can have a replica of a partition in the place of one of its own, on no more crowded a rack.
 fn lightest_instead(load: &Load, place: &[u32], position: usize, racks: &Racks) -> Option<u32> {
-    let shares = |node: u32| has_rack(without(place, position), node, racks);
-    let any = shares(place[position]);
+    let crowd = |node: u32| on_rack(without(place, position), node, racks);
     let free = load
         .iter()
-        .filter(|(node, _)| !place.contains(node) && (any || !shares(**node)));
+        .filter(|(node, _)| !place.contains(node) && crowd(**node) <= crowd(place[position]));
     free.min_by_key(|(_, count)| **count).map(|(node, _)| *node)
 }
 
@@ -238,6 +240,18 @@ mod tests {
         let present: Vec<Vec<u32>> = (0..12).map(|_| vec![1, 2, 3]).collect();
         let places = spread(&all(&present, 3), &on_racks(1..=4, 1));
         assert_eq!(copied(&present, &places), 9);
+    }
+
+    #[test]
+    fn more_replicas_than_racks_are_spread_evenly() {
+        let racks: Racks = (1..=6)
+            .map(|node| (node, if node <= 3 { "a" } else { "b" }.to_owned()))
+            .collect();
+        let present =
+            [vec![1, 2, 3, 4], vec![1], vec![4, 5, 6]].map(|replicas| Present { replicas, factor: 4 });
+        for place in spread(&present, &racks) {
+            assert_eq!(place.iter().filter(|node| **node <= 3).count(), 2, "{place:?}");
+        }
     }
 
     #[test]
