@@ -45,7 +45,7 @@ fn is_elsewhere(
     })
 }
 
-/// Batches of a partition that are in files, but for the last `open` bytes of each, by base offset.
+/// Batches of a partition that are in files, but for those within `open` bytes of the last one of each, by base offset.
 fn batches_on(disk: &SimDisk, id: PartitionId, open: u64) -> BTreeMap<u64, Place> {
     let dir = format!("logs/{}", id.dir_name());
     let mut found = BTreeMap::new();
@@ -55,9 +55,11 @@ fn batches_on(disk: &SimDisk, id: PartitionId, open: u64) -> BTreeMap<u64, Place
         let bytes = bytes.unwrap_or_default();
         let batches = || batch::batches(&bytes).map_while(Result::ok);
         let end: u64 = batches().map(|(_, batch)| batch.len() as u64).sum();
+        // A large last batch shares its interval with those before it.
+        let last = end - batches().last().map_or(0, |(_, batch)| batch.len() as u64);
         let mut pos = 0;
         for (header, batch) in batches() {
-            if pos + open < end {
+            if pos + open <= last {
                 let place = Place {
                     path: path.clone(),
                     pos,
