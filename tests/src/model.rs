@@ -14,7 +14,7 @@
 //! leader, starts again, or loses its connection meanwhile) the question, the answer or the acknowledgement is a
 //! [`Word`] that is under way for as long as it likes. One record is shipped at a time.
 //!
-//! The controller looks at no log when it elects, and what an epoch's leader and followers say to each other reaches no other
+//! The controller looks at no log when it elects here ([`election`] covers that), and what an epoch's leader and followers say to each other reaches no other
 //! epoch. So all that they still do after the next epoch began they may as well have done before: such replicas rest here
 //! until they hear of the present record, and no node hears of an outdated one. That the epochs are kept apart is not taken
 //! for granted: with [`Bounds::words`] above zero, old words reach new leaders and followers, and nodes of one epoch ask
@@ -38,6 +38,7 @@ use replica::{Answer, Question, Replica, Role};
 const LATER: u64 = 3_600_000_000_000;
 
 pub mod controller;
+pub mod election;
 pub mod log;
 pub mod replica;
 pub mod rules;

@@ -3,6 +3,9 @@
 //! `cargo test -p ringfence-tests --test model -- --nocapture` prints how much was searched. With `MODEL_TRACE=1` it also tells
 //! how each flaw breaks its property, step by step.
 
+#[path = "model/election.rs"]
+mod election;
+
 use ringfence_tests::model::rules::{CUT, GROWN, NOTHING_LOST, STRONG_ISR, TWO_EPOCHS};
 use ringfence_tests::model::{Action, Bounds, Flaw, Pace, Replication, tell};
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
