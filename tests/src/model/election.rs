@@ -46,8 +46,8 @@ pub enum Flaw {
     CountsBeforeAccepting,
     /// The winner keeps its own log start.
     NoStartAdoption,
-    /// The start to adopt is forgotten at the next election, even if the winner never served.
-    StartForOneEpoch,
+    /// A replica that ties with the winner joins the ISR without the winner's log start.
+    TieKeepsStart,
     /// The only candidate is compared with whoever is up.
     LoneCandidateLeads,
 }
@@ -128,12 +128,10 @@ pub struct State {
     leader: Option<u8>,
     isr: Nodes,
     eligible: Nodes,
-    /// The log start that a leader has to adopt before it serves.
-    adopt: u8,
     /// The committed records, and as its start the acknowledged deletion.
     promised: Log,
-    /// The last election chose a replica that was not a candidate.
-    outsider: bool,
+    /// What the last step did, if a property looks for it.
+    event: Option<&'static str>,
 }
 
 impl State {
@@ -149,9 +147,7 @@ impl State {
 
     /// The log that the leader serves, or is about to.
     fn served(&self) -> Option<Log> {
-        let mut log = self.logs[usize::from(self.leader?)];
-        log.start = log.start.max(self.adopt.min(log.end()));
-        Some(log)
+        Some(self.logs[usize::from(self.leader?)])
     }
 
     fn has_all_records(&self, log: &Log) -> bool {
@@ -182,7 +178,7 @@ impl State {
 /// One step. Replicas 1 and 2 may trade names after each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
-    /// The new leader adopts the log start and accepts its epoch.
+    /// The new leader accepts its epoch.
     Serve,
     /// The leader appends a record.
     Write,
@@ -198,7 +194,7 @@ pub enum Action {
     Remove(Nodes),
     /// A verified candidate is elected.
     Elect(usize),
-    /// These replicas report, and this one of the best leads.
+    /// These replicas report. This winner adopts the log start if it lacks it, and otherwise leads.
     Compare(Nodes, usize),
     /// The snapshot is taken.
     Snapshot,
@@ -274,13 +270,10 @@ impl Election {
     }
 
     fn lead(&self, state: &mut State, node: usize, isr: Nodes) {
-        state.outsider = state.candidates() & (1 << node) == 0;
+        state.event = (state.candidates() & (1 << node) == 0).then_some(OUTSIDER_WINS);
         self.set_isr(state, isr);
         state.leader = Some(node as u8);
         state.epoch += 1;
-        if self.has(Flaw::StartForOneEpoch) {
-            state.adopt = 0;
-        }
     }
 
     fn may_compare(&self, state: &State, reporting: Nodes) -> bool {
@@ -303,11 +296,36 @@ impl Election {
         best.map(|node| 1 << node).sum()
     }
 
+    /// The log start that a replica must have to lead, if it lacks it.
+    fn missing_start(&self, state: &State, reporting: Nodes, node: usize) -> Option<u8> {
+        let own = &state.logs[node];
+        let start = members(reporting)
+            .map(|other| own.adoptable(&state.logs[other]))
+            .max();
+        start.filter(|start| *start > own.start && !self.has(Flaw::NoStartAdoption))
+    }
+
+    /// Of the best replicas, those that have the log start come first, then candidates.
+    fn winners(&self, state: &State, reporting: Nodes) -> Nodes {
+        let order = |node: usize| {
+            let lacks_start = self.missing_start(state, reporting, node).is_some();
+            (lacks_start, state.candidates() & (1 << node) == 0)
+        };
+        let best = || members(self.best(state, reporting));
+        let first = best().map(order).min();
+        best()
+            .filter(|node| Some(order(*node)) == first)
+            .map(|node| 1 << node)
+            .sum()
+    }
+
     fn compare(&self, state: &mut State, reporting: Nodes, winner: usize) {
-        self.lead(state, winner, self.best(state, reporting));
-        if !self.has(Flaw::NoStartAdoption) {
-            let starts = members(reporting).map(|node| state.logs[winner].adoptable(&state.logs[node]));
-            state.adopt = starts.fold(state.adopt, u8::max);
+        if let Some(start) = self.missing_start(state, reporting, winner) {
+            (state.logs[winner].start, state.event) = (start, Some(START_ADOPTED));
+        } else if self.has(Flaw::TieKeepsStart) {
+            self.lead(state, winner, self.best(state, reporting));
+        } else {
+            self.lead(state, winner, self.winners(state, reporting));
         }
     }
 
@@ -315,7 +333,7 @@ impl Election {
         let is_verified = |node: &usize| *node != RESTORED || state.backup != Backup::Unverified;
         actions.extend(members(state.candidates()).filter(is_verified).map(Action::Elect));
         for reporting in (1..=ALL).filter(|set| self.may_compare(state, *set)) {
-            let best = members(self.best(state, reporting));
+            let best = members(self.winners(state, reporting));
             actions.extend(best.map(|winner| Action::Compare(reporting, winner)));
         }
     }
@@ -343,10 +361,7 @@ impl Election {
         let leader = state.leader.map(usize::from);
         let served = state.served();
         match action {
-            Action::Serve => {
-                state.logs[leader?] = served?;
-                state.logs[leader?].accepted = state.epoch;
-            }
+            Action::Serve => state.logs[leader?].accepted = state.epoch,
             Action::Write => state.logs[leader?].append(state.epoch),
             Action::Delete => state.logs[leader?].start += 1,
             Action::Fetch(node) => self.fetch(&mut state.logs[node], &served?),
@@ -380,9 +395,8 @@ impl Model for Election {
             leader: None,
             isr: ALL,
             eligible: 0,
-            adopt: 0,
             promised: Log::default(),
-            outsider: false,
+            event: None,
         }]
     }
 
@@ -405,7 +419,7 @@ impl Model for Election {
 
     fn next_state(&self, state: &State, action: Action) -> Option<State> {
         let mut next = State {
-            outsider: false,
+            event: None,
             ..*state
         };
         self.apply(&mut next, action)?;
@@ -421,9 +435,11 @@ impl Model for Election {
             Property::always(STAYS_DELETED, |_, state: &State| {
                 state.served().is_none_or(|log| log.start >= state.promised.start)
             }),
-            Property::sometimes(OUTSIDER_WINS, |_, state: &State| state.outsider),
+            Property::sometimes(OUTSIDER_WINS, |_, state: &State| {
+                state.event == Some(OUTSIDER_WINS)
+            }),
             Property::sometimes(START_ADOPTED, |_, state: &State| {
-                state.served() != state.leader.map(|node| state.logs[usize::from(node)])
+                state.event == Some(START_ADOPTED)
             }),
             Property::sometimes(COMMITS_LOST_BY_RESTORE, |_, state: &State| {
                 state.eligible & (1 << RESTORED) != 0 && !state.has_all_records(&state.logs[RESTORED])

@@ -86,5 +86,5 @@ fn each_rule_is_needed() {
     breaks(Flaw::TruncationLowersEpoch, NOTHING_LOST, LONE_CANDIDATES);
     breaks(Flaw::LoneCandidateLeads, NOTHING_LOST, LONE_CANDIDATES);
     breaks(Flaw::NoStartAdoption, STAYS_DELETED, DELETIONS);
-    breaks(Flaw::StartForOneEpoch, STAYS_DELETED, DELETIONS);
+    breaks(Flaw::TieKeepsStart, STAYS_DELETED, DELETIONS);
 }
