@@ -74,7 +74,7 @@ pub struct CleanerStats {
     pub map_bytes: u64,
     /// Sealed bytes that no pass has reached.
     pub backlog_bytes: u64,
-    /// Compacted logs that are damaged, or whose last pass failed.
+    /// Compacted logs that are damaged, or whose last pass failed and is still due.
     pub blocked_logs: u64,
 }
 
@@ -200,6 +200,9 @@ impl Cleaner {
         if history.is_damaged && !was_damaged {
             tracing::error!(partition = %log.id, topic = %log.name, "compaction is stopped until the damage is repaired or given up; see `ringfence repair`");
         }
+        if log.log_start >= log.log_end() {
+            history.failures = 0;
+        }
         let is_idle =
             !history.is_queued && !is_splicing && history.retry_at <= now.mono && !cx.store.is_halted;
         let Some(compacted) = CompactedLog::of(log, cx.store.time).filter(|_| is_idle && !history.is_damaged)
@@ -217,7 +220,9 @@ impl Cleaner {
             Err(Missing::Listing) => return cx.push(no, Task::ListSegments),
             Err(Missing::Index(base)) => cx.push(no, Task::LoadIndex(base)),
             Ok(Some(plan)) if cx.store.has_journal_room => self.enqueue(no, plan, cx),
-            Ok(_) => {}
+            Ok(Some(_)) => {}
+            // What a pass failed on may have been deleted or repaired, and then no retry comes to clear the failure.
+            Ok(None) => history.failures = 0,
         }
         if needs_roll {
             cx.push(no, Task::Roll);

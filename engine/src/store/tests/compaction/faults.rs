@@ -233,3 +233,22 @@ fn damage_stops_the_cleaning_of_its_partition_until_it_is_given_up() {
     Mutant::set(Some(Mutant::CleanerSkipsDamage));
     assert!(!damage_stops_one_partition().1, "the canary is caught");
 }
+
+#[test]
+fn a_failed_pass_blocks_nothing_once_its_records_are_deleted() {
+    for is_emptied in [false, true] {
+        let (mut rig, _) = due_for_a_pass(0);
+        let full = Fault::new(FaultKind::Error(DiskError::NoSpace), When::From(0));
+        rig.disk.add_fault(full.kind(OpKind::Write).path(".cleaning"));
+        rig.run_cleaner(5_000);
+        assert_eq!(rig.store.cleaner_stats().blocked_logs, 1);
+        let end = rig.view(P).log_end;
+        if !is_emptied {
+            rig.put("active", Some(b"1"));
+        }
+        rig.call(|store, now, out| store.set_log_start(now, 4, P, end, out));
+        rig.done(4).unwrap();
+        rig.run_cleaner(10_000);
+        assert_eq!(rig.store.cleaner_stats().blocked_logs, 0, "emptied: {is_emptied}");
+    }
+}
