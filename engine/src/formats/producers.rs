@@ -108,6 +108,15 @@ impl Producer {
         self.short &= usize::from(self.cached) < CACHED_BATCHES;
     }
 
+    /// Whether the cached batches are all that it wrote in its epoch.
+    fn has_whole_epoch(&self) -> bool {
+        let may_follow_others = self.short || usize::from(self.cached) == CACHED_BATCHES;
+        self.batches().first().is_some_and(|first| {
+            let may_have_wrapped = may_follow_others && first.base.0 > i32::MAX as u64;
+            first.first_sequence == 0 && !may_have_wrapped
+        })
+    }
+
     /// End of the last batch.
     fn end(&self) -> Offset {
         self.batches().last().map_or(Offset(0), |batch| batch.end)
@@ -266,7 +275,8 @@ impl ProducerTable {
     }
 
     /// The log was cut to end at `end`: forgets every batch that reaches beyond it. A producer that lost all its cached
-    /// batches, or some of a full cache, is short then: the table is stale until it is built again from the log.
+    /// batches, or some of a full cache, is short then: the table is stale until it is built again from the log. An epoch
+    /// of which no batch is left may begin again.
     pub fn truncate(&mut self, end: Offset) {
         let cut: Vec<i64> = self
             .by_end
@@ -279,6 +289,13 @@ impl ProducerTable {
                 continue;
             };
             let kept = producer.batches().partition_point(|batch| batch.end <= end);
+            if kept == 0 && producer.has_whole_epoch() {
+                // It will send sequence 0 again. A rebuild cannot tell that from a log whose oldest records are deleted.
+                if producer.epoch <= 0 {
+                    continue;
+                }
+                producer.epoch -= 1;
+            }
             producer.short |= kept == 0 || usize::from(producer.cached) == CACHED_BATCHES;
             producer.batches[kept..].fill(ProducedBatch::default());
             // at most CACHED_BATCHES

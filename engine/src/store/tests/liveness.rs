@@ -40,7 +40,8 @@ fn an_append_goes_on_when_the_truncated_producer_expires() {
     };
     let mut rig = Rig::with(SimDisk::new(1, SimConfig::default()), 1, cfg, unlimited).unwrap();
     (0..12).for_each(|_| rig.append_durably(&[1; 30_000]));
-    rig.append_batch(P, &batch_of(b"truncated", 5, Some((1, 0))));
+    // More than the table caches, so that it needs a rebuild.
+    (0..6).for_each(|sequence| rig.append_batch(P, &batch_of(b"truncated", 5, Some((1, sequence)))));
     rig.settle();
     rig.call(|store, now, out| store.truncate(now, 40, P, Offset(12), out));
     assert_eq!(rig.done(40), Ok(()));

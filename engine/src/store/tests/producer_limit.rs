@@ -83,7 +83,8 @@ fn a_truncation_neither_revives_producers_nor_extends_their_life() {
         assert_eq!(send(&mut rig, id, 0), Ok(false));
         rig.pass(6_000);
     }
-    assert_eq!(send(&mut rig, 3, 0), Ok(false));
+    // More than the table caches, so that it needs a rebuild.
+    (0..6).for_each(|sequence| assert_eq!(send(&mut rig, 3, sequence), Ok(false)));
     truncate(&mut rig, 2);
     assert_eq!(send(&mut rig, 3, 0), Ok(false));
     assert_eq!(known(&rig), [2, 3]);

@@ -298,6 +298,36 @@ fn a_cut_forgets_no_producer_that_retention_has_left_nothing_of() {
     }
 }
 
+/// Once old records are deleted, a rebuild cannot tell that a producer wrote nothing before the truncated batches.
+#[test]
+fn a_producer_whose_first_batches_were_truncated_sends_them_again() {
+    for (epoch, count, restarts) in [(0, 1, false), (0, 5, true), (3, 1, true), (3, 5, false)] {
+        let mut rig = Rig::new();
+        rig.call(|store, now, out| store.start_at(now, 41, P, Offset(100), out));
+        assert_eq!(rig.done(41), Ok(()));
+        rig.call(|store, now, out| store.begin_epoch(now, 43, P, LeaderEpoch(1), out));
+        let send = |rig: &mut Rig, sequence| {
+            let mut batch = BatchBuilder::new();
+            batch.producer(7, epoch, sequence);
+            batch.push(NewRecord::default()).expect("it fits");
+            rig.append_batch(P, &batch.finish().expect("a record"));
+            rig.appended().map(|appended| (appended.base, appended.duplicate))
+        };
+        (0..count).for_each(|sequence| assert!(send(&mut rig, sequence).is_ok()));
+        rig.settle();
+        rig.call(|store, now, out| store.truncate(now, 42, P, Offset(100), out));
+        assert_eq!(rig.done(42), Ok(()));
+        if restarts {
+            rig.checkpoint();
+            rig = rig.restart(Crash::Power);
+        }
+        let case = format!("epoch {epoch}, {count} batches");
+        assert!(send(&mut rig, 1).is_err(), "{case}");
+        assert_eq!(send(&mut rig, 0), Ok((Offset(100), false)), "{case}");
+        assert_eq!(send(&mut rig, 0), Ok((Offset(100), true)), "{case}");
+    }
+}
+
 /// A checkpoint waits until what it captured is written, and a cut removes part of that first.
 #[test]
 fn a_checkpoint_does_not_wait_for_what_a_cut_removed() {
