@@ -114,22 +114,19 @@ restore_a_broker() {
 
 # restore_etcd PORT: the first port of the cluster.
 restore_etcd() {
-    local topic peers=http://127.0.0.1:$(($1 + 1))
+    local peers=http://127.0.0.1:$(($1 + 1))
     export MEMBER_URL=http://127.0.0.1:$1 MEMBER_DIR=$work/cluster-data/etcd/data MEMBER_NAME=play
     export INITIAL_CLUSTER=play=$peers PEER_URL=$peers
     operate "Back up and restore etcd" 1
-    # Enough writes that the restored revision stays behind, even if a controller election follows.
-    for topic in later-{1..10}; do
-        ringfence topics create "$topic" >/dev/null
-    done
+    ringfence topics create later >/dev/null
     scripts/cluster kill etcd >/dev/null
     rm -r "$MEMBER_DIR"
     operate "Back up and restore etcd" 2
     scripts/cluster resume etcd >/dev/null
     soon "the restore is detected" '^true$' \
         cluster_state '[.partitions[] | select(.topic == "orders")] | length == 4 and all(.leader != null and .leader_epoch >= 1000000)'
-    expect "Restore etcd: no record is lost" "$(seq 3000 | cksum)" \
-        "$(timeout 30 ringfence consume orders --from beginning --max 3000 | sort -n | cksum)"
+    soon "a topic that was created after the backup returns" '^true$' cluster_state 'any(.partitions[]; .topic == "later")'
+    intact "Restore etcd"
 }
 
 # Two secured brokers restart with the page's certificates instead of their own, and replicate a record.
