@@ -201,7 +201,7 @@ impl Log {
         let end = refill.end.plus(bytes.len() as u64);
         let fits = match refill.lost.len_from(refill.base) {
             Some(len) if next == refill.lost.next => end.0 == len,
-            Some(len) => next < refill.lost.next && end.0 < len,
+            Some(len) => next < refill.lost.next && end.0 <= len,
             None => next <= refill.lost.next && end.0 <= MAX_SEGMENT_BYTES,
         };
         let rises = refill.epoch.is_none_or(|epoch| first.leader_epoch >= Some(epoch));
@@ -359,7 +359,9 @@ impl Repair<'_> {
             .ok_or(CommandError::NoCopy)?;
         let most = self.log.settings.segment_bytes.min(MAX_SEGMENT_BYTES / 2);
         let is_full = end.0 >= most || next.0 - refill.base.0 >= MOST_OFFSETS;
-        let is_last = next == refill.lost.next || (refill.lost.known.is_none() && is_full);
+        // Its bytes end before its offsets when the next file is missing too. Loading its index finds that gap.
+        let has_length = refill.lost.len_from(refill.base) == Some(end.0);
+        let is_last = next == refill.lost.next || has_length || (refill.lost.known.is_none() && is_full);
         let path = self.log.refill_path(refill);
         if is_last && !self.close_replaced() {
             return Err(CommandError::Busy);

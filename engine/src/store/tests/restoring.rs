@@ -573,3 +573,24 @@ fn a_gap_outlives_the_segment_behind_it() {
     rig.restore_all(&log, 3);
     assert!(rig.read_all() == values);
 }
+
+/// Nothing tells where the offsets of an unreadable segment end when the file behind it is missing.
+#[test]
+fn an_unreadable_segment_before_a_missing_one_is_repaired() {
+    let (rig, log, values) = healthy();
+    let (bad, gone) = (segments(&rig)[0], segments(&rig)[1]);
+    let mut rig = rig.reopen(|disk| {
+        unlink(disk, gone.0);
+        disk.lose_file(&file(bad.0, "index"));
+    });
+    bad_sector(&mut rig.disk, bad.0);
+    rig.scrub_round();
+    let wound = rig.store.wound(P, 0, Offset(u64::MAX)).expect("a wound");
+    assert_eq!(wound.offsets, bad.0..gone.1);
+    rig.disk.clear_faults();
+    assert_eq!(rig.restore(&log[..bad.1 as usize].concat()), Ok(()));
+    rig.scrub_round();
+    rig.restore_all(&log, 3);
+    assert_eq!(rig.damaged(), []);
+    assert!(rig.read_all() == values);
+}
