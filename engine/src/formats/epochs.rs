@@ -107,6 +107,8 @@ pub struct EpochTable {
     entries: VecDeque<EpochEntry>,
     max_entries: usize,
     bounded: bool,
+    /// The highest epoch that a truncation removed; see [`EpochTable::accepted`].
+    truncated: LeaderEpoch,
 }
 
 impl Default for EpochTable {
@@ -123,6 +125,7 @@ impl EpochTable {
             entries: VecDeque::new(),
             max_entries: max_entries.max(1),
             bounded: false,
+            truncated: LeaderEpoch(0),
         }
     }
 
@@ -273,6 +276,24 @@ impl EpochTable {
     #[must_use]
     pub fn last(&self) -> Option<EpochEntry> {
         self.entries.back().copied()
+    }
+
+    /// The highest epoch whose start the log has matched; 0 is none. It outlasts a truncation: no leader makes a follower truncate
+    /// what was committed, so the log still has all that was committed before that epoch.
+    pub(crate) fn accepted(&self) -> LeaderEpoch {
+        let last = self.last().map(|entry| entry.epoch).unwrap_or_default();
+        last.max(self.truncated)
+    }
+
+    /// Sets what [`EpochTable::accepted`] is at least, whatever the entries say.
+    pub(crate) fn set_accepted(&mut self, epoch: LeaderEpoch) {
+        self.truncated = epoch;
+    }
+
+    /// [`EpochTable::accepted`] where the entries do not show it; else 0.
+    pub(crate) fn hidden_accepted(&self) -> LeaderEpoch {
+        let is_hidden = self.last().is_none_or(|last| last.epoch < self.truncated);
+        if is_hidden { self.truncated } else { LeaderEpoch(0) }
     }
 
     /// The oldest entry.

@@ -663,6 +663,7 @@ impl Log {
         let gone = self.segments.drain(..).collect();
         self.push_segment(offset);
         self.epochs.truncate_from_end(Offset(0));
+        self.epochs.set_accepted(LeaderEpoch(0));
         self.epochs_dirty = true;
         self.append_times = AppendTimes::default();
         self.compaction.truncate(Offset(0));
@@ -742,6 +743,7 @@ impl Log {
         self.durable_start = self.durable_start.min(offset);
         self.high_watermark = self.high_watermark.min(offset);
         self.durable_end = self.durable_end.min(offset);
+        self.epochs.set_accepted(self.epochs.accepted());
         self.epochs.truncate_from_end(offset);
         self.epochs_dirty = true;
         self.damage_ends_at(offset, segment, pos.0);

@@ -17,7 +17,7 @@ pub use crate::names::SNAPSHOT_FILES;
 use crate::partition::damage::{Cause, Damage, GivenUp};
 use crate::partition::log::Log;
 use crate::partition::segment::{Segment, SegmentState};
-use crate::types::{Lsn, Offset, PartitionId, Pos, Term, TopicId};
+use crate::types::{LeaderEpoch, Lsn, Offset, PartitionId, Pos, Term, TopicId};
 
 const MAGIC: u32 = u32::from_le_bytes(*b"RFCP");
 const HEADER_BYTES: usize = 96;
@@ -157,7 +157,8 @@ pub fn encode_entry(log: &Log, seed: u64, applied: Lsn, carry: bool, out: &mut V
     out.put_u32(0);
     out.put(log.id.topic.0);
     out.put_u32(log.id.index);
-    out.put_u32(u32::from(log.fenced == Some(FenceReason::Damaged)));
+    // Earlier releases read only the lowest bit.
+    out.put_u32(log.epochs.hidden_accepted().0 << 1 | u32::from(log.fenced == Some(FenceReason::Damaged)));
     out.put_u64(log.unnamed_loss);
     out.put_u64(applied.0);
     out.put_u64(log.log_start.0);
@@ -345,12 +346,14 @@ fn decode_entry(content: &[u8], cfg: &StoreConfig) -> Option<Entry> {
         topic,
         index: reader.u32()?,
     };
-    let damaged = reader.u32()? & 1 != 0;
+    let flags = reader.u32()?;
+    let damaged = flags & 1 != 0;
     let unnamed_loss = reader.u64()?;
     let applied = Lsn(reader.u64()?);
     let (log_start, high_watermark) = (Offset(reader.u64()?), Offset(reader.u64()?));
     let oldest = Offset(reader.u64()?);
-    let (epochs, rest) = EpochTable::decode(reader.rest(), cfg.epoch_entries)?;
+    let (mut epochs, rest) = EpochTable::decode(reader.rest(), cfg.epoch_entries)?;
+    epochs.set_accepted(LeaderEpoch(flags >> 1));
     let (producers, rest) = ProducerTable::decode(rest, cfg.producers)?;
     let mut reader = Reader::new(rest);
     let trusted_producers = decode_offsets(&mut reader)?;

@@ -826,6 +826,10 @@ impl State {
                 // An epoch that is not above the table's was captured by the snapshot already.
                 let _known = log.epochs.assign(*epoch, *start);
                 log.epochs_dirty = true;
+                // Epoch 0 follows a truncation below damage.
+                if epoch.0 == 0 {
+                    log.epochs.set_accepted(*epoch);
+                }
                 if doubted && !proves {
                     self.doubted.insert(id);
                 }

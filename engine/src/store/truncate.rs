@@ -17,7 +17,7 @@ use crate::partition::segment::IndexState;
 use crate::store::read::Place;
 use crate::store::{Outbox, Store, StoreEvent};
 use crate::types::LogNo;
-use crate::types::{Now, Offset, PartitionId, Pos};
+use crate::types::{LeaderEpoch, Now, Offset, PartitionId, Pos};
 
 /// Room in the journal without which no cut is begun on a full disk: its record, and the frame around it.
 const CUT_RECORD_ROOM: u64 = 256 << 10;
@@ -379,6 +379,23 @@ impl Store {
         self.commit
             .push(now, record, Body::None, Effect::Truncated { log: no });
         self.unsettled.cutting.push((no, self.commit.taken()));
+        if reach == Reach::Readable && offset < to {
+            self.withdraw_accepted_epoch(now, no);
+        }
+    }
+
+    /// A truncation below damage may have removed committed records, so the log stands only for the epochs that it still has. The
+    /// journal says so with an `EpochStart` of epoch 0, which no table takes after another epoch.
+    fn withdraw_accepted_epoch(&mut self, now: Now, no: LogNo) {
+        let Some(log) = self.log_mut(no) else { return };
+        let (partition, epoch, start) = (log.id, LeaderEpoch(0), log.log_end());
+        log.epochs.set_accepted(epoch);
+        let record = Record::EpochStart {
+            partition,
+            epoch,
+            start,
+        };
+        self.commit.push(now, record, Body::None, Effect::None);
     }
 
     /// The cut is durable: files above it are set aside, appends go on.

@@ -43,6 +43,13 @@ impl Store {
         }
     }
 
+    /// The highest leader epoch whose start a partition's log has matched, with or without records of it. The log has everything that
+    /// was committed before that epoch.
+    #[must_use]
+    pub fn accepted_epoch(&self, partition: PartitionId) -> Option<LeaderEpoch> {
+        Some(self.find(partition).ok()?.epochs.accepted()).filter(|epoch| epoch.0 > 0)
+    }
+
     /// The newest leader epochs of a partition and the offsets at which they start, oldest first.
     pub fn epoch_starts(&self, partition: PartitionId) -> impl Iterator<Item = (LeaderEpoch, Offset)> {
         let entries = self.find(partition).into_iter().flat_map(|log| log.epochs.iter());

@@ -409,3 +409,24 @@ fn a_rebuild_gives_way_to_a_cut_and_is_tried_again_after_a_failure() {
     let retried = produce(&mut rig, 11).expect("a retry");
     assert_eq!((retried.base, retried.duplicate), (Offset(11), true));
 }
+
+#[test]
+fn the_accepted_epoch_outlasts_a_truncation_but_not_a_resync() {
+    for checkpoints in [false, true] {
+        let mut rig = Rig::new();
+        (0..3).for_each(|_| rig.append_durably(b"committed in epoch 7"));
+        rig.call(|store, now, out| store.begin_epoch(now, 41, P, LeaderEpoch(7), out));
+        assert_eq!(rig.done(41), Ok(()));
+        rig.call(|store, now, out| store.truncate(now, 42, P, Offset(3), out));
+        assert_eq!(rig.done(42), Ok(()));
+        assert!(rig.store.view(P).is_some_and(|view| view.epoch < LeaderEpoch(7)));
+        if checkpoints {
+            rig.checkpoint();
+        }
+        rig = rig.restart(Crash::Power);
+        assert_eq!(rig.store.accepted_epoch(P), Some(LeaderEpoch(7)));
+        rig.call(|store, now, out| store.start_at(now, 43, P, Offset(100), out));
+        assert_eq!(rig.done(43), Ok(()));
+        assert_eq!(rig.store.accepted_epoch(P), None);
+    }
+}
