@@ -137,6 +137,18 @@ pub enum Mutant {
     ExhaustedLeaderStays,
     /// `max.message.bytes` of the offsets topic also applies to the stored records that a snapshot repeats.
     LimitAppliesToStoredGroups,
+    /// Followers record only epochs that have records, and count without.
+    FollowersSkipEmptyEpochs,
+    /// A comparison takes the best candidate, though another replica has accepted a later epoch.
+    CandidateBeatsLaterEpoch,
+    /// The winner of a comparison keeps its own log start.
+    WinnerKeepsLogStart,
+    /// The only candidate is elected unverified while other replicas are down.
+    LoneCandidateLeads,
+    /// Restored metadata is used without the brokers' copies.
+    RestoreIgnoresCopies,
+    /// Retention and compaction go on while brokers are missing that may know newer settings.
+    RetentionBeforeReconciliation,
 }
 
 #[cfg(feature = "canary")]

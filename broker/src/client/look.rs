@@ -22,6 +22,8 @@ pub struct Look {
     pub silent: BTreeSet<NodeId>,
     /// What each broker told of its own replicas.
     replicas: HashMap<(PartitionId, NodeId), PartitionStanding>,
+    /// How each broker that responded names its program.
+    software: HashMap<NodeId, String>,
 }
 
 impl Look {
@@ -65,7 +67,14 @@ impl Look {
             info,
             silent,
             replicas,
+            software: HashMap::new(),
         })
+    }
+
+    /// The release that a broker runs; `None` when it did not respond.
+    pub(crate) fn version(&self, node: NodeId) -> Option<&str> {
+        let software = self.software.get(&node)?;
+        Some(software.strip_prefix("ringfence ").unwrap_or(software))
     }
 
     /// What a broker told of its own replica of a partition; `None` when it did not answer or has none.
@@ -120,7 +129,10 @@ impl Client {
             }
         }
         let authority = authority(&answers);
-        let look = Look::of(answers).ok_or(failed)?;
+        let mut look = Look::of(answers).ok_or(failed)?;
+        let software =
+            |(node, connection): (&NodeId, &Connection)| (*node, connection.hello().software.clone());
+        look.software = connections.iter().map(software).collect();
         if let Some(connection) = authority.and_then(|node| connections.remove(&node)) {
             *self.inner.any.borrow_mut() = Some(Rc::new(connection));
         }

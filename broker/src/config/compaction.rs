@@ -111,7 +111,12 @@ impl TopicConfig {
 
     /// `None` unless the topic is compacted.
     pub(crate) fn compaction(&self, defaults: CompactionPolicy) -> Option<CompactionPolicy> {
-        self.cleanup().compacts.then(|| self.tuned(defaults))
+        let mut policy = self.cleanup().compacts.then(|| self.tuned(defaults))?;
+        if self.is_suspended {
+            (policy.min_lag_ms, policy.max_lag_ms, policy.delete_retention_ms) =
+                (u64::MAX, u64::MAX, u64::MAX);
+        }
+        Some(policy)
     }
 
     fn tuned(&self, mut policy: CompactionPolicy) -> CompactionPolicy {
@@ -125,7 +130,7 @@ impl TopicConfig {
     /// The engine's part of `settings`: retention applies only with the policy `delete`.
     pub(crate) fn log(&self, settings: &TopicSettings) -> LogSettings {
         let mut log = settings.log();
-        if !self.cleanup().deletes {
+        if !self.cleanup().deletes || self.is_suspended {
             (log.retention_ms, log.retention_bytes) = (None, None);
         }
         log

@@ -310,6 +310,9 @@ pub struct TopicConfig {
     /// Stored and sent apart from the settings: older brokers discard all of them when one is unknown.
     #[serde(skip)]
     pub(crate) goal: Option<super::goal::ReplicaGoal>,
+    /// Retention and compaction wait: the metadata was restored, and a missing broker may know newer settings.
+    #[serde(skip)]
+    pub(crate) is_suspended: bool,
 }
 
 impl TopicConfig {

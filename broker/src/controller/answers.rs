@@ -3,13 +3,13 @@
 //! Each has one question open: what changed since the revision it has? It is answered when something did, when its time is up,
 //! or when the broker asks again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_engine::types::{PartitionId, TopicId};
+use ringfence_engine::types::{Offset, PartitionId, TopicId};
 
 use super::brokers::Standing;
 use super::changes::Item;
-use super::{Controller, MS, Outbox, answer};
+use super::{Controller, MS, Outbox, answer, history};
 use crate::metadata::ControllerEpoch;
 use crate::native::{Response, SessionAnswer, SessionRequest, TopicGone, TopicState};
 
@@ -32,8 +32,10 @@ struct Question {
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
     open: BTreeMap<u32, Question>,
-    /// Replicas that brokers shall tell the ends of, and when they were asked.
-    asked: BTreeMap<(u32, PartitionId), u64>,
+    /// Replicas that brokers shall report on, when they were asked, and the log start to adopt first.
+    asked: BTreeMap<(u32, PartitionId), (u64, Option<Offset>)>,
+    /// Brokers that keep a [copy of the metadata](crate::metadata::copy).
+    pub(super) stamped: BTreeSet<u32>,
     /// Brokers that have records of this term, and the revision at which each began to hear all that there is.
     told: BTreeMap<u32, u64>,
     /// The revision up to which each said that it has them.
@@ -58,7 +60,12 @@ impl Sessions {
 
     /// A broker shall tell how far a replica goes.
     pub(super) fn ask(&mut self, node: u32, at: PartitionId) {
-        self.asked.entry((node, at)).or_insert(0);
+        self.asked.entry((node, at)).or_default().1 = None;
+    }
+
+    /// A broker shall raise a replica's log start, and report again.
+    pub(super) fn demand_start(&mut self, node: u32, at: PartitionId, start: Offset) {
+        self.asked.insert((node, at), (0, Some(start)));
     }
 
     /// It did, or need not any more.
@@ -77,10 +84,10 @@ impl Sessions {
             index: u32::MAX,
         };
         let asked = self.asked.range_mut((node, first)..=(node, last));
-        let due = asked.filter(|(_, at)| **at == 0 || now >= **at + ASK_AGAIN_NS);
-        due.map(|((_, partition), at)| {
+        let due = asked.filter(|(_, (at, _))| *at == 0 || now >= *at + ASK_AGAIN_NS);
+        due.flat_map(|((_, partition), (at, start))| {
             *at = now.max(1);
-            *partition
+            std::iter::once(*partition).chain(start.map(history::demand))
         })
         .collect()
     }
@@ -135,7 +142,9 @@ impl Controller {
         let nodes: Vec<u32> = self.sessions.open.keys().copied().collect();
         for node in nodes {
             let standing = self.brokers.get(node).map(|broker| broker.standing);
-            let admitted = self.settled && matches!(standing, Some(Standing::Live | Standing::Leaving));
+            let admitted = self.settled
+                && !self.has_restored_records
+                && matches!(standing, Some(Standing::Live | Standing::Leaving));
             let Some(question) = self.sessions.open.get(&node) else {
                 continue;
             };
@@ -168,7 +177,12 @@ impl Controller {
             self.sessions.told.insert(node, self.changes.last());
         }
         let mut topics: BTreeMap<TopicId, TopicState> = BTreeMap::new();
-        let mut gone = Vec::new();
+        let notice = self
+            .sessions
+            .stamped
+            .contains(&node)
+            .then(|| self.notice().carrier());
+        let mut gone = Vec::from_iter(notice);
         let mut revision = self.changes.last();
         let mut complete = true;
         for (count, (at, item)) in self.changes.since(known.unwrap_or(0)).enumerate() {

@@ -122,7 +122,6 @@ pub(super) fn settled(
     choose_leader(&mut next, at, brokers, causes.wanted, least, begins);
     let withdrawal = causes.wish.filter(|wish| wish.is_withdrawal(record));
     super::exhaustion::relieve(&mut next, at, brokers, withdrawal.map(|wish| wish.from), least);
-    next.unclean |= next.leader.is_some() && verdict.is_some_and(|verdict| verdict.unclean);
     let_go(&mut next, brokers, least);
     // However many things happened, it is one change. A wish that is refused is one, too: until the leader hears of a newer record it
     // counts who it asked for. *Node 3 leaves, is in step and asked for, and stops: no acknowledgement would come any more.*

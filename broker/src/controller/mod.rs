@@ -21,11 +21,13 @@ pub mod election;
 pub mod exhaustion;
 mod figures;
 pub(crate) mod history;
+mod lineage;
+mod merge;
 pub mod partition_machine;
 mod placement;
 pub mod records;
 pub mod replica_machine;
-mod restored;
+pub(crate) mod restored;
 mod shortfall;
 mod state;
 pub mod suspects;
@@ -61,8 +63,10 @@ use defaults::{ClusterDefaults, Profile};
 use deletion::Deletion;
 use election::{Wanted, Wish};
 pub use figures::{Figures, Occasion};
+use lineage::Lineage;
+use restored::{RECOVERY, Recovery, Restore};
 use unclean::Survey;
-use writes::{Waiter, Writes};
+use writes::{Waiter, Write, Writes};
 
 const MS: u64 = 1_000_000;
 /// The broker of the last controller has so long to speak, and so has one that nothing depends on.
@@ -118,8 +122,8 @@ pub enum Event {
     Hung { node: u32, generation: u64 },
     /// The answer to [`Effect::Probe`]: nobody listens where this life of the broker did.
     Refused { node: u32, generation: u64 },
-    /// The store's revision is lower than it was: it was restored from a backup of this term. *Its writes go on to be taken until one meets a
-    /// record that is older than it thinks.*
+    /// The store has lost writes of this term: it was restored from a backup. The driver checks [`LAST_WRITE`](crate::metadata::records::LAST_WRITE)
+    /// before each commit, and from now on discards the transactions that write it.
     Restored,
     /// The answer to [`Effect::Commit`].
     Committed {
@@ -222,8 +226,14 @@ pub struct Controller {
     /// Revisions of the store: at which this term began, and of its latest write.
     since: Version,
     latest: Version,
-    /// The brokers followed a controller that the store does not know: the next one begins with that.
-    outgrown: bool,
+    lineage: Lineage,
+    recovery: Recovery,
+    /// A restore was noticed in this term, which decides nothing more.
+    restore: Option<Restore>,
+    /// It happened in this term.
+    has_lost_writes: bool,
+    /// Records from the backup still name leaders, so brokers get no metadata.
+    has_restored_records: bool,
     /// Changes that the last step saw committed.
     decisions: Vec<(PartitionId, crate::timeline::Change)>,
     over: bool,
@@ -241,6 +251,7 @@ impl Controller {
         now: Now,
         out: &mut Outbox,
     ) -> Result<Controller, MetadataError> {
+        let lineage = Lineage::begin(&records, epoch, now.wall_ms)?;
         let mut controller = Controller {
             defaults: ClusterDefaults::new(settings.defaults.clone()),
             settings,
@@ -259,7 +270,7 @@ impl Controller {
             surveys: BTreeMap::new(),
             fullest: BTreeMap::new(),
             leaderless: BTreeMap::new(),
-            writes: Writes::default(),
+            writes: Writes::new(lineage.term()),
             waiters: Vec::new(),
             delayed: Vec::new(),
             figures: Figures::default(),
@@ -278,11 +289,16 @@ impl Controller {
             restored: RestoredRecord::default(),
             since: Version(u64::MAX),
             latest: Version(0),
-            outgrown: false,
+            lineage,
+            recovery: Recovery::default(),
+            restore: None,
+            has_lost_writes: false,
+            has_restored_records: false,
             decisions: Vec::new(),
             over: false,
         };
         controller.load(records, out)?;
+        controller.has_restored_records = controller.has_records_below_floor();
         let unheard = controller.brokers.unheard();
         out.extend(unheard.map(|broker| Effect::Probe {
             broker: broker.info.clone(),
@@ -309,6 +325,11 @@ impl Controller {
                 chunks.insert(at, (found.version, record.partitions));
             } else if key == RESTORED {
                 self.restored = decode(key, value)?;
+            } else if key == RECOVERY {
+                self.recovery = decode(key, value)?;
+                if self.recovery.merged_at == 0 {
+                    self.recovery.merged_at = found.version.0;
+                }
             } else if key == THROTTLE {
                 self.throttle = decode::<ThrottleRecord>(key, value)?.bytes_per_second;
             }
@@ -333,7 +354,8 @@ impl Controller {
         let orphans = chunks
             .into_iter()
             .filter(|((id, _), _)| !self.deletions.contains_key(id));
-        self.writes.sweep(orphans.map(|(at, _)| at), out);
+        let then = Write::Lineage(orphans.map(|(at, _)| at).collect());
+        self.writes.commit(self.lineage.transaction(), then, out);
         Ok(())
     }
 
@@ -432,6 +454,11 @@ impl Controller {
         self.settled
     }
 
+    /// Brokers that have not been heard since the metadata was restored.
+    pub(crate) fn unreconciled(&self) -> u32 {
+        self.notice().unreconciled
+    }
+
     /// Brokers in session.
     pub fn live(&self) -> impl Iterator<Item = &BrokerInfo> {
         self.brokers.live().map(|broker| &broker.info)
@@ -481,7 +508,7 @@ impl Controller {
             Event::Hung { node, generation } => self.probe(node, generation, out),
             Event::Refused { node, generation } => self.lose(node, generation),
             Event::Restored if canary::has(Canary::BackupUnnoticed) => {}
-            Event::Restored => self.outgrow(self.epoch, out),
+            Event::Restored => self.on_restored(out),
             // The scans below visit all pending partitions, which is quadratic if done per commit. The next tick does them.
             Event::Committed { write, result } if self.writes.is_burst() => {
                 return self.on_committed(now, write, result, out);
@@ -490,6 +517,9 @@ impl Controller {
         }
         if self.over {
             return;
+        }
+        if self.restore.is_some() {
+            return self.reconcile(now.mono, out);
         }
         for (call, request, fresh) in std::mem::take(&mut self.delayed) {
             self.administer(now, call, request, fresh, out);
@@ -507,6 +537,7 @@ impl Controller {
         self.finish_waiters(out);
         self.bury(out);
         self.look_whether_restored(out);
+        self.count_reconciled(out);
         if self.changed.0 != self.changes.last() {
             self.changed = (self.changes.last(), now.mono);
         }
@@ -543,11 +574,8 @@ impl Controller {
 
     fn on_session(&mut self, now: u64, call: u64, request: Box<SessionRequest>, out: &mut Outbox) {
         let node = request.broker.node.0;
-        if self.is_outgrown_by(&request) {
-            self.outgrow(request.followed, out);
-            let refusal = Refusal::of(crate::error::WireError::NotController);
-            answer(call, Response::Refused(refusal), out);
-            return;
+        if let Err(refusal) = self.check_history(now, &request) {
+            return answer(call, Response::Refused(refusal), out);
         }
         let level = FeatureLevel::of(request.lives.last().copied().unwrap_or(0));
         if let Some(feature) = self.feature_above(level) {
@@ -751,7 +779,7 @@ impl Controller {
     /// one's host without a leader for 3 s.* So it gets no more than the time in which everybody who lives speaks; should it be late, it is
     /// taken in as one that was away. It leads nothing that the records do not know of: they are read after the last term's last write.
     fn look_whether_settled(&mut self, now: u64, out: &mut Outbox) {
-        if self.settled || self.outgrown || self.over {
+        if self.settled || !self.lineage.is_stored() || self.over {
             return;
         }
         // Where the power went everywhere, those may be on their way back that have more: *node 3 lost what its disk had promised, and speaks; the others

@@ -7,9 +7,11 @@ use std::sync::Arc;
 
 use ringfence_engine::types::TopicId;
 
+use crate::canary::Mutant;
 use crate::config::TopicSettings;
 use crate::metadata::ControllerEpoch;
 use crate::metadata::catalog::Topic;
+use crate::metadata::stamp::{Notice, Stamp};
 use crate::native::{BrokerInfo, PartitionsDropped, SessionAnswer, TopicGone};
 
 /// What a broker knows of its cluster.
@@ -28,6 +30,9 @@ pub struct Records {
     gone: Vec<TopicGone>,
     /// Topics that an earlier controller knew and the present one has not named.
     unnamed: BTreeSet<TopicId>,
+    /// Of the last update.
+    notice: Notice,
+    revision: u64,
 }
 
 /// What the shards have to hear.
@@ -76,7 +81,7 @@ impl Records {
     }
 
     /// Takes what the controller said; with an update when that is all there is to hear.
-    pub fn take(&mut self, answer: SessionAnswer, defaults: &TopicSettings) -> Option<Update> {
+    pub fn take(&mut self, mut answer: SessionAnswer, defaults: &TopicSettings) -> Option<Update> {
         if answer.controller_epoch < self.epoch {
             if answer.controller_epoch != self.refused {
                 tracing::error!(
@@ -89,6 +94,10 @@ impl Records {
             return None;
         }
         self.epoch = answer.controller_epoch;
+        let notice = Notice::take(&mut answer.gone);
+        if answer.complete {
+            (self.notice, self.revision) = (notice, answer.store);
+        }
         if answer.anew {
             self.unnamed = self.topics.keys().copied().collect();
         }
@@ -113,9 +122,35 @@ impl Records {
         self.unnamed.remove(&id);
     }
 
+    /// Suspends retention and compaction of all topics while brokers are unreconciled, and resumes them.
+    fn apply_suspension(&mut self) {
+        let is_suspended = self.notice.unreconciled > 0 && !Mutant::RetentionBeforeReconciliation.is_on();
+        for (id, topic) in &mut self.topics {
+            if topic.config.is_suspended != is_suspended {
+                Arc::make_mut(topic).config.is_suspended = is_suspended;
+                self.changed.insert(*id);
+            }
+        }
+    }
+
+    /// Which state of the metadata the last update had.
+    pub(crate) fn stamp(&self) -> Stamp {
+        Stamp {
+            epoch: self.epoch.0,
+            term: self.notice.term,
+            revision: self.revision,
+        }
+    }
+
+    /// Brokers that the controller has not heard since the metadata was restored.
+    pub(crate) fn unreconciled(&self) -> u32 {
+        self.notice.unreconciled
+    }
+
     fn update(&mut self) -> Update {
         let forgotten: Vec<TopicId> = std::mem::take(&mut self.unnamed).into_iter().collect();
         forgotten.iter().for_each(|id| self.forget(*id));
+        self.apply_suspension();
         let changed = std::mem::take(&mut self.changed);
         let told = std::mem::replace(&mut self.told_throttle, self.throttle);
         Update {

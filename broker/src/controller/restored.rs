@@ -1,88 +1,318 @@
-//! Records that are older than the cluster: somebody restored etcd from a backup.
+//! Reconciling metadata that was restored from a backup, or lost, with what the brokers have on disk.
 //!
-//! A store that was restored has forgotten controllers, and what they wrote: who leads, who is in sync, and which epochs there were. *It says that node
-//! 1 leads epoch 5; since the backup node 2 led epochs 6 to 8, and node 1 lacks all of that.* Brokers remember the last controller that they followed,
-//! and the latest revision of the store. When one names what the store never had, the present controller writes down below which leader epoch the records
-//! of partitions count for nothing ([`RESTORED`]), and lets the next one begin, with an epoch above all that brokers know. From then on such a partition has
-//! no leader and nobody in sync. All its replicas are asked how far they go, and the one with most leads: each that was in sync at the end has all that was
-//! committed, so the one with most has it, too. Where a replica stays away, that is not known, and a person has to decide (`ringfence elect --type unclean`).
-//!
-//! One thing cannot be noticed: that only brokers are there which were away since the backup. So all brokers should run when etcd comes back.
+//! A broker whose stamp the [lineage](super::lineage) does not cover is refused until its copy is [merged](super::merge). The controller
+//! decides nothing meanwhile and resigns afterwards, so the next term starts from etcd as always. Records below a *floor* of leader epochs
+//! then lose their leader and ISR, and are elected by [comparison](super::comparison) once all their replicas have reported. Retention and
+//! compaction wait until every broker has been heard, because a missing one may know newer settings.
 
+use std::collections::{BTreeSet, VecDeque};
+
+use serde::{Deserialize, Serialize};
+
+use super::changes::Item;
+use super::merge::Merge;
 use super::writes::Write;
 use super::{Controller, Outbox};
+use crate::canary::{self, Canary, Mutant};
+use crate::error::WireError;
+use crate::metadata::copy::MetadataCopy;
 use crate::metadata::records::{
     CONTROLLER_EPOCH, ControllerEpochRecord, PartitionRecord, RESTORED, RestoredRecord, encode,
 };
+use crate::metadata::stamp::{Notice, Stamp};
 use crate::metadata::{ControllerEpoch, Transaction};
-use crate::native::SessionRequest;
+use crate::native::{Refusal, SessionRequest};
 
+/// Key of the [`Recovery`].
+pub(super) const RECOVERY: &str = "recovery";
 /// Leader epochs that a cluster has between a backup and its use, at most.
-const STEP: u32 = 1_000_000;
+pub(crate) const STEP: u32 = 1_000_000;
+/// The same for controller epochs that only missing brokers have seen.
+const CONTROLLER_STEP: u32 = 1_000;
+
+/// The last reconciliation, as etcd has it.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct Recovery {
+    /// Partitions with a lower leader epoch have not been elected since.
+    pub(super) floor: u32,
+    /// Brokers that followed no later controller have not been heard since.
+    epoch: u32,
+    /// Brokers that may have a newer copy.
+    pending: BTreeSet<u32>,
+    /// Topic records of a later revision were changed by an operator; 0 stands for the revision of this record.
+    pub(super) merged_at: u64,
+    /// Ids of topics that an operator changed before that.
+    pub(super) altered: BTreeSet<String>,
+    /// Only partial copies were merged. Nobody knows how many replicas are still missing, so the operator starts the elections.
+    is_manual: bool,
+}
+
+/// What a controller does that has noticed a restore.
+#[derive(Debug)]
+pub(super) enum Restore {
+    /// Waits for a broker's copy, but not beyond `until`, and for the writes in flight.
+    Collecting {
+        followed: ControllerEpoch,
+        until: u64,
+        copy: Option<MetadataCopy>,
+    },
+    /// Commits these one by one, and resigns.
+    Writing(VecDeque<Transaction>),
+}
 
 /// What is left of a record from before the floor.
 pub(super) fn begin_again(record: &PartitionRecord, floor: u32) -> PartitionRecord {
-    let only = record.replicas.len() == 1;
     PartitionRecord {
         leader: None,
         leader_epoch: floor,
         // Clients and brokers believe the highest one.
         partition_epoch: record.partition_epoch.max(floor) + 1,
-        isr: if only { record.replicas.clone() } else { Vec::new() },
+        isr: Vec::new(),
         eligible: Vec::new(),
         unclean: false,
         ..record.clone()
     }
 }
 
+fn floor_above(epoch: u32) -> u32 {
+    (epoch / STEP + 1) * STEP
+}
+
 impl Controller {
-    /// Whether a broker heard of something that the store does not know of.
-    pub(super) fn is_outgrown_by(&self, request: &SessionRequest) -> bool {
-        if request.followed.0 <= self.restored.forgotten {
-            return false;
+    /// Refuses a heartbeat while restored metadata is reconciled, or because it shows that this is necessary.
+    pub(super) fn check_history(&mut self, now: u64, request: &SessionRequest) -> Result<(), Refusal> {
+        let (node, stamp) = (request.broker.node.0, Stamp::reported(&request.ends));
+        if self.is_behind(request, stamp) && !canary::has(Canary::BackupUnnoticed) {
+            self.collect(now, request, stamp.is_some());
+            let message = "etcd lacks metadata that this broker has seen; sending the controller its copy";
+            return Err(Refusal::because(MetadataCopy::WANTED, message));
         }
-        let heard_here = self.sessions.has_told(request.broker.node.0);
-        let later = request.followed >= self.epoch || request.seen >= self.since.0;
-        request.followed > self.epoch || (later && !heard_here)
+        if self.restore.is_some() {
+            return Err(Refusal::because(
+                WireError::NotController,
+                "the controller is reconciling restored metadata",
+            ));
+        }
+        match stamp {
+            Some(_) => self.sessions.stamped.insert(node),
+            None => self.sessions.stamped.remove(&node),
+        };
+        Ok(())
     }
 
-    /// Writes down that the records are old. Should this controller be the old one, the store refuses that.
-    pub(super) fn outgrow(&mut self, followed: ControllerEpoch, out: &mut Outbox) {
-        if self.outgrown {
+    /// Whether a broker has seen metadata that the store lacks.
+    fn is_behind(&self, request: &SessionRequest, stamp: Option<Stamp>) -> bool {
+        let node = request.broker.node.0;
+        match stamp {
+            Some(stamp) if stamp.is_import() => {
+                // A single node has epoch 0. The logs of a former member add nothing to intact metadata.
+                let is_needed = stamp.epoch == 0
+                    || self.topics.is_empty()
+                    || (self.recovery.is_manual && self.restored.floor > 0);
+                is_needed && !self.brokers.knows(node) && !self.lineage.covers(stamp)
+            }
+            Some(stamp) if stamp.term != 0 => !self.lineage.covers(stamp) || request.followed > self.epoch,
+            Some(stamp) if self.recovery.pending.contains(&node) && stamp.epoch <= self.recovery.epoch => {
+                !self.lineage.covers(stamp) || request.followed > self.epoch
+            }
+            // Earlier releases leave only epochs and revisions to go by.
+            _ if request.followed.0 <= self.restored.forgotten => false,
+            _ => {
+                let later = request.followed >= self.epoch || request.seen >= self.since.0;
+                request.followed > self.epoch || (later && !self.sessions.has_told(node))
+            }
+        }
+    }
+
+    /// Stops deciding, and keeps the newest copy that comes.
+    fn collect(&mut self, now: u64, request: &SessionRequest, has_copy: bool) {
+        self.settled = false;
+        let patience = if has_copy { self.session_ns() } else { 0 };
+        let restore = self.restore.get_or_insert(Restore::Collecting {
+            followed: request.followed,
+            until: now + patience,
+            copy: None,
+        });
+        if let Restore::Collecting { followed, copy, .. } = restore {
+            *followed = request.followed.max(*followed);
+            let copies = copy.take().into_iter().chain(MetadataCopy::attached(request));
+            *copy = copies.max_by_key(|copy| (!copy.head.is_partial, copy.head.stamp.position()));
+        }
+    }
+
+    /// The store has lost writes of this term. What is known here does not describe it, so the next term merges the copies.
+    pub(super) fn on_restored(&mut self, out: &mut Outbox) {
+        if self.has_lost_writes {
             return;
         }
-        self.outgrown = true;
-        let partitions = self.topics.values().flat_map(|held| &held.topic.partitions);
-        let latest = partitions.map(|record| record.leader_epoch).max().unwrap_or(0);
-        let floor = (latest.max(self.restored.floor) / STEP + 1) * STEP;
+        (self.has_lost_writes, self.settled) = (true, false);
+        self.restore = Some(Restore::Writing(VecDeque::new()));
+        self.writes.abandon();
+        self.begin_recovery(self.epoch, 0);
+        let transaction = self.announce(self.epoch);
+        self.writes.commit_unmarked(transaction, Write::Reconcile, out);
+    }
+
+    /// Takes the next step of a reconciliation, once the writes in flight are done.
+    pub(super) fn reconcile(&mut self, now: u64, out: &mut Outbox) {
+        if self.writes.in_flight() > 0 {
+            return;
+        }
+        let mut steps = match self.restore.take() {
+            Some(Restore::Collecting {
+                followed,
+                until,
+                copy,
+            }) if copy.is_some() || now >= until => self.plan(followed, &copy.unwrap_or_default()),
+            Some(Restore::Writing(steps)) => steps,
+            waiting => return self.restore = waiting,
+        };
+        match steps.pop_front() {
+            Some(transaction) => self.writes.commit(transaction, Write::Reconcile, out),
+            None => self.resign("the store was restored from a backup".to_owned(), out),
+        }
+        self.restore = Some(Restore::Writing(steps));
+    }
+
+    /// The transactions that merge a copy. The floor comes first and the copy counts as merged last, so they may stop anywhere.
+    fn plan(&mut self, followed: ControllerEpoch, copy: &MetadataCopy) -> VecDeque<Transaction> {
+        let is_late = self.recovery.floor > 0 && followed.0 <= self.recovery.epoch;
+        if is_late {
+            self.note_altered();
+        } else {
+            self.begin_recovery(followed, copy.head.leader_epoch);
+            self.recovery.is_manual = copy.head.is_partial;
+        }
+        let merge = Merge::new(self, is_late.then_some(&self.recovery));
+        let mut steps = match Mutant::RestoreIgnoresCopies.is_on() {
+            true => VecDeque::new(),
+            false => merge.transactions(copy),
+        };
+        let recovery = &mut self.recovery;
+        let replicas = copy.topics().flat_map(|(_, topic)| &topic.partitions);
+        recovery
+            .pending
+            .extend(replicas.flat_map(|partition| &partition.replicas));
+        recovery.floor = recovery.floor.max(floor_above(copy.head.leader_epoch));
+        recovery.is_manual &= copy.head.is_partial || !copy.exists();
+        recovery.merged_at = u64::MAX;
+        steps.push_front(self.announce(followed));
+        self.lineage.cover(copy.head.stamp);
+        self.recovery.merged_at = 0;
+        let mut last = self.lineage.transaction();
+        last.put(RECOVERY, encode(&self.recovery));
+        steps.push_back(last);
+        steps
+    }
+
+    /// Distrusts all partition records and all brokers.
+    fn begin_recovery(&mut self, followed: ControllerEpoch, leader_epoch: u32) {
+        let epochs = self
+            .topics()
+            .flat_map(|topic| &topic.partitions)
+            .map(|record| record.leader_epoch);
+        let latest = epochs.fold(
+            leader_epoch.max(self.restored.floor).max(self.recovery.floor),
+            u32::max,
+        );
+        self.recovery = Recovery {
+            floor: floor_above(latest),
+            epoch: followed.max(self.epoch).0 + CONTROLLER_STEP,
+            pending: self.brokers.nodes().collect(),
+            ..Recovery::default()
+        };
+    }
+
+    fn note_altered(&mut self) {
+        let merged_at = self.recovery.merged_at;
+        let altered = self.topics.values().filter(|held| held.version.0 > merged_at);
+        self.recovery
+            .altered
+            .extend(altered.map(|held| held.topic.id.to_string()));
+    }
+
+    /// The transaction after which no controller trusts the records below the floor, and the next has an epoch that all brokers obey.
+    fn announce(&self, followed: ControllerEpoch) -> Transaction {
+        let floor = self.recovery.floor;
         tracing::error!(
             known = self.epoch.0,
             followed = followed.0,
             floor,
-            "etcd was restored from a backup: brokers have seen newer metadata. Collecting the log ends of all replicas"
+            "etcd was restored from a backup, or lost: brokers have newer metadata. Merging it, and comparing the logs of all replicas"
         );
-        let epoch = followed.0.max(self.epoch.0);
+        let forgotten = self.recovery.epoch;
+        let epoch = forgotten.max(self.epoch.0).max(followed.0);
         let mut transaction = Transaction::default();
-        transaction.put(
-            RESTORED,
-            encode(RestoredRecord {
-                floor,
-                forgotten: epoch,
-            }),
-        );
+        transaction.put(RESTORED, encode(RestoredRecord { floor, forgotten }));
         transaction.put(CONTROLLER_EPOCH, encode(ControllerEpochRecord { epoch }));
-        self.writes.commit(transaction, Write::Outgrown, out);
+        transaction.put(RECOVERY, encode(&self.recovery));
+        transaction
     }
 
-    /// When every partition has a leader again, or somebody that could lead it, nothing is left to do.
+    /// The floor, while the controller elects by itself the partitions that lost their ISR to it.
+    pub(super) fn survey_floor(&self) -> u32 {
+        if self.recovery.is_manual {
+            0
+        } else {
+            self.restored.floor
+        }
+    }
+
+    pub(super) fn notice(&self) -> Notice {
+        Notice {
+            term: self.lineage.term(),
+            unreconciled: self.recovery.pending.len() as u32,
+        }
+    }
+
+    pub(super) fn has_records_below_floor(&self) -> bool {
+        let mut records = self.topics().flat_map(|topic| &topic.partitions);
+        self.restored.floor > 0 && records.any(|record| record.leader_epoch < self.restored.floor)
+    }
+
+    /// Notes the brokers that were heard since the restore, or that the operator has removed.
+    pub(super) fn count_reconciled(&mut self, out: &mut Outbox) {
+        if self.recovery.pending.is_empty() || !self.settled {
+            return;
+        }
+        let has_replicas = |node: &u32| {
+            let mut records = self.topics().flat_map(|topic| &topic.partitions);
+            records.any(|record| record.replicas.contains(node))
+        };
+        let is_missing = |node: &u32| {
+            self.brokers.first_heard_at(*node).is_none() && (self.brokers.knows(*node) || has_replicas(node))
+        };
+        let missing: BTreeSet<u32> = self.recovery.pending.iter().copied().filter(is_missing).collect();
+        if missing == self.recovery.pending {
+            return;
+        }
+        match missing.is_empty() {
+            true => tracing::info!("the metadata is reconciled with all brokers"),
+            false => tracing::warn!(
+                ?missing,
+                "retention and compaction are suspended until these brokers start or are forgotten"
+            ),
+        }
+        self.recovery.pending = missing;
+        self.changes.note(Item::Brokers);
+        let mut transaction = Transaction::default();
+        transaction.put(RECOVERY, encode(&self.recovery));
+        self.writes.commit(transaction, Write::Sweep, out);
+    }
+
+    /// Removes the floor when every partition has a leader again, or a candidate.
     pub(super) fn look_whether_restored(&mut self, out: &mut Outbox) {
         if self.restored.floor == 0 || !self.settled || !self.is_quiet() {
             return;
         }
-        let mut partitions = self.topics.values().flat_map(|held| &held.topic.partitions);
-        let waits =
-            |record: &PartitionRecord| record.leader_epoch < self.restored.floor || record.has_nobody();
-        if partitions.any(waits) {
+        let is_below = self.has_records_below_floor();
+        self.has_restored_records &= is_below;
+        if is_below
+            || self
+                .topics()
+                .flat_map(|topic| &topic.partitions)
+                .any(PartitionRecord::has_nobody)
+        {
             return;
         }
         self.restored.floor = 0;

@@ -5,6 +5,7 @@ mod exhausted;
 mod features;
 mod isolation;
 mod moves;
+mod restores;
 mod rig;
 mod shortfalls;
 mod stale;
@@ -185,7 +186,7 @@ fn an_old_store_is_noticed_and_the_longest_log_leads() {
         .unwrap()
         .expect("it was raised")
         .value;
-    assert!(String::from_utf8(epoch).unwrap().contains("\"epoch\":7"));
+    assert!(String::from_utf8(epoch).unwrap().contains("\"epoch\":1007"));
     rig.take_over();
     rig.run(12);
     let record = rig.record(id, 0);
@@ -194,7 +195,7 @@ fn an_old_store_is_noticed_and_the_longest_log_leads() {
         (Some(2), &[2][..]),
         "{record:?}"
     );
-    assert!(record.leader_epoch > 1_000_000 && record.unclean);
+    assert!(record.leader_epoch > 1_000_000 && !record.unclean);
     assert_eq!(rig.resigned, None, "once is enough");
 }
 

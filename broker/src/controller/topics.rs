@@ -435,14 +435,7 @@ impl Controller {
         if held.busy || chunks.iter().any(|chunk| self.writes.has(*chunk)) {
             return Ok(Outcome::Busy);
         }
-        let nodes = topic.partitions.iter();
-        let nodes = nodes.flat_map(|record| record.replicas.iter().chain(&record.dropping));
-        let tombstone = Tombstone {
-            name: topic.name.clone(),
-            partitions: topic.partitions.len() as u32,
-            deleted_ms: now.wall_ms,
-            replicas: nodes.copied().collect::<BTreeSet<u32>>().into_iter().collect(),
-        };
+        let tombstone = tombstone_of(topic, now.wall_ms);
         let id = topic.id;
         let mut transaction = Transaction::default();
         transaction.guard(topic_key(&topic.name), held.version);
@@ -757,8 +750,19 @@ fn check_count(replicas: usize, least: usize) -> Result<()> {
     Err(Refusal::because(WireError::InvalidReplicaAssignment, message))
 }
 
+pub(super) fn tombstone_of(topic: &Topic, deleted_ms: i64) -> Tombstone {
+    let nodes = topic.partitions.iter();
+    let nodes = nodes.flat_map(|record| record.replicas.iter().chain(&record.dropping));
+    Tombstone {
+        name: topic.name.clone(),
+        partitions: topic.partitions.len() as u32,
+        deleted_ms,
+        replicas: nodes.copied().collect::<BTreeSet<u32>>().into_iter().collect(),
+    }
+}
+
 /// Transactions that write the chunks of a topic from `first` on, and in the last one the topic's record.
-fn steps_of(held: &Held, first: u32) -> VecDeque<(Transaction, Vec<u32>)> {
+pub(super) fn steps_of(held: &Held, first: u32) -> VecDeque<(Transaction, Vec<u32>)> {
     let id = held.topic.id;
     let (mut parcel, mut chunks) = (Parcel::default(), Vec::new());
     let all = (0u32..).zip(held.topic.partitions.chunks(CHUNK as usize));
@@ -797,7 +801,7 @@ fn steps_of(held: &Held, first: u32) -> VecDeque<(Transaction, Vec<u32>)> {
     steps
 }
 
-fn put_topic(transaction: &mut Transaction, held: &Held) {
+pub(super) fn put_topic(transaction: &mut Transaction, held: &Held) {
     let topic = &held.topic;
     let key = topic_key(&topic.name);
     transaction.guard(key.as_str(), held.version);

@@ -1,15 +1,15 @@
-//! Elections that may lose records: when nobody in sync lives, and somebody would rather go on than wait.
+//! Surveys: the controller asks the replicas of a leaderless partition about their logs, and elects by [`comparison`].
 //!
-//! First every live replica is asked how far its log goes; the one with the greatest (last epoch, end) leads. It happens when a person
-//! says so, and where the topic does (`unclean.leader.election.enable`), a session's time after its partition lost its leader. It also
-//! happens when nobody is known to have everything, with `durability=memory` because all who were in sync started anew, or after etcd was restored ([`super::restored`]): as soon as all replicas are back, or the wait for them is over.
+//! That is a clean election when enough replicas take part. It is an unclean one, among whoever responds, when an operator asks for it, one
+//! session timeout after the loss if `unclean.leader.election.enable` is set, or when a `durability=memory` topic has lost all candidates.
 
-use ringfence_engine::types::PartitionId;
+use ringfence_engine::types::{Offset, PartitionId};
 
 use super::comparison::{self, Reports, is_candidate};
 use super::election::{Wanted, has_lost_tail, is_doubtful};
 use super::{ChunkId, Controller, MS, chunk_of};
-use crate::metadata::records::CHUNK;
+use crate::config::Durability;
+use crate::metadata::records::{CHUNK, PartitionRecord};
 use crate::native::ReplicaEnd;
 
 /// Replicas have so long to answer.
@@ -37,6 +37,8 @@ pub(super) struct Survey {
     leader_epoch: u32,
     told: Reports,
     until: u64,
+    /// The winner and the log start that it was told to adopt.
+    demanded: Option<(u32, Offset)>,
 }
 
 impl Survey {
@@ -49,6 +51,17 @@ impl Survey {
 
     fn is_complete(&self) -> bool {
         self.missing().next().is_none()
+    }
+
+    /// Whether enough replicas have responded.
+    fn has_quorum(&self, record: &PartitionRecord) -> bool {
+        match self.among {
+            Among::Present => true,
+            Among::Electable if comparison::candidates(record).count() > 1 => {
+                !self.missing().any(|node| is_candidate(record, node))
+            }
+            Among::Electable | Among::Everybody => self.is_complete(),
+        }
     }
 }
 
@@ -72,6 +85,7 @@ impl Controller {
             leader_epoch,
             told: Reports::default(),
             until: now + PATIENCE_NS,
+            demanded: None,
         };
         self.surveys.insert(at, survey);
     }
@@ -88,7 +102,7 @@ impl Controller {
             let topic = self.topics.get(&at.topic).map(|held| &held.topic);
             let record = self.record(at).filter(|record| record.leader.is_none());
             let among = topic.zip(record).and_then(|(topic, record)| {
-                let lost_tail = has_lost_tail(record, &topic.settings, self.restored.floor);
+                let lost_tail = has_lost_tail(record, &topic.settings, self.survey_floor());
                 match topic.settings.unclean || lost_tail {
                     _ if self.is_comparison_due(at) => Some(Among::Electable),
                     // Who has to be there for it is there only now and then.
@@ -104,8 +118,31 @@ impl Controller {
                 self.survey(now, at, among);
             } else if record.is_some_and(|record| is_doubtful(record, at, &self.brokers)) {
                 self.leaderless.insert(at, u64::MAX);
+                self.warn_of_wait(at);
             }
         }
+    }
+
+    fn warn_of_wait(&self, at: PartitionId) {
+        let Some((held, record)) = self.topics.get(&at.topic).zip(self.record(at)) else {
+            return;
+        };
+        let replicas = record.replicas.iter();
+        let missing: Vec<_> = replicas
+            .filter(|node| !self.brokers.may_serve(**node, at))
+            .collect();
+        tracing::warn!(
+            topic = held.topic.name,
+            index = at.index,
+            ?missing,
+            "the partition waits for an operator: an election could lose records. Start the missing brokers, or accept the risk with \
+             `ringfence elect --type unclean`"
+        );
+    }
+
+    /// How long a comparison waits for a replica that it can do without.
+    pub(super) fn grace_ns(&self) -> u64 {
+        (GRACE_SESSIONS * self.session_ns()).min(self.settings.recovery_wait_ms * MS)
     }
 
     /// Whether all who may have the newest records of a partition can say how far they go.
@@ -116,7 +153,7 @@ impl Controller {
         };
         let can_say = |node: &u32| self.brokers.may_serve(*node, at);
         let all_can = self.is_comparison_due(at)
-            || (has_lost_tail(record, settings, self.restored.floor) && record.replicas.iter().all(can_say));
+            || (has_lost_tail(record, settings, self.survey_floor()) && record.replicas.iter().all(can_say));
         all_can
             && record.leader.is_none()
             && !self.surveys.contains_key(&at)
@@ -124,10 +161,9 @@ impl Controller {
     }
 
     fn is_comparison_due(&self, at: PartitionId) -> bool {
-        let grace = (GRACE_SESSIONS * self.session_ns()).min(self.settings.recovery_wait_ms * MS);
         self.record(at)
             .filter(|record| is_doubtful(record, at, &self.brokers))
-            .and_then(|record| comparison::due_at(record, at, &self.brokers, grace))
+            .and_then(|record| comparison::due_at(record, at, &self.brokers, self.grace_ns()))
             .is_some_and(|due| due <= self.stepped_at)
     }
 
@@ -138,7 +174,7 @@ impl Controller {
             if self
                 .surveys
                 .get(at)
-                .is_some_and(|survey| survey.among == Among::Electable)
+                .is_some_and(|survey| survey.among != Among::Present)
             {
                 self.surveys.remove(at);
             }
@@ -160,40 +196,65 @@ impl Controller {
         }
     }
 
-    /// Ends the surveys that are complete, or took too long.
+    /// Ends the surveys that have a result, or took too long.
     pub(super) fn end_surveys(&mut self, now: u64) {
         let ended = self
             .surveys
             .iter()
             .filter(|(_, survey)| survey.is_complete() || now >= survey.until);
         for at in ended.map(|(at, _)| *at).collect::<Vec<_>>() {
-            if let Some(survey) = self.surveys.remove(&at) {
-                self.conclude(at, &survey);
+            if let Some(mut survey) = self.surveys.remove(&at)
+                && !self.conclude(now, at, &mut survey)
+            {
+                self.surveys.insert(at, survey);
             }
         }
     }
 
-    fn conclude(&mut self, at: PartitionId, survey: &Survey) {
-        let Some(record) = self
+    /// Whether the survey is over, with or without a result.
+    fn conclude(&mut self, now: u64, at: PartitionId, survey: &mut Survey) -> bool {
+        let record = self
             .record(at)
-            .filter(|record| record.leader_epoch == survey.leader_epoch)
-        else {
-            return;
+            .filter(|record| record.leader_epoch == survey.leader_epoch);
+        let Some(record) = record.cloned().filter(|record| survey.has_quorum(record)) else {
+            return true;
         };
-        match survey.among {
-            Among::Electable if survey.missing().any(|node| is_candidate(record, node)) => return,
-            Among::Everybody if !survey.is_complete() => return,
-            Among::Electable => {
-                let verdict = survey.told.verdict(record);
-                self.fullest.extend(verdict.map(|verdict| (at, verdict)));
+        let Some(winner) = survey.told.winners(&record).pop() else {
+            return true;
+        };
+        if let Some(start) = survey.told.missing_start(winner) {
+            if survey.demanded.replace((winner, start)) != Some((winner, start)) {
+                survey.until = now + PATIENCE_NS;
+                self.sessions.demand_start(winner, at, start);
             }
-            Among::Present | Among::Everybody => {
-                let longest = survey.told.longest(|_| true).pop();
-                self.wanted
-                    .extend(longest.map(|node| (at, Wanted::Unclean(node))));
+            // An unclean election goes ahead without the start.
+            if now < survey.until || survey.among != Among::Present {
+                return now >= survey.until;
             }
         }
+        if !self.is_clean(at, survey) {
+            self.wanted.insert(at, Wanted::Unclean(winner));
+        } else if let Some(verdict) = survey.told.verdict(&record) {
+            self.fullest.insert(at, verdict);
+        } else if now < survey.until {
+            return false;
+        } else {
+            self.warn_of_wait(at);
+        }
         self.dirty.insert(chunk_of(at));
+        true
+    }
+
+    /// Whether the winner of a survey has every record that was acknowledged.
+    fn is_clean(&self, at: PartitionId, survey: &Survey) -> bool {
+        let is_synced = || self.topics[&at.topic].topic.settings.durability == Durability::Sync;
+        match survey.among {
+            Among::Electable => true,
+            Among::Everybody => {
+                is_synced() && survey.asked.iter().all(|node| self.brokers.may_lead(*node, at))
+            }
+            Among::Present => false,
+        }
     }
 
     /// Whether a survey of a chunk's partitions is under way.

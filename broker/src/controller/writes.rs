@@ -9,6 +9,7 @@ use ringfence_engine::types::{Now, PartitionId, TopicId};
 
 use super::changes::Item;
 use super::election::{Causes, has_lost_tail, is_doubtful, settled};
+use super::lineage::LastWrite;
 use super::partition_machine::PartitionStage;
 use super::replica_machine::ReplicaStage;
 use super::topics::Job;
@@ -16,7 +17,7 @@ use super::{ChunkId, Controller, Effect, MS, Occasion, Outbox, answer, chunk_of}
 use crate::config::Durability;
 use crate::error::WireError;
 use crate::metadata::records::{
-    CHUNK, PartitionChunk, PartitionRecord, broker_key, encode, partitions_key, tombstone_key,
+    CHUNK, LAST_WRITE, PartitionChunk, PartitionRecord, broker_key, encode, partitions_key, tombstone_key,
 };
 use crate::metadata::{Commit, MetadataError, Transaction, Version};
 use crate::native::{ElectionKind, ElectionResult, NodeId, Refusal, Response};
@@ -62,8 +63,10 @@ pub(super) enum Write {
     Buried(TopicId),
     /// Nothing: something without a use was removed.
     Sweep,
-    /// The next controller begins with the knowledge that the records are old.
-    Outgrown,
+    /// This term is in the [lineage](super::lineage). These orphaned chunks are removed next: an earlier write would extend the last term.
+    Lineage(Vec<ChunkId>),
+    /// A step of the [reconciliation](super::restored) of restored metadata.
+    Reconcile,
 }
 
 /// Brokers wait at most so long for the rest of a decision.
@@ -86,6 +89,8 @@ struct Batch {
 /// Transactions under way.
 #[derive(Debug, Default)]
 pub(super) struct Writes {
+    /// Id of the controller's term.
+    term: u64,
     next: u64,
     open: BTreeMap<u64, Write>,
     batches: Vec<Batch>,
@@ -96,6 +101,18 @@ pub(super) struct Writes {
 }
 
 impl Writes {
+    pub(super) fn new(term: u64) -> Writes {
+        Writes {
+            term,
+            ..Writes::default()
+        }
+    }
+
+    /// The outcomes of the transactions in flight do not matter any more.
+    pub(super) fn abandon(&mut self) {
+        self.open.clear();
+    }
+
     pub(super) fn in_flight(&self) -> usize {
         self.open.len()
     }
@@ -148,7 +165,15 @@ impl Writes {
         self.flying.retain(|(id, _)| *id != topic);
     }
 
-    pub(super) fn commit(&mut self, transaction: Transaction, then: Write, out: &mut Outbox) {
+    /// Commits a transaction, whose revision then marks how far this term got.
+    pub(super) fn commit(&mut self, mut transaction: Transaction, then: Write, out: &mut Outbox) {
+        let (term, write) = (self.term, self.next + 1);
+        transaction.put(LAST_WRITE, encode(LastWrite { term, write }));
+        self.commit_unmarked(transaction, then, out);
+    }
+
+    /// For a store that has lost writes of this term: the mark would hide that.
+    pub(super) fn commit_unmarked(&mut self, transaction: Transaction, then: Write, out: &mut Outbox) {
         self.next += 1;
         self.open.insert(self.next, then);
         out.push(Effect::Commit {
@@ -339,13 +364,14 @@ impl Controller {
                 fullest: fullest.as_ref(),
             };
             let next = settled(record, at, &topic.settings, &self.brokers, &causes);
-            let lost_tail = has_lost_tail(&next, &topic.settings, self.restored.floor);
+            let lost_tail = has_lost_tail(&next, &topic.settings, self.survey_floor());
             let doubtful = is_doubtful(&next, at, &self.brokers);
             if next.leader.is_none() && (topic.settings.unclean || lost_tail || doubtful) {
                 // Who has everything, or more than the others, may come back in this time.
                 let due = match topic.settings.durability {
                     _ if topic.settings.unclean => self.stepped_at + self.settings.session_ms * MS,
-                    _ if doubtful => u64::MAX,
+                    // Only to tell the operator, unless a comparison comes first.
+                    _ if doubtful => self.stepped_at + self.grace_ns(),
                     Durability::Memory => self.stepped_at + self.settings.recovery_wait_ms * MS,
                     // What is synced is not given up for somebody's absence.
                     Durability::Sync => u64::MAX,
@@ -488,7 +514,11 @@ impl Controller {
             Write::Broker { node, generation } => self.admit(node, generation, version),
             Write::Step(job) => self.on_step(*job, version, out),
             Write::Sweep => {}
-            Write::Outgrown => self.resign("the store was restored from a backup".to_owned(), out),
+            Write::Lineage(orphans) => {
+                self.lineage.stored();
+                self.writes.sweep(orphans.into_iter(), out);
+            }
+            Write::Reconcile => {}
         }
     }
 
@@ -511,7 +541,7 @@ impl Controller {
             Write::Step(job) => self.give_up(*job, error, out),
             // The next controller does it.
             Write::Sweep => {}
-            Write::Outgrown => self.outgrown = false,
+            Write::Lineage(_) | Write::Reconcile => self.resign(error.to_string(), out),
         }
     }
 

@@ -9,10 +9,10 @@ use crate::native::{CreateTopic, Setting};
 
 pub(crate) const NAME: &str = "__consumer_offsets";
 
-const PARTITIONS: u32 = 50;
+pub(crate) const PARTITIONS: u32 = 50;
 
 /// Stored with the topic, so that no broker's defaults apply.
-const SETTINGS: [(&str, &str); 9] = [
+pub(crate) const SETTINGS: [(&str, &str); 9] = [
     ("durability", "sync"),
     ("unclean.leader.election.enable", "false"),
     ("deletion.protection", "true"),

@@ -8,11 +8,13 @@
 pub(crate) mod assignment;
 pub(crate) mod cache;
 pub mod catalog;
+pub mod copy;
 pub mod embedded;
 pub mod etcd;
 pub mod memory;
 pub mod producer_ids;
 pub mod records;
+pub(crate) mod stamp;
 mod stored_topic;
 
 use thiserror::Error;

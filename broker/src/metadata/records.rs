@@ -29,6 +29,8 @@ pub const FOLLOWED: &str = "followed";
 pub const CONTROLLER_EPOCH: &str = "controller-epoch";
 /// Key of [`RestoredRecord`]; there since etcd was restored for the first time.
 pub const RESTORED: &str = "restored";
+/// Key that every transaction of a controller writes: its version is the revision of the last one.
+pub const LAST_WRITE: &str = "last-write";
 /// Key of [`ThrottleRecord`]; there while a throttle is set.
 pub const THROTTLE: &str = "throttle";
 /// Prefix of the keys of [`TopicRecord`]s.

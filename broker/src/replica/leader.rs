@@ -14,12 +14,13 @@ use std::hash::{Hash, Hasher};
 
 use ringfence_engine::types::{LeaderEpoch, Offset};
 
+use super::acceptance::Acceptance;
 use super::log_start::LogStarts;
 use crate::canary::{self, Canary};
 use crate::config::{Durability, TopicSettings};
 use crate::error::WireError;
 use crate::metadata::records::PartitionRecord;
-use crate::native::Acks;
+use crate::native::{Acks, FetchPartition};
 
 /// Log ends remembered to tell how long a follower is behind.
 const MARKS: usize = 64;
@@ -65,6 +66,7 @@ struct Progress {
     told: Offset,
     /// When the controller refused to have this life of it in sync.
     refused_at: Option<u64>,
+    acceptance: Acceptance,
 }
 
 impl Progress {
@@ -336,6 +338,28 @@ impl Leader {
     /// A follower whose log is this one up to `offset` fetches from there on, and has synced everything below `durable`. True
     /// when the high watermark moved.
     pub fn fetched(&mut self, now: u64, asker: Asker, offset: Offset, durable: Offset) -> bool {
+        self.fetched_with(now, asker, offset, durable, Acceptance::Durable)
+    }
+
+    /// What the fetch of a follower that accepts epochs shows. There is nothing to accept before a partition's first record.
+    pub(crate) fn acceptance(&self, fetch: &FetchPartition) -> Acceptance {
+        match fetch.last_fetched_epoch == Some(self.epoch) {
+            _ if self.epoch_start.max(fetch.offset) == Offset(0) => Acceptance::Durable,
+            true if fetch.durable_end == Some(fetch.offset) => Acceptance::Durable,
+            true => Acceptance::WithRecords,
+            false => Acceptance::Missing,
+        }
+    }
+
+    /// [`Leader::fetched`] for a follower that may not have accepted the epoch.
+    pub(crate) fn fetched_with(
+        &mut self,
+        now: u64,
+        asker: Asker,
+        offset: Offset,
+        durable: Offset,
+        acceptance: Acceptance,
+    ) -> bool {
         if !self.has_replica(asker) {
             return false;
         }
@@ -351,6 +375,7 @@ impl Leader {
             steady_since: None,
             told: Offset(0),
             refused_at: None,
+            acceptance,
         });
         if asker.generation < progress.asker.generation {
             return false;
@@ -363,8 +388,12 @@ impl Leader {
             // What an earlier session matched may have been cut since; or the copy was dropped, and begins anew on the same connection:
             // *an empty one would count as synced up to where the last one was.*
             (progress.asker, progress.matched, progress.durable) = (asker, Offset(0), Offset(0));
-            progress.told = Offset(0);
+            (progress.told, progress.acceptance) = (Offset(0), acceptance);
         }
+        progress.acceptance = match acceptance {
+            Acceptance::Missing => acceptance,
+            _ => progress.acceptance.min(acceptance),
+        };
         progress.matched = progress.matched.max(offset);
         progress.position = offset;
         progress.durable = progress.durable.max(durable);
@@ -403,12 +432,15 @@ impl Leader {
         }
     }
 
-    /// Whether a follower has to be answered although there are no records for it: it does not know the present watermark, or
-    /// what it said was forgotten when it left the in-sync set, and it has to say it again.
+    /// Whether a follower has to be answered although there are no records for it: it does not know the present watermark, it
+    /// has to accept the epoch, or what it said was forgotten when it left the in-sync set, and it has to say it again.
     #[must_use]
     pub fn has_news(&self, asker: Asker) -> bool {
         match self.followers.get(&asker.node) {
-            Some(progress) => progress.asker == asker && progress.told < self.high_watermark,
+            Some(progress) if progress.asker != asker => false,
+            Some(progress) => {
+                progress.told < self.high_watermark || progress.acceptance == Acceptance::Missing
+            }
             None => self.has_replica(asker),
         }
     }
@@ -565,7 +597,7 @@ impl Leader {
         };
         progress.steady_since.is_some()
             && progress.refused_at.is_none_or(|at| now >= at + REFUSED_NS)
-            && progress.counted(self.durability) >= least
+            && self.counted(node) >= least
             && self.log_starts.may_join(node)
             && (!often || steady >= STEADY_NS || !self.has_enough())
     }
@@ -621,8 +653,11 @@ impl Leader {
         if node == self.me {
             return self.counted_end();
         }
-        let progress = self.followers.get(&node);
-        progress.map_or(Offset(0), |progress| progress.counted(self.durability))
+        let counted = |progress: &Progress| {
+            Some(progress.counted(self.durability))
+                .filter(|end| progress.acceptance.counts(*end, self.epoch_start))
+        };
+        self.followers.get(&node).and_then(counted).unwrap_or(Offset(0))
     }
 
     fn advance(&mut self) -> bool {

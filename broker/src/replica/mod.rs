@@ -1,5 +1,6 @@
 //! A partition's replica: the rules of leading it and of following its leader.
 
+pub(crate) mod acceptance;
 pub mod follower;
 pub(crate) mod horizon;
 pub mod leader;

@@ -20,7 +20,7 @@ use crate::metadata::{MetadataError, Version, Versioned};
 pub(crate) const PREFIX: &str = "security/";
 const ACLS: &str = "acls/";
 const USERS: &str = "users/";
-const LISTENERS: &str = "listeners/";
+pub(crate) const LISTENERS: &str = "listeners/";
 pub(super) const MAX_RECORDS: usize = 100_000;
 
 /// A key and its new value; `None` removes it.

@@ -26,6 +26,7 @@ use super::{Life, Shard, StoreCall};
 use crate::error::WireError;
 use crate::event::Outbox;
 use crate::native::{Ack, FetchPartition, FetchedPartition};
+use crate::replica::acceptance::{ANNOUNCEMENT, Acceptance};
 use crate::replica::horizon;
 use crate::replica::leader::Asker;
 use crate::replica::log_start::{REPORT_EPOCH, is_copied_whole};
@@ -126,6 +127,8 @@ struct Feed {
     weight: Weight,
     /// The follower reports its log starts; see [`crate::replica::log_start`].
     reports_starts: bool,
+    /// See [`crate::replica::acceptance`].
+    accepts_epochs: bool,
     /// The connection is gone.
     closed: bool,
 }
@@ -144,6 +147,7 @@ impl Feed {
             crowded: Vec::new(),
             weight: Weight::default(),
             reports_starts: false,
+            accepts_epochs: false,
             closed: false,
         }
     }
@@ -352,9 +356,11 @@ impl Shard {
 
     /// What a follower has synced since.
     pub(super) fn on_acks(&mut self, now: Now, asker: Asker, acks: Vec<Ack>, out: &mut Outbox) {
-        if acks.is_empty() {
+        if acks.is_empty() || acks == [ANNOUNCEMENT] {
             let feed = self.feeds.by_session.entry(asker.session);
-            feed.or_insert_with(|| Feed::new(asker)).reports_starts = true;
+            let feed = feed.or_insert_with(|| Feed::new(asker));
+            feed.reports_starts = true;
+            feed.accepts_epochs |= !acks.is_empty();
         }
         for ack in acks {
             let Some(state) = self.partitions.get_mut(&ack.partition) else {
@@ -395,11 +401,16 @@ impl Shard {
                 return;
             }
         };
+        let feed = self.feeds.by_session.get(&asker.session);
+        let mut acceptance = Acceptance::Durable;
         let state = self.partitions.get_mut(&asked.partition);
         if let Some(leader) = state.and_then(|state| state.leader_mut()) {
             leader.log_starts.fetched(asker, asked.offset);
+            if feed.is_some_and(|feed| feed.accepts_epochs) {
+                acceptance = leader.acceptance(asked);
+            }
         }
-        self.note_follower(now, asker, &part, out);
+        self.note_follower(now, asker, &part, acceptance, out);
         let Some(feed) = self.feeds.by_session.get_mut(&asker.session) else {
             return;
         };

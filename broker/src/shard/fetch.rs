@@ -20,6 +20,7 @@ use crate::error::WireError;
 use crate::event::{CallRef, Outbox, WorkResult};
 use crate::frontend::fetch_plan::headers;
 use crate::native::{FetchPartition, FetchedPartition};
+use crate::replica::acceptance::Acceptance;
 use crate::replica::leader::{Asker, divergence};
 
 /// For less room a fetch that has something already is not read on for.
@@ -253,14 +254,22 @@ impl Shard {
     }
 
     /// A follower whose log is the leader's as far as it goes says what it has. Of the others nothing is believed.
-    pub(super) fn note_follower(&mut self, now: Now, asker: Asker, part: &FetchPart, out: &mut Outbox) {
+    pub(super) fn note_follower(
+        &mut self,
+        now: Now,
+        asker: Asker,
+        part: &FetchPart,
+        acceptance: Acceptance,
+        out: &mut Outbox,
+    ) {
         if part.slot.is_none() && !canary::has(Canary::UnmatchedAck) {
             return;
         }
         let leader = self.partitions.get_mut(&part.partition);
         let leader = leader.and_then(|state| state.leader_mut());
         let synced = part.durable_end.unwrap_or(Offset(0));
-        let moved = leader.is_some_and(|leader| leader.fetched(now.mono, asker, part.next, synced));
+        let moved =
+            leader.is_some_and(|leader| leader.fetched_with(now.mono, asker, part.next, synced, acceptance));
         if moved {
             self.advanced(now, part.partition, moved, out);
         }

@@ -24,7 +24,7 @@ use super::epochs::Curious;
 use super::heal::Piece;
 use super::partition::{Partition, Role};
 use super::{Shard, StoreCall};
-use crate::canary::{self, Canary};
+use crate::canary::{self, Canary, Mutant};
 use crate::error::WireError;
 use crate::event::{Mail, News, Outbox, Peer};
 use crate::frontend::SOFTWARE;
@@ -35,6 +35,7 @@ use crate::native::{
     self, Ack, Api, FetchAck, FetchPartition, FetchRequest, Frame, HelloRequest, Isolation, NodeId, Request,
     Response,
 };
+use crate::replica::acceptance::ANNOUNCEMENT;
 use crate::replica::follower::{Follower, Stage};
 use crate::replica::log_start::REPORT_EPOCH;
 
@@ -467,7 +468,10 @@ impl Shard {
                 epoch: Some(follower.epoch()),
                 offset: view.log_end,
                 max_bytes,
-                last_fetched_epoch,
+                // A log that has accepted the leader's epoch matches up to its start.
+                last_fetched_epoch: (view.epoch == follower.epoch())
+                    .then_some(view.epoch)
+                    .or(last_fetched_epoch),
                 durable_end: Some(view.durable_end),
             });
         }
@@ -586,7 +590,9 @@ impl Shard {
             software: SOFTWARE.to_owned(),
         });
         // The empty acknowledgement announces that this follower reports its log starts.
-        let correlation = self.send(peering, conn, [hello, self.fetch_ack(Vec::new())], out);
+        let accepts = (!Mutant::FollowersSkipEmptyEpochs.is_on()).then(|| self.fetch_ack(vec![ANNOUNCEMENT]));
+        let requests = [hello, self.fetch_ack(Vec::new())].into_iter().chain(accepts);
+        let correlation = self.send(peering, conn, requests, out);
         if let Some(link) = self.links.by_peer.get_mut(&peering) {
             link.asked.push_back(Asked {
                 correlation,

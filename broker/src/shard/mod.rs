@@ -116,8 +116,10 @@ enum StoreCall {
     Trim { task: u64, part: u32 },
     /// A leader's batch.
     Copy,
-    /// A cut or a log start that a leader's answer demands.
+    /// A truncation, a log start or an epoch that a leader's response demands.
     Cut,
+    /// A log start that the controller demands before an election.
+    AdoptStart,
 }
 
 /// Work of an owner.

@@ -62,7 +62,12 @@ impl Shard {
                 };
                 self.drop_partitions(now, token, topic, &partitions, out);
             }
-            Order::Ends(partitions) => self.tell_ends(now, &partitions, out),
+            Order::Ends(partitions) => {
+                for (id, start) in history::demanded_starts(&partitions) {
+                    self.adopt_start(now, id, start, out);
+                }
+                self.tell_ends(now, &partitions, out);
+            }
             Order::Brokers { brokers, controller } => {
                 self.metadata.set_controller(controller);
                 self.on_brokers(brokers);
@@ -308,6 +313,18 @@ impl Shard {
         self.store.fenced_partitions().collect()
     }
 
+    /// Raises the log start of a replica that is about to be elected. Another replica has that start, so all below it is committed.
+    fn adopt_start(&mut self, now: Now, id: PartitionId, start: Offset, out: &mut Outbox) {
+        let follower = self.partitions.get(&id).and_then(Partition::follower);
+        if follower.is_some_and(|follower| follower.leader().is_none())
+            && self.store.view(id).is_some_and(|view| view.log_start < start)
+        {
+            self.store.set_high_watermark(id, start);
+            let token = self.store_calls.insert(StoreCall::AdoptStart);
+            self.store.set_log_start(now, token, id, start, &mut out.disk);
+        }
+    }
+
     /// How far the logs of replicas go, for an election among those that are left.
     fn tell_ends(&mut self, now: Now, partitions: &[PartitionId], out: &mut Outbox) {
         let mut ends = Vec::new();
@@ -421,10 +438,11 @@ impl Shard {
             Some(StoreCall::Epoch { order, epoch }) => self.on_epoch(now, order, epoch, id, result, out),
             Some(StoreCall::Drop { order }) => self.on_dropped(order, id, result, out),
             Some(StoreCall::Repair { task, part }) => self.on_repaired(now, task, part, result, out),
+            Some(StoreCall::AdoptStart) if result.is_ok() => self.tell_ends(now, &[id], out),
             Some(StoreCall::Restore) => self.on_restored(now, id, &result, out),
             Some(StoreCall::Trim { task, part }) => self.on_trimmed(now, (task, part), result, out),
             Some(StoreCall::Cut) => {
-                self.on_cut(now, id, &result);
+                self.on_cut(now, id, &result, out);
                 self.retry_epochs(now, out);
             }
             _ => {}

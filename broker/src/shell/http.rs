@@ -57,6 +57,8 @@ pub(super) struct Seated {
     pub(super) event_time: Histogram,
     /// How long it was in office before it decided anything.
     pub(super) take_over_ms: Figure,
+    /// Brokers that it has not heard since the metadata was restored.
+    pub(super) unreconciled: Figure,
     shards: Vec<Arc<ShardStats>>,
 }
 
@@ -86,6 +88,7 @@ impl Seated {
         if figures.is_none() {
             self.queue.set(0);
             self.take_over_ms.set(0);
+            self.unreconciled.set(0);
         }
         // A reader that panicked leaves whole figures behind.
         *self.figures.lock().unwrap_or_else(PoisonError::into_inner) = figures;
@@ -388,13 +391,16 @@ impl Collector for Figures {
     }
 }
 
+/// The name of a metric that `ringfence cluster` shows too.
+pub(super) const UNRECONCILED: &str = "metadata_unreconciled_brokers";
+
 /// What the controller counts; one gauge tells whether it is here.
 #[derive(Debug)]
 struct ControllerFigures(Arc<Seated>);
 
 impl ControllerFigures {
     /// Name, meaning, kind and value of what is one number.
-    fn rows(&self, figures: Option<controller::Figures>) -> [(&'static str, &'static str, Kind, u64); 9] {
+    fn rows(&self, figures: Option<controller::Figures>) -> [(&'static str, &'static str, Kind, u64); 10] {
         let active = u64::from(figures.is_some());
         let counts = figures.unwrap_or_default();
         [
@@ -439,6 +445,12 @@ impl ControllerFigures {
                 "Partitions without a leader, reported by the controller",
                 Kind::Gauge,
                 counts.offline_partitions,
+            ),
+            (
+                UNRECONCILED,
+                "Brokers not heard since etcd was restored; retention and compaction wait for them",
+                Kind::Gauge,
+                self.0.unreconciled.get(),
             ),
             (
                 "deletions_pending",

@@ -7,6 +7,7 @@ pub mod datadir;
 pub mod http;
 mod layout;
 mod partition_state;
+mod recovery;
 pub mod runtime;
 mod secrets;
 mod sizing;

@@ -33,11 +33,12 @@ use ringfence_engine::types::ShardId;
 use thiserror::Error;
 use tokio::sync::oneshot;
 
-use super::control::entry::found_or_join;
+use super::control::entry::{Founding, found_or_join};
 use super::control::faults::{FaultOrder, RuleCount, numbered};
 use super::control::{self, Membership, random_id};
 use super::datadir::{DataDir, DataDirError};
 use super::layout::{self, Journals, LayoutError, Ownership};
+use super::recovery;
 use super::sizing::{JournalDisk, Machine, Sizes, default_shards, journal_for};
 use super::tls::Gateway;
 use crate::config::listeners::KafkaListener;
@@ -108,8 +109,8 @@ pub enum ServeError {
     #[error("the cluster rejected this broker: {0}")]
     Expelled(String),
     #[error(
-        "{path} holds topics of a single node, which cannot join a cluster: name another --data-dir, or \
-         omit --metadata"
+        "{path} holds topics of a single node, which cannot join a cluster: name another --data-dir, omit --metadata, or \
+         move them into a new cluster with --recover-metadata and an empty etcd"
     )]
     OwnTopics { path: PathBuf },
     #[error("{what}: {source}")]
@@ -216,6 +217,11 @@ enum ThreadNews {
 /// # Errors
 /// Why it did not start, or what broke it; see [`ServeError::exit_status`].
 pub fn serve(config: &Config, faults: Option<Plan>) -> Result<(), ServeError> {
+    serve_with(config, faults, false)
+}
+
+/// [`serve`], which first [recovers](recovery) the cluster's metadata if asked to.
+pub(super) fn serve_with(config: &Config, faults: Option<Plan>, recovers: bool) -> Result<(), ServeError> {
     let gateway = open_gateway(config)?;
     let data = DataDir::open(&config.data_dir)?;
     let descriptors = raise_descriptor_limit().map_err(|source| ServeError::Io {
@@ -237,7 +243,10 @@ pub fn serve(config: &Config, faults: Option<Plan>) -> Result<(), ServeError> {
     };
     warn_of_small_journals(config);
     let Bound { native, kafka, admin } = bind(config)?;
-    let (catalog, boot, disk) = open_metadata(&data, config)?;
+    let (mut catalog, boot, disk) = open_metadata(&data, config, recovers)?;
+    if let (true, MetadataChoice::Etcd(etcd)) = (recovers, &config.metadata) {
+        recovery::prepare(data.path(), etcd, config.node_id, &mut catalog, &boot)?;
+    }
     let membership = membership(&data, config, &catalog, (disk, &boot))?;
     let set = open_journals(&data, config, shards, &journals, sizes)?;
     let node = node_info(
@@ -523,7 +532,11 @@ fn random(what: &'static str) -> Result<[u8; 16], ServeError> {
 }
 
 /// Opens the metadata, checks that they and the directory belong together, and counts this start.
-fn open_metadata(data: &DataDir, config: &Config) -> Result<(Catalog<Embedded>, Boot, DiskId), ServeError> {
+fn open_metadata(
+    data: &DataDir,
+    config: &Config,
+    recovers: bool,
+) -> Result<(Catalog<Embedded>, Boot, DiskId), ServeError> {
     let identity = data.identity(config.node_id)?;
     if identity.is_some() && !Embedded::exists(&data.metadata()) {
         return Err(data.lost_metadata().into());
@@ -536,10 +549,14 @@ fn open_metadata(data: &DataDir, config: &Config) -> Result<(Catalog<Embedded>, 
         (Some(_), None) => return Err(data.lost_metadata().into()),
         _ => {}
     }
+    if matches!(config.metadata, MetadataChoice::Embedded) {
+        recovery::refuse_member(data.path(), &store)?;
+    }
     store.keep_copy()?;
+    let founding = if recovers { Founding::Wait } else { Founding::New };
     let fresh_id = match (&config.metadata, cluster_id(&store)?) {
         (MetadataChoice::Etcd(etcd), None) => {
-            found_or_join(etcd, now().wall_ms)
+            found_or_join(etcd, founding, now().wall_ms)
                 .map_err(ServeError::NoCluster)?
                 .0
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::metadata::MetadataStore;
+use crate::metadata::copy::MetadataCopy;
 use crate::metadata::memory::Memory;
 use crate::metadata::records::{CONTROLLER_EPOCH, ControllerEpochRecord, fetch};
 use crate::native::{
@@ -39,6 +40,16 @@ pub(super) struct Mind {
     ends: Vec<ReplicaEnd>,
     /// Length of all its logs, for elections that ask.
     pub(super) end: u64,
+    /// Their start, if it reports that and an accepted epoch.
+    pub(super) start: Option<u64>,
+}
+
+/// What a broker keeps that has a copy of the metadata.
+#[derive(Debug, Default)]
+pub(super) struct Keeper {
+    pub(super) records: records::Records,
+    copy: MetadataCopy,
+    is_wanted: bool,
 }
 
 pub(super) struct Rig {
@@ -46,6 +57,7 @@ pub(super) struct Rig {
     pub(super) controller: Controller,
     pub(super) store: Memory,
     pub(super) brokers: BTreeMap<u32, Mind>,
+    pub(super) keepers: BTreeMap<u32, Keeper>,
     pub(super) answers: BTreeMap<u64, Response<BufSlice>>,
     pub(super) resigned: Option<String>,
     /// The store has no room.
@@ -71,19 +83,15 @@ impl Rig {
             rebalance_ms: 0,
             ..Settings::default()
         };
-        let controller = Controller::new(
-            settings.clone(),
-            ControllerEpoch(1),
-            Vec::new(),
-            now,
-            &mut Vec::new(),
-        )
-        .unwrap();
+        let mut out = Vec::new();
+        let controller =
+            Controller::new(settings.clone(), ControllerEpoch(1), Vec::new(), now, &mut out).unwrap();
         let mut rig = Rig {
             now,
             controller,
             store: Memory::default(),
             brokers: BTreeMap::new(),
+            keepers: BTreeMap::new(),
             answers: BTreeMap::new(),
             resigned: None,
             full: false,
@@ -94,6 +102,8 @@ impl Rig {
             asked: BTreeMap::new(),
             settings,
         };
+        rig.execute(out);
+        rig.commit_all();
         for node in 1..=count {
             rig.start(node, node as u8);
         }
@@ -150,6 +160,10 @@ impl Rig {
         (self.commits_left, self.last_is_lost, self.resigned) = (usize::MAX, false, None);
         self.commits.clear();
         self.asked.clear();
+        // The term enters the lineage at once.
+        let lineage = out.remove(0);
+        self.execute(vec![lineage]);
+        self.commit_all();
         self.execute(out);
     }
 
@@ -204,7 +218,10 @@ impl Rig {
             match effect {
                 Effect::Answer { call, response } => match (self.asked.remove(&call), *response) {
                     (Some(node), Response::Session(answer)) => self.hear(node, answer),
-                    (_, response) => {
+                    (node, response) => {
+                        if let Some(keeper) = node.and_then(|node| self.keepers.get_mut(&node)) {
+                            keeper.is_wanted = true;
+                        }
                         self.answers.insert(call, response);
                     }
                 },
@@ -221,10 +238,17 @@ impl Rig {
         }
     }
 
-    fn hear(&mut self, node: u32, answer: SessionAnswer) {
+    fn hear(&mut self, node: u32, mut answer: SessionAnswer) {
         let mind = self.brokers.get_mut(&node).unwrap();
         if !mind.up || answer.controller_epoch == ControllerEpoch(0) {
             return;
+        }
+        if let Some(Keeper { records, copy, .. }) = self.keepers.get_mut(&node) {
+            if let Some(update) = records.take(answer.clone(), &TopicSettings::default()) {
+                copy.save(&mut Memory::default(), records, &update).unwrap();
+            }
+            mind.followed = answer.controller_epoch;
+            crate::metadata::stamp::Notice::take(&mut answer.gone);
         }
         if answer.anew {
             mind.topics.clear();
@@ -249,12 +273,21 @@ impl Rig {
             let (topic, partitions) = (gone.id, Vec::new());
             mind.dropped.push(PartitionsDropped { topic, partitions });
         }
-        let ends = answer.asked.into_iter().map(|partition| ReplicaEnd {
-            partition,
-            epoch: Some(ringfence_engine::types::LeaderEpoch(1)),
-            end: ringfence_engine::types::Offset(mind.end),
-        });
-        mind.ends.extend(ends);
+        if let Some((_, start)) = history::demanded_starts(&answer.asked).next() {
+            mind.start = Some(start.0);
+        }
+        for partition in answer.asked {
+            let head = mind
+                .start
+                .into_iter()
+                .flat_map(|start| [(None, start), (None, 1)]);
+            let ends = head.chain([(Some(ringfence_engine::types::LeaderEpoch(1)), mind.end)]);
+            mind.ends.extend(ends.map(|(epoch, end)| ReplicaEnd {
+                partition,
+                epoch,
+                end: ringfence_engine::types::Offset(end),
+            }));
+        }
     }
 
     /// So many rounds: every live broker asks, the store commits.
@@ -277,7 +310,7 @@ impl Rig {
 
     pub(super) fn speak(&mut self, node: u32) {
         let mind = self.brokers.get_mut(&node).unwrap();
-        let request = SessionRequest {
+        let mut request = SessionRequest {
             broker: BrokerInfo {
                 node: NodeId(node),
                 generation: mind.generation,
@@ -311,6 +344,11 @@ impl Rig {
             dropped: std::mem::take(&mut mind.dropped),
             ends: std::mem::take(&mut mind.ends),
         };
+        if let Some(keeper) = self.keepers.get_mut(&node) {
+            keeper
+                .copy
+                .attach(&mut request, std::mem::take(&mut keeper.is_wanted));
+        }
         self.asked.insert(self.calls + 1, node);
         self.ask(Request::Session(Box::new(request)));
     }

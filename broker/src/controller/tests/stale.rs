@@ -94,10 +94,27 @@ fn the_last_isr_member_yields_to_a_replica_with_more() {
 }
 
 #[test]
-fn electing_the_last_isr_member_unchecked_is_unclean() {
+fn the_last_isr_member_is_not_elected_unchecked() {
     let (mut rig, id) = killed_in_turn(1);
     recover(&mut rig, 1, 10);
-    assert_eq!(leader_after(&mut rig, id, GRACE), Some((1, true)));
+    recover(&mut rig, 2, 10);
+    assert_eq!(leader_after(&mut rig, id, 10 * GRACE), None);
+    rig.answer(elect(ElectionKind::Unclean));
+    assert_eq!(leader_after(&mut rig, id, 1), Some((1, true)));
+}
+
+#[test]
+fn the_winner_adopts_the_highest_log_start_before_it_is_elected() {
+    let (mut rig, id) = killed_in_turn(1);
+    for (node, start, end) in [(1, 8, 10), (2, 0, 14), (3, 0, 5)] {
+        recover(&mut rig, node, end);
+        rig.brokers.get_mut(&node).unwrap().start = Some(start);
+    }
+    while leader_after(&mut rig, id, 1).is_none() {
+        assert!(rig.now.mono < 10_000 * MS, "no election");
+    }
+    assert_eq!(leader_after(&mut rig, id, 0), Some((2, false)));
+    assert_eq!(rig.brokers[&2].start, Some(8));
 }
 
 #[test]

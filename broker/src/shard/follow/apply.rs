@@ -285,9 +285,27 @@ impl Shard {
         Some(view.log_end)
     }
 
+    /// Records the leader's epoch if no batch will: both logs end at the same offset. See [`crate::replica::acceptance`].
+    fn accept_epoch(&mut self, now: Now, part: &FetchedPartition<BufSlice>, out: &mut Outbox) {
+        let id = part.partition;
+        let (Some(epoch), Some(view)) = (part.epoch, self.store.view(id)) else {
+            return;
+        };
+        let is_matched = part.records.is_empty() && part.log_end == Some(view.log_end);
+        if is_matched
+            && view.epoch != epoch
+            && view.log_end > Offset(0)
+            && !Mutant::FollowersSkipEmptyEpochs.is_on()
+        {
+            let token = self.begin_cut(id);
+            self.store.begin_epoch(now, token, id, epoch, &mut out.disk);
+        }
+    }
+
     /// Gives the store what a leader sent: first where its log begins now, so that nothing below stays unproven.
     fn take_in(&mut self, now: Now, id: PartitionId, part: FetchedPartition<BufSlice>, out: &mut Outbox) {
         let next = self.follow_log_start(now, &part, out);
+        self.accept_epoch(now, &part, out);
         // Acknowledgements wait for in-sync replicas only.
         let state = self.partitions.get_mut(&id);
         let is_awaited = state
@@ -362,12 +380,22 @@ impl Shard {
         self.settled(now, id);
     }
 
-    /// A cut, or a new log start, is durable, or was refused.
-    pub(in crate::shard) fn on_cut(&mut self, now: Now, id: PartitionId, result: &Result<(), CommandError>) {
+    /// A truncation, a new log start or an accepted epoch is durable, or was refused.
+    pub(in crate::shard) fn on_cut(
+        &mut self,
+        now: Now,
+        id: PartitionId,
+        result: &Result<(), CommandError>,
+        out: &mut Outbox,
+    ) {
         let Some(state) = self.partitions.get_mut(&id) else {
             return;
         };
         state.pending -= 1;
+        if *result == Err(CommandError::NoSpace) {
+            let in_sync = state.follower().filter(|follower| follower.is_in_sync());
+            out.mail.extend(in_sync.map(|follower| step_down(id, follower)));
+        }
         state.failed |= result.is_err();
         state.lost_place = matches!(result, Err(CommandError::Unreadable(_)));
         // After a new log start, batches may still be on their way. The leader does not repeat the high watermark that came with them.

@@ -7,7 +7,7 @@ use tracing_subscriber::EnvFilter;
 
 use super::output::CliError;
 use super::read_plan;
-use crate::config::{Config, ConfigError, KEYS, Layer, Source};
+use crate::config::{Config, ConfigError, KEYS, Layer, MetadataChoice, Source};
 use crate::fault::Plan;
 use crate::shell::runtime;
 
@@ -57,6 +57,9 @@ pub(super) struct Serve {
     /// Metadata store: embedded, or etcd://HOST:PORT for a cluster; more endpoints after commas, a key prefix after /
     #[arg(long, value_name = "STORE")]
     metadata: Option<String>,
+    /// Rebuild lost metadata in an empty etcd from the brokers' disks, or move a single node into a new cluster
+    #[arg(long)]
+    recover_metadata: bool,
     /// Configuration file (TOML, or Kafka's server.properties)
     #[arg(long, value_name = "FILE", env = "RINGFENCE_CONFIG")]
     config: Option<PathBuf>,
@@ -93,7 +96,7 @@ fn long_help() -> String {
 impl Serve {
     pub(super) fn run(self) -> Result<(), CliError> {
         start_log();
-        let faults = self.faults()?;
+        let (faults, recovers) = (self.faults()?, self.recover_metadata);
         let config = self.settings().map_err(|error| match error {
             ConfigError::BadValue {
                 from: Source::Flag, ..
@@ -104,7 +107,12 @@ impl Serve {
             | ConfigError::Missing { .. } => CliError::Usage(error.to_string()),
             _ => CliError::failed(error.to_string()),
         })?;
-        runtime::serve(&config, faults).map_err(|error| CliError::Broke {
+        if recovers && matches!(config.metadata, MetadataChoice::Embedded) {
+            let message =
+                "--recover-metadata needs the etcd to recover into; add --metadata etcd://HOST:PORT";
+            return Err(CliError::Usage(message.to_owned()));
+        }
+        runtime::serve_with(&config, faults, recovers).map_err(|error| CliError::Broke {
             status: error.exit_status(),
             message: error.to_string(),
         })

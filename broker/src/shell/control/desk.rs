@@ -3,7 +3,9 @@
 //! Plain code: news of shards in, orders to shards out. Every change is durable in the metadata before a shard hears
 //! of it, and every answer waits until each shard has made its part durable.
 
+use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use ringfence_engine::error::{CommandError, FenceReason};
@@ -21,15 +23,17 @@ use crate::event::{News, Order};
 use crate::frontend::native::{broker_info, partition_infos};
 use crate::metadata::assignment::of_new;
 use crate::metadata::catalog::{Catalog, NewTopic, Topic, TopicError};
+use crate::metadata::copy::MetadataCopy;
 use crate::metadata::producer_ids::ProducerIds;
 use crate::metadata::records::{FollowedRecord, PartitionRecord};
 use crate::metadata::{ControllerEpoch, MetadataError, MetadataStore};
 use crate::native::{
-    AlterTopic, ClusterInfo, CreateTopic, DeleteTopic, NodeId, PartitionInfo, PartitionStanding,
+    AlterTopic, ClusterInfo, CreateTopic, DeleteTopic, Figure, NodeId, PartitionInfo, PartitionStanding,
     PartitionsDropped, Refusal, Request, Response, SessionAnswer, ShardStanding, SuspectCopy, TopicCreated,
     TopicDeletion, TopicDescription, TopicListed, TopicName, TopicSetting,
 };
 use crate::shard::NodeInfo;
+use crate::shell::http::UNRECONCILED;
 
 /// What is done when every shard has answered an order.
 #[derive(Debug)]
@@ -75,6 +79,10 @@ pub(super) struct Desk<S> {
     controller: Option<NodeId>,
     /// What this data directory followed last, as it is written down.
     followed: FollowedRecord,
+    /// Shared with the session, which sends it.
+    copy: Rc<RefCell<MetadataCopy>>,
+    /// Metrics that name why the cluster cannot fail over.
+    blockers: Vec<String>,
     /// What the controller has to hear of.
     dropped: Vec<PartitionsDropped>,
     suspects: Suspects,
@@ -109,6 +117,8 @@ impl<S: MetadataStore> Desk<S> {
             joined: false,
             controller: None,
             followed: FollowedRecord::default(),
+            copy: Rc::default(),
+            blockers: Vec::new(),
             dropped: Vec::new(),
             suspects: Suspects::default(),
             is_settled: false,
@@ -197,12 +207,21 @@ impl<S: MetadataStore> Desk<S> {
         self.followed
     }
 
+    pub(super) fn copy(&self) -> Rc<RefCell<MetadataCopy>> {
+        Rc::clone(&self.copy)
+    }
+
+    pub(super) fn set_blockers(&mut self, metrics: Vec<String>) {
+        self.blockers = metrics;
+    }
+
     /// The node is a member of a cluster from now on.
     ///
     /// # Errors
     /// When its metadata cannot be read.
     pub(super) fn join(&mut self) -> Result<(), MetadataError> {
         self.followed = self.catalog.followed()?;
+        self.copy.replace(MetadataCopy::load(self.catalog.store_mut())?);
         self.records = Some(Records::after(ControllerEpoch(self.followed.epoch)));
         Ok(())
     }
@@ -259,6 +278,14 @@ impl<S: MetadataStore> Desk<S> {
         let Some(update) = records.take(answer, self.catalog.defaults()) else {
             return Ok(());
         };
+        // A broker whose disk is full must still hand over its partitions.
+        if let Err(error) = self
+            .copy
+            .borrow_mut()
+            .save(self.catalog.store_mut(), records, &update)
+        {
+            tracing::warn!(%error, "cannot update the local copy of the cluster's metadata; retrying with the next change");
+        }
         if !self.is_settled && records.vouch_for(self.node.node.0) {
             self.catalog.settle()?;
             self.is_settled = true;
@@ -808,6 +835,21 @@ impl<S: MetadataStore> Desk<S> {
             Ok(topics) => topics,
             Err(error) => return refused(&error),
         };
+        if let Some(records) = &self.records {
+            partitions.retain(|standing| records.topic(standing.partition.topic).is_some());
+            let unreconciled = (UNRECONCILED.to_owned(), u64::from(records.unreconciled()));
+            let problems = self
+                .blockers
+                .iter()
+                .map(|name| (name.clone(), 1))
+                .chain([unreconciled]);
+            let figures = problems
+                .filter(|(_, value)| *value > 0)
+                .map(|(name, value)| Figure { name, value });
+            if let Some(first) = shards.first_mut() {
+                first.figures.extend(figures);
+            }
+        }
         Response::ClusterInfo(ClusterInfo {
             cluster: self.node.cluster,
             controller: match self.records {

@@ -45,32 +45,70 @@ pub(super) async fn cluster(store: &Etcd) -> Result<Option<ClusterId>, MetadataE
     Ok(Some(ClusterId(topic_id(CLUSTER, &record.cluster_id)?.0)))
 }
 
-/// The cluster whose metadata are in etcd; a new one when there are none. Asked by a node that has none of its own yet.
+/// What a broker does about an etcd without a cluster.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::shell) enum Founding {
+    New,
+    /// Recreates the cluster that its directory belongs to.
+    Recover(ClusterId),
+    /// Waits for another broker to do that.
+    Wait,
+}
+
+/// The cluster whose metadata are in etcd, after `founding` if there were none.
 ///
 /// # Errors
-/// When etcd does not answer in time.
-pub(in crate::shell) fn found_or_join(config: &EtcdConfig, now_ms: i64) -> Result<ClusterId, MetadataError> {
+/// When etcd does not answer in time, or still has no cluster then.
+pub(in crate::shell) fn found_or_join(
+    config: &EtcdConfig,
+    founding: Founding,
+    now_ms: i64,
+) -> Result<ClusterId, MetadataError> {
+    let failed = |error: std::io::Error| MetadataError::Storage(error.to_string());
     let found = executor::run(async {
-        let store = connect(config, Some(Instant::now() + PATIENCE), |_| {}).await?;
+        let deadline = Instant::now() + PATIENCE;
+        let store = connect(config, Some(deadline), |_| {}).await?;
         loop {
-            if let Some(cluster) = cluster(&store).await? {
-                return Ok(cluster);
-            }
-            let fresh = random_id().map_err(|error| MetadataError::Storage(error.to_string()))?;
-            let mut transaction = Transaction::default();
-            transaction.guard(CLUSTER, Version(0));
-            let record = ClusterRecord {
-                cluster_id: ClusterId(fresh).to_string(),
-                created_ms: now_ms,
-            };
-            transaction.put(CLUSTER, encode(record));
-            // Should another node be first, its cluster is the one.
-            if let Commit::Applied(_) = store.commit(transaction, None).await? {
-                tracing::info!(cluster = %ClusterId(fresh), "created a new cluster");
+            match (cluster(&store).await?, founding) {
+                (Some(cluster), _) => return Ok(cluster),
+                (None, Founding::New) => {
+                    found(&store, ClusterId(random_id().map_err(failed)?), now_ms).await?
+                }
+                (None, Founding::Recover(own)) => found(&store, own, now_ms).await?,
+                (None, Founding::Wait) if Instant::now() < deadline => tokio::time::sleep(PAUSE).await,
+                (None, Founding::Wait) => {
+                    let reason = "etcd and this data directory are both empty; first start a broker that has data with --recover-metadata";
+                    return Err(MetadataError::Storage(reason.to_owned()));
+                }
             }
         }
     });
-    found.map_err(|error| MetadataError::Storage(error.to_string()))?
+    found.map_err(failed)?
+}
+
+/// Writes the cluster's record, unless another node is first.
+async fn found(store: &Etcd, cluster: ClusterId, created_ms: i64) -> Result<(), MetadataError> {
+    let mut transaction = Transaction::default();
+    transaction.guard(CLUSTER, Version(0));
+    let cluster_id = cluster.to_string();
+    transaction.put(
+        CLUSTER,
+        encode(ClusterRecord {
+            cluster_id,
+            created_ms,
+        }),
+    );
+    if let Commit::Applied(_) = store.commit(transaction, None).await? {
+        tracing::info!(%cluster, "created a new cluster");
+    }
+    Ok(())
+}
+
+pub(in crate::shell) fn other_cluster(found: ClusterId, own: ClusterId) -> String {
+    format!(
+        "etcd has the metadata of cluster {found}, this node belongs to {own}: name the right etcd, or start \
+         with another --data-dir"
+    )
 }
 
 /// Connects to the metadata of `own`, the cluster that this node belongs to. Each failed attempt goes to `report`.
@@ -88,15 +126,11 @@ pub(super) async fn enter(
             .map_err(|error| error.to_string())?;
         match cluster(&store).await.inspect_err(&report) {
             Ok(Some(found)) if found == own => return Ok(store),
-            Ok(Some(found)) => {
-                return Err(format!(
-                    "etcd has the metadata of cluster {found}, this node belongs to {own}: name the right etcd, or start \
-                     with another --data-dir"
-                ));
-            }
+            Ok(Some(found)) => return Err(other_cluster(found, own)),
             Ok(None) => {
                 return Err(format!(
-                    "etcd has no metadata of cluster {own}: restore them from a backup, or name the right etcd and prefix"
+                    "etcd has no metadata of cluster {own}: name the right etcd and prefix, restore them from a backup, or \
+                     rebuild them from the brokers' disks with --recover-metadata"
                 ));
             }
             Err(error) => tracing::warn!(%error, "waiting for the cluster's metadata"),

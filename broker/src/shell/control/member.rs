@@ -29,6 +29,7 @@ use crate::controller::HASTE_NS;
 use crate::error::WireError;
 use crate::event::News;
 use crate::metadata::ControllerEpoch;
+use crate::metadata::copy::MetadataCopy;
 use crate::metadata::etcd::Etcd;
 use crate::metadata::records::FollowedRecord;
 use crate::native::{
@@ -110,6 +111,7 @@ pub(super) struct Joining {
     pub(super) disk: DiskId,
     /// What this disk followed in an earlier life.
     pub(super) followed: FollowedRecord,
+    pub(super) copy: Rc<RefCell<MetadataCopy>>,
     /// See [`Boot`](crate::metadata::catalog::Boot).
     pub(super) rebooted: bool,
     pub(super) lives: Vec<u64>,
@@ -152,6 +154,7 @@ impl Member {
             asked_at: VecDeque::new(),
             told_until: 0,
             refused_since: None,
+            is_copy_wanted: false,
         };
         tokio::task::spawn_local(session.hold());
         member
@@ -389,6 +392,7 @@ struct Session {
     told_until: u64,
     /// Since when the controller says that the node's number is another's.
     refused_since: Option<Instant>,
+    is_copy_wanted: bool,
 }
 
 type Answer = Result<Response<Bytes>, ClientError>;
@@ -410,6 +414,7 @@ impl Session {
             let Some(seat) = seat else { continue };
             self.is_own = seat.holder.node == self.joining.broker.node.0;
             let error = self.meet(&seat, &mut told).await;
+            self.is_copy_wanted = error.wire() == Some(MetadataCopy::WANTED);
             let is_over = self.is_refused_for_good(&error);
             let error = error.to_string();
             if is_over {
@@ -565,7 +570,7 @@ impl Session {
         self.asked_at.push_back(now().mono);
         let mut news = self.voice.news.borrow_mut();
         let dropped = std::mem::take(&mut news.dropped);
-        let request = Request::Session(Box::new(SessionRequest {
+        let mut request = Box::new(SessionRequest {
             broker: self.joining.broker.clone(),
             disk: self.joining.disk,
             followed: ControllerEpoch(self.joining.followed.epoch).max(self.epoch),
@@ -582,7 +587,12 @@ impl Session {
             wanted: std::mem::take(&mut news.wanted).into_values().collect(),
             dropped: dropped.clone(),
             ends: news.ends.drain(..).chain(self.joining.profile.clone()).collect(),
-        }));
+        });
+        self.joining
+            .copy
+            .borrow()
+            .attach(&mut request, std::mem::take(&mut self.is_copy_wanted));
+        let request = Request::Session(request);
         let answers = answers.clone();
         connection.send(
             &request,

@@ -13,6 +13,7 @@ mod port;
 mod reachability;
 mod seat;
 mod security;
+pub(in crate::shell) mod security_copy;
 
 use std::cell::Cell;
 use std::fs::File;
@@ -62,7 +63,7 @@ use desk::{Desk, Orders};
 use faults::{Act, FaultDesk};
 use member::{Happening, Joining, Member};
 use monitor::Monitor;
-use office::{Horizon, Office};
+use office::Office;
 use port::Port;
 use seat::{Holder, own_loopback};
 use security::{SecurityService, Task};
@@ -371,6 +372,9 @@ impl Control {
                         what: "reading random bytes",
                         source,
                     })?;
+                    if matches!(news, News::Report { .. }) {
+                        self.desk.set_blockers(self.health.metadata.blocker_metrics());
+                    }
                     self.desk.on_news(shard, news, id, now().wall_ms, &mut orders);
                 }
                 Post::Listening { address, result } => self.on_listening(address, result)?,
@@ -546,7 +550,6 @@ impl Control {
                 loopback: own_loopback(),
             },
             settings: membership.settings,
-            horizon: Horizon::default(),
             cluster: self.node.cluster,
             seated: Arc::clone(&self.health.controller),
             untold: Rc::clone(&self.untold),
@@ -562,6 +565,7 @@ impl Control {
             broker: broker_info(&self.node),
             disk: membership.disk,
             followed: self.desk.followed(),
+            copy: self.desk.copy(),
             rebooted: membership.rebooted,
             lives: membership.lives,
             profile,

@@ -22,7 +22,7 @@ use super::reachability::{Reporter, outnumbered};
 use super::seat::{Holder, Seats, has_ended};
 use crate::controller::{Controller, Effect, Event, Outbox, Settings};
 use crate::metadata::etcd::{Campaign, Etcd, Leadership, Renewal};
-use crate::metadata::records::CLUSTER;
+use crate::metadata::records::{CLUSTER, LAST_WRITE};
 use crate::metadata::{Commit, ControllerEpoch, MetadataError, Transaction, Version};
 use crate::native::{ClusterId, Response};
 use crate::shell::http::Seated;
@@ -50,7 +50,6 @@ pub(super) struct Office {
     pub(super) holder: Holder,
     pub(super) cluster: ClusterId,
     pub(super) settings: Settings,
-    pub(super) horizon: Horizon,
     /// For /metrics.
     pub(super) seated: Arc<Seated>,
     /// Whether the controller runs here and others have not heard all that it decided.
@@ -166,8 +165,8 @@ impl Office {
                 Err(MetadataError::Damaged {
                     key: CLUSTER.to_owned(),
                     reason: format!(
-                        "expected cluster {}, found {found}: restore etcd from a backup; until then leaders \
-                         keep serving, but nothing fails over",
+                        "expected cluster {}, found {found}: restore etcd from a backup, or restart a broker with \
+                         --recover-metadata; until then leaders keep serving, but nothing fails over",
                         self.cluster
                     ),
                 })
@@ -204,15 +203,13 @@ impl Office {
 
     async fn govern(&self, leadership: &Leadership, lease: &Lease, former: Option<u32>) -> String {
         let began = now().mono;
-        let (mut controller, mut out) = match self.load(leadership.epoch).await {
+        let (mut controller, out) = match self.load(leadership.epoch).await {
             Ok(loaded) => loaded,
             Err(error) => return error.to_string(),
         };
         controller.listens_from(now());
         controller.begins_at(leadership.create_revision);
-        if self.horizon.saw(self.horizon.next(), leadership.create_revision) {
-            controller.step(now(), Event::Restored, &mut out);
-        }
+        let horizon = Horizon::default();
         if let Some(node) = former.filter(|node| *node != self.holder.node) {
             controller.doubt(node);
         }
@@ -228,7 +225,7 @@ impl Office {
             next_call: 0,
             commit_slots: Rc::new(Semaphore::new(CONCURRENT_COMMITS)),
             events,
-            horizon: self.horizon.clone(),
+            horizon: horizon.clone(),
             seated: Arc::clone(&self.seated),
             untold: Rc::clone(&self.untold),
             stood_back: Rc::clone(&self.stood_back),
@@ -243,7 +240,7 @@ impl Office {
                 self.stood_back.set(Some(Instant::now()));
                 why
             }
-            why = self.horizon.watch(&self.store, leadership.ttl / 4, &events) => why,
+            why = horizon.watch(&self.store, leadership.ttl / 4, &events) => why,
         }
     }
 }
@@ -293,51 +290,56 @@ impl Lease {
     }
 }
 
-/// The latest revision of etcd that this node met in office. One that is not later than what was known before it was asked for means that etcd
-/// was restored from a backup. The controller must know, even when it is in office by the backup, too: *it writes on, until etcd is further than
-/// the brokers ever heard; then it dies, and nobody can tell that the records of who is in sync are old*.
+/// Notices when etcd loses writes of the present term, whose lease a quick restore from a backup keeps. Further writes would hide that from
+/// the next controller.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Horizon(Rc<Cell<Version>>);
+struct Horizon {
+    /// The revision of the term's last write.
+    latest: Rc<Cell<Version>>,
+    is_lost: Rc<Cell<bool>>,
+}
 
 impl Horizon {
-    /// What a write must reach that is asked for now.
-    fn next(&self) -> Version {
-        Version(self.0.get().0 + 1)
+    /// Whether etcd has every write that was confirmed before this call.
+    async fn is_intact(&self, store: &Etcd) -> Result<bool, MetadataError> {
+        let least = self.latest.get();
+        let found = store.read(LAST_WRITE).await?;
+        Ok(self.compare(least, found.map(|found| found.version).unwrap_or_default()))
     }
 
-    /// What a transaction sent now must reach. Removing keys that are gone already raises no revision.
-    fn after(&self, transaction: &Transaction) -> Version {
-        match transaction.writes.iter().any(|(_, value)| value.is_some()) {
-            true => self.next(),
-            false => self.0.get(),
+    fn compare(&self, least: Version, found: Version) -> bool {
+        self.is_lost.set(self.is_lost.get() || found < least);
+        !self.is_lost.get()
+    }
+
+    /// `None` if the transaction was discarded, as [`Event::Restored`] demands.
+    async fn commit(
+        &self,
+        store: &Etcd,
+        transaction: Transaction,
+        leadership: &Leadership,
+    ) -> Option<Result<Commit, MetadataError>> {
+        if transaction.writes.iter().any(|(key, _)| key == LAST_WRITE) {
+            match self.is_intact(store).await {
+                Ok(is_intact) => is_intact.then_some(())?,
+                Err(error) => return Some(Err(error)),
+            }
         }
-    }
-
-    /// Takes a revision that etcd tells, which must be `least` at least; whether it has gone back.
-    fn saw(&self, least: Version, revision: Version) -> bool {
-        let back = revision < least;
-        let known = if back {
-            revision
-        } else {
-            revision.max(self.0.get())
-        };
-        self.0.set(known);
-        back
+        let result = store.commit(transaction, Some(leadership)).await;
+        if let Ok(Commit::Applied(revision)) = result {
+            self.latest.set(self.latest.get().max(revision));
+        }
+        Some(result)
     }
 
     /// Watches etcd for as long as a term lasts.
     async fn watch(&self, store: &Etcd, pause: Duration, events: &mpsc::UnboundedSender<Event>) -> String {
         loop {
             tokio::time::sleep(pause).await;
-            let least = self.0.get();
-            match store.controller_at().await {
-                Ok((_, revision)) if self.saw(least, revision) => {
-                    if events.send(Event::Restored).is_err() {
-                        return "its term is over".to_owned();
-                    }
-                }
+            match self.is_intact(store).await {
+                Ok(false) if events.send(Event::Restored).is_err() => return "its term is over".to_owned(),
                 Ok(_) => {}
-                Err(error) => tracing::debug!(%error, "cannot read etcd's current revision"),
+                Err(error) => tracing::debug!(%error, "cannot read the last write from etcd"),
             }
         }
     }
@@ -394,6 +396,7 @@ impl Term {
                     // They count all partitions.
                     if told.is_none_or(|at: Instant| at.elapsed() >= FIGURES_EVERY) {
                         self.seated.publish(Some(self.controller.figures()));
+                        self.seated.unreconciled.set(self.controller.unreconciled().into());
                         self.live.replace(self.controller.live().map(|broker| broker.node.0).collect());
                         told = Some(Instant::now());
                     }
@@ -455,14 +458,9 @@ impl Term {
                     if events.is_closed() {
                         return;
                     }
-                    let least = horizon.after(&transaction);
-                    let result: Result<_, MetadataError> = store.commit(transaction, Some(&leadership)).await;
-                    if let Ok(Commit::Applied(revision)) = result
-                        && horizon.saw(least, revision)
-                    {
-                        let _ = events.send(Event::Restored);
-                    }
-                    let _ = events.send(Event::Committed { write, result });
+                    let result = horizon.commit(&store, transaction, &leadership).await;
+                    let _ = events
+                        .send(result.map_or(Event::Restored, |result| Event::Committed { write, result }));
                 });
             }
             Effect::Probe { broker } => {
@@ -489,22 +487,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_revision_below_what_was_known_before_tells_of_a_backup() {
+    fn a_lost_write_is_remembered_after_etcd_has_caught_up() {
         let horizon = Horizon::default();
-        assert!(!horizon.saw(horizon.next(), Version(5)));
-        // Two writes at a time, whose answers overtake each other.
-        let least = horizon.next();
-        assert!(!horizon.saw(least, Version(7)));
-        assert!(!horizon.saw(least, Version(6)));
-        // A look without a write finds what the last one left.
-        assert!(!horizon.saw(Version(7), Version(7)));
+        assert!(horizon.compare(Version(5), Version(5)));
         assert!(
-            horizon.saw(horizon.next(), Version(7)),
-            "a write that changes nothing"
+            horizon.compare(Version(5), Version(7)),
+            "a write in flight was applied"
         );
-        let least = horizon.next();
-        assert!(horizon.saw(least, Version(3)));
-        // It is told once; the store goes on from there.
-        assert!(!horizon.saw(horizon.next(), Version(4)));
+        assert!(!horizon.compare(Version(7), Version(5)));
+        assert!(!horizon.compare(Version(7), Version(900)));
     }
 }

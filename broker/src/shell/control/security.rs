@@ -9,6 +9,7 @@ use std::time::Duration;
 use ringfence_engine::types::ShardId;
 use tokio::sync::{mpsc, oneshot};
 
+use super::security_copy::{SecurityRecords, VERSION, next_serial};
 use crate::client::transport::CLIENT_ID;
 use crate::config::security::{Settings, bootstrap_user, needs_state};
 use crate::message::{AdminCall, SecurityEvent};
@@ -21,7 +22,6 @@ use crate::security::admin::STORE_FAILED;
 use crate::security::scram::{self, Hash, Verifier};
 use crate::security::state::{ListenersRecord, PREFIX, Write, write_user};
 
-const VERSION: &str = "version";
 const POLL: Duration = Duration::from_millis(100);
 const RETRY: Duration = Duration::from_millis(500);
 /// Within the limits of an etcd transaction.
@@ -52,6 +52,8 @@ pub(super) struct SecurityService {
     /// The version key as of `state`; `None` before the first load.
     version: Option<Option<Versioned>>,
     state: Arc<SecurityState>,
+    /// See [`super::security_copy`].
+    serial: u64,
     is_published: bool,
     /// The store has been maintained once. A bootstrap user that is deleted after that stays deleted.
     has_started: bool,
@@ -82,6 +84,7 @@ impl SecurityService {
             listeners,
             version: None,
             state: Arc::default(),
+            serial: 0,
             is_published: false,
             has_started: false,
         }
@@ -170,10 +173,13 @@ impl SecurityService {
         for _ in 0..MAX_CONFLICTS {
             self.refresh().await?;
             let (plan, state, mut writes) = (plan.clone(), Arc::clone(&self.state), Vec::new());
-            let (outcome, writes) = tokio::task::spawn_blocking(move || (plan(&state, &mut writes), writes))
-                .await
-                .map_err(ended)?;
-            let written = self.write(&writes).await;
+            let (outcome, mut writes) =
+                tokio::task::spawn_blocking(move || (plan(&state, &mut writes), writes))
+                    .await
+                    .map_err(ended)?;
+            writes.extend(next_serial(self.serial, &writes));
+            let version = self.version.clone().flatten();
+            let written = self.write(version.as_ref(), &writes).await;
             if written == Ok(false) {
                 continue;
             }
@@ -204,13 +210,25 @@ impl SecurityService {
     }
 
     async fn refresh(&mut self) -> Result<(), MetadataError> {
+        for _ in 0..MAX_CONFLICTS {
+            if self.try_refresh().await? {
+                return Ok(());
+            }
+        }
+        Err(MetadataError::Storage(
+            "cannot write users and ACLs back to etcd".to_owned(),
+        ))
+    }
+
+    /// False if etcd had older records than this broker's copy, which it has then tried to replace.
+    async fn try_refresh(&mut self) -> Result<bool, MetadataError> {
         let key = format!("{PREFIX}{VERSION}");
         let version = match &self.etcd {
             Some(etcd) => etcd.read(&key).await?,
             None => self.local(move |store| store.read(&key)).await?,
         };
         if self.version.as_ref() == Some(&version) {
-            return Ok(());
+            return Ok(true);
         }
         let records = match &self.etcd {
             _ if version.is_none() => Vec::new(),
@@ -218,22 +236,43 @@ impl SecurityService {
             None => self.local(|store| store.list(PREFIX)).await?,
         };
         // Heartbeats share this thread.
-        let state = tokio::task::spawn_blocking(move || SecurityState::from_records(&records))
-            .await
-            .map_err(ended)??;
+        let (state, found) = tokio::task::spawn_blocking(move || {
+            (
+                SecurityState::from_records(&records),
+                SecurityRecords::of(PREFIX, &records),
+            )
+        })
+        .await
+        .map_err(ended)?;
+        let (state, serial) = (state?, found.serial());
+        let newer = self.keep_copy(found).await;
+        if !newer.is_empty() {
+            tracing::warn!("etcd has older users and ACLs than this broker; writing them back");
+            return self.write(version.as_ref(), &newer).await.map(|_| false);
+        }
         (self.state, self.version, self.is_published) = (Arc::new(state), Some(version), false);
-        Ok(())
+        self.serial = serial;
+        Ok(true)
     }
 
-    /// False if another broker wrote since the refresh. Once the first part is written, the rest follows regardless.
-    async fn write(&self, writes: &[Write]) -> Result<bool, MetadataError> {
+    /// See [`SecurityRecords::reconcile`]. A revoked right takes effect even if the local disk fails.
+    async fn keep_copy(&self, found: SecurityRecords) -> Vec<Write> {
+        if self.etcd.is_none() {
+            return Vec::new();
+        }
+        let newer = self.local(move |store| found.reconcile(store)).await;
+        newer
+            .inspect_err(|error| tracing::warn!(%error, "cannot update the local copy of users and ACLs"))
+            .unwrap_or_default()
+    }
+
+    /// False if another broker wrote since `version`. Once the first part is written, the rest follows regardless.
+    async fn write(&self, version: Option<&Versioned>, writes: &[Write]) -> Result<bool, MetadataError> {
         let key = format!("{PREFIX}{VERSION}");
-        let mut guard = self.version.as_ref().map(|found| {
-            (
-                key.clone(),
-                found.as_ref().map(|found| found.version).unwrap_or_default(),
-            )
-        });
+        let mut guard = Some((
+            key.clone(),
+            version.map(|found| found.version).unwrap_or_default(),
+        ));
         for part in writes.chunks(if self.etcd.is_some() {
             WRITES_AT_ONCE
         } else {

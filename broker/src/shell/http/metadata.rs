@@ -48,6 +48,21 @@ impl Blocker {
         }
     }
 
+    /// Its name among the metrics that a broker reports to `ringfence cluster`.
+    fn metric(self) -> String {
+        format!("failover_blocked_{}", self.label())
+    }
+
+    /// A line for each blocker whose metric a broker reports.
+    pub(in crate::shell) fn describe(is_reported: impl Fn(&str) -> bool) -> String {
+        let blockers = Blocker::ALL
+            .into_iter()
+            .filter(|blocker| is_reported(&blocker.metric()));
+        let line =
+            |blocker: Blocker| format!("cannot fail over ({}): {}\n", blocker.label(), blocker.advice());
+        blockers.map(line).collect()
+    }
+
     fn advice(self) -> &'static str {
         match self {
             Blocker::EtcdUnavailable => "check that etcd runs and can be reached",
@@ -56,7 +71,9 @@ impl Blocker {
                 "check the etcd.* settings and that the user may read and write the prefix"
             }
             Blocker::EtcdFull => "run etcdctl compact, defrag and alarm disarm",
-            Blocker::MetadataLost => "restore etcd from a backup",
+            Blocker::MetadataLost => {
+                "restore etcd from a backup, or restart a broker with --recover-metadata"
+            }
             Blocker::NoController => "check etcd, the control ports and the brokers' logs",
         }
     }
@@ -99,6 +116,16 @@ impl MetadataHealth {
             tracing::info!("the cluster can fail over again");
         }
         *known = blockers;
+    }
+
+    /// The metrics of the present blockers.
+    pub(in crate::shell) fn blocker_metrics(&self) -> Vec<String> {
+        self.state()
+            .blockers
+            .iter()
+            .flatten()
+            .map(|(blocker, _)| blocker.metric())
+            .collect()
     }
 
     pub(in crate::shell) fn set_etcd_size(&self, size: Option<DatabaseSize>) {

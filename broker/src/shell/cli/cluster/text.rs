@@ -6,7 +6,8 @@ use super::super::followers;
 use super::super::output::{Table, joined, or_dash};
 use super::{figure, names};
 use crate::client::Look;
-use crate::native::{NodeId, PartitionStanding, ShardStanding};
+use crate::native::{ClusterInfo, NodeId, PartitionStanding, ShardStanding};
+use crate::shell::http::{Blocker, UNRECONCILED};
 use crate::shell::partition_state::{State, is_moving, is_under_replicated, seen};
 
 /// All of it.
@@ -23,6 +24,7 @@ pub(super) fn cluster(look: &Look, figures: bool) -> String {
         count(is_under_replicated),
         count(is_moving),
     );
+    text += &metadata_problems(info);
     text += &brokers(look);
     if info.throttle > 0 {
         text += &format!(
@@ -54,10 +56,30 @@ pub(super) fn cluster(look: &Look, figures: bool) -> String {
     text + &partitions(look)
 }
 
+/// What keeps the controller from doing its work.
+fn metadata_problems(info: &ClusterInfo) -> String {
+    let mut text = Blocker::describe(|metric| figure(info, metric).is_some());
+    let figures = info.shards.iter().flat_map(|shard| &shard.figures);
+    let counts = figures
+        .filter(|figure| figure.name == UNRECONCILED)
+        .map(|figure| figure.value);
+    if let Some(missing) = counts.max() {
+        text += &format!(
+            "etcd was restored, and retention and compaction are suspended until {missing} more broker(s) start or are forgotten\n"
+        );
+    }
+    if info.partitions.iter().any(|standing| standing.leader.is_none()) {
+        text += "offline partitions wait for missing replicas; `ringfence elect --type unclean` goes on without them, and may lose records\n";
+    }
+    text
+}
+
 /// Brokers that live, and those that only partitions know of.
 fn brokers(look: &Look) -> String {
     let info = &look.info;
-    let mut table = Table::new(&["BROKER", "ADDRESS", "SHARDS", "LEADS", "REPLICAS", "STATE"]);
+    let mut table = Table::new(&[
+        "BROKER", "ADDRESS", "SHARDS", "LEADS", "REPLICAS", "STATE", "VERSION",
+    ]);
     let mut row = |node: NodeId, address: String, shards: String, state: &str| {
         let leads = info
             .partitions
@@ -74,6 +96,7 @@ fn brokers(look: &Look) -> String {
             leads.count().to_string(),
             has.count().to_string(),
             state.to_owned(),
+            or_dash(look.version(node)),
         ]);
     };
     let mut away: BTreeSet<NodeId> = info

@@ -44,6 +44,7 @@ fn broker_object(broker: &BrokerInfo, look: &Look) -> Value {
         "shards": broker.shards,
         "generation": broker.generation,
         "answers": !look.silent.contains(&broker.node),
+        "version": look.version(broker.node),
     })
 }
 

@@ -1,0 +1,141 @@
+//! A broker's own copy of the cluster's users and ACLs, which it writes back to an etcd that was restored or lost.
+//!
+//! Every change raises a serial number that is stored with them, so etcd is older than a copy whose number is higher.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::metadata::records::{decode, encode};
+use crate::metadata::{MetadataError, MetadataStore, Transaction, Versioned};
+use crate::security::state::{LISTENERS, PREFIX, Write};
+
+/// Of the copy, in a broker's own store.
+const COPY: &str = "copy/security/";
+/// Changes with every write, also by earlier releases, which leave [`SERIAL`] alone.
+pub(super) const VERSION: &str = "version";
+const SERIAL: &str = "serial";
+
+#[derive(Serialize, Deserialize)]
+struct SerialRecord {
+    serial: u64,
+}
+
+/// Users, ACLs and their serial number, by key.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct SecurityRecords(BTreeMap<String, Vec<u8>>);
+
+/// Each broker maintains its own listeners.
+fn is_copied(key: &str) -> bool {
+    key != VERSION && !key.starts_with(LISTENERS)
+}
+
+/// The write that follows `writes` to records with this serial number.
+pub(super) fn next_serial(serial: u64, writes: &[Write]) -> Option<Write> {
+    let write = (
+        SERIAL.to_owned(),
+        Some(encode(SerialRecord { serial: serial + 1 })),
+    );
+    writes.iter().any(|(key, _)| is_copied(key)).then_some(write)
+}
+
+impl SecurityRecords {
+    pub(super) fn of(prefix: &str, records: &[(String, Versioned)]) -> SecurityRecords {
+        let records = records
+            .iter()
+            .map(|(key, found)| (key.strip_prefix(prefix).unwrap_or(key), found));
+        let copied = records.filter(|(key, _)| is_copied(key));
+        SecurityRecords(
+            copied
+                .map(|(key, found)| (key.to_owned(), found.value.clone()))
+                .collect(),
+        )
+    }
+
+    pub(super) fn serial(&self) -> u64 {
+        let record = self
+            .0
+            .get(SERIAL)
+            .and_then(|value| decode::<SerialRecord>(SERIAL, value).ok());
+        record.map_or(0, |record| record.serial)
+    }
+
+    /// What turns `other` into these; the serial number comes last.
+    fn changes_from(&self, other: &SecurityRecords) -> Vec<Write> {
+        let removed = other.0.keys().filter(|key| !self.0.contains_key(*key));
+        let changed = self
+            .0
+            .iter()
+            .filter(|(key, value)| other.0.get(*key) != Some(value));
+        let mut writes: Vec<Write> = removed.map(|key| (key.clone(), None)).collect();
+        writes.extend(changed.map(|(key, value)| (key.clone(), Some(value.clone()))));
+        writes.sort_by_key(|(key, _)| key == SERIAL);
+        writes
+    }
+
+    /// Makes these, which etcd has, the copy in `store`. If the copy is newer, returns what to write to etcd instead.
+    pub(super) fn reconcile(&self, store: &mut impl MetadataStore) -> Result<Vec<Write>, MetadataError> {
+        let copy = SecurityRecords::of(COPY, &store.list(COPY)?);
+        if copy.serial() > self.serial() {
+            return Ok(copy.changes_from(self));
+        }
+        let mut transaction = Transaction::default();
+        transaction.writes.extend(in_copy(self.changes_from(&copy)));
+        if !transaction.writes.is_empty() {
+            let _applied = store.commit(transaction)?;
+        }
+        Ok(Vec::new())
+    }
+}
+
+fn in_copy(writes: Vec<Write>) -> impl Iterator<Item = Write> {
+    writes
+        .into_iter()
+        .map(|(key, value)| (format!("{COPY}{key}"), value))
+}
+
+/// The writes that turn a single node's own users and ACLs into its copy of a cluster's.
+pub(in crate::shell) fn import(store: &impl MetadataStore) -> Result<Vec<Write>, MetadataError> {
+    let stored = store.list(PREFIX)?;
+    let own = SecurityRecords::of(PREFIX, &stored);
+    let mut writes = own.changes_from(&SecurityRecords::default());
+    writes.retain(|(key, _)| key != SERIAL);
+    writes.extend(next_serial(own.serial(), &writes));
+    Ok(in_copy(writes)
+        .chain(stored.into_iter().map(|(key, _)| (key, None)))
+        .collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::metadata::memory::Memory;
+
+    fn records(serial: u64, users: &[&str]) -> SecurityRecords {
+        let users = users.iter().map(|user| (format!("users/{user}"), Vec::new()));
+        SecurityRecords(
+            users
+                .chain([(SERIAL.to_owned(), encode(SerialRecord { serial }))])
+                .collect(),
+        )
+    }
+
+    #[test]
+    fn a_restore_brings_back_no_deleted_user() {
+        let mut store = Memory::default();
+        assert_eq!(
+            records(1, &["gone", "kept"]).reconcile(&mut store),
+            Ok(Vec::new())
+        );
+        assert_eq!(records(3, &["kept", "new"]).reconcile(&mut store), Ok(Vec::new()));
+        let writes = records(1, &["gone", "kept"]).reconcile(&mut store).unwrap();
+        let writes: Vec<_> = writes
+            .iter()
+            .map(|(key, value)| (&**key, value.is_some()))
+            .collect();
+        assert_eq!(
+            writes,
+            [("users/gone", false), ("users/new", true), (SERIAL, true)]
+        );
+    }
+}
