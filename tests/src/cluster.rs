@@ -21,6 +21,8 @@ mod recovered;
 mod rot;
 mod scenarios;
 mod settings;
+mod stale;
+mod store;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,9 +30,10 @@ use std::sync::Arc;
 use ringfence_broker::config::HostPort;
 use ringfence_broker::controller::Event as ControlEvent;
 use ringfence_broker::event::{Event, Mail, News, Order, Peer};
+use ringfence_broker::metadata::Transaction;
 use ringfence_broker::metadata::catalog::Topic;
+use ringfence_broker::metadata::copy::MetadataCopy;
 use ringfence_broker::metadata::records::PartitionRecord;
-use ringfence_broker::metadata::{ControllerEpoch, Transaction};
 use ringfence_broker::native::{
     BrokerInfo, ClusterId, CreateTopic, InSync, IsrWanted, NodeId, Request, SessionAnswer, SessionRequest,
 };
@@ -57,6 +60,7 @@ use network::Network;
 use orders::PendingDrop;
 use process::Process;
 use settings::{NodeSettings, Variety};
+use store::StoreOperator;
 
 use crate::shared_disk;
 use crate::sim::Violation;
@@ -127,7 +131,7 @@ enum Post {
         answer: Box<SessionAnswer>,
     },
     Commit {
-        epoch: ControllerEpoch,
+        term: u64,
         write: u64,
         transaction: Transaction,
     },
@@ -164,12 +168,12 @@ struct Cluster {
     hosts: BTreeMap<u32, Host>,
     network: Network,
     control: Control,
+    store_operator: StoreOperator,
     /// What the clients' topic shall be.
     wanted: CreateTopic,
-    /// Its present id; it was there, and may be deleted; the number of its first record.
+    /// Its present id; it was there; the number of its first record.
     topic: TopicId,
     made: bool,
-    deletes: bool,
     first: u64,
     /// Partitions that nodes were told to drop, by the order's token.
     drops: BTreeMap<u64, PendingDrop>,
@@ -270,11 +274,10 @@ impl Cluster {
             hosts,
             network: Network::new(rng.fork()),
             control: Control::new(),
+            store_operator: StoreOperator::new(plan),
             wanted,
             topic: TOPIC,
             made: false,
-            // Who restores the store gets a deleted topic back, and loses the one that came after it.
-            deletes: plan.scenario != Some(Scenario::Restored),
             first: 0,
             drops: BTreeMap::new(),
             look_at: 0,
@@ -462,6 +465,22 @@ impl Cluster {
         self.vary_environment();
         let now = self.now_at(0);
         self.control.step(now, ControlEvent::Tick);
+        if self.now % (500 * MS) < LOOK_NS {
+            self.control.check_store(now);
+        }
+        if !self.judge.distrusts {
+            self.keep_topic(now);
+        }
+        let nodes: Vec<u32> = self.hosts.keys().copied().collect();
+        for node in nodes {
+            self.speak(node);
+            self.let_go(node);
+        }
+        self.carry();
+    }
+
+    /// Creates the clients' topic, and another one when it is deleted.
+    fn keep_topic(&mut self, now: Now) {
         let (topic, index) = (self.topic, 0);
         let is_there = self.record(PartitionId { topic, index }).is_some();
         // It may have come and gone between two looks; no id is given twice.
@@ -473,12 +492,6 @@ impl Cluster {
             let request = Request::CreateTopic(self.wanted.clone());
             self.control.administer(now, request, self.topic);
         }
-        let nodes: Vec<u32> = self.hosts.keys().copied().collect();
-        for node in nodes {
-            self.speak(node);
-            self.let_go(node);
-        }
-        self.carry();
     }
 
     /// A node's control thread says what there is to say.
@@ -515,14 +528,19 @@ impl Cluster {
                         self.post(delay, Post::Answer { to, answer });
                     }
                 }
+                Carried::CopyWanted { node } => {
+                    if let Some(member) = self.hosts.get_mut(&node).and_then(|host| host.member.as_mut()) {
+                        member.is_copy_wanted = true;
+                    }
+                }
                 Carried::Commit {
-                    epoch,
+                    term,
                     write,
                     transaction,
                 } => self.post(
                     delay,
                     Post::Commit {
-                        epoch,
+                        term,
                         write,
                         transaction,
                     },
@@ -558,6 +576,7 @@ impl Cluster {
                 let host = self.hosts.get_mut(&node).filter(|host| host.life.is_some());
                 if let Some(host) = host {
                     let mut member = Member::default();
+                    member.copy = MetadataCopy::load(&host.past.store).expect("it wrote the copy itself");
                     let damaged = host.life.iter().flat_map(Process::suspects);
                     damaged.for_each(|at| member.suspects.found(at, 0));
                     host.member = Some(member);
@@ -592,13 +611,13 @@ impl Cluster {
                 }
             }
             Post::Commit {
-                epoch,
+                term,
                 write,
                 transaction,
             } => {
                 let now = self.now_at(0);
                 let shaky = (!self.healed).then_some(&mut self.rng);
-                self.control.commit(now, epoch, write, transaction, shaky);
+                self.control.commit(now, term, write, transaction, shaky);
                 self.carry();
             }
             Post::Hung { node, generation } => self.tell_controller(ControlEvent::Hung { node, generation }),
@@ -876,7 +895,7 @@ impl Cluster {
         if !self.plan.groups {
             self.drive_clients()?;
         }
-        if !self.plan.groups && self.look_at <= self.now {
+        if !self.plan.groups && !self.judge.distrusts && self.look_at <= self.now {
             self.look_at = self.now + LOOK_NS;
             self.check_records()?;
             if self.inspect_at <= self.now {
@@ -890,8 +909,10 @@ impl Cluster {
         for node in nodes {
             let now = self.now_at(node);
             for shard in self.shards(node) {
-                if let Some(process) = self.process(node) {
-                    process.turn_end(shard, now);
+                if self
+                    .process(node)
+                    .is_some_and(|process| process.turn_end(shard, now))
+                {
                     self.flush(node, shard);
                 }
             }

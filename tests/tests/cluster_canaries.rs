@@ -537,3 +537,48 @@ fn a_trusted_wall_clock_is_caught_in_every_mode() {
         assert_mode_catches(Canary::Engine(Engine::TrustsWallClock), mode, symptom);
     }
 }
+
+#[test]
+fn elections_that_pick_a_stale_log_are_caught() {
+    let told = |scenario| Plan {
+        scenario: Some(scenario),
+        ..RECORDS
+    };
+    for (mutant, mode, symptom) in [
+        (
+            Mutant::FollowersSkipEmptyEpochs,
+            RECORDS,
+            "without having accepted",
+        ),
+        (
+            Mutant::CandidateBeatsLaterEpoch,
+            told(Scenario::StaleFork),
+            "record",
+        ),
+        (Mutant::LoneCandidateLeads, told(Scenario::StaleFork), "record"),
+        (Mutant::WinnerKeepsLogStart, told(Scenario::StaleStart), "deleted"),
+    ] {
+        assert_mode_catches(Canary::Mutant(mutant), mode, symptom);
+    }
+}
+
+#[test]
+fn restored_metadata_that_is_believed_is_caught() {
+    let retention = Plan {
+        scenario: Some(Scenario::StaleRetention),
+        ..RECORDS
+    };
+    for mutant in [
+        Mutant::RestoreIgnoresCopies,
+        Mutant::RetentionBeforeReconciliation,
+    ] {
+        assert_mode_catches(Canary::Mutant(mutant), retention, "nobody deleted beyond");
+    }
+    for mode in [RECORDS, GROUPS, COMPACTION] {
+        assert_mode_catches(
+            Canary::Replica(Replica::BackupUnnoticed),
+            mode,
+            "the restore is noticed",
+        );
+    }
+}

@@ -59,6 +59,17 @@ fn a_store_from_a_backup_costs_nothing() {
 }
 
 #[test]
+fn a_stale_last_replica_does_not_lead() {
+    told(Scenario::StaleFork, 10);
+    told(Scenario::StaleStart, 10);
+}
+
+#[test]
+fn restored_settings_delete_nothing() {
+    told(Scenario::StaleRetention, 5);
+}
+
+#[test]
 fn a_leader_past_its_session_promises_nothing() {
     told(Scenario::PastSession, 20);
 }

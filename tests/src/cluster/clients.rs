@@ -23,7 +23,7 @@ pub(super) use producer::number;
 
 use super::compaction::Profile;
 use super::network::Arrival;
-use super::{Cluster, MS, Plan, SECOND};
+use super::{Cluster, MS, Plan, SECOND, Scenario};
 use crate::sim::Violation;
 use calls::{Call, Codec, Leader, Reply};
 use consumer::Consumer;
@@ -70,6 +70,8 @@ pub(super) struct Clients {
     epochs: HashMap<PartitionId, u32>,
     /// Nothing new is written any more.
     finishing: bool,
+    /// Records are deleted all the same.
+    deleting: bool,
 }
 
 impl Clients {
@@ -78,7 +80,7 @@ impl Clients {
         let profile = Profile::of(plan);
         let may_delete =
             !plan.plain && plan.scenario.is_none() && profile.is_none_or(|profile| profile.deletes);
-        let deletes = may_delete && rng.odds(1, 2);
+        let deletes = (may_delete && rng.odds(1, 2)) || plan.scenario == Some(Scenario::StaleStart);
         let mut roles: Vec<Box<dyn Role>> = Vec::new();
         for &at in partitions {
             let id = plan.plain.then_some(100 + i64::from(at.index));
@@ -104,6 +106,7 @@ impl Clients {
             rng,
             epochs: HashMap::new(),
             finishing: false,
+            deleting: false,
         }
     }
 
@@ -113,11 +116,16 @@ impl Clients {
     }
 
     fn is_done(&self, client: &Client) -> bool {
-        self.finishing && client.role.writes() && client.role.unfinished().is_none()
+        let goes_on = !self.finishing || (self.deleting && client.role.deletes());
+        !goes_on && client.role.writes() && client.role.unfinished().is_none()
     }
 
     pub(super) fn finish(&mut self) {
-        self.finishing = true;
+        (self.finishing, self.deleting) = (true, false);
+    }
+
+    pub(super) fn only_delete(&mut self) {
+        (self.finishing, self.deleting) = (true, true);
     }
 
     /// Takes that back.

@@ -132,7 +132,7 @@ impl Cluster {
     }
 
     /// The request may be lost with its controller, so callers repeat it.
-    fn alter(&mut self, settings: &[(&str, String)]) {
+    pub(super) fn alter(&mut self, settings: &[(&str, String)]) {
         let request = Request::AlterTopic(AlterTopic {
             name: self.wanted.name.clone(),
             set: profile::settings(settings),
@@ -186,7 +186,7 @@ impl Cluster {
     }
 
     /// Waits for a condition that has to come about.
-    fn expect(&mut self, what: &str, is_so: impl Fn(&Cluster) -> bool) -> Result<(), Violation> {
+    pub(super) fn expect(&mut self, what: &str, is_so: impl Fn(&Cluster) -> bool) -> Result<(), Violation> {
         match self.wait(PATIENCE_NS, is_so)? {
             true => Ok(()),
             false => Err(Violation(format!("timed out waiting until {what}"))),

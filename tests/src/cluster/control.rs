@@ -1,20 +1,24 @@
 //! The controller of a simulated cluster, its store, and what the nodes' control threads do.
 //!
-//! The controller and the records that brokers keep are the real ones. The store loses nothing, but answers to commits get lost, and
-//! controllers die: then another one begins with what the store has.
+//! The controller and the records that brokers keep are the real ones. The store loses only what an [operator](super::store) takes from it,
+//! but answers to commits get lost, and controllers die: then another one begins with what the store has.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_broker::controller::records::Records;
 use ringfence_broker::controller::suspects::Suspects;
 use ringfence_broker::controller::{Controller, Effect, Event, Settings};
 use ringfence_broker::metadata::catalog::Topic;
+use ringfence_broker::metadata::copy::MetadataCopy;
 use ringfence_broker::metadata::memory::Memory;
 use ringfence_broker::metadata::records::{
-    BootRecord, CONTROLLER_EPOCH, ControllerEpochRecord, FollowedRecord, PartitionRecord, Tombstone, encode,
-    fetch, tombstone_key,
+    BootRecord, CONTROLLER_EPOCH, ControllerEpochRecord, FollowedRecord, LAST_WRITE, PartitionRecord,
+    Tombstone, encode, fetch, tombstone_key,
 };
-use ringfence_broker::metadata::{Commit, ControllerEpoch, MetadataError, MetadataStore, Transaction};
+use ringfence_broker::metadata::{
+    Commit, ControllerEpoch, MetadataError, MetadataStore, Transaction, Version,
+};
 use ringfence_broker::native::{
     BrokerInfo, DiskId, IsrWanted, PartitionsDropped, ReplicaEnd, Request, Response, SessionAnswer,
     SessionRequest,
@@ -40,6 +44,10 @@ pub(super) struct Asker {
 #[derive(Default)]
 pub(super) struct Member {
     pub(super) records: Records,
+    pub(super) copy: MetadataCopy,
+    pub(super) is_copy_wanted: bool,
+    /// The store's revision and the number of its restores, as of the last update that it obeyed.
+    pub(super) obeyed: (u64, u32),
     epoch: ControllerEpoch,
     seen: u64,
     known: u64,
@@ -65,6 +73,8 @@ pub(super) struct Member {
 pub(super) struct Past {
     /// The latest controller that was followed.
     pub(super) followed: FollowedRecord,
+    /// Holds its copy of the metadata.
+    pub(super) store: Memory,
     pub(super) boot: BootRecord,
     /// The same as this life began.
     pub(super) began: BootRecord,
@@ -110,7 +120,7 @@ impl Member {
         self.open.insert(self.questions, now);
         let mut id = [0; 16];
         id[..8].copy_from_slice(&disk.to_be_bytes());
-        let request = Box::new(SessionRequest {
+        let mut request = Box::new(SessionRequest {
             broker,
             disk: DiskId(id),
             followed: ControllerEpoch(followed.epoch),
@@ -128,6 +138,8 @@ impl Member {
             dropped: self.dropped.iter().map(|(_, dropped)| dropped.clone()).collect(),
             ends: std::mem::take(&mut self.ends),
         });
+        self.copy
+            .attach(&mut request, std::mem::take(&mut self.is_copy_wanted));
         Some((self.questions, request))
     }
 
@@ -167,9 +179,11 @@ impl Member {
 pub(super) enum Carried {
     /// To a node.
     Answer { to: Asker, answer: Box<SessionAnswer> },
+    /// The controller asks a node for its copy of the metadata.
+    CopyWanted { node: u32 },
     /// To the store.
     Commit {
-        epoch: ControllerEpoch,
+        term: u64,
         write: u64,
         transaction: Transaction,
     },
@@ -179,7 +193,13 @@ pub(super) enum Carried {
 
 pub(super) struct Control {
     store: Memory,
+    /// Its topics, decoded while there is no controller.
+    stored: OnceCell<Vec<Topic>>,
     epoch: ControllerEpoch,
+    /// Unlike the epoch, it never repeats.
+    term: u64,
+    /// The revision of the term's last write; the greatest once the store has lost it.
+    latest: Version,
     controller: Option<Controller>,
     calls: BTreeMap<u64, Asker>,
     next_call: u64,
@@ -198,7 +218,10 @@ impl Control {
     pub(super) fn new() -> Control {
         Control {
             store: Memory::default(),
+            stored: OnceCell::new(),
             epoch: ControllerEpoch(0),
+            term: 0,
+            latest: Version(0),
             controller: None,
             calls: BTreeMap::new(),
             next_call: 0,
@@ -211,14 +234,33 @@ impl Control {
         self.store.clone()
     }
 
-    /// The store has this again, and forgot everything since. Who was in office then stays there.
-    pub(super) fn restore(&mut self, backup: Memory) {
+    /// The revision of the last write of a controller.
+    pub(super) fn last_write(&self) -> Version {
+        let found = self.store.read(LAST_WRITE).expect("memory does not fail");
+        found.map(|found| found.version).unwrap_or_default()
+    }
+
+    /// Tells the controller if the store has lost writes of its term, as its driver does; returns whether that is so.
+    pub(super) fn check_store(&mut self, now: Now) -> bool {
+        let is_lost = self.last_write() < self.latest;
+        if is_lost {
+            self.latest = Version(u64::MAX);
+            self.step(now, Event::Restored);
+        }
+        is_lost
+    }
+
+    /// The store has this again, with its revision raised by `bump`. The controller stays if its term is in the backup.
+    pub(super) fn restore(&mut self, mut backup: Memory, bump: u64) {
+        for _ in 0..bump {
+            let _applied = backup.commit(Transaction::default());
+        }
         let known =
             fetch::<ControllerEpochRecord>(&backup, CONTROLLER_EPOCH).expect("the store loses nothing");
         if known.is_none_or(|(record, _)| record.epoch != self.epoch.0) {
-            self.controller = None;
+            (self.controller, self.term) = (None, self.term + 1);
         }
-        self.store = backup;
+        (self.store, self.stored) = (backup, OnceCell::new());
     }
 
     /// Another controller takes over, with the epoch after the last one that the store knows.
@@ -235,6 +277,7 @@ impl Control {
             panic!("nothing guards it");
         };
         self.calls.clear();
+        (self.term, self.latest) = (self.term + 1, Version(0));
         let mut out = Vec::new();
         let records = self.store.snapshot();
         let controller = Controller::new(settings(), self.epoch, records, now, &mut out);
@@ -302,14 +345,18 @@ impl Control {
     fn execute(&mut self, out: Vec<Effect>) {
         for effect in out {
             match effect {
-                Effect::Answer { call, response } => {
-                    if let (Some(to), Response::Session(answer)) = (self.calls.remove(&call), *response) {
+                Effect::Answer { call, response } => match (self.calls.remove(&call), *response) {
+                    (Some(to), Response::Session(answer)) => {
                         let answer = Box::new(answer);
                         self.out.push(Carried::Answer { to, answer });
                     }
-                }
+                    (Some(to), Response::Refused(refusal)) if refusal.error == Some(MetadataCopy::WANTED) => {
+                        self.out.push(Carried::CopyWanted { node: to.node });
+                    }
+                    _ => {}
+                },
                 Effect::Commit { write, transaction } => self.out.push(Carried::Commit {
-                    epoch: self.epoch,
+                    term: self.term,
                     write,
                     transaction,
                 }),
@@ -326,15 +373,17 @@ impl Control {
     pub(super) fn commit(
         &mut self,
         now: Now,
-        epoch: ControllerEpoch,
+        term: u64,
         write: u64,
         transaction: Transaction,
         shaky: Option<&mut Rng>,
     ) {
         // Guarded by the office: what comes late of an earlier controller changes nothing.
-        if epoch != self.epoch {
+        let is_marked = transaction.writes.iter().any(|(key, _)| key == LAST_WRITE);
+        if term != self.term || (is_marked && self.check_store(now)) {
             return;
         }
+        self.stored.take();
         let fate = shaky.map_or(0, |rng| rng.below(60));
         let lost = MetadataError::Storage("no answer".to_owned());
         let result = match fate {
@@ -342,6 +391,9 @@ impl Control {
             2 => self.store.commit(transaction).and(Err(lost)),
             _ => self.store.commit(transaction),
         };
+        if let Ok(Commit::Applied(revision)) = result {
+            self.latest = self.latest.max(revision);
+        }
         self.step(now, Event::Committed { write, result });
     }
 
@@ -350,9 +402,8 @@ impl Control {
         match &self.controller {
             Some(controller) => controller.record(at).cloned(),
             None => {
-                let mut topics = self.topics(now).into_iter();
-                let topic = topics.find(|topic| topic.id == at.topic)?;
-                topic.partitions.into_iter().nth(at.index as usize)
+                let topic = self.stored(now).iter().find(|topic| topic.id == at.topic)?;
+                topic.partitions.get(at.index as usize).cloned()
             }
         }
     }
@@ -367,12 +418,20 @@ impl Control {
     pub(super) fn topics(&self, now: Now) -> Vec<Topic> {
         match &self.controller {
             Some(controller) => controller.topics().cloned().collect(),
-            None => {
-                let (epoch, records) = (self.epoch, self.store.snapshot());
-                let reader = Controller::new(settings(), epoch, records, now, &mut Vec::new());
-                reader.map_or_else(|_| Vec::new(), |reader| reader.topics().cloned().collect())
-            }
+            None => self.stored(now).to_vec(),
         }
+    }
+
+    fn stored(&self, now: Now) -> &[Topic] {
+        self.stored.get_or_init(|| {
+            let (epoch, records) = (self.epoch, self.store.snapshot());
+            let reader = Controller::new(settings(), epoch, records, now, &mut Vec::new());
+            reader
+                .expect("the records are valid after every transaction")
+                .topics()
+                .cloned()
+                .collect()
+        })
     }
 
     /// Deletions that are not over, as far as a controller is there to tell.

@@ -36,7 +36,7 @@ pub(super) trait Workload {
 }
 
 /// The cluster's own producers and consumers.
-struct Clients<'a>(&'a mut Cluster);
+pub(super) struct Clients<'a>(pub(super) &'a mut Cluster);
 
 impl Workload for Clients<'_> {
     fn cluster(&mut self) -> &mut Cluster {

@@ -85,7 +85,7 @@ impl Cluster {
                 self.count("polite stop");
                 self.leave(node);
             }
-            125.. if self.deletes => {
+            125.. => {
                 self.count("topic deleted");
                 self.delete_topic();
             }
@@ -198,7 +198,6 @@ impl Cluster {
         let just_booted = |other: &u32| self.clock_of(*other, self.now) < 2 * SESSION_MS * MS;
         !self.hosts.keys().any(just_booted)
             && self.deaf.is_empty()
-            && !self.judge.distrusts
             && self.topics().iter().all(|topic| {
                 topic.partitions.iter().all(|record| {
                     let others = record.isr.iter().filter(|other| **other != node).count();

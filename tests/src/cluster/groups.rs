@@ -66,6 +66,7 @@ impl GroupRun<'_> {
             for _ in 0..run.cluster.rng.between(20, 300) {
                 run.step()?;
             }
+            super::store::act(&mut run)?;
             run.break_something();
         }
         run.cluster.heal();

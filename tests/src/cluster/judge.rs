@@ -11,7 +11,7 @@ use ringfence_engine::types::PartitionId;
 use super::clients::number;
 use super::compaction::Keyed;
 use super::recovered::{Log, Recovered};
-use super::{Cluster, KEPT, LOOK_NS, SECOND};
+use super::{Cluster, KEPT, LOOK_NS, Post, SECOND};
 use crate::batch::{self, Record};
 use crate::sim::Violation;
 use deletions::Deletions;
@@ -29,7 +29,14 @@ pub(super) struct Judge {
     /// Of a run with compacted topics.
     pub(super) keyed: Option<Keyed>,
     producer_ids: BTreeSet<i64>,
+    /// Nodes that lost records and are in no ISR, but may yet join one for what their previous incarnation had.
+    may_join_bare: BTreeSet<u32>,
+    /// The store is restored, and the controller has not yet acted on that.
     pub(super) distrusts: bool,
+    /// It may have lost the order to delete a replica.
+    expects_strays: bool,
+    /// The leader epoch and ISR of each record at the last look.
+    isrs: BTreeMap<PartitionId, (u32, Vec<u32>)>,
     /// Producers add so many records to a batch for each that they would write.
     pub(super) extra_records: u64,
     /// Disks may break their promises: then a leader may lack what a replica in sync knows to be committed.
@@ -92,7 +99,7 @@ impl Judge {
     /// The store was restored: what it says of epochs and of who is in sync counts for nothing.
     pub(super) fn distrust(&mut self) {
         self.epochs.clear();
-        self.distrusts = true;
+        (self.distrusts, self.expects_strays) = (true, true);
     }
 
     /// The epochs of a record never fall, and one node leads in each.
@@ -145,9 +152,6 @@ impl Judge {
 impl Cluster {
     /// What must hold at any time: epochs rise, and every replica in sync has synced what was told to be committed.
     pub(super) fn check_records(&mut self) -> Result<(), Violation> {
-        if self.judge.distrusts {
-            return Ok(());
-        }
         let stopped = |life: &super::Process| life.total(|stats| stats.replicas_stopped.get()) > 0;
         let stopped = self
             .hosts
@@ -158,6 +162,7 @@ impl Cluster {
                 "a leader lacks committed records that node {node} has, which stopped following it"
             )));
         }
+        self.note_late_joins();
         let mut settings = self.wanted.settings.iter();
         let memory = settings.any(|setting| setting.key == "durability" && setting.value == "memory");
         for index in 0..self.wanted.partitions {
@@ -167,6 +172,7 @@ impl Cluster {
             };
             let Some(record) = self.record(at) else { continue };
             self.judge.recorded(at, &record)?;
+            self.check_joined(at, &record)?;
             if self.now % (5 * SECOND) < LOOK_NS {
                 self.log_replicas(at, &record);
             }
@@ -192,13 +198,66 @@ impl Cluster {
                 }
             }
         }
+        self.release_bare();
+        Ok(())
+    }
+
+    fn in_any_isr(&self) -> BTreeSet<u32> {
         let topic = self.topic;
         let records =
             (0..self.wanted.partitions).filter_map(|index| self.record(PartitionId { topic, index }));
-        let in_sync: BTreeSet<u32> = records.flat_map(|record| record.isr).collect();
+        records.flat_map(|record| record.isr).collect()
+    }
+
+    /// A request to add a node to the ISR may be under way when its disk is wiped. Once that is granted, the node is bare again.
+    fn note_late_joins(&mut self) {
+        if !self.judge.may_join_bare.is_empty() {
+            let in_sync = self.in_any_isr();
+            self.bare.extend(self.judge.may_join_bare.intersection(&in_sync));
+            self.judge.may_join_bare.retain(|node| !in_sync.contains(node));
+        }
+    }
+
+    /// Ends the excuse of nodes that are in no ISR. What the controller decides after it has heard of their new incarnation is judged.
+    fn release_bare(&mut self) {
+        let (in_sync, mut waiting) = (self.in_any_isr(), std::mem::take(&mut self.judge.may_join_bare));
         // While there is no controller, nothing is known of them.
         if !in_sync.is_empty() {
+            waiting.extend(self.bare.difference(&in_sync));
             self.bare.retain(|node| in_sync.contains(node));
+        }
+        let is_commit = |post: &Post| matches!(post, Post::Commit { .. });
+        // A node that is down still has the generation of its previous incarnation.
+        let is_known = |node: u32| self.is_up(node) && self.control.is_live(&self.info(node));
+        waiting.retain(|node| !is_known(*node) || self.posts.values().any(is_commit));
+        self.judge.may_join_bare = waiting;
+    }
+
+    /// A replica that joins the ISR has accepted the leader's epoch, unless it has no records.
+    fn check_joined(&mut self, at: PartitionId, record: &PartitionRecord) -> Result<(), Violation> {
+        let before = self
+            .judge
+            .isrs
+            .insert(at, (record.leader_epoch, record.isr.clone()));
+        let Some((epoch, before)) = before.filter(|(epoch, _)| *epoch == record.leader_epoch) else {
+            return Ok(());
+        };
+        for node in record
+            .isr
+            .iter()
+            .filter(|node| !before.contains(node) && !self.bare.contains(node))
+        {
+            let host = &self.hosts[node];
+            let view = host
+                .member
+                .as_ref()
+                .and(host.life.as_ref())
+                .and_then(|life| life.view(at));
+            if view.is_some_and(|view| view.log_end > view.log_start && view.epoch.0 < epoch) {
+                return Err(Violation(format!(
+                    "{at}: node {node} joins the ISR without having accepted epoch {epoch}"
+                )));
+            }
         }
         Ok(())
     }
@@ -287,7 +346,7 @@ impl Cluster {
             record.is_some_and(|record| record.replicas.contains(&node))
         };
         let mut left = found.partitions().filter(|id| !is_wanted(*id));
-        match left.next().filter(|_| !self.judge.distrusts) {
+        match left.next().filter(|_| !self.judge.expects_strays) {
             Some(id) => Err(Violation(format!("node {node} has files of {id}, and shall not"))),
             None => Ok(()),
         }

@@ -17,7 +17,7 @@ use crate::sim::Violation;
 
 /// A copy of a data directory: a snapshot if its broker was running.
 #[derive(Clone)]
-struct Backup {
+pub(super) struct Backup {
     disk: SimDisk,
     disk_id: u64,
     past: Past,
@@ -58,26 +58,11 @@ impl Operator {
         if cluster.control.deletions() > 0 {
             return;
         }
-        let host = &cluster.hosts[&node];
-        let (disk, kind) = match (&host.life, &host.disk) {
-            (Some(process), _) => {
-                // A copy of the files has the page cache; a volume snapshot does not.
-                let crash = *self.rng.pick(&[Crash::Kill, Crash::Power]);
-                (process.disk.clone().crash(crash, self.rng.bits()), "hot snapshot")
-            }
-            (None, Some(disk)) => (disk.clone(), "cold backup"),
-            (None, None) => return,
-        };
-        let hosted = records(cluster)
-            .filter(|(_, record)| record.replicas.contains(&node) || record.dropping.contains(&node));
-        let backup = Backup {
-            disk,
-            disk_id: host.disk_id,
-            past: host.past.clone(),
-            partitions: hosted.map(|(at, _)| at).collect(),
-        };
-        self.backups.insert(node, backup);
-        cluster.count(kind);
+        // A copy of the files has the page cache; a volume snapshot does not.
+        let crash = *self.rng.pick(&[Crash::Kill, Crash::Power]);
+        if let Some(backup) = cluster.snapshot(node, crash) {
+            self.backups.insert(node, backup);
+        }
     }
 
     fn restore(&mut self, cluster: &mut Cluster, node: u32) -> Result<(), Violation> {
@@ -97,13 +82,7 @@ impl Operator {
         if self.rng.odds(1, 2) {
             cluster.control.die();
         }
-        let host = cluster.hosts.get_mut(&node).expect("it has a backup");
-        (host.disk, host.disk_id) = (Some(backup.disk), backup.disk_id);
-        host.past = Past {
-            machine: host.past.machine,
-            ..backup.past
-        };
-        cluster.bare.insert(node);
+        cluster.put_back(node, backup);
         cluster.deaf.clear();
         cluster.network.heal(cluster.now);
         let running = cluster.hosts.values_mut().filter_map(|host| host.life.as_mut());
@@ -113,6 +92,38 @@ impl Operator {
             cluster.run_for(self.rng.between(1, 300) * MS)?;
         }
         await_recovery(cluster, node)
+    }
+}
+
+impl Cluster {
+    /// Copies a node's directory; that of a running one as `crash` would leave it.
+    pub(super) fn snapshot(&mut self, node: u32, crash: Crash) -> Option<Backup> {
+        let host = &self.hosts[&node];
+        let (disk, kind) = match &host.life {
+            Some(process) => (process.disk.clone().crash(crash, self.now), "hot snapshot"),
+            None => (host.disk.clone()?, "cold backup"),
+        };
+        let hosted = records(self)
+            .filter(|(_, record)| record.replicas.contains(&node) || record.dropping.contains(&node));
+        let backup = Backup {
+            disk,
+            disk_id: host.disk_id,
+            past: host.past.clone(),
+            partitions: hosted.map(|(at, _)| at).collect(),
+        };
+        self.count(kind);
+        Some(backup)
+    }
+
+    /// Replaces the directory of a node that is down.
+    pub(super) fn put_back(&mut self, node: u32, backup: Backup) {
+        let host = self.hosts.get_mut(&node).expect("it has a backup");
+        (host.disk, host.disk_id) = (Some(backup.disk), backup.disk_id);
+        host.past = Past {
+            machine: host.past.machine,
+            ..backup.past
+        };
+        self.bare.insert(node);
     }
 }
 

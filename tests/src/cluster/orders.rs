@@ -92,9 +92,13 @@ impl Cluster {
         if !member.hear(to, &answer) {
             return;
         }
+        let revision = answer.store;
         let Some(update) = member.records.take(answer, &host.settings.config.topic_defaults) else {
             return;
         };
+        let saved = member.copy.save(&mut host.past.store, &member.records, &update);
+        saved.expect("memory does not fail");
+        member.obeyed = (revision, self.store_operator.restores());
         if member.records.vouch_for(node) {
             host.past.boot.settle();
         }

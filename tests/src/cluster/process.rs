@@ -46,6 +46,8 @@ struct Core {
     out: Outbox,
     /// When the last mail from another shard arrives.
     mail_at: u64,
+    /// It has had an event since its last turn ended, as a real shard has whenever it turns.
+    is_turning: bool,
 }
 
 /// See the module.
@@ -70,6 +72,7 @@ impl Process {
                 stats,
                 out: Outbox::default(),
                 mail_at: 0,
+                is_turning: true,
             }
         });
         Process {
@@ -85,6 +88,7 @@ impl Process {
 
     pub(super) fn step(&mut self, shard: ShardId, now: Now, event: Event<'_>) {
         let core = self.core(shard);
+        core.is_turning = true;
         core.shard.step(now, event, &mut core.out);
     }
 
@@ -94,12 +98,18 @@ impl Process {
 
     pub(super) fn deliver(&mut self, shard: ShardId, now: Now, envelope: Envelope) {
         let core = self.core(shard);
+        core.is_turning = true;
         core.shard.deliver(now, envelope, &mut core.out);
     }
 
-    pub(super) fn turn_end(&mut self, shard: ShardId, now: Now) {
+    /// Ends a shard's turn, if it is in one; returns whether it was.
+    pub(super) fn turn_end(&mut self, shard: ShardId, now: Now) -> bool {
         let core = self.core(shard);
-        core.shard.turn_end(now, &mut core.out);
+        let is_turning = std::mem::take(&mut core.is_turning);
+        if is_turning {
+            core.shard.turn_end(now, &mut core.out);
+        }
+        is_turning
     }
 
     /// Submits a shard's disk operations; returns its mail and network operations, if it has any.

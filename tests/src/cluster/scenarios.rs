@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_broker::controller::Event as ControlEvent;
 use ringfence_engine::io::FileClass;
 use ringfence_engine::io::fault::{Fault, FaultKind, OpKind, When};
 use ringfence_engine::io::sim::Crash;
@@ -15,7 +14,7 @@ use super::clients::Clients;
 use super::judge::Judge;
 use super::operator::Operator;
 use super::recovered::Recovered;
-use super::{Cluster, MS, PATIENCE_NS, SECOND, SESSION_MS};
+use super::{Cluster, MS, PATIENCE_NS, SECOND, SESSION_MS, environment, store};
 use crate::sim::Violation;
 
 /// What is told.
@@ -46,11 +45,17 @@ pub enum Scenario {
     DamagedEligible,
     /// The host of the controller reaches the store, and nobody else. The others write on without it.
     CutController,
+    /// The last member of the ISR returns from a snapshot that ends in uncommitted records, before the other replicas do.
+    StaleFork,
+    /// The same with a snapshot that has every record, and some that were deleted since.
+    StaleStart,
+    /// The store is restored with a shorter retention, and the only broker that knows the longer one returns last.
+    StaleRetention,
 }
 
 impl Scenario {
     /// All of them.
-    pub const ALL: [Scenario; 12] = [
+    pub const ALL: [Scenario; 15] = [
         Scenario::Outage,
         Scenario::LostTail,
         Scenario::LyingDisk,
@@ -63,6 +68,9 @@ impl Scenario {
         Scenario::DamagedFork,
         Scenario::DamagedEligible,
         Scenario::CutController,
+        Scenario::StaleFork,
+        Scenario::StaleStart,
+        Scenario::StaleRetention,
     ];
 }
 
@@ -88,6 +96,9 @@ impl Cluster {
             Scenario::DamagedFork => self.lose_fork(),
             Scenario::DamagedEligible => self.damage_eligible(),
             Scenario::CutController => self.cut_controller(),
+            Scenario::StaleFork => self.restore_fork(),
+            Scenario::StaleStart => self.restore_start(),
+            Scenario::StaleRetention => self.restore_retention(),
         }
     }
 
@@ -306,19 +317,17 @@ impl Cluster {
         while self.topics().is_empty() {
             self.run_for(10 * MS)?;
         }
-        let backup = self.control.backup();
-        self.break_often(8)?;
-        self.count("restored store");
-        self.control.restore(backup);
-        let now = self.now_at(0);
-        self.control.step(now, ControlEvent::Restored);
-        self.judge.distrust();
-        // Were only a broker there that had been away since the backup, nobody could tell that there was more.
-        self.nodes().iter().for_each(|node| self.start(*node));
-        self.deaf.clear();
-        self.network.heal(self.now);
-        self.carry();
-        self.run_for(4 * SECOND)?;
+        let mut backup = self.back_up_store();
+        loop {
+            let topic = self.topic;
+            self.break_often(8)?;
+            if topic != self.topic {
+                backup = self.back_up_store();
+            } else if self.may_restore_store(&backup) {
+                break;
+            }
+        }
+        store::restore(&mut environment::Clients(self), backup)?;
         self.break_often(4)
     }
 
@@ -493,6 +502,7 @@ impl Cluster {
             if let Some(operator) = &mut operator {
                 operator.act(self)?;
             }
+            store::act(&mut environment::Clients(self))?;
             self.break_something();
             if let Some(node) = self.rotting.filter(|_| self.rng.odds(1, 2)) {
                 self.rot(node);
@@ -513,6 +523,9 @@ impl Scenario {
                 ("min.insync.replicas", "1"),
                 ("unclean.leader.election.enable", "true"),
             ],
+            Scenario::StaleFork | Scenario::StaleStart => {
+                [("min.insync.replicas", "1"), ("durability", "sync")]
+            }
             _ => [("min.insync.replicas", "2"), ("durability", "sync")],
         }
     }

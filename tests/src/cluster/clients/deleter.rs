@@ -103,6 +103,10 @@ impl Role for Deleter {
             .map(|target| format!("deleting {} up to {target:?} is not acknowledged", self.partition))
     }
 
+    fn deletes(&self) -> bool {
+        true
+    }
+
     fn writes(&self) -> bool {
         true
     }

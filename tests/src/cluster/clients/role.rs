@@ -56,6 +56,10 @@ pub(super) trait Role {
 
     /// Whether it stops when the run winds down.
     fn writes(&self) -> bool;
+
+    fn deletes(&self) -> bool {
+        false
+    }
 }
 
 /// Retries a retriable error; any other response that a role did not expect is a violation.

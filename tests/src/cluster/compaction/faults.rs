@@ -7,7 +7,7 @@ use ringfence_engine::types::PartitionId;
 
 use super::files::{self, Sealed};
 use crate::cluster::operator::Operator;
-use crate::cluster::{Cluster, MS, SECOND};
+use crate::cluster::{Cluster, MS, SECOND, environment, store};
 use crate::sim::Violation;
 
 /// Shorter than most disk operations.
@@ -22,6 +22,7 @@ impl Cluster {
             if let Some(operator) = &mut operator {
                 operator.act(self)?;
             }
+            store::act(&mut environment::Clients(self))?;
             let nodes = self.nodes();
             let node = *self.rng.pick(&nodes);
             // While a wiped node is in the ISR, the others must stay able to lead.

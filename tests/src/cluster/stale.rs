@@ -1,0 +1,113 @@
+//! Scenarios in which a data directory or the metadata store goes back in time at the worst moment.
+
+use ringfence_engine::io::sim::Crash;
+use ringfence_engine::types::PartitionId;
+
+use super::operator::Backup;
+use super::{Cluster, MS, SECOND, environment, store};
+use crate::sim::Violation;
+
+/// Longer than a scenario runs before it means retention to apply, and than clocks differ.
+const RETENTION_MS: u64 = 60_000;
+
+impl Cluster {
+    /// Waits for a healthy cluster; returns the leader of the first partition, and the other nodes.
+    fn await_leader(&mut self) -> Result<(u32, Vec<u32>), Violation> {
+        self.healed = true;
+        self.expect("all replicas are in sync", |cluster| cluster.has_in_sync(3))?;
+        let load = self.rng.between(100, 1_500) * MS;
+        self.run_for(load)?;
+        let at = PartitionId {
+            topic: self.topic,
+            index: 0,
+        };
+        let leader = self.record(at).and_then(|record| record.leader).unwrap_or(1);
+        Ok((
+            leader,
+            self.nodes().into_iter().filter(|node| *node != leader).collect(),
+        ))
+    }
+
+    fn await_idle_clients(&mut self) -> Result<(), Violation> {
+        self.expect("the clients are done", |cluster| {
+            cluster.clients.unfinished().is_none()
+        })
+    }
+
+    pub(super) fn restore_fork(&mut self) -> Result<(), Violation> {
+        let (last, others) = self.await_leader()?;
+        self.deaf.insert(last);
+        for node in &others {
+            self.network.cut(*node, last);
+            self.network.cut(last, *node);
+        }
+        self.run_for(200 * MS)?;
+        let snapshot = self.snapshot(last, Crash::Kill);
+        self.expect("the others go on", |cluster| cluster.has_in_sync(2))?;
+        self.run_for(3 * SECOND)?;
+        self.deaf.clear();
+        self.network.heal(self.now);
+        self.restore_last(last, &others, snapshot)
+    }
+
+    pub(super) fn restore_start(&mut self) -> Result<(), Violation> {
+        let (last, others) = self.await_leader()?;
+        self.clients.finish();
+        self.await_idle_clients()?;
+        let snapshot = self.snapshot(last, Crash::Kill);
+        self.clients.only_delete();
+        self.run_for(5 * SECOND)?;
+        self.restore_last(last, &others, snapshot)
+    }
+
+    /// Leaves `last` alone in the ISR with nothing that the others lack, and brings it back first, from a snapshot.
+    fn restore_last(&mut self, last: u32, others: &[u32], snapshot: Option<Backup>) -> Result<(), Violation> {
+        self.clients.finish();
+        self.expect("all replicas are in sync", |cluster| cluster.has_in_sync(3))?;
+        self.await_idle_clients()?;
+        others.iter().for_each(|node| self.crash(*node, Crash::Kill));
+        self.expect("one replica is left", |cluster| cluster.has_in_sync(1))?;
+        self.crash(last, Crash::Kill);
+        self.count("restored directory");
+        self.put_back(last, snapshot.expect("it was running"));
+        self.start(last);
+        self.clients.go_on();
+        self.run_for(6 * SECOND)?;
+        others.iter().for_each(|node| self.start(*node));
+        self.run_for(3 * SECOND)
+    }
+
+    pub(super) fn restore_retention(&mut self) -> Result<(), Violation> {
+        let (last, others) = self.await_leader()?;
+        self.set_retention(Some(RETENTION_MS))?;
+        let backup = self.back_up_store();
+        // So that the others notice the restore too.
+        self.set_retention(Some(RETENTION_MS + 1))?;
+        self.run_for(3 * SECOND)?;
+        others.iter().for_each(|node| self.crash(*node, Crash::Kill));
+        self.set_retention(None)?;
+        self.crash(last, Crash::Kill);
+        self.run_for(2 * RETENTION_MS * MS)?;
+        others.iter().for_each(|node| self.start(*node));
+        store::restore(&mut environment::Clients(self), backup)?;
+        self.run_for(15 * SECOND)?;
+        self.start(last);
+        self.run_for(15 * SECOND)
+    }
+
+    /// Changes `retention.ms`, and gives the running brokers time to hear of it.
+    fn set_retention(&mut self, ms: Option<u64>) -> Result<(), Violation> {
+        while self
+            .topics()
+            .iter()
+            .any(|topic| topic.settings.retention_ms != ms)
+        {
+            self.alter(&[(
+                "retention.ms",
+                ms.map_or_else(|| "-1".to_owned(), |ms| ms.to_string()),
+            )]);
+            self.run_for(500 * MS)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,143 @@
+//! An operator who backs the metadata store up, restores it, and loses it.
+//!
+//! A restore can only be noticed through a broker that has seen newer metadata, so one such broker stays within reach until the controller has
+//! acted. The others may be down, and may know more. The judge allows no loss.
+
+use ringfence_broker::metadata::memory::Memory;
+use ringfence_engine::io::rng::Rng;
+use ringfence_engine::types::{PartitionId, TopicId};
+
+use super::environment::Workload;
+use super::{Cluster, Plan};
+use crate::sim::Violation;
+
+/// By which a restore raises leader epochs.
+const EPOCH_STEP: u32 = 1_000_000;
+
+#[derive(Clone, Default)]
+pub(super) struct Backup {
+    store: Memory,
+    /// Of the last write of a controller.
+    revision: u64,
+    topic: TopicId,
+}
+
+pub(super) struct StoreOperator {
+    rng: Rng,
+    is_enabled: bool,
+    backup: Option<Backup>,
+    restores: u32,
+}
+
+impl StoreOperator {
+    pub(super) fn new(plan: Plan) -> StoreOperator {
+        let mut rng = Rng::new(plan.seed.rotate_left(17) ^ 0x5707e);
+        StoreOperator {
+            is_enabled: !plan.plain && !plan.is_scripted() && rng.odds(1, 2),
+            rng,
+            backup: None,
+            restores: 0,
+        }
+    }
+
+    pub(super) fn restores(&self) -> u32 {
+        self.restores
+    }
+}
+
+/// Takes a turn between two faults.
+pub(super) fn act(workload: &mut impl Workload) -> Result<(), Violation> {
+    let cluster = workload.cluster();
+    if !cluster.store_operator.is_enabled {
+        return Ok(());
+    }
+    let topic = cluster.topic;
+    let backup = match cluster.store_operator.rng.below(24) {
+        0..4 => {
+            cluster.store_operator.backup = Some(cluster.back_up_store());
+            None
+        }
+        // The judge knows nothing of a deleted topic that returns.
+        4..7 => cluster
+            .store_operator
+            .backup
+            .clone()
+            .filter(|backup| backup.topic == topic),
+        7 => Some(Backup::default()),
+        _ => None,
+    };
+    match backup.filter(|backup| cluster.may_restore_store(backup)) {
+        Some(backup) => restore(workload, backup),
+        None => Ok(()),
+    }
+}
+
+/// Replaces the store, and waits until no partition's record is from the backup.
+pub(super) fn restore(workload: &mut impl Workload, backup: Backup) -> Result<(), Violation> {
+    let cluster = workload.cluster();
+    cluster.count(if backup.revision == 0 {
+        "lost store"
+    } else {
+        "restored store"
+    });
+    let floor = cluster
+        .partition_epochs()
+        .map(|epoch| (epoch / EPOCH_STEP + 1) * EPOCH_STEP)
+        .max();
+    let operator = &mut cluster.store_operator;
+    (operator.backup, operator.restores) = (None, operator.restores + 1);
+    cluster
+        .control
+        .restore(backup.store, operator.rng.below(2) * 1_000);
+    cluster.judge.distrust();
+    cluster.deaf.clear();
+    // No heartbeat is lost meanwhile.
+    let healed = std::mem::replace(&mut cluster.healed, true);
+    let at = PartitionId {
+        topic: cluster.topic,
+        index: 0,
+    };
+    workload.expect("the restore is noticed", |cluster| {
+        let stays = cluster.record(at).is_some() || cluster.plan.groups;
+        stays && cluster.control.live() > 0 && cluster.partition_epochs().min() >= floor
+    })?;
+    let cluster = workload.cluster();
+    (cluster.healed, cluster.judge.distrusts) = (healed, false);
+    Ok(())
+}
+
+impl Cluster {
+    pub(super) fn back_up_store(&self) -> Backup {
+        Backup {
+            store: self.control.backup(),
+            revision: self.control.last_write().0,
+            topic: self.topic,
+        }
+    }
+
+    /// Whether a running broker has seen more than the backup has, and knows every topic.
+    pub(super) fn may_restore_store(&self, backup: &Backup) -> bool {
+        let topics = self.topics();
+        let members = self.hosts.values().filter_map(|host| host.member.as_ref());
+        let witnesses = members.filter(|member| {
+            let (revision, restores) = member.obeyed;
+            restores == self.store_operator.restores
+                && revision > backup.revision
+                && member.leaves_at.is_none()
+        });
+        let is_known = |member: &super::Member| {
+            topics
+                .iter()
+                .all(|topic| member.records.topic(topic.id).is_some())
+        };
+        let witnesses: Vec<bool> = witnesses.map(is_known).collect();
+        let is_settled =
+            self.made && topics.iter().any(|topic| topic.id == self.topic) && self.control.deletions() == 0;
+        is_settled && self.bare.is_empty() && !witnesses.is_empty() && !witnesses.contains(&false)
+    }
+
+    fn partition_epochs(&self) -> impl Iterator<Item = u32> {
+        let partitions = self.topics().into_iter().flat_map(|topic| topic.partitions);
+        partitions.map(|record| record.leader_epoch)
+    }
+}
