@@ -5,6 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use clap::Parser;
 use ringfence_tests::cluster::{Compaction, EXERCISED, Plan, Scenario, run};
@@ -29,6 +30,9 @@ struct Args {
     /// So many seeds
     #[arg(long, default_value_t = 1)]
     count: u64,
+    /// Counts seeds up for so many minutes instead
+    #[arg(long, conflicts_with = "count")]
+    minutes: Option<u64>,
     /// Faults before the cluster is healed
     #[arg(long, default_value_t = 12)]
     faults: u64,
@@ -53,12 +57,24 @@ struct Args {
     jobs: usize,
 }
 
+impl Args {
+    /// The flag that a replay needs for the same mode.
+    fn mode(&self) -> &'static str {
+        match self.compaction {
+            Some(Compaction::Random) => " --compaction",
+            None if self.groups => " --groups",
+            _ => "",
+        }
+    }
+}
+
 fn main() -> ExitCode {
     let args = Args::parse();
+    let is_single = args.count == 1 && args.minutes.is_none();
     // What brokers say of faults is of interest for one cluster, and would hide everything for many.
-    let level = match args.count {
-        1 => tracing_subscriber::filter::LevelFilter::DEBUG,
-        _ => tracing_subscriber::filter::LevelFilter::OFF,
+    let level = match is_single {
+        true => tracing_subscriber::filter::LevelFilter::DEBUG,
+        false => tracing_subscriber::filter::LevelFilter::OFF,
     };
     tracing_subscriber::fmt()
         .with_max_level(level)
@@ -67,14 +83,15 @@ fn main() -> ExitCode {
         .with_ansi(false)
         .with_target(false)
         .init();
-    let next = AtomicU64::new(0);
+    let (next, started) = (AtomicU64::new(0), Instant::now());
+    // A seed is taken only if it will run, so the seeds of a timed run have no gaps.
+    let take = |at: u64| match args.minutes {
+        Some(minutes) => (started.elapsed() < Duration::from_secs(60 * minutes)).then_some(at + 1),
+        None => (at < args.count).then_some(at + 1),
+    };
     let totals = Mutex::new((0u64, BTreeMap::<String, u64>::new()));
     let work = || {
-        loop {
-            let at = next.fetch_add(1, Ordering::Relaxed);
-            if at >= args.count {
-                return;
-            }
+        while let Ok(at) = next.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take) {
             let seed = args.seed + at;
             let plan = Plan {
                 // Every third cluster has a disk that rots, and none that is wiped.
@@ -90,7 +107,7 @@ fn main() -> ExitCode {
             let mut totals = totals.lock().expect("counting does not panic");
             match result {
                 Ok(summary) => {
-                    if args.count == 1 {
+                    if is_single {
                         println!("{summary:?}");
                     }
                     let figures = [
@@ -111,8 +128,10 @@ fn main() -> ExitCode {
                 Err(violation) => {
                     totals.0 += 1;
                     println!(
-                        "VIOLATION: --seed {} --faults {}: {violation}",
-                        plan.seed, plan.faults
+                        "VIOLATION: --seed {} --faults {}{}: {violation}",
+                        plan.seed,
+                        plan.faults,
+                        args.mode()
                     );
                 }
             }
@@ -127,8 +146,12 @@ fn main() -> ExitCode {
     totals
         .iter()
         .for_each(|(name, count)| println!("{count:>10}  {name}"));
-    println!("{} runs, {violations} violations", args.count);
-    let is_sample = args.compaction == Some(Compaction::Random) && args.count >= SAMPLE && !args.no_rot;
+    let runs = next.into_inner();
+    if args.minutes.is_some() {
+        println!("seeds {}..{}", args.seed, args.seed + runs);
+    }
+    println!("{runs} runs, {violations} violations");
+    let is_sample = args.compaction == Some(Compaction::Random) && runs >= SAMPLE && !args.no_rot;
     let is_missing = |name: &&str| is_sample && totals.get(*name).is_none_or(|count| *count == 0);
     let missing: Vec<&str> = EXERCISED.into_iter().filter(is_missing).collect();
     if !missing.is_empty() {
