@@ -231,6 +231,29 @@ impl Etcd {
         backup
     }
 
+    /// Copies its data while it is paused, so that its clients keep their connections.
+    ///
+    /// # Panics
+    /// When the data cannot be copied.
+    #[must_use]
+    pub fn snapshot(&self) -> TempDir {
+        let backup = scratch();
+        self.pause();
+        copy(&self.data(), &backup.path().join("data"));
+        self.resume();
+        backup
+    }
+
+    /// Kills it and starts it without data.
+    ///
+    /// # Panics
+    /// When the data cannot be removed, or it does not start in time.
+    pub fn wipe(&mut self) {
+        self.kill();
+        fs::remove_dir_all(self.data()).expect("its data can be removed");
+        self.restart();
+    }
+
     /// Kills it and starts it on the data of a backup.
     ///
     /// # Panics

@@ -401,7 +401,25 @@ impl Broker {
         self.cli_as(&self.setup.identity, args, input)
     }
 
-    /// The same as another client.
+    /// Runs a command that must succeed, given as words between spaces; its standard output.
+    ///
+    /// # Panics
+    /// When it fails.
+    #[track_caller]
+    pub fn run(&self, command: &str, input: &str) -> String {
+        let output = self.cli(&Vec::from_iter(command.split(' ')), input.as_bytes());
+        assert_eq!(output.code, 0, "{command}: {}", output.stderr);
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    }
+
+    /// Everything that a command prints on both streams, whatever its exit status.
+    #[must_use]
+    pub fn shown(&self, args: &[&str]) -> String {
+        let output = self.cli(args, b"");
+        String::from_utf8_lossy(&output.stdout).into_owned() + &output.stderr
+    }
+
+    /// [`Broker::cli`] as another client.
     #[must_use]
     pub fn cli_as(&self, identity: &Identity, args: &[&str], input: &[u8]) -> CliOutput {
         let address = self.setup.native.to_string();

@@ -71,6 +71,7 @@ for_each_release! {
     a_killed_node_opens_whole: |release| upgrade_single_node(release, Broker::kill, "2");
     a_killed_node_opens_whole_on_fewer_shards: |release| upgrade_single_node(release, Broker::kill, "1");
     a_killed_cluster_and_its_etcd_records_open_whole: upgrade_killed_cluster;
+    a_lost_etcd_is_rebuilt_from_logs_alone: recover_without_a_copy;
     a_cluster_upgrades_one_broker_at_a_time_under_load: upgrade_under_load;
     the_current_consumer_reads_from_a_released_broker: consume_from;
     no_command_flag_setting_or_metric_is_gone: keeps_names;
@@ -317,6 +318,45 @@ fn upgrade_killed_cluster(release: Release) {
     if let Some(mut additions) = additions {
         additions.assert_kept(&members.brokers[1]);
     }
+}
+
+/// The releases kept no copy of the metadata.
+fn recover_without_a_copy(release: Release) {
+    let folders = (0..3).map(|_| scratch()).collect();
+    let mut members =
+        Members::of("compat", &release.program(), folders, |_, setup| setup).expect("etcd is installed");
+    let topic = members.create("kept", 1, &[("retention.ms", "123456789")]);
+    let at = PartitionId { topic, index: 0 };
+    members.wait_in_sync(topic, 1);
+    members.produce(1, "kept", 0..100);
+    let log = members.read(at);
+    members.brokers.iter_mut().for_each(Broker::kill);
+    members.etcd.wipe();
+    for broker in &mut members.brokers {
+        broker.setup.program = program().to_owned();
+        broker.setup.args.push("--recover-metadata".into());
+    }
+    members.restart_together(&[1, 2, 3]);
+    wait_until("the topic on all brokers", || {
+        members
+            .record(at)
+            .is_some_and(|record| record.replicas.len() == 3)
+    });
+    assert_eq!((members.topic("kept"), members.leader(at)), (Some(topic), None));
+    let logged: String = members.brokers.iter().map(Broker::output).collect();
+    assert!(logged.contains("could not be recovered"), "{logged}");
+
+    members.brokers[0].run("elect --type unclean --topic kept --confirm", "");
+    members.wait_in_sync(topic, 1);
+    members.produce(1, "kept", 100..101);
+    assert!(members.read(at).starts_with(&log));
+    let settings = native(&members.brokers[0]).topic("kept").settings;
+    assert!(
+        settings
+            .iter()
+            .any(|setting| setting.key == "retention.ms" && setting.value == "-1"),
+        "{settings:?}"
+    );
 }
 
 /// `ringfence-bench torture` against a cluster.

@@ -202,6 +202,24 @@ fn topics_are_made_and_told_by_every_broker() {
     assert!(output.contains("choose another node.id"), "{output}");
 }
 
+#[test]
+fn the_cluster_command_shows_each_brokers_version() {
+    let Some(cluster) = Members::start("each_brokers_version", 2, |setup| setup) else {
+        return;
+    };
+    wait_until("a version in the last column of both brokers", || {
+        let shown = cluster.brokers[0].run("cluster", "");
+        let mut table = shown.lines().skip_while(|line| !line.starts_with("BROKER"));
+        let header = table.next().expect("a table of brokers");
+        let column = header.strip_suffix("VERSION").expect("the last column").len();
+        let versions = table.take(2).filter_map(|row| row.get(column..));
+        versions
+            .filter(|version| version.starts_with(env!("CARGO_PKG_VERSION")))
+            .count()
+            == 2
+    });
+}
+
 /// Whichever broker Kafka's tools ask, the controller does it.
 #[test]
 fn kafka_clients_move_replicas_and_choose_leaders() {

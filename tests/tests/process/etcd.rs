@@ -1,7 +1,9 @@
-//! Ringfence against a real etcd that is large, full, frozen, shared or changes its users.
+//! Ringfence against a real etcd that is large, full, frozen, shared, restored, lost or changes its users.
 
 mod compaction;
 mod failover;
+mod recovery;
+mod restore;
 mod store;
 
 use etcd_client::{Client, ConnectOptions, Permission};

@@ -23,6 +23,7 @@ mod layout;
 mod leaderless;
 mod log_start;
 mod monitoring;
+mod pair;
 mod security;
 mod shortfall;
 mod stale;

@@ -3,16 +3,21 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
+use ringfence_broker::native::{Acks, Response};
 use ringfence_engine::types::PartitionId;
 use ringfence_tests::batch;
+use ringfence_tests::kafka::EARLIEST;
 use ringfence_tests::members::Members;
-use ringfence_tests::native::{From, Native};
+use ringfence_tests::native::{From, Native, produce};
 use ringfence_tests::process::{Broker, Setup, scratch, wait_until};
 use ringfence_tests::writer::new_producer;
 use tempfile::TempDir;
 
-use super::{Fixture, partition, values};
+use super::log_start::{leader_client, reassign};
+use super::pair::Pair;
+use super::{Fixture, partition, plain, values};
 
 fn copy(from: &Path, to: &Path) {
     let status = Command::new("cp").arg("-a").args([from, to]).status();
@@ -179,4 +184,111 @@ fn a_clone_beside_the_running_original_exits() {
     assert_eq!(status.code(), Some(73), "{output}");
     assert!(output.contains("another copy of this one"), "{output}");
     assert_stored(&mut cluster, at, 20);
+}
+
+/// Pauses the follower, and gives the leader records that are never committed.
+fn fork(pair: &mut Pair) {
+    pair.cluster.node(pair.follower).signal("STOP");
+    let address = pair.cluster.node(pair.leader).setup.native;
+    let mut native = Native::connect(address, None).expect("the leader listens");
+    // The first of them may still reach the follower's socket.
+    for _ in 0..4 {
+        let response = native.call(&produce(pair.at, &plain(&[b"tail"]), Acks::Leader));
+        assert!(
+            matches!(&response, Ok(Response::Produce(produced)) if produced.partitions[0].error.is_none()),
+            "{response:?}"
+        );
+    }
+}
+
+/// Kills the last ISR member, which stays the only candidate.
+fn kill_last(pair: &mut Pair, last: u32) {
+    pair.wait_isr(&[last]);
+    pair.cluster.node(last).kill();
+    pair.wait_isr(&[]);
+}
+
+fn assert_waits_for_the_operator(pair: &Pair) {
+    let brokers = &pair.cluster.brokers;
+    wait_until("a warning, and advice from `ringfence cluster`", || {
+        let shown = brokers[pair.third as usize - 1].shown(&["cluster"]);
+        shown.contains("ringfence elect --type unclean")
+            && brokers.iter().any(|broker| broker.output().contains("waits for"))
+    });
+    // Five grace periods.
+    std::thread::sleep(Duration::from_secs(1));
+    assert_eq!(pair.cluster.leader(pair.at), None);
+}
+
+#[test]
+fn a_forked_snapshot_of_the_only_candidate_waits_for_the_intact_replica() {
+    let Some(mut pair) = Pair::start("forked_only_candidate") else {
+        return;
+    };
+    let (stale, intact) = (pair.leader, pair.follower);
+    fork(&mut pair);
+    // Paused, not killed: a copy from an earlier start would be recognised as such.
+    pair.cluster.node(stale).signal("STOP");
+    pair.cluster.node(intact).signal("CONT");
+    let backup = Backup::of(pair.cluster.node(stale));
+    assert_eq!(pair.cluster.wait_other_leader(pair.at, stale), intact);
+    pair.cluster.produce(pair.third, "t", 10..20);
+    pair.cluster.node(stale).signal("CONT");
+    pair.wait_isr(&[stale, intact]);
+    pair.cluster.node(intact).kill();
+    kill_last(&mut pair, stale);
+
+    backup.restore(pair.cluster.node(stale));
+    pair.cluster.restart(stale);
+    assert_waits_for_the_operator(&pair);
+    pair.cluster.restart(intact);
+    pair.assert_twenty_lines();
+    assert!(pair.cluster.record(pair.at).is_some_and(|record| !record.unclean));
+}
+
+fn delete_before_8(cluster: &Members, at: PartitionId) {
+    // A new leader refuses until its high watermark has caught up.
+    wait_until("an acknowledged deletion", || {
+        let deleted = leader_client(cluster, at).delete_records("t", 0, 8);
+        (deleted.error_code, deleted.low_watermark) == (0, 8)
+    });
+}
+
+fn log_start(cluster: &Members, at: PartitionId) -> i64 {
+    leader_client(cluster, at).list_offsets("t", 0, EARLIEST).offset
+}
+
+#[test]
+fn a_longer_log_that_missed_a_deletion_does_not_undo_it() {
+    let Some(mut pair) = Pair::start("longer_log_missed_a_deletion") else {
+        return;
+    };
+    let (longer, trimmed) = (pair.leader, pair.follower);
+    fork(&mut pair);
+    pair.cluster.node(longer).kill();
+    pair.cluster.node(trimmed).signal("CONT");
+    pair.wait_isr(&[trimmed]);
+    delete_before_8(&pair.cluster, pair.at);
+    kill_last(&mut pair, trimmed);
+    pair.cluster.restart_together(&[longer, trimmed]);
+    pair.wait_isr(&[longer, trimmed]);
+    assert_eq!(log_start(&pair.cluster, pair.at), 8);
+}
+
+#[test]
+fn a_snapshot_from_before_a_deletion_does_not_undo_it() {
+    let Some((mut cluster, at)) = cluster("snapshot_before_a_deletion", "2") else {
+        return;
+    };
+    let leader = cluster.wait_other_leader(at, 0);
+    let backup = Backup::hot(cluster.node(leader));
+    delete_before_8(&cluster, at);
+    cluster.brokers.iter().for_each(|broker| broker.signal("STOP"));
+    cluster.brokers.iter_mut().for_each(Broker::kill);
+    backup.restore(cluster.node(leader));
+    cluster.restart_together(&[1, 2, 3]);
+    assert_eq!(log_start(&cluster, at), 8);
+    cluster.wait_in_sync(at.topic, 1);
+    reassign(&cluster, "t", &[leader]);
+    assert_eq!(log_start(&cluster, at), 8);
 }

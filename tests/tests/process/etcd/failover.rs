@@ -19,7 +19,9 @@ fn wait_blocked(f: &Fixture, reason: &str) {
     let sample = format!("ringfence_failover_blocked{{reason=\"{reason}\"}} 1");
     wait_until(&line, || {
         std::thread::sleep(PAUSE);
-        f.broker.admin("/readyz").contains(&line) && f.broker.admin("/metrics").contains(&sample)
+        f.broker.admin("/readyz").contains(&line)
+            && f.broker.admin("/metrics").contains(&sample)
+            && f.broker.shown(&["cluster"]).contains(&line)
     });
 }
 
@@ -28,7 +30,9 @@ fn wait_blocked(f: &Fixture, reason: &str) {
 fn check_healthy(f: &Fixture, topic: &str) {
     wait_until("a cluster that can fail over", || {
         std::thread::sleep(PAUSE);
-        f.broker.admin("/readyz") == "ok\n" && f.broker.metric("ringfence_failover_blocked") == 0.0
+        f.broker.admin("/readyz") == "ok\n"
+            && f.broker.metric("ringfence_failover_blocked") == 0.0
+            && !f.broker.shown(&["cluster"]).contains("cannot fail over")
     });
     let created = f.broker.cli(&["topics", "create", topic], b"");
     assert_eq!(created.code, 0, "{}", created.stderr);
