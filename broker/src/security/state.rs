@@ -141,6 +141,11 @@ impl SecurityState {
         Ok(state)
     }
 
+    /// Whether there are neither users nor ACLs.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.users.is_empty() && self.acls.is_empty()
+    }
+
     pub(super) fn acls(&self) -> &BTreeSet<Arc<Acl>> {
         &self.acls
     }

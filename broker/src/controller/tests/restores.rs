@@ -42,8 +42,10 @@ fn set_retention(rig: &mut Rig, name: &str, ms: &str) {
     ));
 }
 
-/// Name, id, retention and replicas of every topic.
-fn topics(rig: &Rig) -> Vec<(String, TopicId, Option<u64>, Vec<Vec<u32>>)> {
+/// Name, id, retention and replicas.
+type Described = (String, TopicId, Option<u64>, Vec<Vec<u32>>);
+
+fn topics(rig: &Rig) -> Vec<Described> {
     let describe = |topic: &Topic| {
         let replicas = topic.partitions.iter().map(|record| record.replicas.clone());
         (

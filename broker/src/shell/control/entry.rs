@@ -72,7 +72,7 @@ pub(in crate::shell) fn found_or_join(
             match (cluster(&store).await?, founding) {
                 (Some(cluster), _) => return Ok(cluster),
                 (None, Founding::New) => {
-                    found(&store, ClusterId(random_id().map_err(failed)?), now_ms).await?
+                    found(&store, ClusterId(random_id().map_err(failed)?), now_ms).await?;
                 }
                 (None, Founding::Recover(own)) => found(&store, own, now_ms).await?,
                 (None, Founding::Wait) if Instant::now() < deadline => tokio::time::sleep(PAUSE).await,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use ringfence_engine::types::ShardId;
 use tokio::sync::{mpsc, oneshot};
 
-use super::security_copy::{SecurityRecords, VERSION, next_serial};
+use super::security_copy::{SecurityRecords, VERSION, first_serial, raise_serial};
 use crate::client::transport::CLIENT_ID;
 use crate::config::security::{Settings, bootstrap_user, needs_state};
 use crate::message::{AdminCall, SecurityEvent};
@@ -114,7 +114,7 @@ impl SecurityService {
     /// Loads what has changed, and adds this node's listeners and the first user where they are missing.
     async fn maintain(&mut self) -> Result<(), MetadataError> {
         let (listeners, settings) = (self.listeners.clone(), Arc::clone(&self.settings));
-        let is_starting = !self.has_started;
+        let (is_starting, is_shared) = (!self.has_started, self.etcd.is_some());
         self.update(move |state, writes| {
             if is_starting {
                 state.warn_of_idle_settings(&settings);
@@ -130,6 +130,9 @@ impl SecurityService {
                 writes.extend(
                     Hash::ALL.map(|hash| write_user(user, hash, Some(Verifier::of_password(hash, password)))),
                 );
+            }
+            if is_shared {
+                writes.extend(first_serial(state, writes));
             }
         })
         .await
@@ -177,7 +180,7 @@ impl SecurityService {
                 tokio::task::spawn_blocking(move || (plan(&state, &mut writes), writes))
                     .await
                     .map_err(ended)?;
-            writes.extend(next_serial(self.serial, &writes));
+            raise_serial(self.serial, &mut writes);
             let version = self.version.clone().flatten();
             let written = self.write(version.as_ref(), &writes).await;
             if written == Ok(false) {

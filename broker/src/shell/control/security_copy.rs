@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::metadata::records::{decode, encode};
 use crate::metadata::{MetadataError, MetadataStore, Transaction, Versioned};
+use crate::security::SecurityState;
 use crate::security::state::{LISTENERS, PREFIX, Write};
 
 /// Of the copy, in a broker's own store.
@@ -15,6 +16,8 @@ const COPY: &str = "copy/security/";
 /// Changes with every write, also by earlier releases, which leave [`SERIAL`] alone.
 pub(super) const VERSION: &str = "version";
 const SERIAL: &str = "serial";
+/// Below that of anything else: a new broker may create the bootstrap user in an empty etcd before another writes its copy back.
+const BOOTSTRAP_SERIAL: u64 = 1;
 
 #[derive(Serialize, Deserialize)]
 struct SerialRecord {
@@ -30,13 +33,29 @@ fn is_copied(key: &str) -> bool {
     key != VERSION && !key.starts_with(LISTENERS)
 }
 
-/// The write that follows `writes` to records with this serial number.
-pub(super) fn next_serial(serial: u64, writes: &[Write]) -> Option<Write> {
-    let write = (
-        SERIAL.to_owned(),
-        Some(encode(SerialRecord { serial: serial + 1 })),
-    );
-    writes.iter().any(|(key, _)| is_copied(key)).then_some(write)
+fn write_serial(serial: u64) -> Write {
+    (SERIAL.to_owned(), Some(encode(SerialRecord { serial })))
+}
+
+/// The write that follows `writes` to records with this serial number, unless they set it.
+fn next_serial(serial: u64, writes: &[Write]) -> Option<Write> {
+    let keys = || writes.iter().map(|(key, _)| key.as_str());
+    let is_needed = keys().any(is_copied) && keys().all(|key| key != SERIAL);
+    is_needed.then(|| write_serial(serial.max(BOOTSTRAP_SERIAL) + 1))
+}
+
+/// Completes `writes` to records with this serial number. A [`first_serial`] among them holds only while there is none.
+pub(super) fn raise_serial(serial: u64, writes: &mut Vec<Write>) {
+    writes.retain(|(key, _)| key != SERIAL || serial == 0);
+    writes.extend(next_serial(serial, writes));
+}
+
+/// The serial number for records that have none: those of an earlier release, or else the bootstrap user in `writes`.
+pub(super) fn first_serial(state: &SecurityState, writes: &[Write]) -> Option<Write> {
+    match state.is_empty() {
+        true => next_serial(0, writes).map(|_| write_serial(BOOTSTRAP_SERIAL)),
+        false => Some(write_serial(BOOTSTRAP_SERIAL + 1)),
+    }
 }
 
 impl SecurityRecords {
@@ -118,6 +137,17 @@ mod tests {
                 .chain([(SERIAL.to_owned(), encode(SerialRecord { serial }))])
                 .collect(),
         )
+    }
+
+    #[test]
+    fn a_bootstrap_user_never_outranks_a_copy() {
+        let user = [("users/admin".to_owned(), Some(Vec::new()))];
+        assert_eq!(first_serial(&SecurityState::default(), &[]), None);
+        assert_eq!(
+            first_serial(&SecurityState::default(), &user),
+            Some(write_serial(1))
+        );
+        assert_eq!(next_serial(0, &user), Some(write_serial(2)));
     }
 
     #[test]
