@@ -23,6 +23,8 @@ use crate::security::scram::{self, Hash, Verifier};
 use crate::security::state::{ListenersRecord, PREFIX, Write, write_user};
 
 const POLL: Duration = Duration::from_millis(100);
+/// For a broker that enforces neither, and only keeps its copy.
+const SLOW_POLL: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_millis(500);
 /// Within the limits of an etcd transaction.
 const WRITES_AT_ONCE: usize = 100;
@@ -96,7 +98,12 @@ impl SecurityService {
         mut calls: mpsc::Receiver<(ShardId, Box<AdminCall>)>,
     ) {
         self.etcd = etcd;
-        let (is_needed, mut has_failed) = (needs_state(&self.settings), false);
+        let poll = if needs_state(&self.settings) {
+            POLL
+        } else {
+            SLOW_POLL
+        };
+        let mut has_failed = false;
         loop {
             let result = self.maintain().await;
             if let (Err(error), false) = (&result, has_failed) {
@@ -105,7 +112,7 @@ impl SecurityService {
             has_failed = result.is_err();
             tokio::select! {
                 Some((shard, call)) = calls.recv() => self.serve(shard, call.into()).await,
-                () = tokio::time::sleep(if has_failed { RETRY } else { POLL }), if has_failed || (is_needed && self.etcd.is_some()) => {}
+                () = tokio::time::sleep(if has_failed { RETRY } else { poll }), if has_failed || self.etcd.is_some() => {}
                 else => return,
             }
         }
