@@ -676,9 +676,7 @@ fn a_take_over_at_every_step_of_everything() {
 fn a_controller_that_was_replaced_gives_up() {
     let mut rig = Rig::new(3);
     let id = rig.create("t", 1, &[]);
-    let (settings, records) = (rig.settings.clone(), rig.store.snapshot());
-    let new = Controller::new(settings, ControllerEpoch(2), records, rig.now, &mut Vec::new()).unwrap();
-    let mut old = std::mem::replace(&mut rig.controller, new);
+    let mut old = rig.take_over();
     rig.run(3);
     rig.wish(id, &[(rig.record(id, 0).leader.unwrap(), 0)]);
     let mut out = Vec::new();

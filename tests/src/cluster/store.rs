@@ -3,6 +3,7 @@
 //! A restore can only be noticed through a broker that has seen newer metadata, so one such broker stays within reach until the controller has
 //! acted. The others may be down, and may know more. The judge allows no loss.
 
+use ringfence_broker::metadata::catalog::Topic;
 use ringfence_broker::metadata::memory::Memory;
 use ringfence_engine::io::rng::Rng;
 use ringfence_engine::types::{PartitionId, TopicId};
@@ -115,7 +116,7 @@ impl Cluster {
         }
     }
 
-    /// Whether a running broker has seen more than the backup has, and knows every topic.
+    /// Whether a running broker has seen more than the backup has, and knows every topic as of the last recovery.
     pub(super) fn may_restore_store(&self, backup: &Backup) -> bool {
         let topics = self.topics();
         let members = self.hosts.values().filter_map(|host| host.member.as_ref());
@@ -125,10 +126,10 @@ impl Cluster {
                 && revision > backup.revision
                 && member.leaves_at.is_none()
         });
+        let recoveries = |topic: &Topic| topic.partitions[0].leader_epoch / EPOCH_STEP;
         let is_known = |member: &super::Member| {
-            topics
-                .iter()
-                .all(|topic| member.records.topic(topic.id).is_some())
+            let known = |topic: &Topic| member.records.topic(topic.id).map(|known| recoveries(known));
+            topics.iter().all(|topic| known(topic) == Some(recoveries(topic)))
         };
         let witnesses: Vec<bool> = witnesses.map(is_known).collect();
         let is_settled =

@@ -289,6 +289,7 @@ fn a_snapshot_from_before_a_deletion_does_not_undo_it() {
     cluster.restart_together(&[1, 2, 3]);
     assert_eq!(log_start(&cluster, at), 8);
     cluster.wait_in_sync(at.topic, 1);
+    cluster.brokers[0].run("topics alter t --config min.insync.replicas=1", "");
     reassign(&cluster, "t", &[leader]);
     assert_eq!(log_start(&cluster, at), 8);
 }

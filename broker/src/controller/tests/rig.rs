@@ -149,14 +149,15 @@ impl Rig {
         (mind.up, mind.mute) = (false, true);
     }
 
-    /// Another controller takes over.
-    pub(super) fn take_over(&mut self) {
+    /// Another controller takes over; returns the previous one.
+    pub(super) fn take_over(&mut self) -> Controller {
         let stored = fetch::<ControllerEpochRecord>(&self.store, CONTROLLER_EPOCH).unwrap();
         let stored = stored.map_or(0, |(record, _)| record.epoch);
         let epoch = ControllerEpoch(self.controller.epoch().0.max(stored) + 1);
         let mut out = Vec::new();
         let records = self.store.snapshot();
-        self.controller = Controller::new(self.settings.clone(), epoch, records, self.now, &mut out).unwrap();
+        let next = Controller::new(self.settings.clone(), epoch, records, self.now, &mut out).unwrap();
+        let previous = std::mem::replace(&mut self.controller, next);
         (self.commits_left, self.last_is_lost, self.resigned) = (usize::MAX, false, None);
         self.commits.clear();
         self.asked.clear();
@@ -165,6 +166,7 @@ impl Rig {
         self.execute(vec![lineage]);
         self.commit_all();
         self.execute(out);
+        previous
     }
 
     pub(super) fn ask(&mut self, request: Request<BufSlice>) -> u64 {
