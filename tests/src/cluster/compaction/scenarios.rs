@@ -336,6 +336,8 @@ impl Cluster {
         let segment = self.rng.pick(&segments).clone();
         self.damage(node, &segment);
         self.start(node);
+        // It has crashed, and the others are down.
+        self.elect_uncleanly(node)?;
         self.clients.go_on();
         let is_blocked = |it: &Cluster| it.metric_on(node, "cleaner_blocked_partitions") == 1;
         let is_reported = self.wait(PATIENCE_NS / 3, is_blocked)?;
