@@ -20,7 +20,8 @@ const ODD: &[&[(&str, &str)]] = &[
     &[("fetch.max.bytes", "8192")],
     &[
         ("message.max.bytes", "2000"),
-        ("socket.request.max.bytes", "8192"),
+        // Just above the largest request of a client.
+        ("socket.request.max.bytes", "10240"),
     ],
     &[("log.retention.bytes", "1")],
     &[("log.durability", "memory")],
