@@ -336,7 +336,9 @@ impl Cluster {
         let segment = self.rng.pick(&segments).clone();
         self.damage(node, &segment);
         self.start(node);
-        // It has crashed, and the others are down.
+        self.expect("the crashed replica waits for the others", |it| {
+            it.record(healthy).is_some_and(|record| record.leader.is_none())
+        })?;
         self.elect_uncleanly(node)?;
         self.clients.go_on();
         let is_blocked = |it: &Cluster| it.metric_on(node, "cleaner_blocked_partitions") == 1;
