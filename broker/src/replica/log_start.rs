@@ -49,6 +49,8 @@ impl LastReport {
 struct FollowerStart {
     session: u64,
     start: Offset,
+    /// The highest that it has reported in this session.
+    highest: Offset,
     /// For a follower that does not report: its log start once it has applied the last response.
     implied: Offset,
 }
@@ -76,7 +78,7 @@ impl LogStarts {
 
     pub(crate) fn reported(&mut self, asker: Asker, start: Offset) {
         if let Some(known) = self.entry(asker) {
-            known.start = start;
+            (known.start, known.highest) = (start, known.highest.max(start));
         }
     }
 
@@ -104,6 +106,13 @@ impl LogStarts {
     /// A follower's log starts here or later.
     pub(crate) fn of(&self, node: u32) -> Offset {
         self.followers.get(&node).map_or(Offset(0), |known| known.start)
+    }
+
+    /// A follower has deleted all below this. It may since have restarted at the base of a batch, which it must undo before it joins the
+    /// ISR; with a full disk it does both again and again.
+    pub(crate) fn deleted_by(&self, node: u32) -> Offset {
+        let known = self.followers.get(&node);
+        known.map_or(Offset(0), |known| known.start.max(known.highest))
     }
 
     pub(crate) fn require(&mut self, start: Offset) {
@@ -152,6 +161,7 @@ mod tests {
         starts.reported(session(1), Offset(50));
         starts.shipped(session(1), Offset(40));
         assert!(!starts.may_join(2));
+        assert_eq!(starts.deleted_by(2), Offset(50), "it holds up no deletion");
         starts.reported(session(1), Offset(50));
         assert!(starts.may_join(2));
     }

@@ -139,16 +139,19 @@ impl Shard {
         if Mutant::TrimAckedByLeaderAlone.is_on() {
             return Ok(own);
         }
-        let counts = |node: &&u32| {
-            self.metadata.brokers().contains_key(node)
-                || leader.waits_for(**node)
-                || record.eligible.contains(node)
+        let start_of = |node: &u32| match leader.waits_for(*node) || record.eligible.contains(node) {
+            true => Some(leader.log_starts.of(*node)),
+            false => self
+                .metadata
+                .brokers()
+                .get(node)
+                .map(|_| leader.log_starts.deleted_by(*node)),
         };
         let followers = record
             .replicas
             .iter()
             .filter(|node| **node != self.metadata.node().node.0);
-        let starts = followers.filter(counts).map(|node| leader.log_starts.of(*node));
+        let starts = followers.filter_map(start_of);
         Ok(starts.fold(own, Offset::min))
     }
 
