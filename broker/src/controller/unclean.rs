@@ -1,6 +1,6 @@
 //! Surveys: the controller asks the replicas of a leaderless partition about their logs, and elects by [`comparison`].
 //!
-//! That is a clean election when enough replicas take part. It is an unclean one, among whoever responds, when an operator asks for it, one
+//! That is a clean election when enough replicas take part. It is an unclean one, among the replicas that respond, when an operator asks for it, one
 //! session timeout after the loss if `unclean.leader.election.enable` is set, or when a `durability=memory` topic has lost all candidates.
 
 use ringfence_engine::types::{Offset, PartitionId};

@@ -48,7 +48,7 @@ pub enum Flaw {
     NoStartAdoption,
     /// A replica that ties with the winner joins the ISR without the winner's log start.
     TieKeepsStart,
-    /// The only candidate is compared with whoever is up.
+    /// The only candidate is compared with the replicas that are up.
     LoneCandidateLeads,
 }
 
