@@ -1,8 +1,7 @@
 //! The deletion of a topic: its name is free at once, its files go broker by broker.
 //!
 //! The tombstone is all that the store has of it. What the brokers have done so far is asked again by the next controller: a
-//! topic that is gone already is deleted with success. Only brokers with a record have to do anything: one that was forgotten holds
-//! up no deletion.
+//! topic that is gone already is deleted with success. A broker that was forgotten holds up no deletion.
 //!
 //! When all brokers with files have deleted them durably, the tombstone goes, and with it all that is known here. Nobody needs it any more: each
 //! node that could have files was in the tombstone, and was waited for, however long it was away. Others may know the topic all the same, without
@@ -139,6 +138,13 @@ impl Controller {
             }
         });
         told.collect()
+    }
+
+    /// Deletions stop waiting for brokers that were forgotten.
+    pub(super) fn exempt_former_members(&mut self) {
+        for deletion in self.deletions.values_mut() {
+            deletion.keep(|node| self.brokers.knows(node) || self.recovery.pending.contains(&node));
+        }
     }
 
     /// A broker has deleted a topic, or partitions that were moved away from it.

@@ -65,6 +65,8 @@ pub(super) struct Causes<'a> {
     pub(super) wanted: Option<Wanted>,
     /// Nodes that deleted their copy.
     pub(super) dropped: &'a [u32],
+    /// Brokers that have not been heard since a restore, registered or not.
+    pub(super) awaited: Option<&'a std::collections::BTreeSet<u32>>,
     /// Records below this leader epoch are from a backup.
     pub(super) floor: u32,
     /// The replicas that it shall have; none takes an unfinished move back.
@@ -112,8 +114,9 @@ pub(super) fn settled(
     {
         next.eligible.retain(|node| *node != wish.from);
     }
+    let is_member = |node| brokers.knows(node) || causes.awaited.is_some_and(|nodes| nodes.contains(&node));
     next.dropping
-        .retain(|node| brokers.knows(*node) && !causes.dropped.contains(node));
+        .retain(|node| is_member(*node) && !causes.dropped.contains(node));
     if let Some(target) = causes.target {
         begin_reassignment(&mut next, target);
     }

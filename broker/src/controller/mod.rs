@@ -334,10 +334,7 @@ impl Controller {
                 self.throttle = decode::<ThrottleRecord>(key, value)?.bytes_per_second;
             }
         }
-        let brokers = &self.brokers;
-        for deletion in self.deletions.values_mut() {
-            deletion.keep(|node| brokers.knows(node));
-        }
+        self.exempt_former_members();
         for (key, found) in &records {
             if let Some(name) = key.strip_prefix(TOPICS) {
                 self.load_topic(key, name, found, &mut chunks)?;

@@ -37,8 +37,8 @@ pub(super) struct Recovery {
     pub(super) floor: u32,
     /// Brokers that followed no later controller have not been heard since.
     epoch: u32,
-    /// Brokers that may have a newer copy.
-    pending: BTreeSet<u32>,
+    /// Brokers that may have a newer copy. They are members until they are forgotten, although etcd may have lost their records.
+    pub(super) pending: BTreeSet<u32>,
     /// Topic records of a later revision were changed by an operator; 0 stands for the revision of this record.
     pub(super) merged_at: u64,
     /// Ids of topics that an operator changed before that.
@@ -189,10 +189,10 @@ impl Controller {
             false => merge.transactions(copy),
         };
         let recovery = &mut self.recovery;
-        let replicas = copy.topics().flat_map(|(_, topic)| &topic.partitions);
-        recovery
-            .pending
-            .extend(replicas.flat_map(|partition| &partition.replicas));
+        for partition in copy.topics().flat_map(|(_, topic)| &topic.partitions) {
+            let holders = partition.replicas.iter().chain(&partition.dropping);
+            recovery.pending.extend(holders);
+        }
         recovery.floor = recovery.floor.max(floor_above(copy.head.leader_epoch));
         recovery.is_manual &= copy.head.is_partial || !copy.exists();
         recovery.merged_at = u64::MAX;
@@ -218,7 +218,7 @@ impl Controller {
         self.recovery = Recovery {
             floor: floor_above(latest),
             epoch: followed.max(self.epoch).0 + CONTROLLER_STEP,
-            pending: self.brokers.nodes().collect(),
+            pending: self.brokers.nodes().chain(self.recovery.pending.iter().copied()).collect(),
             ..Recovery::default()
         };
     }
@@ -270,19 +270,24 @@ impl Controller {
         self.restored.floor > 0 && records.any(|record| record.leader_epoch < self.restored.floor)
     }
 
-    /// Notes the brokers that were heard since the restore, or that the operator has removed.
+    /// Notes the brokers that were heard since the restore.
     pub(super) fn count_reconciled(&mut self, out: &mut Outbox) {
         if self.recovery.pending.is_empty() || !self.settled {
             return;
         }
-        let has_replicas = |node: &u32| {
-            let mut records = self.topics().flat_map(|topic| &topic.partitions);
-            records.any(|record| record.replicas.contains(node))
-        };
-        let is_missing = |node: &u32| {
-            self.brokers.first_heard_at(*node).is_none() && (self.brokers.knows(*node) || has_replicas(node))
-        };
-        let missing: BTreeSet<u32> = self.recovery.pending.iter().copied().filter(is_missing).collect();
+        let is_missing = |node: &u32| self.brokers.first_heard_at(*node).is_none();
+        let missing = self.recovery.pending.iter().copied().filter(is_missing).collect();
+        self.await_only(missing, out);
+    }
+
+    /// Stops waiting for a broker that the operator has removed.
+    pub(super) fn stop_awaiting(&mut self, node: u32, out: &mut Outbox) {
+        let mut missing = self.recovery.pending.clone();
+        missing.remove(&node);
+        self.await_only(missing, out);
+    }
+
+    fn await_only(&mut self, missing: BTreeSet<u32>, out: &mut Outbox) {
         if missing == self.recovery.pending {
             return;
         }

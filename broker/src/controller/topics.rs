@@ -545,7 +545,7 @@ impl Controller {
                 Response::DeleteTopic
             }
             Finish::Forget(node) => {
-                self.on_forgotten(node);
+                self.on_forgotten(node, out);
                 Response::ForgetBroker
             }
             Finish::Throttle(bytes_per_second) => {

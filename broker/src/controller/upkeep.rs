@@ -4,12 +4,12 @@
 //! record away, in one transaction, and with it whatever it had to do. It must hold no replica then, so no copy that others may need is
 //! given up. Should it come back after all it is a new broker: what it has of topics that nobody gives it is neither served nor deleted.
 
-use super::Controller;
+use super::{Controller, Outbox};
 use super::brokers::Standing;
 use super::changes::Item;
 use super::defaults::Profile;
 use crate::error::WireError;
-use crate::metadata::Transaction;
+use crate::metadata::{Transaction, Version};
 use crate::metadata::records::{PartitionRecord, THROTTLE, ThrottleRecord, broker_key, encode};
 use crate::native::Refusal;
 
@@ -25,10 +25,11 @@ impl Controller {
 
     /// What removes a broker from the records.
     pub(super) fn way_to_forget(&self, node: u32) -> Result<Transaction, Refusal> {
-        let Some(broker) = self.brokers.get(node) else {
+        let broker = self.brokers.get(node);
+        if broker.is_none() && !self.recovery.pending.contains(&node) {
             return refuse(format!("there is no broker {node} in the cluster metadata"));
-        };
-        if broker.standing != Standing::Gone {
+        }
+        if broker.is_some_and(|broker| broker.standing != Standing::Gone) {
             return refuse(format!(
                 "broker {node} is running; move its replicas away, stop it, and retry"
             ));
@@ -40,7 +41,7 @@ impl Controller {
             ));
         }
         let mut transaction = Transaction::default();
-        transaction.guard(broker_key(node), broker.version);
+        transaction.guard(broker_key(node), broker.map_or(Version(0), |broker| broker.version));
         transaction.remove(broker_key(node));
         Ok(transaction)
     }
@@ -59,14 +60,12 @@ impl Controller {
     }
 
     /// The store has no record of a broker any more.
-    pub(super) fn on_forgotten(&mut self, node: u32) {
+    pub(super) fn on_forgotten(&mut self, node: u32, out: &mut Outbox) {
         tracing::info!(node, "broker forgotten");
         self.brokers.forget(node);
         self.take_profile(node, Profile::default());
-        let brokers = &self.brokers;
-        for deletion in self.deletions.values_mut() {
-            deletion.keep(|node| brokers.knows(node));
-        }
+        self.stop_awaiting(node, out);
+        self.exempt_former_members();
         // It may have had copies to delete of partitions that were moved away.
         self.touch(node);
     }

@@ -360,6 +360,7 @@ impl Controller {
                 wish: wish.as_ref(),
                 wanted: self.wanted.remove(&at),
                 dropped: &dropped,
+                awaited: Some(&self.recovery.pending),
                 target: target.as_deref(),
                 fullest: fullest.as_ref(),
             };

@@ -445,6 +445,12 @@ impl Leader {
         }
     }
 
+    /// Whether the high watermark has risen since the last response of this session.
+    pub(crate) fn owes_high_watermark(&self, asker: Asker) -> bool {
+        let progress = self.followers.get(&asker.node);
+        progress.is_some_and(|progress| progress.asker == asker && progress.told < self.high_watermark)
+    }
+
     fn session(&mut self, asker: Asker) -> Option<&mut Progress> {
         self.followers
             .get_mut(&asker.node)

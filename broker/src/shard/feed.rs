@@ -621,7 +621,11 @@ impl Shard {
         // With nothing to say it stands on until the partition moves.
         question.state = State::Standing;
         let horizon = self.store.horizon(question.part.partition);
+        let state = self.partitions.get(&question.part.partition);
+        let leader = state.and_then(|state| state.leader());
         match result {
+            // A follower takes no high watermark from an error, and lends nothing above its own for the repair. The next fetch gets the error.
+            Err(_) if leader.is_some_and(|leader| leader.owes_high_watermark(feed.asker)) => {}
             Err(error) => question.part.error = Some(WireError::from(&error)),
             Ok(_) if bytes == 0 => return,
             // The batches may hold records whose tombstones are purged by now.

@@ -48,12 +48,14 @@ impl Store {
             .collect()
     }
 
-    /// One of a partition's wounds that end at or below `limit`; behind the last one comes the first again.
+    /// The part below `limit` of one of a partition's wounds; behind the last one comes the first again.
     #[must_use]
     pub fn wound(&self, partition: PartitionId, nth: usize, limit: Offset) -> Option<Wound> {
         let log = self.log(self.find_no(partition)?)?;
-        let wounds = || log.wounds().filter(|wound| wound.offsets.end <= limit.0);
-        wounds().nth(nth.checked_rem(wounds().count())?)
+        let wounds = || log.wounds().filter(|wound| wound.offsets.start < limit.0);
+        let mut wound = wounds().nth(nth.checked_rem(wounds().count())?)?;
+        wound.offsets.end = wound.offsets.end.min(limit.0);
+        Some(wound)
     }
 
     /// Replaces the beginning of a damaged range, or all of it, by `batches` from another replica; `Done` when they are where

@@ -29,6 +29,14 @@ fn is_sealed(disk: &SimDisk, id: PartitionId, path: &str) -> bool {
     batches_on(disk, id, 0).values().any(|place| *place.path > *path)
 }
 
+/// Whether a file ends with the beginning of a batch, which [`batches_on`] does not see.
+fn has_partial_batch(disk: &SimDisk, path: &str) -> bool {
+    let bytes = disk.peek(path).unwrap_or_default();
+    let whole = batch::batches(&bytes).map_while(Result::ok);
+    let end: usize = whole.map(|(_, batch)| batch.len()).sum();
+    bytes[end..].iter().any(|byte| *byte != 0)
+}
+
 /// Whether all that a file holds is committed and in files of others.
 fn is_elsewhere(
     disk: &SimDisk,
@@ -117,7 +125,7 @@ impl Cluster {
             let disk = running.or(host.and_then(|host| host.disk.as_ref()));
             disk.is_some_and(|disk| {
                 is_elsewhere(disk, id, path, committed, &everything)
-                    && (running.is_none() || is_sealed(disk, id, path))
+                    && (is_sealed(disk, id, path) || (running.is_none() && !has_partial_batch(disk, path)))
             })
         };
         let (path, pos) = (safe[from].1.path.clone(), safe[from].1.pos);

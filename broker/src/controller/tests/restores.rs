@@ -161,3 +161,27 @@ fn intact_metadata_is_never_taken_for_restored() {
     rig.run(100);
     assert_eq!(rig.resigned, None);
 }
+
+#[test]
+fn a_deletion_waits_for_a_broker_whose_record_was_lost_with_the_store() {
+    for is_forgotten in [false, true] {
+        let mut rig = cluster(3);
+        let id = rig.create_on("t", &[&[1, 3]]);
+        rig.kill(3);
+        restore(&mut rig, Memory::default());
+        rig.answer(Request::DeleteTopic(DeleteTopic { name: "t".into(), id }));
+        rig.take_over();
+        run_terms(&mut rig);
+        let left = rig.controller.deletions_left();
+        assert_eq!((left.len(), &left[0].away[..]), (1, &[NodeId(3)][..]));
+        if is_forgotten {
+            let forget = Request::ForgetBroker(crate::native::ForgetBroker { node: NodeId(3) });
+            assert!(matches!(rig.answer(forget), Response::ForgetBroker));
+        } else {
+            rig.start(3, 3);
+        }
+        run_terms(&mut rig);
+        assert!(rig.controller.deletions_left().is_empty());
+        assert_eq!(rig.controller.unreconciled(), 0);
+    }
+}

@@ -284,3 +284,20 @@ fn a_bad_sector_is_replaced_though_its_records_are_deleted_first() {
     nodes.run(1_000 * MS);
     assert_eq!(batch::batches(&nodes.compare()).count(), 39);
 }
+
+/// The follower has the committed part, but has restarted and knows an older high watermark. Its fetches end in the damage.
+#[test]
+fn the_committed_part_of_a_damaged_tail_is_repaired() {
+    let mut nodes = Nodes::with_copies(2);
+    nodes.write(1, 2, 5_000);
+    nodes.run_until("it is committed", |n| n.store(1).view(partition()).unwrap().high_watermark == Offset(62));
+    nodes.lead(1, 2, &[1, 2], &[1]);
+    nodes.write(1, 2, 5_000);
+    nodes.store(1).request_checkpoint();
+    nodes.run(1_000 * MS);
+    nodes.restart(1, |disk| [61, 62].iter().for_each(|offset| rot(disk, *offset)));
+    nodes.restart(2, |_| ());
+    nodes.lead(1, 3, &[1, 2], &[1, 2]);
+    nodes.scrub(1);
+    nodes.run_until("only the uncommitted record is damaged", |n| n.damaged(1) == [62]);
+}
