@@ -38,6 +38,8 @@ pub(super) struct Sessions {
     pub(super) stamped: BTreeSet<u32>,
     /// Brokers that have records of this term, and the revision at which each began to hear all that there is.
     told: BTreeMap<u32, u64>,
+    /// The revision for which each was last told everything anew. It names that again if the response was lost.
+    outdated: BTreeMap<u32, u64>,
     /// The revision up to which each said that it has them.
     heard: BTreeMap<u32, u64>,
 }
@@ -149,10 +151,14 @@ impl Controller {
                 continue;
             };
             let since = self.sessions.told.get(&node).copied().unwrap_or(0);
+            let outdated = self.sessions.outdated.get(&node).copied();
             let known = question
                 .known
-                .filter(|known| self.changes.leads_on_from(*known, since));
+                .filter(|known| Some(*known) != outdated && self.changes.leads_on_from(*known, since));
             let (call, until) = (question.call, question.until);
+            if let (Some(named), None) = (question.known, known) {
+                self.sessions.outdated.insert(node, named);
+            }
             let asked = match admitted {
                 true => self.sessions.questions(node, now),
                 false => Vec::new(),
@@ -186,7 +192,8 @@ impl Controller {
         let mut revision = self.changes.last();
         let mut complete = true;
         for (count, (at, item)) in self.changes.since(known.unwrap_or(0)).enumerate() {
-            if count == PAGE {
+            // A broker that named this revision would be sent back to the first page.
+            if count >= PAGE && self.sessions.outdated.get(&node) != Some(&revision) {
                 complete = false;
                 break;
             }

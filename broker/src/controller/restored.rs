@@ -218,7 +218,11 @@ impl Controller {
         self.recovery = Recovery {
             floor: floor_above(latest),
             epoch: followed.max(self.epoch).0 + CONTROLLER_STEP,
-            pending: self.brokers.nodes().chain(self.recovery.pending.iter().copied()).collect(),
+            pending: self
+                .brokers
+                .nodes()
+                .chain(self.recovery.pending.iter().copied())
+                .collect(),
             ..Recovery::default()
         };
     }

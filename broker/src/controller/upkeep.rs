@@ -4,13 +4,13 @@
 //! record away, in one transaction, and with it whatever it had to do. It must hold no replica then, so no copy that others may need is
 //! given up. Should it come back after all it is a new broker: what it has of topics that nobody gives it is neither served nor deleted.
 
-use super::{Controller, Outbox};
 use super::brokers::Standing;
 use super::changes::Item;
 use super::defaults::Profile;
+use super::{Controller, Outbox};
 use crate::error::WireError;
-use crate::metadata::{Transaction, Version};
 use crate::metadata::records::{PartitionRecord, THROTTLE, ThrottleRecord, broker_key, encode};
+use crate::metadata::{Transaction, Version};
 use crate::native::Refusal;
 
 fn refuse<T>(message: String) -> Result<T, Refusal> {
@@ -41,7 +41,10 @@ impl Controller {
             ));
         }
         let mut transaction = Transaction::default();
-        transaction.guard(broker_key(node), broker.map_or(Version(0), |broker| broker.version));
+        transaction.guard(
+            broker_key(node),
+            broker.map_or(Version(0), |broker| broker.version),
+        );
         transaction.remove(broker_key(node));
         Ok(transaction)
     }

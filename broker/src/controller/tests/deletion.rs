@@ -113,3 +113,18 @@ fn where_nothing_is_deleted_a_topic_stays() {
         if refusal.error == Some(WireError::TopicDeletionDisabled)));
     assert_eq!(rig.record(id, 0).leader, Some(1));
 }
+
+#[test]
+fn a_broker_that_lost_the_full_update_after_a_deletion_gets_it_again() {
+    let mut rig = Rig::new(3);
+    rig.create_on("t", &[&[1, 2]]);
+    rig.run(3);
+    rig.brokers.get_mut(&3).unwrap().deaf = true;
+    rig.answer(delete("t"));
+    rig.run(8);
+    assert_eq!(left(&rig), (0, false));
+    rig.brokers.get_mut(&3).unwrap().deaf = false;
+    rig.create_on("t", &[&[1, 2]]);
+    rig.run(3);
+    rig.check_all_told();
+}

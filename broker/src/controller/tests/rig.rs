@@ -28,6 +28,8 @@ pub(super) struct Mind {
     pub(super) up: bool,
     /// Its host is gone: not even a connection is refused.
     mute: bool,
+    /// Responses to its heartbeats are lost.
+    pub(super) deaf: bool,
     /// Deletions that it was told of.
     pub(super) deletions: usize,
     /// Of the controller that it heard last.
@@ -242,7 +244,7 @@ impl Rig {
 
     fn hear(&mut self, node: u32, mut answer: SessionAnswer) {
         let mind = self.brokers.get_mut(&node).unwrap();
-        if !mind.up || answer.controller_epoch == ControllerEpoch(0) {
+        if !mind.up || mind.deaf || answer.controller_epoch == ControllerEpoch(0) {
             return;
         }
         if let Some(Keeper { records, copy, .. }) = self.keepers.get_mut(&node) {
