@@ -124,7 +124,7 @@ impl Cluster {
         self.judge.keyed.as_mut().expect("this run compacts")
     }
 
-    fn partitions(&self) -> Vec<PartitionId> {
+    pub(super) fn partitions(&self) -> Vec<PartitionId> {
         let topic = self.topic;
         (0..self.wanted.partitions)
             .map(|index| PartitionId { topic, index })

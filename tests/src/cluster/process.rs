@@ -1,5 +1,6 @@
 //! A running broker process: its shards, and the disk that they share.
 
+use std::cell::OnceCell;
 use std::sync::Arc;
 
 use ringfence_broker::config::Limits;
@@ -48,6 +49,14 @@ struct Core {
     mail_at: u64,
     /// It has had an event since its last turn ended, as a real shard has whenever it turns.
     is_turning: bool,
+    /// Asked of every shard at every event of the cluster, so it is kept until the shard changes.
+    wake: OnceCell<Option<u64>>,
+}
+
+impl Core {
+    fn next_wake(&self) -> Option<u64> {
+        *self.wake.get_or_init(|| self.shard.next_wake())
+    }
 }
 
 /// See the module.
@@ -73,6 +82,7 @@ impl Process {
                 out: Outbox::default(),
                 mail_at: 0,
                 is_turning: true,
+                wake: OnceCell::new(),
             }
         });
         Process {
@@ -83,7 +93,9 @@ impl Process {
     }
 
     fn core(&mut self, shard: ShardId) -> &mut Core {
-        &mut self.cores[usize::from(shard.0)]
+        let core = &mut self.cores[usize::from(shard.0)];
+        core.wake.take();
+        core
     }
 
     pub(super) fn step(&mut self, shard: ShardId, now: Now, event: Event<'_>) {
@@ -104,9 +116,9 @@ impl Process {
 
     /// Ends a shard's turn, if it is in one; returns whether it was.
     pub(super) fn turn_end(&mut self, shard: ShardId, now: Now) -> bool {
-        let core = self.core(shard);
-        let is_turning = std::mem::take(&mut core.is_turning);
+        let is_turning = std::mem::take(&mut self.cores[usize::from(shard.0)].is_turning);
         if is_turning {
+            let core = self.core(shard);
             core.shard.turn_end(now, &mut core.out);
         }
         is_turning
@@ -137,11 +149,11 @@ impl Process {
     }
 
     pub(super) fn next_wake(&self) -> Option<u64> {
-        self.cores.iter().filter_map(|core| core.shard.next_wake()).min()
+        self.cores.iter().filter_map(Core::next_wake).min()
     }
 
     pub(super) fn is_due(&self, shard: ShardId, mono: u64) -> bool {
-        let wake = self.cores[usize::from(shard.0)].shard.next_wake();
+        let wake = self.cores[usize::from(shard.0)].next_wake();
         wake.is_some_and(|at| at <= mono)
     }
 

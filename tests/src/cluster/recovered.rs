@@ -69,6 +69,18 @@ impl Recovered {
         })
     }
 
+    /// Whether the first record cannot be read because the scan of its segment, which begins in deleted records, fails.
+    pub(super) fn is_unreadable_below_start(&mut self, id: PartitionId) -> bool {
+        let Ok(view) = self.open(id) else { return false };
+        let fails =
+            view.log_start < view.log_end && self.read(id, view.log_start, view.log_start.plus(1)).is_err();
+        let losses = self.stores[usize::from(self.shard_of(id).0)].losses(id);
+        fails
+            && losses
+                .iter()
+                .any(|loss| loss.bytes.start == 0 && loss.segment < view.log_start)
+    }
+
     fn read(&mut self, id: PartitionId, offset: Offset, limit: Offset) -> Result<ReadBytes, Violation> {
         let request = ReadRequest {
             token: 1,

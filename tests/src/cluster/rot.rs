@@ -10,6 +10,7 @@ use ringfence_engine::batch;
 use ringfence_engine::io::sim::{Crash, SimDisk};
 use ringfence_engine::types::PartitionId;
 
+use super::recovered::Recovered;
 use super::{Cluster, MS, PATIENCE_NS, SECOND};
 use crate::sim::Violation;
 
@@ -204,8 +205,36 @@ impl Cluster {
         await_isr(self, 2)
     }
 
-    /// Waits until a scrub that began after everything was healed has found nothing that stays damaged.
+    /// Waits until the node has repaired all that the judge will read.
     pub(super) fn become_whole(&mut self, node: u32) -> Result<(), Violation> {
+        self.await_scrub(node)?;
+        if self.hides_damage_in_deleted_records(node)? {
+            self.count("bad sector in deleted records");
+            self.crash(node, Crash::Power);
+            self.start(node);
+            self.come_together()?;
+            self.await_scrub(node)?;
+        }
+        Ok(())
+    }
+
+    /// The scrub skips the records below a log's start. They are read only to rebuild an index that a power cut took, and a running
+    /// broker repairs what it finds then.
+    fn hides_damage_in_deleted_records(&self, node: u32) -> Result<bool, Violation> {
+        let host = &self.hosts[&node];
+        let process = host.life.as_ref().expect("everything is healed");
+        let mut trimmed = self.partitions();
+        trimmed.retain(|id| process.view(*id).is_some_and(|view| view.log_start.0 > 0));
+        if trimmed.is_empty() {
+            return Ok(false);
+        }
+        let disk = process.disk.clone().crash(Crash::Power, self.now);
+        let mut found = Recovered::new(node, host.settings.shards, disk)?;
+        Ok(trimmed.into_iter().any(|id| found.is_unreadable_below_start(id)))
+    }
+
+    /// Waits until a scrub that began after everything was healed has found nothing that stays damaged.
+    fn await_scrub(&mut self, node: u32) -> Result<(), Violation> {
         let end = self.now + PATIENCE_NS;
         let figures = |cluster: &Cluster| {
             let life = cluster.hosts.get(&node).and_then(|host| host.life.as_ref());
