@@ -298,7 +298,7 @@ impl Store {
             false if header.has_producer() && log.producers.is_stale() => {
                 return Ok(Verdict::WaitForProducers);
             }
-            false => match (log.producers.check(header), log.producers.is_full()) {
+            false => match check_producer(log, header) {
                 (ProducerVerdict::Unknown, false) if request.begins_anywhere => None,
                 (verdict, full) => refuse_or_repeat(verdict, full, header)?,
             },
@@ -461,6 +461,20 @@ fn continues(log: &Log, header: &BatchHeader) -> Result<(), AppendError> {
     match base == log_end {
         true => Ok(()),
         false => Err(AppendError::NotNext { base, log_end }),
+    }
+}
+
+/// The verdict on a batch's sequence, and whether the producer table has no room for it.
+fn check_producer(log: &Log, header: &BatchHeader) -> (ProducerVerdict, bool) {
+    match log.producers.check(header) {
+        // Its last batches were truncated and the earlier ones deleted. It resumes as on a replica that never had them, except that it
+        // cannot repeat its first batch.
+        ProducerVerdict::OutOfOrder { expected: -1 }
+            if header.base_sequence > 0 && log.log_start > Offset(0) && log.losses().is_empty() =>
+        {
+            (ProducerVerdict::Unknown, false)
+        }
+        verdict => (verdict, log.producers.is_full()),
     }
 }
 

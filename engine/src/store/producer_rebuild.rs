@@ -7,7 +7,7 @@
 //! first such batch comes: a replica that is only cut again and again never reads.
 //!
 //! A producer of which nothing is found stays what it was when its last batch lies below the first segment. Where that may
-//! be damaged, or was cut, it stays known and is refused until it takes a new epoch: its retry would else be stored twice.
+//! be damaged, it stays known and is refused until it takes a new epoch: its retry would else be stored twice.
 //!
 //! Invariants: the old table serves until the new one is whole; a cut, a drop or a fence ends the attempt; a file counts
 //! only when this life wrote it or a snapshot names it, since after a crash a file may tell of batches that never became

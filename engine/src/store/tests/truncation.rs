@@ -430,3 +430,37 @@ fn the_accepted_epoch_outlasts_a_truncation_but_not_a_resync() {
         assert_eq!(rig.store.accepted_epoch(P), None);
     }
 }
+
+#[test]
+fn a_producer_resumes_whose_batches_were_truncated_or_deleted() {
+    let mut rig = Rig::new();
+    rig.call(|store, now, out| store.start_at(now, 40, P, Offset(375), out));
+    assert_eq!(rig.done(40), Ok(()));
+    let append = |rig: &mut Rig, sequence, begins_anywhere| {
+        let request = AppendRequest {
+            token: 9,
+            partition: P,
+            epoch: rig.view(P).epoch,
+            batch: BufSlice::copy_of(&batch_of(b"value", 5, Some((77, sequence)))),
+            begins_anywhere,
+            is_awaited: true,
+        };
+        rig.events.clear();
+        rig.call(|store, now, out| store.append(now, request, out));
+        rig.appended().map(|appended| (appended.base, appended.duplicate))
+    };
+    assert_eq!(append(&mut rig, 375, true), Ok((Offset(375), false)));
+    rig.settle();
+    rig.call(|store, now, out| store.truncate(now, 41, P, Offset(375), out));
+    assert_eq!(rig.done(41), Ok(()));
+    assert!(matches!(
+        append(&mut rig, 0, true),
+        Err(AppendError::OutOfOrderSequence { .. })
+    ));
+    assert!(matches!(
+        append(&mut rig, 375, false),
+        Err(AppendError::UnknownProducer { full: false, .. })
+    ));
+    assert_eq!(append(&mut rig, 375, true), Ok((Offset(375), false)));
+    assert_eq!(append(&mut rig, 375, false), Ok((Offset(375), true)));
+}
