@@ -236,7 +236,8 @@ figures! {
     Gauge appends_waiting "Appends waiting for segment allocation, memory or journal space.";
     Counter write_backs "Write-back operations completed.";
     Counter written_back_bytes "Bytes written back to segments.";
-    Counter extents "Large batches that went straight to their segments.";
+    Counter extents "Batches written straight to their segments.";
+    Gauge written_once_percent by shard "Share of the latest bytes in segments that bypassed the journal.";
     Counter extent_bytes "Bytes of blocks written straight to segments.";
     Gauge write_backs_in_flight "Write-back operations in flight.";
     Gauge dirty_bytes "Accepted bytes not yet in segments: the write-back backlog.";
@@ -510,6 +511,13 @@ impl ShardStats {
     pub fn publish_store(&self, store: &Store, gauges: &StoreGauges) {
         self.publish_cleaner(store);
         let (stats, commit) = (store.stats(), store.commit_stats());
+        let once = stats.extent_bytes.saturating_sub(self.extent_bytes.get());
+        let twice = stats
+            .written_back_bytes
+            .saturating_sub(self.written_back_bytes.get());
+        if let Some(percent) = (100 * once).checked_div(once + twice) {
+            self.written_once_percent.set(percent);
+        }
         for (figure, value) in [
             (&self.partitions_fenced, gauges.fenced as u64),
             (&self.partitions_stray, gauges.strays as u64),

@@ -31,6 +31,7 @@ pub mod clock;
 pub mod config;
 mod embedded;
 pub mod error;
+mod extents;
 mod formats;
 pub mod io;
 pub mod journal;

@@ -59,6 +59,8 @@ pub struct Tally {
     pub acknowledged: u64,
     /// Records read back and compared, once per crash and record.
     pub compared: u64,
+    /// Bytes written straight to segments, and to the journal, as of the last metrics before each crash.
+    pub written: (f64, f64),
     /// Times from the start of a process to its first 200 on `/readyz`.
     pub ready: Vec<Duration>,
 }
@@ -153,9 +155,9 @@ impl Campaign {
         self.tally.ready.push(began.elapsed());
     }
 
-    /// Batches of all sizes go straight to their segments after every other start.
+    /// After a start, batches go straight to their segments, are gathered for that, or take the journal.
     fn choose_way(&mut self) {
-        let least = if self.rng.odds(1, 2) { "0" } else { "1000000" };
+        let least = *self.rng.pick(&["0", "32768", "65536", "1000000"]);
         self.setup = self
             .setup
             .clone()
@@ -255,6 +257,8 @@ impl Campaign {
                 .collect();
             heard.recv().expect("the trigger outlives the wait");
             let reached = trigger.reached();
+            self.tally.written.0 += self.broker().metric("ringfence_extent_bytes_total");
+            self.tally.written.1 += self.broker().metric("ringfence_journal_bytes_total");
             self.cut();
             if !patient {
                 self.broker().kill();

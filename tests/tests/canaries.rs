@@ -121,6 +121,24 @@ fn violation_with(mutant: Mutant, script: Script) -> String {
 }
 
 #[test]
+fn a_run_that_is_acknowledged_before_it_is_durable_is_caught() {
+    let hunt = Hunt {
+        script: Script::Runs,
+        crashes: POWER,
+        then_after: &[],
+    };
+    let plans = hunt.plans();
+    for mutant in [Mutant::ExtentWithoutFlush, Mutant::RunCoversLaterBatches] {
+        Mutant::set(Some(mutant));
+        let found = plans.iter().find_map(|plan| Some((plan, run(plan).err()?)));
+        Mutant::set(None);
+        let (plan, violation) = found.unwrap_or_else(|| panic!("nothing noticed {mutant:?}"));
+        println!("{mutant:?}: {violation:.160}");
+        passes(plan);
+    }
+}
+
+#[test]
 fn evicting_producers_is_caught() {
     let violation = violation_with(Mutant::EvictProducers, Script::ProducerLimit);
     assert!(violation.contains("duplicate: false"), "{violation}");

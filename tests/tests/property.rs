@@ -157,6 +157,11 @@ fn a_crash_at_boundaries_around_a_rotten_snapshot() {
 }
 
 #[test]
+fn a_crash_at_every_boundary_of_merged_extents() {
+    crash_everywhere(Script::Runs, 1);
+}
+
+#[test]
 fn a_crash_at_every_boundary_of_extents() {
     crash_everywhere(Script::Extents, 1);
 }

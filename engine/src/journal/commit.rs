@@ -238,6 +238,11 @@ impl Commit {
         self.flight.len()
     }
 
+    /// Bytes that wait for a frame or are in flight.
+    pub(crate) fn backlog(&self) -> u64 {
+        self.group_bytes as u64 + (self.next.0 - self.durable.0)
+    }
+
     /// Whether nothing waits and nothing is in flight.
     #[must_use]
     pub fn is_idle(&self) -> bool {

@@ -6,6 +6,7 @@
 
 use crate::canary::Canary;
 use crate::error::AppendError;
+use crate::extents::policy::Route;
 use crate::formats::batch::{self, BatchHeader, TimestampType};
 use crate::formats::producers::Verdict as ProducerVerdict;
 use crate::io::buf::BufSlice;
@@ -284,10 +285,10 @@ impl Store {
         let (token, partition) = (request.token, request.partition);
         let len = request.batch.len() as u64;
         let is_its_turn =
-            request.is_awaited || (self.io.admits_copy() && (!self.io.is_gentle() || self.extents.is_idle()));
+            request.is_awaited || (self.io.admits_copy() && (!self.io.is_gentle() || self.runs.is_idle()));
         let in_journal = len.min(self.cfg.max_batch_bytes(self.grain) as u64);
         let room =
-            is_its_turn && self.has_room(in_journal) && !self.is_straight_way_full(request.batch.len());
+            is_its_turn && self.has_room(in_journal) && !self.is_extent_backlog_full(no, request.batch.len());
         let time = self.wall_time(now);
         let early = self.cfg.has(Canary::DuplicateBeforeDurable);
         let Some(log) = self.log_mut(no) else {
@@ -384,7 +385,7 @@ impl Store {
         out: &mut Outbox,
     ) -> Appended {
         let partition = request.partition;
-        let straight = self.goes_straight(now, no, request, out);
+        let route = self.route(now, no, request, out);
         let (room_ahead, clock) = (self.has_memory_to_spare(), self.wall_time(now));
         let log = self.logs[no.0 as usize]
             .as_deref_mut()
@@ -442,9 +443,9 @@ impl Store {
         } else {
             IoClass::CatchUp
         };
-        match straight {
-            true => self.hold_extent(now, no, batch, body, effect, class),
-            false => self.journal(now, no, Record::Append { batch }, body, effect),
+        match route {
+            Route::Gathered | Route::Direct => self.hold_extent(now, no, batch, body, effect, (route, class)),
+            Route::Journal => self.journal(now, no, Record::Append { batch }, body, effect),
         }
         Appended {
             base,

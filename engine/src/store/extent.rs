@@ -1,18 +1,16 @@
-//! Extents: large batches that skip the journal. Their whole blocks go straight to their place in the segment, each byte
-//! once; the record that makes them count follows into the journal, with the bytes that fill no block.
+//! Issues the writes of [extents](crate::extents). A batch's whole blocks go to its segment; the record that makes them count follows
+//! into the journal, with the bytes that fill no block.
 //!
-//! The journal is faster for a burst, but what lasts has to be written back as well, and then the device writes every byte
-//! twice. So large batches take this way while load lasts ([`Load`]).
-//!
-//! Invariants: an `Extent` record enters the journal only when its write has completed (with O_DSYNC), and only for a file
+//! Invariants: an `Extent` record enters the journal only when its write has completed and is synced, and only for a file
 //! whose name is durable; records of a log enter the journal in the order in which they were taken, so what is accepted
 //! behind an extent waits for it (`Log::held`) while other logs go on; what an extent could not carry after all goes
 //! through the journal like everything else, unless it is [oversized](super::oversized).
 
-use std::collections::VecDeque;
-
 use crate::canary::Canary;
 use crate::error::FenceReason;
+use crate::extents::costs::Progress;
+use crate::extents::policy::{Arrival, Route};
+use crate::extents::queue::Run;
 use crate::formats::batch::HEADER_BYTES;
 use crate::io::buf::AppendBuf;
 use crate::io::scheduler::IoClass;
@@ -26,108 +24,9 @@ use crate::store::{Outbox, Pending, Store};
 use crate::types::LogNo;
 use crate::types::{Now, Offset, Pos};
 
-/// Writes in flight, per shard. First writes of blocks are slower than the journal's overwrites, so there are more of them:
-/// 4, 8 and 16 of 512 KiB gave 1.0, 1.1 and 1.2 times what the journal and write-back did together (2 cores, ext4).
-const DEPTH: usize = 16;
 /// Share of the memory for dirty bytes that batches on their way to their segments may use up. More would wait longer, gain
 /// nothing, and be in the way of the next checkpoint, which has to see them written.
 const BACKLOG_SHARE: u64 = 8;
-/// Without a large batch for so long, load has paused.
-const PAUSE_NS: u64 = 50_000_000;
-
-/// Tells a burst from load that lasts.
-#[derive(Debug, Default)]
-struct Load {
-    /// Bytes of large batches since the last pause.
-    bytes: u64,
-    /// Mono time of the last one.
-    last: u64,
-}
-
-impl Load {
-    /// Counts a large batch; whether more than `burst` bytes came without a pause. It is none while the shard has much to
-    /// write back (`behind`): the next burst would find no room.
-    fn lasts(&mut self, now: Now, len: u64, burst: u64, behind: bool) -> bool {
-        let paused = now.mono.saturating_sub(self.last) > PAUSE_NS;
-        if paused && !behind {
-            self.bytes = 0;
-        }
-        self.last = now.mono;
-        self.bytes = self.bytes.saturating_add(len);
-        self.bytes > burst
-    }
-}
-
-/// Blocks to be written.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Wanted {
-    pub(crate) log: LogNo,
-    pub(crate) segment: Offset,
-    pub(crate) from: Pos,
-    pub(crate) to: Pos,
-    class: IoClass,
-    is_oversized: bool,
-}
-
-impl Wanted {
-    fn len(&self) -> u64 {
-        self.to.0 - self.from.0
-    }
-}
-
-/// Extents of a shard.
-#[derive(Debug, Default)]
-pub(crate) struct Extents {
-    load: Load,
-    /// Not issued yet, in the order of acceptance.
-    queue: VecDeque<Wanted>,
-    /// In flight, with the mono time at which their last piece was issued.
-    flight: VecDeque<(Wanted, u64)>,
-    /// Bytes of both.
-    pub(crate) backlog: u64,
-    /// Logs whose held records need not wait any more.
-    released: Vec<LogNo>,
-}
-
-impl Extents {
-    /// Whether nothing is on its way.
-    pub(crate) fn is_idle(&self) -> bool {
-        self.queue.is_empty() && self.flight.is_empty() && self.released.is_empty()
-    }
-
-    /// Nothing more is issued, for the shard is fenced: what waits will never be written.
-    pub(crate) fn abandon(&mut self) {
-        self.backlog -= self.queue.drain(..).map(|wanted| wanted.len()).sum::<u64>();
-        self.released.clear();
-    }
-
-    fn place_in_flight(&self, extent: &Wanted) -> Option<usize> {
-        let key = |wanted: &Wanted| (wanted.log, wanted.segment, wanted.from);
-        self.flight
-            .iter()
-            .position(|(wanted, _)| key(wanted) == key(extent))
-    }
-
-    /// Another piece of it is issued now.
-    fn touch(&mut self, extent: &Wanted, now: Now) {
-        if let Some(at) = self.place_in_flight(extent) {
-            self.flight[at].1 = now.mono;
-        }
-    }
-
-    /// It is in flight no more.
-    fn end(&mut self, extent: &Wanted) {
-        if let Some(at) = self.place_in_flight(extent) {
-            self.flight.remove(at);
-            self.backlog -= extent.len();
-        }
-    }
-
-    /// Mono time at which the oldest write in flight was issued.
-    pub(crate) fn oldest_issue(&self) -> Option<u64> {
-        self.flight.iter().map(|(_, issued)| *issued).min()
-    }
-}
 
 impl Store {
     /// Hands a record of a log to the group commit, behind what of the log waits for its extents.
@@ -171,33 +70,31 @@ impl Store {
         }
     }
 
-    /// Whether a batch takes the straight way.
-    pub(crate) fn goes_straight(
-        &mut self,
-        now: Now,
-        no: LogNo,
-        request: &AppendRequest,
-        out: &mut Outbox,
-    ) -> bool {
-        let len = request.batch.len();
-        if self.is_oversized(len) {
-            return true;
+    pub(crate) fn route(&mut self, now: Now, no: LogNo, request: &AppendRequest, out: &mut Outbox) -> Route {
+        if self.is_oversized(request.batch.len()) {
+            return Route::Direct;
         }
-        if len < self.cfg.extent_bytes.max(ExtentPlace::LEAST) {
-            return false;
+        let active = self.log(no).map(|log| log.active());
+        let batch = Arrival {
+            log: no,
+            bytes: request.batch.len() as u64,
+            log_backlog: active.map_or(0, |active| active.end().0.saturating_sub(active.durable.0)),
+            shard_backlog: self.commit.backlog() + self.runs.backlog(),
+            is_awaited: request.is_awaited,
+            is_behind: self.write_back.dirty > self.cfg.burst_bytes / 4 || self.waiting_bytes > 0,
+        };
+        match self.write_policy.route(now.mono, batch) {
+            route if route != Route::Journal && self.has_durable_name(no, out) => route,
+            _ => Route::Journal,
         }
-        let behind = self.write_back.dirty > self.cfg.burst_bytes / 4 || self.waiting_bytes > 0;
-        let lasts = self
-            .extents
-            .load
-            .lasts(now, len as u64, self.cfg.burst_bytes, behind);
-        (lasts || !request.is_awaited) && self.has_durable_name(no, out)
     }
 
     /// Whether a batch of `len` bytes has to wait until others are in their segments.
-    pub(crate) fn is_straight_way_full(&self, len: usize) -> bool {
-        let is_large = len >= self.cfg.extent_bytes.max(ExtentPlace::LEAST) || self.is_oversized(len);
-        is_large && self.extents.backlog > self.cfg.dirty_bytes / BACKLOG_SHARE
+    pub(crate) fn is_extent_backlog_full(&self, no: LogNo, len: usize) -> bool {
+        self.runs.backlog() > self.cfg.dirty_bytes / BACKLOG_SHARE
+            && (self.write_policy.is_large(len as u64)
+                || self.is_oversized(len)
+                || self.log(no).is_some_and(|log| !log.held.is_empty()))
     }
 
     /// Whether the active segment's name is durable; sees to it when it is not.
@@ -257,22 +154,26 @@ impl Store {
         batch: PlacedBatch,
         body: Body,
         effect: Effect,
-        class: IoClass,
+        (route, class): (Route, IoClass),
     ) {
         let Some(log) = self.log(no) else { return };
         let is_oversized = self.is_oversized(batch.len as usize);
         let straight = Straight::of(log.active(), batch, is_oversized);
         let body = if is_oversized { Body::None } else { body };
-        let wanted = Wanted {
+        let extent = Run {
             log: no,
             segment: batch.segment,
             from: straight.place.from,
             to: straight.place.to,
+            batches: 1,
+            needs_sync: false,
             class,
             is_oversized,
         };
-        self.extents.backlog += wanted.len();
-        self.extents.queue.push_back(wanted);
+        let run_bytes = self.runs.push(now.mono, extent);
+        if route == Route::Direct || self.write_policy.is_large(run_bytes) {
+            self.runs.hurry(no);
+        }
         let straight = Some(straight);
         self.hold(
             now,
@@ -286,51 +187,62 @@ impl Store {
         );
     }
 
-    /// Issues extents while there is room in flight.
+    /// Issues the runs that are due.
     pub(crate) fn pump_extents(&mut self, now: Now, out: &mut Outbox) {
-        for no in std::mem::take(&mut self.extents.released) {
+        for no in std::mem::take(&mut self.unblocked) {
             self.release(now, no);
         }
-        while self.fenced.is_none() && self.extents.flight.len() < DEPTH {
-            let Some(wanted) = self.extents.queue.pop_front() else {
-                return;
-            };
-            self.write_extent(now, wanted, out);
+        let (written, durable) = self.runs.advance(now.mono);
+        for run in written {
+            self.sync_run(now, run, out);
+        }
+        for run in durable {
+            self.extent_done(now, run, Ok(true), out);
+            self.something_ended(now, run.log, out);
+        }
+        for small in self.runs.close_due(now.mono, self.write_policy.break_even()) {
+            self.unblock(&small, false);
+            self.release(now, small.log);
+        }
+        while self.fenced.is_none()
+            && let Some(run) = self.runs.issue(now.mono)
+        {
+            self.write_run(now, run, out);
         }
     }
 
-    fn write_extent(&mut self, now: Now, wanted: Wanted, out: &mut Outbox) {
-        let Wanted {
-            log: no,
-            segment: base,
-            from,
-            to,
-            ..
-        } = wanted;
-        let Some(segment) = self.log_mut(no).and_then(|log| log.segment_mut(base)) else {
-            self.extents.backlog -= wanted.len();
-            return;
+    pub(crate) fn measure_device(&mut self, now: Now) {
+        let streamed = Progress {
+            bytes: self.commit.durable_lsn().0 + self.stats.written_back_bytes,
+            writes: 0,
+            is_busy: self.commit.in_flight() + self.write_back.in_flight > 0,
+        };
+        self.write_policy
+            .observe(now.mono, streamed, self.runs.progress());
+    }
+
+    fn write_run(&mut self, now: Now, run: Run, out: &mut Outbox) {
+        let Some(segment) = self.log_mut(run.log).and_then(|log| log.segment_mut(run.segment)) else {
+            return self.runs.end(&run);
         };
         segment.extents.push_back(Extent {
-            from,
-            to,
+            from: run.from,
+            to: run.to,
             written: false,
         });
-        self.extents.flight.push_back((wanted, now.mono));
-        self.write_extent_piece(wanted, from, out);
+        self.write_extent_piece(run, run.from, out);
         if self.cfg.has(Canary::ExtentBeforeWritten) {
-            self.extent_is_there(no, base, from, true);
-            self.release(now, no);
+            self.unblock(&run, true);
+            self.release(now, run.log);
         }
     }
 
     /// Writes an extent on from `at`: all that is left, but while it is the only one a piece, so that a small write of the journal or
     /// of another process waits for no more than that. Beside 280 MB/s in pieces of 128 KiB the p99 of such writes was 1.5 times
     /// that on an idle device, beside whole ones of 512 KiB 4 times, and the extents took 10 % longer (ext4).
-    fn write_extent_piece(&mut self, extent: Wanted, at: Pos, out: &mut Outbox) {
+    fn write_extent_piece(&mut self, extent: Run, at: Pos, out: &mut Outbox) {
         let to = extent.to;
-        let is_alone = self.extents.queue.is_empty() && self.extents.flight.len() == 1;
-        let end = if is_alone {
+        let end = if self.runs.has_lone_run() {
             to.min(at.plus(self.cfg.calm_bytes))
         } else if extent.class == IoClass::CatchUp {
             to.min(at.plus(self.io.piece()))
@@ -347,7 +259,7 @@ impl Store {
             file,
             pos: at.0,
             bufs: segment.tail.slices(at, end),
-            sync: true,
+            sync: !extent.needs_sync,
         };
 
         self.schedule(extent.class, Pending::Extent { extent, end }, write, out);
@@ -357,7 +269,7 @@ impl Store {
     pub(crate) fn extent_written(
         &mut self,
         now: Now,
-        extent: Wanted,
+        extent: Run,
         end: Pos,
         result: Result<Done, DiskError>,
         out: &mut Outbox,
@@ -367,22 +279,54 @@ impl Store {
             .filter(|log| log.fenced.is_none() || extent.is_oversized);
         let goes_on = self.fenced.is_none() && log.is_some_and(|log| log.segment(extent.segment).is_some());
         if result.is_ok() && end < extent.to && goes_on {
-            self.extents.touch(&extent, now);
+            self.runs.touch(now.mono, &extent);
             self.write_extent_piece(extent, end, out);
             return;
         }
-        self.extent_done(now, extent, result.map(|_| end == extent.to), out);
+        match result.map(|_| end == extent.to) {
+            Ok(true) => self.runs.complete(&extent),
+            incomplete => self.extent_done(now, extent, incomplete, out),
+        }
+    }
+
+    fn sync_run(&mut self, now: Now, extent: Run, out: &mut Outbox) {
+        let segment = self.log(extent.log).and_then(|log| log.segment(extent.segment));
+        match segment.map(|segment| segment.file) {
+            Some(FileState::Open(file)) if self.fenced.is_none() => {
+                out.ops
+                    .push((self.ops.id(Pending::SyncExtent { extent }), DiskOp::Sync { file }));
+            }
+            _ => {
+                self.extent_done(now, extent, Ok(false), out);
+                self.something_ended(now, extent.log, out);
+            }
+        }
+    }
+
+    pub(crate) fn extent_synced(
+        &mut self,
+        now: Now,
+        extent: Run,
+        result: Result<Done, DiskError>,
+        out: &mut Outbox,
+    ) {
+        if result.is_ok() {
+            return self.runs.complete(&extent);
+        }
+        // Not only these bytes may be lost, and the next checkpoint would not be told.
+        self.fence_shard(FenceReason::SyncFailed, out);
+        self.extent_done(now, extent, Ok(false), out);
     }
 
     /// Nothing of an extent is in flight any more; whether it is written.
-    fn extent_done(&mut self, now: Now, extent: Wanted, result: Result<bool, DiskError>, out: &mut Outbox) {
-        let Wanted {
+    fn extent_done(&mut self, now: Now, extent: Run, result: Result<bool, DiskError>, out: &mut Outbox) {
+        let Run {
             log: no,
             segment: base,
             from,
             ..
         } = extent;
-        self.extents.end(&extent);
+        self.runs.end(&extent);
         let written = result == Ok(true);
         if let Some(segment) = self.log_mut(no).and_then(|log| log.segment_mut(base)) {
             segment.extent_ended(from, written);
@@ -390,10 +334,10 @@ impl Store {
         if extent.is_oversized && !written {
             return self.fence_shard(FenceReason::JournalFailed, out);
         }
-        self.extent_is_there(no, base, from, written);
+        self.unblock(&extent, written);
         match result {
             Ok(true) => {
-                self.stats.extents += 1;
+                self.stats.extents += extent.batches;
                 self.stats.extent_bytes += extent.len();
             }
             // Its partition was fenced on the way; or write-back meets the same trouble next, and knows what to do.
@@ -405,15 +349,14 @@ impl Store {
         self.queue_write_back(no);
     }
 
-    /// The held batch whose blocks begin at `from` needs to wait no longer: it is in its segment, or has to take the
-    /// journal.
-    fn extent_is_there(&mut self, no: LogNo, base: Offset, from: Pos, written: bool) {
-        let Some(log) = self.log_mut(no) else { return };
+    /// The batches of a run wait no longer: they are in their segment, or have to take the journal.
+    fn unblock(&mut self, run: &Run, written: bool) {
+        let Some(log) = self.log_mut(run.log) else { return };
         for held in &mut log.held {
             let Some(straight) = &mut held.straight else {
                 continue;
             };
-            if (straight.segment, straight.place.from) != (base, from) {
+            if !run.covers(straight.segment, straight.place.from) {
                 continue;
             }
             match written {
@@ -425,11 +368,7 @@ impl Store {
 
     /// What of a log waits for extents goes through the journal instead: its segment failed, or it is to be dropped.
     pub(crate) fn give_up_extents(&mut self, no: LogNo) {
-        let extents = &mut self.extents;
-        let is_given_up = |wanted: &Wanted| wanted.log == no && !wanted.is_oversized;
-        let given_up = extents.queue.iter().filter(|wanted| is_given_up(wanted));
-        extents.backlog -= given_up.map(Wanted::len).sum::<u64>();
-        extents.queue.retain(|wanted| !is_given_up(wanted));
+        self.runs.cancel(|run| run.log == no && !run.is_oversized);
         let Some(log) = self.log_mut(no) else { return };
         for held in log
             .held
@@ -439,7 +378,7 @@ impl Store {
             held.straight = None;
         }
         if !log.held.is_empty() {
-            self.extents.released.push(no);
+            self.unblocked.push(no);
         }
     }
 

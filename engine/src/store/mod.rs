@@ -35,6 +35,8 @@ use foldhash::HashMap;
 use crate::clock::Clock;
 use crate::config::StoreConfig;
 use crate::error::{AppendError, CommandError, FenceReason, ReadError};
+use crate::extents::policy::WritePolicy;
+use crate::extents::queue::{Run, RunQueue};
 use crate::formats::epochs::EpochTable;
 use crate::formats::producers::ProducerTable;
 use crate::io::scheduler::{DeviceQueue, IoClass, IoScheduler};
@@ -54,7 +56,6 @@ pub use crate::partition::settings::LogSettings;
 use crate::partition::task::Purpose;
 pub use crate::stats::{StoreGauges, StoreStats};
 use crate::store::checkpoint::Checkpointer;
-use crate::store::extent::{Extents, Wanted};
 use crate::store::read::Reads;
 pub use crate::store::shortage::Shortage;
 use crate::store::shortage::ShortageWatch;
@@ -146,7 +147,10 @@ pub struct Store {
     pub(crate) ops: Ops,
     pub(crate) io: IoScheduler,
     pub(crate) write_back: WriteBack,
-    pub(crate) extents: Extents,
+    write_policy: WritePolicy,
+    runs: RunQueue,
+    /// Logs whose held records are released at the end of the turn.
+    unblocked: Vec<LogNo>,
     pub(crate) checkpoint: Checkpointer,
     pub(crate) small: SmallFiles,
     pub(crate) reads: Reads,
@@ -185,6 +189,7 @@ impl Store {
             stalls: Stalls::new(cfg.stall_ns),
             cleaner: Cleaner::new(cfg.memory_bytes, secret),
             shortages: ShortageWatch::default(),
+            write_policy: WritePolicy::new(&cfg),
             cfg,
             grain,
             logs: Vec::new(),
@@ -193,7 +198,8 @@ impl Store {
             ops,
             io: IoScheduler::new(),
             write_back: WriteBack::default(),
-            extents: Extents::default(),
+            runs: RunQueue::default(),
+            unblocked: Vec::new(),
             checkpoint,
             small: SmallFiles::default(),
             reads: Reads::default(),
@@ -542,6 +548,7 @@ impl Store {
                 self.write_back_done(now, log, base, end, bytes, result, out);
             }
             Pending::Extent { extent, end } => self.extent_written(now, extent, end, result, out),
+            Pending::SyncExtent { extent } => self.extent_synced(now, extent, result, out),
             Pending::SyncName { log, base } => self.name_synced(now, log, base, result, out),
             Pending::CutFile { log, base } => self.file_cut(log, base, result, out),
             Pending::Small { file } => self.small_step(now, file, result, out),
@@ -568,8 +575,11 @@ impl Store {
             | Pending::WriteBack { log, .. }
             | Pending::SyncWritten { log, .. }
             | Pending::Extent {
-                extent: Wanted { log, .. },
+                extent: Run { log, .. },
                 ..
+            }
+            | Pending::SyncExtent {
+                extent: Run { log, .. },
             }
             | Pending::SyncName { log, .. }
             | Pending::CutFile { log, .. }
@@ -677,6 +687,7 @@ impl Store {
         self.pump_scrub(now, out);
         self.pump_cleaner(now, out);
         self.io.dispatch(&mut out.ops);
+        self.measure_device(now);
     }
 
     /// Whether room in journal or memory waits for space on the disk: it may be long in coming.
@@ -735,6 +746,7 @@ impl Store {
     pub fn next_wake(&self) -> Option<u64> {
         let wakes = [
             self.commit.next_wake(),
+            self.runs.next_wake(),
             self.checkpoint
                 .next_wake()
                 .filter(|_| self.fenced.is_none() && !self.stop.is_finishing()),
@@ -777,7 +789,8 @@ impl Store {
     pub(crate) fn is_drained(&self) -> bool {
         (self.fenced.is_some() || (self.commit.is_idle() && self.commit.next_wake().is_none()))
             && self.write_back.in_flight == 0
-            && self.extents.is_idle()
+            && self.runs.is_idle()
+            && self.unblocked.is_empty()
     }
 
     /// Fences the whole shard, in the step that saw the failure.
@@ -794,7 +807,8 @@ impl Store {
         }
         let held = self.logs.iter_mut().flatten().flat_map(|log| log.held.drain(..));
         let held: Vec<_> = held.filter_map(|held| held.command()).collect();
-        self.extents.abandon();
+        self.runs.cancel(|_| true);
+        self.unblocked.clear();
         for (no, token) in self.commit.abandon().into_iter().chain(held) {
             if let Some(partition) = self.log(no).map(|log| log.id) {
                 answer(token, partition, Err(CommandError::Fenced(reason)), out);

@@ -2,10 +2,10 @@
 
 use foldhash::HashMap;
 
+use crate::extents::queue::Run;
 use crate::io::{FileId, FileIds, OpId};
 use crate::maintenance::removal::Rename;
 use crate::partition::task::Purpose;
-use crate::store::extent::Wanted;
 use crate::types::{LogNo, Offset, Pos};
 
 /// What an operation in flight was for; its completion continues there.
@@ -35,7 +35,9 @@ pub(crate) enum Pending {
         bytes: u64,
     },
     /// A large batch on its way to its blocks; they are written up to `end` then.
-    Extent { extent: Wanted, end: Pos },
+    Extent { extent: Run, end: Pos },
+    /// The sync of its file.
+    SyncExtent { extent: Run },
     /// Recreating the file of an open segment, and then allocating its space.
     Remake {
         log: LogNo,

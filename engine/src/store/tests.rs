@@ -173,6 +173,7 @@ impl Rig {
                 .store
                 .write_back_due()
                 .or(self.store.io.next_wake())
+                .or(self.store.runs.next_wake())
                 .filter(|_| self.disk.in_flight() == 0);
             due.into_iter()
                 .for_each(|due| self.disk.pass_time(due.max(self.disk.now())));

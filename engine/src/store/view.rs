@@ -96,7 +96,7 @@ impl Store {
     /// a large batch on its way to its segment.
     #[must_use]
     pub fn oldest_journal_write(&self) -> Option<u64> {
-        let writes = [self.commit.oldest_issue(), self.extents.oldest_issue()];
+        let writes = [self.commit.oldest_issue(), self.runs.oldest_issue()];
         writes.into_iter().flatten().min()
     }
 

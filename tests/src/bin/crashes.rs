@@ -81,12 +81,13 @@ fn main() -> ExitCode {
 fn line(tally: &Tally) -> String {
     format!(
         "{} crashes under load ({} met the dead disk), {} in a start, {} starts with other shards; {} records \
-         acknowledged, 0 lost, {} comparisons",
+         acknowledged, 0 lost, {} comparisons; {:.0} % of the bytes bypassed the journal",
         tally.crashes,
         tally.met_dead_disk,
         tally.in_start,
         tally.resharded,
         tally.acknowledged,
-        tally.compared
+        tally.compared,
+        100.0 * tally.written.0 / (tally.written.0 + tally.written.1).max(1.0)
     )
 }

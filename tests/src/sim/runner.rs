@@ -623,7 +623,7 @@ fn store_config(rng: &mut Rng, grain: usize) -> StoreConfig {
         epoch_entries: *rng.pick(&[3, 100]),
         producers: 100,
         burst_bytes: *own.pick(&[0, 0, 100 << 10]),
-        extent_bytes: *own.pick(&[0, 16 << 10, usize::MAX, usize::MAX]),
+        extent_bytes: *own.pick(&[0, 16 << 10, 64 << 10, usize::MAX]),
         scrub_bytes_per_second: *own.pick(&[0, 1 << 20, 64 << 20]),
         scrub_interval_ms: *own.pick(&[1_000, 20_000]),
         calm_bytes: *own.pick(&[4 << 10, 128 << 10]),

@@ -63,11 +63,13 @@ pub enum Script {
     Ageing,
     /// A truncation during a checkpoint, which completes while the journal is stalled.
     SlowJournal,
+    /// Batches that are merged into runs, while earlier runs are in flight.
+    Runs,
 }
 
 impl Script {
     /// All of them.
-    pub const ALL: [Script; 20] = [
+    pub const ALL: [Script; 21] = [
         Script::Append,
         Script::Roll,
         Script::Truncate,
@@ -88,6 +90,7 @@ impl Script {
         Script::ProducerLimit,
         Script::Ageing,
         Script::SlowJournal,
+        Script::Runs,
     ];
 
     /// The faults whose contract holds.
@@ -127,6 +130,7 @@ impl Script {
             Script::ProducerLimit => producer_limit(runner),
             Script::Ageing => ageing(runner),
             Script::SlowJournal => slow_journal(runner),
+            Script::Runs => runs(runner),
         }
     }
 }
@@ -450,6 +454,26 @@ fn extents(runner: &mut Runner) -> Result<(), Violation> {
     Ok(())
 }
 
+/// No batch is large enough for a write of its own.
+fn runs(runner: &mut Runner) -> Result<(), Violation> {
+    let partitions = [
+        runner.create_as("a", settings())?,
+        runner.create_as("b", settings())?,
+    ];
+    for round in 0..4 {
+        for sizes in [&[9_000, 12_288, 20_000][..], &[10_000, 70, 9_000], &[15_000]] {
+            for partition in partitions {
+                for size in sizes {
+                    runner.append_values(partition, &[bytes(*size, round)], 1)?;
+                }
+            }
+            runner.end_turn()?;
+        }
+        runner.drain()?;
+    }
+    Ok(())
+}
+
 fn lap(runner: &mut Runner) -> Result<(), Violation> {
     let small = LogSettings {
         segment_bytes: 128 << 10,
@@ -520,7 +544,11 @@ pub(super) fn store_config(script: Script) -> StoreConfig {
         retention_check_ms: 20,
         producers: MAX_PRODUCERS,
         burst_bytes: 0,
-        extent_bytes: if script == Script::Extents { 0 } else { usize::MAX },
+        extent_bytes: match script {
+            Script::Extents => 0,
+            Script::Runs => 32 << 10,
+            _ => usize::MAX,
+        },
         ..StoreConfig::new(7, ShardId(0))
     }
 }
@@ -548,6 +576,7 @@ impl fmt::Display for Script {
             Script::ProducerLimit => "producer-limit",
             Script::Ageing => "ageing",
             Script::SlowJournal => "slow-journal",
+            Script::Runs => "runs",
         })
     }
 }

@@ -290,7 +290,9 @@ fn a_bad_sector_is_replaced_though_its_records_are_deleted_first() {
 fn the_committed_part_of_a_damaged_tail_is_repaired() {
     let mut nodes = Nodes::with_copies(2);
     nodes.write(1, 2, 5_000);
-    nodes.run_until("it is committed", |n| n.store(1).view(partition()).unwrap().high_watermark == Offset(62));
+    nodes.run_until("it is committed", |n| {
+        n.store(1).view(partition()).unwrap().high_watermark == Offset(62)
+    });
     nodes.lead(1, 2, &[1, 2], &[1]);
     nodes.write(1, 2, 5_000);
     nodes.store(1).request_checkpoint();

@@ -117,7 +117,7 @@ fn the_way_to_the_segments_does_not_grow_long() {
     for i in 0..30 {
         rig.append(&vec![i; 50_000]);
         rig.turn();
-        assert!(rig.store.extents.backlog <= bound);
+        assert!(rig.store.runs.backlog() <= bound);
     }
     rig.append_to(Q, &small(1));
     rig.settle();
@@ -126,7 +126,7 @@ fn the_way_to_the_segments_does_not_grow_long() {
         count + 30,
         "what waited was taken"
     );
-    assert_eq!(rig.store.extents.backlog, 0);
+    assert_eq!(rig.store.runs.backlog(), 0);
 }
 
 #[test]
@@ -245,12 +245,12 @@ fn a_fenced_shard_stops_though_batches_were_on_their_way() {
     let mut rig = Rig::new_straight();
     until_straight(&mut rig);
     rig.append(&value(5));
-    assert!(!rig.store.extents.is_idle(), "it waits to be issued");
+    assert!(!rig.store.runs.is_idle(), "it waits to be issued");
     rig.call(|store, _, out| store.fence_shard(FenceReason::JournalFailed, out));
     rig.store.begin_stop();
     while rig.turn() {}
     assert!(rig.store.is_stopped());
-    assert_eq!(rig.store.extents.backlog, 0);
+    assert_eq!(rig.store.runs.backlog(), 0);
 }
 
 #[test]
@@ -273,4 +273,52 @@ fn memory_of_replayed_extents_can_be_let_go() {
     let held = rig.store.write_back.memory;
     assert!(held <= 100_000, "{held} bytes stay in memory");
     assert_eq!(rig.read_all().len(), count + 4);
+}
+
+/// A store that gathers batches of 10,000 bytes for `P` and `Q`, each of which has 30 records.
+fn gathering() -> Rig {
+    let cfg = StoreConfig {
+        extent_bytes: 64 << 10,
+        ..straight()
+    };
+    let settings = LogSettings::default();
+    let mut rig = Rig::with(SimDisk::new(1, SimConfig::default()), 1, cfg, settings).expect("recovery");
+    (0..5).for_each(|_| {
+        append_six_each(&mut rig);
+        rig.settle();
+    });
+    rig
+}
+
+fn append_six_each(rig: &mut Rig) {
+    for partition in [P, Q].repeat(6) {
+        rig.append_to(partition, &[9; 10_000]);
+    }
+}
+
+#[test]
+fn the_batches_of_a_turn_share_one_write_per_partition() {
+    let mut rig = gathering();
+    let before = (rig.store.stats().extents, rig.store.runs.progress().writes);
+    append_six_each(&mut rig);
+    rig.settle();
+    let after = (rig.store.stats().extents, rig.store.runs.progress().writes);
+    assert_eq!((after.0 - before.0, after.1 - before.1), (12, 2));
+    let mut rig = rig.restart(Crash::Power);
+    assert_eq!((rig.survey(P).0.len(), rig.survey(Q).0.len()), (36, 36));
+}
+
+#[test]
+fn a_wave_whose_sync_fails_fences_the_shard_and_acknowledges_nothing() {
+    let mut rig = gathering();
+    let fails = Fault::new(EIO, When::Nth(0)).kind(OpKind::Sync);
+    rig.disk.add_fault(fails.class(FileClass::Segment));
+    append_six_each(&mut rig);
+    while rig.turn() {}
+    assert_eq!(rig.store.fenced, Some(FenceReason::SyncFailed));
+    assert_eq!(
+        (rig.view(P).durable_end, rig.view(Q).durable_end),
+        (Offset(30), Offset(30))
+    );
+    assert!(rig.store.runs.is_idle());
 }
