@@ -5,12 +5,14 @@ mod cluster;
 mod compaction;
 mod disturbance;
 mod files;
+mod floor;
 mod handshakes;
 mod kafka;
 mod render;
 mod results;
 mod runner;
 mod security;
+mod soak;
 mod targets;
 #[cfg(test)]
 mod tests;
@@ -39,7 +41,7 @@ pub struct CompareArgs {
     #[arg(long, value_enum, value_delimiter = ',', value_name = "WORKLOAD")]
     only: Vec<Workload>,
     /// Systems to measure.
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = System::ALL)]
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = System::DEFAULT)]
     systems: Vec<System>,
     /// Replication factors; each gets clusters of as many brokers.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 3], value_parser = value_parser!(i16).range(1..=9))]
@@ -54,9 +56,12 @@ pub struct CompareArgs {
         default_value_if("compaction", ArgPredicate::IsPresent, "1")
     )]
     repeats: u16,
+    /// Laps of the journal, at 1 GiB per shard, that are written before the measurement.
+    #[arg(long, default_value_t = 2.0, value_parser = flags::seconds)]
+    laps: f64,
     /// Length of a measurement; with --compaction, of the undisturbed producer, and 2 by default.
     #[arg(default_value_if("compaction", ArgPredicate::IsPresent, "2"))]
-    #[arg(long, default_value_t = 5.0, value_parser = flags::positive_seconds)]
+    #[arg(long, default_value_t = 10.0, value_parser = flags::positive_seconds)]
     seconds: f64,
     /// Time under load per Kafka broker before the first measurement; Ringfence gets a fifth.
     #[arg(long, default_value_t = 20.0, value_parser = flags::positive_seconds)]
@@ -64,7 +69,7 @@ pub struct CompareArgs {
     /// The broker to measure; default: the one beside this program.
     #[arg(long, value_name = "PATH")]
     ringfence: Option<PathBuf>,
-    /// Ringfence's --cores; default: one shard per broker, on the allowed cores in turn.
+    /// Ringfence's --cores; default: the broker's own, but one shard with --security or --compaction.
     #[arg(long, value_name = "CORES")]
     ringfence_cores: Option<String>,
     /// Ringfence's --memory-bytes. Backlogs grow with it.
@@ -88,11 +93,36 @@ pub struct CompareArgs {
     /// Measure the cost of TLS, ACLs and handshakes on one broker instead, and write security.json.
     #[arg(long, conflicts_with_all = ["render", "replicas"])]
     security: bool,
-    /// An earlier build of the broker, to compare plaintext with.
-    #[arg(long, value_name = "PATH", requires = "security")]
+    /// An earlier build of the broker, to measure beside this one; with --security, in plaintext.
+    #[arg(long, value_name = "PATH", conflicts_with = "compaction")]
     before: Option<PathBuf>,
+    /// Load Ringfence for so many minutes instead, with the first of --replicas, and write soak.json and soak.svg.
+    #[arg(long, value_name = "MINUTES", value_parser = flags::positive_minutes)]
+    #[arg(conflicts_with_all = ["render", "security", "compaction", "only", "before"])]
+    soak: Option<f64>,
     #[command(flatten)]
     compaction: compaction::CompactionArgs,
+}
+
+impl CompareArgs {
+    /// `--systems`, and the build of `--before`.
+    fn contenders(&self) -> Outcome<Vec<System>> {
+        let mut systems = self.systems.clone();
+        match (&self.before, systems.contains(&System::Before)) {
+            (Some(_), false) => systems.push(System::Before),
+            (None, true) => return Err("--systems before needs --before PATH".into()),
+            _ => {}
+        }
+        Ok(systems)
+    }
+
+    /// The same options for the build of `--before`.
+    fn of_earlier_build(&self) -> CompareArgs {
+        CompareArgs {
+            ringfence: self.before.clone(),
+            ..self.clone()
+        }
+    }
 }
 
 /// Runs the command. A missed target is not an error.
@@ -106,6 +136,9 @@ pub fn run(args: &CompareArgs) -> Outcome<()> {
     }
     if let Some(rows) = &args.compaction.rows {
         return compaction::run(args, rows);
+    }
+    if let Some(minutes) = args.soak {
+        return soak::run(args, minutes);
     }
     let results = match args.render.is_empty() {
         true => measure(args)?,
@@ -136,6 +169,9 @@ fn measure(args: &CompareArgs) -> Outcome<Results> {
         }
         eprintln!("starting and warming up clusters of {replicas}");
         let mut runner = Runner::start(args, replicas)?;
+        if !workloads.iter().all(|workload| workload.needs_lead_in()) {
+            runner.lap_journals()?;
+        }
         for (index, &workload) in (1..).zip(&workloads) {
             eprintln!(
                 "[{} s] replicas {replicas}, {index}/{}: {}",
@@ -155,12 +191,12 @@ fn measure(args: &CompareArgs) -> Outcome<Results> {
 fn setup(args: &CompareArgs) -> Outcome<Vec<String>> {
     let mut lines = Host::of(&args.data_dir).lines();
     lines.push(format!(
-        "acks=all, {} alternating rounds of {} s; brokers and clients share the machine",
-        args.rounds, args.seconds
+        "acks=all, {} alternating rounds of {} s, after {} laps of the journal; brokers and clients share the machine",
+        args.rounds, args.seconds, args.laps
     ));
     lines.push(format!(
-        "Ringfence: --cores {}, --memory-bytes {}MiB",
-        args.ringfence_cores.as_deref().unwrap_or("1"),
+        "Ringfence: {} cores, --memory-bytes {}MiB",
+        args.ringfence_cores.as_deref().unwrap_or("default"),
         args.memory_bytes >> 20
     ));
     lines.push(format!(
@@ -168,7 +204,7 @@ fn setup(args: &CompareArgs) -> Outcome<Vec<String>> {
         args.repeats
     ));
     lines.push(format!("Topic deletion: {} partitions", args.deleted_partitions));
-    if args.systems.iter().any(|system| *system != System::Ringfence) {
+    if args.systems.iter().any(|system| system.is_kafka()) {
         lines.push(format!(
             "Kafka {}, warmed up for {} s per broker",
             kafka::version(&args.kafka_lib)?,

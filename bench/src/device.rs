@@ -100,6 +100,24 @@ impl Device {
         })
     }
 
+    /// MB/s of direct reads of `size` bytes, `depth` at a time.
+    pub(crate) fn read(&mut self, size: usize, depth: usize, total: u64) -> Result<f64, DeviceError> {
+        let reads = (total / size as u64).max(1);
+        let (mut latencies, mut sent) = (Latencies::new(), HashMap::new());
+        let mut positions = (0..self.file_bytes).step_by(size).cycle().take(reads as usize);
+        let start = Instant::now();
+        while latencies.count() < reads {
+            while sent.len() < depth
+                && let Some(pos) = positions.next()
+            {
+                let (file, len) = (FILE, size);
+                sent.insert(self.issue(DiskOp::Read { file, pos, len }), Instant::now());
+            }
+            self.turn(None, &mut [&mut sent], &mut latencies)?;
+        }
+        Ok((reads * size as u64) as f64 / start.elapsed().as_secs_f64() / 1e6)
+    }
+
     /// `count` single writes of `size` bytes, `per_second` of them, evenly: what an idle machine needs for one.
     ///
     /// # Errors

@@ -8,6 +8,7 @@ mod messages;
 pub(crate) mod plan;
 mod poller;
 mod producer;
+pub(crate) mod sink;
 mod socket;
 mod stream;
 pub(crate) mod sweep;

@@ -19,6 +19,7 @@ pub mod latency;
 pub mod load;
 pub mod log;
 pub mod loopback;
+pub mod model;
 pub mod report;
 pub mod subject;
 mod timers;

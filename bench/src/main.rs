@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use ringfence_bench::{codecs, compare, disk, kafka_load, load, log, report, subject, torture};
+use ringfence_bench::{codecs, compare, disk, kafka_load, load, log, model, report, subject, torture};
 use ringfence_broker::client::Credentials;
 
 /// Measures the device, the engine and the broker, and prints them side by side
@@ -35,6 +35,8 @@ enum Command {
         #[arg(long, value_enum, conflicts_with = "only")]
         versus: Option<log::Versus>,
     },
+    /// The engine on a modelled NVMe drive, in simulated time
+    Model(model::ModelArgs),
     /// CPU cost of validating batches, per codec
     Codecs(codecs::CodecsArgs),
     /// All benchmarks, written to a Markdown and a JSON file
@@ -80,6 +82,7 @@ fn run(cli: Cli) -> subject::Outcome<ExitCode> {
             args,
             versus: Some(versus),
         } => log::compare(&args, versus).map(done),
+        Command::Model(args) => model::run(&args).map(done),
         Command::Codecs(args) => codecs::run(&args).map(done),
         Command::Report(args) => report::run(&args).map(done),
         Command::Load { args, kafka } => kafka_load::run(&args, &kafka).map(done),

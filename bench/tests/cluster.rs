@@ -1,6 +1,7 @@
 //! `ringfence-bench torture` on clusters of real brokers whose nodes die, hang and lose their links.
 
 mod compaction;
+mod comparison;
 mod kafka_load;
 
 use std::cell::RefCell;

@@ -40,7 +40,7 @@ pub struct Setup {
     pub kafka: SocketAddr,
     /// Where the control port binds, in a cluster.
     pub control: SocketAddr,
-    /// `--cores`.
+    /// `--cores`; empty for the default.
     pub cores: String,
     /// Lines of the configuration file, by key.
     pub config: Vec<(String, String)>,
@@ -209,7 +209,9 @@ impl Setup {
         command.args(&self.wrapper).arg(&self.program).arg("serve");
         command.arg("--data-dir").arg(&self.data);
         command.args(self.listener_args());
-        command.arg("--cores").arg(&self.cores);
+        if !self.cores.is_empty() {
+            command.arg("--cores").arg(&self.cores);
+        }
         command.arg("--config").arg(&config).args(&self.args);
         command
             .stdin(Stdio::null())

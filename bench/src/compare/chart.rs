@@ -1,11 +1,13 @@
 //! SVG charts of the results.
 
+use std::slice;
+
 use super::results::{Row, Run, System};
 
 /// By system; distinct for colour-blind readers too.
-const COLORS: [&str; 3] = ["#0072b2", "#e69f00", "#8c8c8c"];
+const COLORS: [&str; 4] = ["#0072b2", "#e69f00", "#8c8c8c", "#56b4e9"];
 /// The cell of one workload in the bar chart, and its longest bar.
-const CELL: Point = (300.0, 100.0);
+const CELL: Point = (300.0, 110.0);
 const BAR: f64 = 215.0;
 /// The corners of a line chart's plot area.
 const ORIGIN: Point = (60.0, 280.0);
@@ -44,9 +46,9 @@ impl Svg {
     }
 
     /// Adds title and legend. The white background keeps the chart readable on dark pages.
-    fn finish(mut self, (width, height): Point, title: &str) -> String {
+    fn finish(mut self, (width, height): Point, title: &str, systems: &[System]) -> String {
         self.heading((15.0, 22.0), title);
-        for (system, x) in System::ALL.into_iter().zip([15.0, 170.0, 350.0]) {
+        for (&system, x) in systems.iter().zip([15.0, 140.0, 290.0, 450.0]) {
             self.bar((x, 34.0), 12.0, system);
             self.text((x + 18.0, 44.0), "start", &system.title());
         }
@@ -85,12 +87,13 @@ pub(super) fn bars(rows: &[Row]) -> String {
     svg.finish(
         size,
         &format!("acks=all, replication factor {replicas}: median and range of alternating runs"),
+        &System::shown(rows),
     )
 }
 
 fn cell(svg: &mut Svg, (x, y): Point, row: &Row) {
     let metric = row.workload.metrics()[0];
-    let better = if metric.is_time() { "lower" } else { "higher" };
+    let better = if metric.is_cost() { "lower" } else { "higher" };
     svg.heading((x, y), &row.title());
     svg.text(
         (x, y + 15.0),
@@ -98,7 +101,7 @@ fn cell(svg: &mut Svg, (x, y): Point, row: &Row) {
         &format!("{}, {better} is better", metric.title()),
     );
     let spreads = Vec::from_iter(
-        System::ALL
+        System::shown(slice::from_ref(row))
             .into_iter()
             .filter_map(|system| Some((system, row.spread(system, metric)?))),
     );
@@ -107,8 +110,8 @@ fn cell(svg: &mut Svg, (x, y): Point, row: &Row) {
             .iter()
             .map(|(_, spread)| spread.max)
             .fold(f64::EPSILON, f64::max);
-    for (system, spread) in spreads {
-        let top = y + 23.0 + 16.0 * f64::from(system as u8);
+    for (place, (system, spread)) in (0..).zip(spreads) {
+        let top = y + 23.0 + 16.0 * f64::from(place);
         svg.bar((x, top), (spread.median * scale).max(1.0), system);
         svg.line(
             [spread.min, spread.max].map(|value| (x + value * scale, top + 6.0)),
@@ -200,7 +203,41 @@ fn lines(
         &format!("{axes}, one line per run"),
     );
     let title = format!("{}, replication factor {}", row.title(), row.replicas);
-    Some(svg.finish((CORNER.0 + 35.0, ORIGIN.1 + 55.0), &title))
+    Some(svg.finish(
+        (CORNER.0 + 35.0, ORIGIN.1 + 55.0),
+        &title,
+        &System::shown(slice::from_ref(row)),
+    ))
+}
+
+/// One panel per series of minutes and values, each from zero.
+pub(super) fn over_time(title: &str, series: &[(&str, Vec<Point>)]) -> String {
+    const PANEL: f64 = 130.0;
+    const PLOT: f64 = 85.0;
+    let mut svg = Svg::default();
+    for (index, (name, points)) in (0..).zip(series) {
+        let bottom = 55.0 + PLOT + PANEL * f64::from(index);
+        let most = |axis: fn(&Point) -> f64| points.iter().map(axis).fold(f64::EPSILON, f64::max);
+        let (minutes, top) = (most(|point| point.0), most(|point| point.1));
+        let place = |(x, y): Point| {
+            (
+                ORIGIN.0 + (CORNER.0 - ORIGIN.0) * x / minutes,
+                bottom - PLOT * y / top,
+            )
+        };
+        svg.heading((ORIGIN.0, bottom - PLOT - 8.0), name);
+        for value in [0.0, top / 2.0, top] {
+            svg.line([(0.0, value), (minutes, value)].map(place), "#e4e4e4");
+            svg.text(
+                (ORIGIN.0 - 6.0, place((0.0, value)).1 + 4.0),
+                "end",
+                &number(value),
+            );
+        }
+        svg.text((CORNER.0, bottom + 14.0), "end", &format!("{minutes:.0} min"));
+        svg.line(points.iter().copied().map(place), COLORS[0]);
+    }
+    svg.finish((CORNER.0 + 35.0, 35.0 + PANEL * series.len() as f64), title, &[])
 }
 
 /// About three significant digits.

@@ -22,6 +22,8 @@ pub(super) struct Cluster {
     pub(super) size: i16,
     /// Per broker; only Ringfence has one.
     pub(super) memory_limit: Option<u64>,
+    /// Per broker; 0 for Kafka.
+    pub(super) shards: u16,
     /// By purpose.
     topics: BTreeMap<String, Topic>,
     pub(super) ringfence: Vec<Broker>,
@@ -63,6 +65,7 @@ impl Cluster {
             admin,
             size,
             memory_limit: None,
+            shards: 0,
             topics: BTreeMap::new(),
             ringfence: Vec::new(),
             kafka: Vec::new(),
@@ -110,15 +113,16 @@ impl Cluster {
             .map_or("embedded".into(), |etcd| format!("etcd://{}", etcd.address));
         let cores = affinity::get_thread_affinity().map_err(|error| error.to_string())?;
         for ((node, setup), core) in (1..).zip(setups).zip(cores.iter().cycle()) {
+            // These modes measure one shard, and leave the other cores to their clients and workers.
+            let pinned = (args.security || args.compaction.rows.is_some()).then(|| format!("{core}-{core}"));
             let setup = setup.clone()
-                .cores(args.ringfence_cores.as_ref().unwrap_or(&format!("{core}-{core}")))
+                .cores(&args.ringfence_cores.clone().or(pinned).unwrap_or_default())
                 .config("node.id", &node.to_string())
                 .config("metadata.store", &format!("{store:?}"))
                 .config("log.memory.bytes", &args.memory_bytes.to_string())
                 .config("broker.session.timeout.ms", "60000")
-                // Neither deletion nor scrub may use the device during Kafka's runs.
-                .config("file.delete.delay.ms", "100")
-                .config("log.scrub.bytes.per.second", "0");
+                // Deletion may not use the device during another system's run.
+                .config("file.delete.delay.ms", "100");
             let settings = args.compaction.settings(false);
             let setup = settings
                 .iter()
@@ -131,10 +135,10 @@ impl Cluster {
         }
         self.ringfence.iter_mut().for_each(Broker::wait_ready);
         let first = &self.ringfence[0].setup;
-        let shards = Native::connect_as(first.native, None, first.identity())?
+        self.shards = Native::connect_as(first.native, None, first.identity())?
             .hello
             .shards;
-        self.memory_limit = Some(args.memory_bytes * u64::from(shards));
+        self.memory_limit = Some(args.memory_bytes * u64::from(self.shards));
         Ok(())
     }
 

@@ -24,6 +24,15 @@ const RESOURCES: [Metric; 6] = [
     Metric::Errors,
 ];
 
+/// Shown for every row that has them.
+const COSTS: [Metric; 5] = [
+    Metric::DeviceBytes,
+    Metric::CpuPerGb,
+    Metric::FloorRecords,
+    Metric::FloorRate,
+    Metric::FloorP50,
+];
+
 /// The first line is the header.
 type Table = Vec<Vec<String>>;
 
@@ -51,7 +60,7 @@ pub(super) fn markdown(results: &Results) -> String {
 }
 
 pub(super) fn html(results: &Results) -> String {
-    let resources = metrics(results, |_| &RESOURCES, |_, _| false);
+    let resources = metrics(results, |_| RESOURCES.into(), |_, _| false);
     let sections = [
         (
             "Setup",
@@ -103,21 +112,26 @@ fn notes(results: &Results) -> impl Iterator<Item = &str> {
 }
 
 fn measured(results: &Results) -> Table {
-    metrics(results, |row| row.workload.metrics(), Row::is_lost)
+    metrics(
+        results,
+        |row| [row.workload.metrics(), &COSTS].concat(),
+        Row::is_lost,
+    )
 }
 
-fn metrics(results: &Results, select: fn(&Row) -> &[Metric], is_lost: fn(&Row, Metric) -> bool) -> Table {
-    let line = |labels: [String; 3], cells: [String; 3], remark: &str| {
+fn metrics(results: &Results, select: fn(&Row) -> Vec<Metric>, is_lost: fn(&Row, Metric) -> bool) -> Table {
+    let systems = System::shown(&results.rows);
+    let line = |labels: [String; 3], cells: Vec<String>, remark: &str| {
         labels.into_iter().chain(cells).chain([remark.into()]).collect()
     };
     let mut table = vec![line(
         ["Workload", "Replicas", "Metric"].map(String::from),
-        System::ALL.map(System::title),
+        systems.iter().map(|system| system.title()).collect(),
         "",
     )];
     for row in &results.rows {
-        for &metric in select(row) {
-            let cells = System::ALL.map(|system| {
+        for metric in select(row) {
+            let cells = systems.iter().map(|&system| {
                 let spread = row.spread(system, metric)?;
                 Some(format!(
                     "{} ({}–{})",
@@ -126,11 +140,12 @@ fn metrics(results: &Results, select: fn(&Row) -> &[Metric], is_lost: fn(&Row, M
                     number(spread.max)
                 ))
             });
+            let cells = Vec::from_iter(cells);
             if cells.iter().any(Option::is_some) {
                 let labels = [row.title(), row.replicas.to_string(), metric.title().into()];
                 table.push(line(
                     labels,
-                    cells.map(Option::unwrap_or_default),
+                    cells.into_iter().map(Option::unwrap_or_default).collect(),
                     if is_lost(row, metric) { LOST } else { "" },
                 ));
             }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
+use super::floor::Floor;
 use super::usage::Usage;
 use super::workload::Workload;
 use crate::kafka_load::measurement::{Measurement, Produced};
@@ -12,7 +13,7 @@ use crate::kafka_load::sweep::knee;
 use crate::latency::median;
 use crate::subject::Outcome;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum System {
     /// Ringfence, synced
@@ -21,10 +22,30 @@ pub(super) enum System {
     Kafka,
     /// Kafka, flush.messages=1
     KafkaSynced,
+    /// Ringfence, earlier build
+    Before,
 }
 
 impl System {
-    pub(super) const ALL: [System; 3] = [System::Ringfence, System::Kafka, System::KafkaSynced];
+    pub(super) const DEFAULT: [System; 3] = [System::Ringfence, System::Kafka, System::KafkaSynced];
+
+    pub(super) fn is_kafka(self) -> bool {
+        matches!(self, System::Kafka | System::KafkaSynced)
+    }
+
+    /// The system whose brokers it uses.
+    pub(super) fn brokers(self) -> System {
+        if self.is_kafka() { System::Kafka } else { self }
+    }
+
+    /// The columns of a report.
+    pub(super) fn shown(rows: &[Row]) -> Vec<System> {
+        let has_before = rows.iter().any(|row| row.of(System::Before).next().is_some());
+        System::DEFAULT
+            .into_iter()
+            .chain(has_before.then_some(System::Before))
+            .collect()
+    }
 
     pub(super) fn title(self) -> String {
         super::help(&self)
@@ -61,6 +82,8 @@ pub(super) struct Run {
     pub(super) memory_limit_bytes: Option<u64>,
     pub(super) device_p99_ms: Option<f64>,
     pub(super) catch_up_seconds: Option<f64>,
+    #[serde(default)]
+    pub(super) floor: Floor,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -120,7 +143,7 @@ impl Row {
     }
 
     pub(super) fn spread(&self, system: System, metric: Metric) -> Option<Spread> {
-        let mut values = Vec::from_iter(self.of(system).filter_map(|run| metric.of(run)));
+        let mut values = Vec::from_iter(self.of(system).filter_map(|run| metric.of(run, self.replicas)));
         values.sort_by(f64::total_cmp);
         Some(Spread {
             min: *values.first()?,
@@ -135,7 +158,7 @@ impl Row {
 
     /// With a dagger when compilation took enough CPU from Kafka to understate it.
     pub(super) fn title(&self) -> String {
-        let compiling = System::ALL
+        let compiling = System::DEFAULT
             .into_iter()
             .any(|system| self.median(system, Metric::Jit) > Some(0.2));
         self.workload.title() + if compiling { " †" } else { "" }
@@ -147,11 +170,11 @@ impl Row {
         if matches!(metric, Metric::Records | Metric::Written) && ours(Metric::Share) >= Some(0.99) {
             return false;
         }
-        let mut pairs = System::ALL
+        let mut pairs = System::DEFAULT
             .into_iter()
             .filter_map(|system| ours(metric).zip(self.median(system, metric)));
         pairs.any(|(ours, theirs)| {
-            if metric.is_time() {
+            if metric.is_cost() {
                 ours > theirs
             } else {
                 ours < theirs
@@ -177,11 +200,26 @@ pub(super) enum Metric {
     Jit,
     Memory,
     DeviceRead,
+    EndToEndP50,
+    EndToEndP99,
+    DeviceBytes,
+    CpuPerGb,
+    FloorRecords,
+    FloorRate,
+    FloorP50,
 }
 
 impl Metric {
-    fn of(self, run: &Run) -> Option<f64> {
+    fn of(self, run: &Run, replicas: i16) -> Option<f64> {
         let produced = run.load.produce.as_ref();
+        let (written, read) = (
+            produced.map(|it| it.mb_per_s),
+            run.load.backlog.as_ref().map(|it| it.mb_per_s),
+        );
+        // A sweep's usage covers all its steps.
+        let per_mb = |value: f64, mb: f64| {
+            Some(value / mb).filter(|_| value > 0.0 && mb > 0.0 && run.sweep.is_empty())
+        };
         Some(match self {
             Metric::Records => produced?.records_per_s,
             Metric::Batches => produced?.batches_per_s,
@@ -194,6 +232,13 @@ impl Metric {
             Metric::Knee => knee(run.sweep.iter()).map_or(0.0, |step| step.mb_per_s),
             Metric::CatchUp => run.catch_up_seconds?,
             Metric::Errors => produced?.errors as f64,
+            Metric::EndToEndP50 => run.load.end_to_end.as_ref()?.p50_ms,
+            Metric::EndToEndP99 => run.load.end_to_end.as_ref()?.p99_ms,
+            Metric::DeviceBytes => per_mb(run.usage.written_mb_per_s(), written? * f64::from(replicas))?,
+            Metric::CpuPerGb => per_mb(run.usage.cpu_cores * 1e3, written.into_iter().chain(read).sum())?,
+            Metric::FloorRecords => run.floor.records_per_s?,
+            Metric::FloorRate => run.floor.mb_per_s?,
+            Metric::FloorP50 => run.floor.p50_ms?,
             Metric::Jit => run.usage.jit_cores,
             Metric::Cpu => run.usage.cpu_cores,
             Metric::Memory => (run.usage.peak_rss_bytes >> 20) as f64,
@@ -218,6 +263,13 @@ impl Metric {
             Metric::Knee => "MB/s at the knee",
             Metric::CatchUp => "catch-up s",
             Metric::Errors => "errors",
+            Metric::EndToEndP50 => "end-to-end p50 ms",
+            Metric::EndToEndP99 => "end-to-end p99 ms",
+            Metric::DeviceBytes => "device bytes per payload byte",
+            Metric::CpuPerGb => "CPU s per GB",
+            Metric::FloorRecords => "floor: records/s if only acknowledged",
+            Metric::FloorRate => "floor: MB/s of the device",
+            Metric::FloorP50 => "floor: p50 ms of a round trip and a sync",
             Metric::Jit => "JIT cores",
             Metric::Cpu => "CPU cores",
             Metric::Memory => "peak RSS MiB",
@@ -225,10 +277,17 @@ impl Metric {
         }
     }
 
-    pub(super) fn is_time(self) -> bool {
+    pub(super) fn is_cost(self) -> bool {
         matches!(
             self,
-            Metric::P50 | Metric::P99 | Metric::DeviceP99 | Metric::CatchUp
+            Metric::P50
+                | Metric::P99
+                | Metric::DeviceP99
+                | Metric::CatchUp
+                | Metric::EndToEndP50
+                | Metric::EndToEndP99
+                | Metric::DeviceBytes
+                | Metric::CpuPerGb
         )
     }
 }

@@ -1,6 +1,6 @@
 //! Alternates the systems over a workload.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use std::{io, thread};
 
@@ -8,9 +8,10 @@ use super::cluster::Cluster;
 use super::disturbance::{BACKLOG, Disturbance, cold_backlog, fill};
 use super::results::{Metric, Results, Run, System};
 use super::workload::Workload;
-use super::{CompareArgs, files, kafka, render, usage};
+use super::{CompareArgs, files, floor, kafka, render, usage};
 use crate::device::Device;
 use crate::kafka_load::admin::Topic;
+use crate::kafka_load::measurement::Measurement;
 use crate::kafka_load::plan::{Backlog, Plan, Producers};
 use crate::subject::Outcome;
 
@@ -19,44 +20,64 @@ const SWEEP: [f64; 5] = [0.2, 0.4, 0.6, 0.8, 1.0];
 /// `kafka-producer-perf-test` takes a count, not a time.
 const PERF_TEST_RECORDS_PER_SECOND: f64 = 40_000.0;
 /// Topics are slow to create, so rounds share them while this much disk is free per second of a run.
-const RESERVE_BYTES: u64 = 6 << 30;
+const RESERVE_BYTES: u64 = 3 << 30;
+/// The default per shard.
+const JOURNAL_BYTES: f64 = (1u64 << 30) as f64;
 /// More steal time than this decides a p99.
 pub(super) const MAX_STOLEN_CORES: f64 = 0.01;
 
 pub(super) struct Runner<'a> {
     args: &'a CompareArgs,
     replicas: i16,
-    /// By whether it is Kafka, whose two configurations share their brokers.
-    clusters: BTreeMap<bool, Cluster>,
+    /// By [`System::brokers`].
+    clusters: BTreeMap<System, Cluster>,
+    /// The bytes of `--laps`, which are the same for all systems.
+    lead_in_bytes: u64,
 }
 
 impl<'a> Runner<'a> {
     pub(super) fn start(args: &'a CompareArgs, replicas: i16) -> Outcome<Runner<'a>> {
         let mut clusters = BTreeMap::new();
-        for (is_kafka, seconds) in [
-            (false, args.jvm_warm_up / 5.0),
-            (true, args.jvm_warm_up * f64::from(replicas)),
-        ] {
-            if args
-                .systems
-                .iter()
-                .any(|system| (*system != System::Ringfence) == is_kafka)
-            {
-                let mut cluster = Cluster::start(args, is_kafka, replicas, None)?;
-                warm_up(&mut cluster, is_kafka, Duration::try_from_secs_f64(seconds)?)?;
-                clusters.insert(is_kafka, cluster);
-            }
+        for system in BTreeSet::from_iter(args.contenders()?.into_iter().map(System::brokers)) {
+            let (options, seconds) = match system {
+                System::Before => (args.of_earlier_build(), args.jvm_warm_up / 5.0),
+                System::Ringfence => (args.clone(), args.jvm_warm_up / 5.0),
+                _ => (args.clone(), args.jvm_warm_up * f64::from(replicas)),
+            };
+            let mut cluster = Cluster::start(&options, system.is_kafka(), replicas, None)?;
+            warm_up(
+                &mut cluster,
+                system.is_kafka(),
+                Duration::try_from_secs_f64(seconds)?,
+            )?;
+            clusters.insert(system, cluster);
         }
+        let shards = clusters.values().map(|cluster| cluster.shards.max(1)).max();
+        let lead_in_bytes = (args.laps * JOURNAL_BYTES * f64::from(shards.unwrap_or(1))) as u64;
         Ok(Runner {
             args,
             replicas,
             clusters,
+            lead_in_bytes,
         })
+    }
+
+    /// For the workloads that have no lead-in of their own.
+    pub(super) fn lap_journals(&mut self) -> io::Result<()> {
+        let journaled = self.clusters.iter_mut().filter(|(system, _)| !system.is_kafka());
+        for (system, cluster) in journaled.filter(|_| self.lead_in_bytes > 0) {
+            fill(
+                topic(cluster, *system, 16)?,
+                Workload::Batches,
+                self.lead_in_bytes,
+            )?;
+        }
+        Ok(())
     }
 
     pub(super) fn alternate(&mut self, workload: Workload, results: &mut Results) -> Outcome<()> {
         let (args, replicas) = (self.args, self.replicas);
-        let mut order = args.systems.clone();
+        let mut order = args.contenders()?;
         self.delete_topics(workload)?;
         for round in 1..=args.rounds {
             for &system in &order {
@@ -92,24 +113,30 @@ impl<'a> Runner<'a> {
             workload,
             system,
             earlier,
+            // No buffer absorbs what Kafka syncs at once.
+            lead_in_bytes: Some(self.lead_in_bytes)
+                .filter(|bytes| *bytes > 0 && workload.needs_lead_in() && system != System::KafkaSynced),
         };
         let (mut repeats, mut quietest) = (0..args.repeats, None::<Run>);
         loop {
-            eprint!("  round {round} {:<24}", system.title());
+            eprint!("  round {round} {:<26}", system.title());
             let cluster = self
                 .clusters
-                .get_mut(&(system != System::Ringfence))
+                .get_mut(&system.brokers())
                 .expect("every system is started");
             let run = trial.run(cluster);
-            cluster.settle()?;
-            if files::free_bytes(&args.data_dir)? / RESERVE_BYTES < args.seconds.ceil() as u64 {
-                self.delete_topics(workload)?;
+            match files::free_bytes(&args.data_dir)?
+                < RESERVE_BYTES * args.seconds.ceil() as u64 + 2 * self.lead_in_bytes
+            {
+                true => self.delete_topics(workload)?,
+                false => cluster.settle()?,
             }
             let run = run?;
             let usage = &run.usage;
             eprintln!(
-                "{}; CPU {:.2} (JIT {:.2}, stolen {:.2}), RSS {} MiB",
+                "{}; device {:.0} MB/s, CPU {:.2} (JIT {:.2}, stolen {:.2}), RSS {} MiB",
                 run.load,
+                usage.written_mb_per_s(),
                 usage.cpu_cores,
                 usage.jit_cores,
                 usage.stolen_cores,
@@ -180,6 +207,7 @@ struct Trial<'a> {
     workload: Workload,
     system: System,
     earlier: &'a Results,
+    lead_in_bytes: Option<u64>,
 }
 
 impl Trial<'_> {
@@ -201,13 +229,20 @@ impl Trial<'_> {
         let disturbance = Disturbance::prepare(cluster, workload, args)?;
         let plan = self.plan(topic.as_ref(), backlog.as_ref(), cluster.size)?;
         let admin = &cluster.admin;
+        // Connected first: a pause after the lead-in would start a new burst.
+        let load = plan.connect()?;
+        if let Some((topic, bytes)) = topic.clone().zip(self.lead_in_bytes) {
+            fill(topic, workload, bytes)?;
+        }
         let (measured, catch_up) = thread::scope(|scope| {
             let background = scope.spawn(|| {
                 thread::sleep(plan.warm_up);
                 disturbance.run(admin)
             });
             (
-                usage::during(&cluster.pids(), || self.measure(cluster, plan)),
+                usage::during_on(&cluster.pids(), cluster.dir(), || {
+                    self.measure(cluster, plan, load)
+                }),
                 background.join(),
             )
         });
@@ -216,12 +251,17 @@ impl Trial<'_> {
         let (run, usage) = measured?;
         let wants_device = (workload, system) == (Workload::Moderate, System::Ringfence);
         let device_p99_ms = wants_device.then(|| device_p99_ms(cluster, &plan)).transpose()?;
+        let mut run = run?;
+        if system == System::Ringfence {
+            cluster.settle()?;
+            run.floor = floor::measure(workload, &plan, cluster.dir(), cluster.size)?;
+        }
         Ok(Run {
             usage,
             catch_up_seconds,
             device_p99_ms,
             memory_limit_bytes: cluster.memory_limit,
-            ..run?
+            ..run
         })
     }
 
@@ -233,7 +273,7 @@ impl Trial<'_> {
     ) -> Outcome<Plan<'t>> {
         let mut producers = self.workload.producers();
         if self.workload == Workload::Moderate {
-            producers.rate = Some(0.4 * self.saturation(&System::ALL, replicas)?);
+            producers.rate = Some(0.4 * self.saturation(&System::DEFAULT, replicas)?);
         }
         let length = Duration::try_from_secs_f64(self.args.seconds)?;
         let once = self.workload == Workload::Cold;
@@ -243,14 +283,23 @@ impl Trial<'_> {
         Ok(Plan {
             topic,
             producers,
-            consumers: 0,
+            consumers: self.workload.consumers(),
             backlog,
-            warm_up: length / 10,
+            // At saturation the lead-in has done that.
+            warm_up: match self.lead_in_bytes.is_some() && producers.rate.is_none() {
+                true => Duration::ZERO,
+                false => length / 10,
+            },
             length,
         })
     }
 
-    fn measure(&self, cluster: &Cluster, mut plan: Plan<'_>) -> Outcome<Run> {
+    fn measure(
+        &self,
+        cluster: &Cluster,
+        mut plan: Plan<'_>,
+        load: impl FnOnce() -> io::Result<Measurement>,
+    ) -> Outcome<Run> {
         let mut run = Run::default();
         match (self.workload, plan.topic) {
             (Workload::PerfTest, Some(topic)) => {
@@ -270,7 +319,7 @@ impl Trial<'_> {
                     run.sweep.extend(run.load.produce.clone());
                 }
             }
-            _ => run.load = plan.run()?,
+            _ => run.load = load()?,
         }
         Ok(run)
     }

@@ -146,13 +146,7 @@ impl Bench<'_> {
     fn start(&self, side: Side) -> Outcome<Cluster> {
         match side {
             Side::Plaintext => Cluster::start(self.args, false, 1, None),
-            Side::Before => {
-                let args = CompareArgs {
-                    ringfence: self.args.before.clone(),
-                    ..self.args.clone()
-                };
-                Cluster::start(&args, false, 1, None)
-            }
+            Side::Before => Cluster::start(&self.args.of_earlier_build(), false, 1, None),
             Side::KafkaTls => Cluster::start(self.args, true, 1, Some(&self.ca)),
             Side::ManyAcls => self.start_with_acls(10_000),
             Side::Tls | Side::Handshakes | Side::Logins => self.start_with_acls(1),

@@ -9,6 +9,24 @@ use crate::kafka_load::measurement::KEEPS_UP;
 pub(super) type Check = (&'static str, Option<f64>, Target);
 
 pub(super) fn of(results: &Results, row: &Row) -> Vec<Check> {
+    [own(results, row), against_earlier_build(row)].concat()
+}
+
+/// Nothing may get over a tenth worse.
+fn against_earlier_build(row: &Row) -> Vec<Check> {
+    let ratio = |metric| Some(row.median(System::Ringfence, metric)? / row.median(System::Before, metric)?);
+    match row.workload.metrics()[0] {
+        Metric::EndToEndP99 => vec![(
+            "end-to-end p50 / earlier build",
+            ratio(Metric::EndToEndP50),
+            AtMost(1.1),
+        )],
+        Metric::P99 => vec![("p50 / earlier build", ratio(Metric::P50), AtMost(1.1))],
+        rate => vec![("rate / earlier build", ratio(rate), AtLeast(0.9))],
+    }
+}
+
+fn own(results: &Results, row: &Row) -> Vec<Check> {
     let ours = |metric| row.median(System::Ringfence, metric);
     let versus = |system, metric| Some(ours(metric)? / row.median(system, metric)?);
     let against = |baseline, metric| {
@@ -64,6 +82,30 @@ pub(super) fn of(results: &Results, row: &Row) -> Vec<Check> {
                 AtLeast(10.0),
             ),
         ],
+        Workload::Medium | Workload::Deep => vec![
+            (
+                "device bytes / payload",
+                ours(Metric::DeviceBytes),
+                AtMost(if row.workload == Workload::Medium {
+                    1.15
+                } else {
+                    1.3
+                }),
+            ),
+            (
+                "rate / Kafka default",
+                versus(System::Kafka, Metric::Written),
+                AtLeast(1.2),
+            ),
+        ],
+        Workload::Large => {
+            let share = ours(Metric::Written).zip(ours(Metric::FloorRate));
+            vec![(
+                "rate / device",
+                share.map(|(ours, device)| ours / device),
+                AtLeast(0.85),
+            )]
+        }
         Workload::Small => vec![(
             "rate / Kafka default",
             versus(System::Kafka, Metric::Records),

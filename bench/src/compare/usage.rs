@@ -1,5 +1,6 @@
 //! CPU, memory and device traffic of broker processes, from `/proc`.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fs, io};
@@ -19,6 +20,42 @@ pub(super) struct Usage {
     /// Cores that the hypervisor gave to somebody else while this machine wanted them.
     #[serde(default)]
     pub(super) stolen_cores: f64,
+    /// All writes to the block device, the file system's own included.
+    #[serde(default)]
+    block_write_mb_per_s: Option<f64>,
+}
+
+impl Usage {
+    /// As the block device counts it, or else as the processes do.
+    pub(super) fn written_mb_per_s(&self) -> f64 {
+        self.block_write_mb_per_s.unwrap_or(self.device_write_mb_per_s)
+    }
+}
+
+/// Like [`during`], with the writes to the device of `dir`.
+pub(super) fn during_on<T>(pids: &[u32], dir: &Path, work: impl FnOnce() -> T) -> io::Result<(T, Usage)> {
+    let (start, before) = (Instant::now(), written_sectors(dir));
+    let (result, mut usage) = during(pids, work)?;
+    let sectors = before
+        .zip(written_sectors(dir))
+        .map(|(before, after)| after - before);
+    usage.block_write_mb_per_s = sectors.map(|sectors| sectors * 512.0 / 1e6 / start.elapsed().as_secs_f64());
+    Ok((result, usage))
+}
+
+fn written_sectors(dir: &Path) -> Option<f64> {
+    let device = fs::metadata(dir).ok()?.dev();
+    let path = format!(
+        "/sys/dev/block/{}:{}/stat",
+        libc::major(device),
+        libc::minor(device)
+    );
+    fs::read_to_string(path)
+        .ok()?
+        .split_whitespace()
+        .nth(6)?
+        .parse()
+        .ok()
 }
 
 /// What the processes use while `work` runs.
@@ -49,6 +86,7 @@ pub(super) fn during<T>(pids: &[u32], work: impl FnOnce() -> T) -> io::Result<(T
             device_read_mb_per_s,
             device_write_mb_per_s,
             stolen_cores,
+            block_write_mb_per_s: None,
         },
     ))
 }

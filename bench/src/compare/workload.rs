@@ -14,6 +14,10 @@ pub(super) enum Workload {
     Small,
     /// 1 MB batches
     Large,
+    /// 128 KB batches
+    Medium,
+    /// 16 KB batches, 160 in flight
+    Deep,
     /// 16 KB batches, 16 partitions
     Batches,
     /// 16 KB batches at 100 MB/s
@@ -22,6 +26,8 @@ pub(super) enum Workload {
     Moderate,
     /// 16 KB batches at rising rates
     Sweep,
+    /// OpenMessaging shape: 1 KB at 20,000/s, 100 partitions
+    OpenMessaging,
     /// 1 KB at 1,000/s
     Light,
     /// 1 KB at 1,000/s beside 16 backlog readers
@@ -81,6 +87,7 @@ impl Workload {
         match self {
             Self::Readers | Self::Cold => None,
             Self::Partitions => Some(1000),
+            Self::OpenMessaging => Some(100),
             _ if self.is_light() => Some(1),
             _ => Some(16),
         }
@@ -94,10 +101,30 @@ impl Workload {
         }
     }
 
+    /// Consumers that follow the producers.
+    pub(super) fn consumers(self) -> usize {
+        match self {
+            Self::OpenMessaging => self.producers().connections,
+            _ => 0,
+        }
+    }
+
+    /// Whether a run writes enough for buffers to matter, so that it must find them full.
+    pub(super) fn needs_lead_in(self) -> bool {
+        use Workload::{Batches, Deep, Large, Medium, Moderate, Partitions, Steady};
+        matches!(
+            self,
+            Large | Medium | Deep | Batches | Steady | Moderate | Partitions
+        )
+    }
+
     pub(super) fn producers(self) -> Producers {
         let (connections, in_flight, record_bytes, batch_bytes, rate) = match self {
             Self::Small => (200, 1, 100, 100, None),
             Self::Large => (4, 4, 1000, 1_000_000, None),
+            Self::Medium => (8, 5, 1000, 128 << 10, None),
+            Self::Deep => (32, 5, 1000, 16 << 10, None),
+            Self::OpenMessaging => (4, 5, 1000, 4200, Some(5000.0)),
             Self::Steady => (8, 5, 1000, 16 << 10, Some(6170.0)),
             _ if self.is_light() => (1, 5, 1000, 1000, Some(1000.0)),
             _ => (8, 5, 1000, 16 << 10, None),
@@ -108,6 +135,7 @@ impl Workload {
             record_bytes,
             batch_bytes,
             rate,
+            keyed: self == Self::OpenMessaging,
             ..Producers::default()
         }
     }
@@ -116,10 +144,16 @@ impl Workload {
     pub(super) fn metrics(self) -> &'static [Metric] {
         match self {
             Self::Small => &[Metric::Records, Metric::P99],
-            Self::Large | Self::Batches | Self::Partitions | Self::PerfTest => {
+            Self::Large | Self::Medium | Self::Deep | Self::Batches | Self::Partitions | Self::PerfTest => {
                 &[Metric::Written, Metric::P99]
             }
             Self::Steady | Self::Moderate => &[Metric::P99, Metric::P50, Metric::Written],
+            Self::OpenMessaging => &[
+                Metric::EndToEndP99,
+                Metric::EndToEndP50,
+                Metric::P99,
+                Metric::Records,
+            ],
             Self::Sweep => &[Metric::Knee],
             Self::Readers | Self::Cold => &[Metric::Read],
             _ => &[

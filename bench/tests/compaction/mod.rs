@@ -6,7 +6,7 @@ use std::path::Path;
 use ringfence_bench::figure::Figures;
 use ringfence_harness::process::{CliOutput, cli, program, scratch};
 
-fn compare(dir: &Path, options: &str) -> CliOutput {
+pub(crate) fn compare(dir: &Path, options: &str) -> CliOutput {
     let (dir, broker) = (dir.to_string_lossy(), program().to_string_lossy());
     let mut arguments = vec![
         "compare",

@@ -1,0 +1,45 @@
+//! `ringfence-bench compare` against real brokers.
+
+use std::fs;
+
+use ringfence_harness::process::{program, scratch};
+use serde_json::Value;
+
+use crate::compaction::compare;
+
+const QUICK: &str = "--replicas 1 --seconds 0.2 --memory-bytes 128MiB --ringfence-cores 1";
+
+#[test]
+fn an_earlier_build_and_the_floors_are_measured() {
+    let dir = scratch();
+    let options = format!(
+        "{QUICK} --systems ringfence --rounds 1 --repeats 0 --jvm-warm-up 1 --laps 0.01 --only small,deep,open-messaging --before {}",
+        program().display()
+    );
+    let output = compare(dir.path(), &options);
+    assert_eq!(output.code, 0, "{}", output.stderr);
+    let report = fs::read_to_string(dir.path().join("comparison.md")).expect("a report");
+    for line in [
+        "160 in flight | 1 | rate / earlier build",
+        "160 in flight | 1 | device bytes per payload byte",
+        "160 in flight | 1 | CPU s per GB",
+        "160 in flight | 1 | floor: MB/s",
+        "200 connections | 1 | floor: records/s",
+        "100 partitions | 1 | end-to-end p99 ms",
+        "100 partitions | 1 | floor: p50 ms",
+    ] {
+        assert!(report.contains(line), "no '{line}' in\n{report}");
+    }
+}
+
+#[test]
+fn a_soak_is_plotted() {
+    let dir = scratch();
+    let output = compare(dir.path(), &format!("{QUICK} --soak 1s"));
+    assert_eq!(output.code, 0, "{}", output.stderr);
+    let json = fs::read(dir.path().join("soak.json")).expect("samples");
+    let soak: Value = serde_json::from_slice(&json).expect("JSON");
+    assert!(soak["samples"][0]["peak_rss_mib"].as_f64() > Some(0.0), "{soak}");
+    let chart = fs::read_to_string(dir.path().join("soak.svg")).expect("a chart");
+    assert!(chart.contains("p99 ms") && !chart.contains("NaN"));
+}
