@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// A module may import those before it. Nothing imports `paths`, which only keeps public paths.
-const LAYERS: [&str; 18] = [
+const LAYERS: [&str; 19] = [
     "types",
     "limits",
     "names",
@@ -16,6 +16,7 @@ const LAYERS: [&str; 18] = [
     "config",
     "error",
     "journal",
+    "extents",
     "partition",
     "maintenance",
     "store",
