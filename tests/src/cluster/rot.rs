@@ -82,6 +82,17 @@ fn batches_on(disk: &SimDisk, id: PartitionId, open: u64) -> BTreeMap<u64, Place
     found
 }
 
+/// The worst that a power cut can do to indexes.
+fn lose_indexes(disk: &mut SimDisk, partitions: &[PartitionId]) {
+    for id in partitions {
+        let dir = format!("logs/{}", id.dir_name());
+        let names = disk.names(&dir).unwrap_or_default();
+        for name in names.iter().filter(|name| name.name.ends_with(".index")) {
+            disk.lose_file(&format!("{dir}/{}", name.name));
+        }
+    }
+}
+
 impl Cluster {
     pub(super) fn disk_of(&mut self, node: u32) -> Option<&mut SimDisk> {
         let host = self.hosts.get_mut(&node)?;
@@ -211,6 +222,10 @@ impl Cluster {
         if self.hides_damage_in_deleted_records(node)? {
             self.count("bad sector in deleted records");
             self.crash(node, Crash::Power);
+            let partitions = self.partitions();
+            if let Some(disk) = self.disk_of(node) {
+                lose_indexes(disk, &partitions);
+            }
             self.start(node);
             self.come_together()?;
             self.await_scrub(node)?;
@@ -228,7 +243,8 @@ impl Cluster {
         if trimmed.is_empty() {
             return Ok(false);
         }
-        let disk = process.disk.clone().crash(Crash::Power, self.now);
+        let mut disk = process.disk.clone().crash(Crash::Power, self.now);
+        lose_indexes(&mut disk, &trimmed);
         let mut found = Recovered::new(node, host.settings.shards, disk)?;
         Ok(trimmed.into_iter().any(|id| found.is_unreadable_below_start(id)))
     }
