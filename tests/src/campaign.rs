@@ -24,6 +24,8 @@ use crate::writer::{TOPIC, Writer, new_producer};
 /// Connections, each with writers of its own partitions.
 const STREAMS: u64 = 2;
 const PARTITIONS: u32 = 6;
+/// Of these, so many get large batches.
+const LARGE_PARTITIONS: u32 = 4;
 
 /// Crashes that a topic takes the load for; then it is kept, idle, as long again.
 const ROTATION: u64 = 4;
@@ -228,6 +230,11 @@ impl Campaign {
         let mut streams: Vec<Vec<Writer>> = (0..STREAMS).map(|_| Vec::new()).collect();
         for index in 0..PARTITIONS {
             let writer = Writer::new(PartitionId { topic, index }, new_producer(&mut native));
+            let writer = if index < LARGE_PARTITIONS {
+                writer.with_large_batches()
+            } else {
+                writer
+            };
             streams[index as usize % STREAMS as usize].push(writer);
         }
         let streams = streams

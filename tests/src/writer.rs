@@ -45,6 +45,8 @@ pub struct Survey {
 #[derive(Debug)]
 pub struct Writer {
     partition: PartitionId,
+    /// The least and the most records in a batch.
+    records: (u64, u64),
     /// With the sequence of the next record.
     producer: Producer,
     /// Oldest first; the first `unanswered` of them were sent on the present connection.
@@ -97,12 +99,21 @@ impl Writer {
     pub fn new(partition: PartitionId, producer: Producer) -> Writer {
         Writer {
             partition,
+            records: (1, 6),
             producer,
             pending: VecDeque::new(),
             unanswered: 0,
             written: 0,
             promised: 0,
             acknowledged: 0,
+        }
+    }
+
+    /// With batches of about 12 KB, which can become extents.
+    pub(crate) fn with_large_batches(self) -> Writer {
+        Writer {
+            records: (16, 26),
+            ..self
         }
     }
 
@@ -126,7 +137,7 @@ impl Writer {
 
     /// A batch of new records.
     pub fn next_batch(&mut self, rng: &mut Rng) -> Request<BufSlice> {
-        let count = rng.between(1, 6);
+        let count = rng.between(self.records.0, self.records.1);
         let (base, end) = (self.written, self.written + count);
         let values: Vec<Vec<u8>> = (base..end).map(|number| value(self.partition, number)).collect();
         let slices: Vec<&[u8]> = values.iter().map(Vec::as_slice).collect();
