@@ -237,7 +237,6 @@ figures! {
     Counter write_backs "Write-back operations completed.";
     Counter written_back_bytes "Bytes written back to segments.";
     Counter extents "Batches written straight to their segments.";
-    Gauge written_once_percent by shard "Share of the latest bytes in segments that bypassed the journal.";
     Counter extent_bytes "Bytes of blocks written straight to segments.";
     Gauge write_backs_in_flight "Write-back operations in flight.";
     Gauge dirty_bytes "Accepted bytes not yet in segments: the write-back backlog.";
@@ -267,6 +266,7 @@ figures! {
     // New metrics go below: another public field would break programs that construct `ShardStats`.
     @private
     Gauge write_shortage by shard "1 while the shard lacks space, inodes, quota, descriptors or a writable file system for new records.";
+    Gauge written_once_percent by shard "Share of the latest bytes in segments that bypassed the journal.";
     Gauge clock_step_seconds by shard "Size of a step of the host's clock that has not lasted long enough to be followed.";
     Gauge partitions_below_default_factor "Partitions led here that have fewer replicas than the default replication factor that their topic was created with.";
     Gauge groups "Consumer groups that this broker coordinates.";
@@ -516,7 +516,7 @@ impl ShardStats {
             .written_back_bytes
             .saturating_sub(self.written_back_bytes.get());
         if let Some(percent) = (100 * once).checked_div(once + twice) {
-            self.written_once_percent.set(percent);
+            self.private().written_once_percent.set(percent);
         }
         for (figure, value) in [
             (&self.partitions_fenced, gauges.fenced as u64),

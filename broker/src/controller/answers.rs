@@ -38,7 +38,7 @@ pub(super) struct Sessions {
     pub(super) stamped: BTreeSet<u32>,
     /// Brokers that have records of this term, and the revision at which each began to hear all that there is.
     told: BTreeMap<u32, u64>,
-    /// The revision for which each was last told everything anew. It names that again if the response was lost.
+    /// The revision for which each was last sent a full update. It names that again if the response was lost.
     outdated: BTreeMap<u32, u64>,
     /// The revision up to which each said that it has them.
     heard: BTreeMap<u32, u64>,

@@ -1,3 +1,5 @@
+//! Tests of merging, waves, the choice of path and the cost estimate.
+
 use super::costs::{DeviceCosts, Progress};
 use super::policy::{Arrival, Route, WritePolicy};
 use super::queue::{Run, RunQueue};
