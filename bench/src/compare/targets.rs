@@ -14,7 +14,7 @@ pub(super) fn of(results: &Results, row: &Row) -> Vec<Check> {
 
 /// Nothing may get over a tenth worse.
 fn against_earlier_build(row: &Row) -> Vec<Check> {
-    let ratio = |metric| Some(row.median(System::Ringfence, metric)? / row.median(System::Before, metric)?);
+    let ratio = |metric| versus(row, System::Before, metric);
     match row.workload.metrics()[0] {
         Metric::EndToEndP99 => vec![(
             "end-to-end p50 / earlier build",
@@ -27,97 +27,98 @@ fn against_earlier_build(row: &Row) -> Vec<Check> {
 }
 
 fn own(results: &Results, row: &Row) -> Vec<Check> {
-    let ours = |metric| row.median(System::Ringfence, metric);
-    let versus = |system, metric| Some(ours(metric)? / row.median(system, metric)?);
-    let against = |baseline, metric| {
-        Some(
-            ours(metric)?
-                / results
-                    .row(baseline, row.replicas)?
-                    .median(System::Ringfence, metric)?,
+    let versus_kafka = |metric, least| {
+        (
+            "rate / Kafka default",
+            versus(row, System::Kafka, metric),
+            AtLeast(least),
         )
     };
-    let keeps_rate = ("rate / offered", ours(Metric::Share), AtLeast(KEEPS_UP));
+    let device_bytes = |most| {
+        (
+            "device bytes / payload",
+            ours(row, Metric::DeviceBytes),
+            AtMost(most),
+        )
+    };
     match row.workload {
-        Workload::BesideReaders | Workload::BesideCatchUp | Workload::BesideDeletion => vec![
-            keeps_rate,
-            (
-                "p50 / undisturbed",
-                against(Workload::Light, Metric::P50),
-                AtMost(3.0),
-            ),
-            (
-                "p99 / undisturbed",
-                against(Workload::Light, Metric::P99),
-                AtMost(3.0),
-            ),
-            (
-                "read rate / readers alone",
-                against(Workload::Readers, Metric::Read),
-                AtLeast(0.6),
-            ),
-        ],
-        Workload::Moderate => {
-            let device = ours(Metric::P99)
-                .zip(ours(Metric::DeviceP99))
-                .map(|(ours, device)| ours / (2.0 * device));
-            let ratio = versus(System::Kafka, Metric::P99)
-                .into_iter()
-                .chain(device)
-                .reduce(f64::min);
+        Workload::BesideReaders | Workload::BesideCatchUp | Workload::BesideDeletion => {
+            disturbed(results, row)
+        }
+        Workload::Moderate => vec![keeps_rate(row), moderate_tail(row)],
+        Workload::Batches | Workload::Partitions => {
+            let synced = versus(row, System::KafkaSynced, Metric::Written);
             vec![
-                keeps_rate,
-                ("p99 / max(Kafka default, 2 x device)", ratio, AtMost(1.0)),
+                versus_kafka(Metric::Written, 1.5),
+                ("rate / Kafka synced", synced, AtLeast(10.0)),
             ]
         }
-        Workload::Batches | Workload::Partitions => vec![
-            (
-                "rate / Kafka default",
-                versus(System::Kafka, Metric::Written),
-                AtLeast(1.5),
-            ),
-            (
-                "rate / Kafka synced",
-                versus(System::KafkaSynced, Metric::Written),
-                AtLeast(10.0),
-            ),
-        ],
-        Workload::Medium | Workload::Deep => vec![
-            (
-                "device bytes / payload",
-                ours(Metric::DeviceBytes),
-                AtMost(if row.workload == Workload::Medium {
-                    1.15
-                } else {
-                    1.3
-                }),
-            ),
-            (
-                "rate / Kafka default",
-                versus(System::Kafka, Metric::Written),
-                AtLeast(1.2),
-            ),
-        ],
+        Workload::Medium => vec![device_bytes(1.15), versus_kafka(Metric::Written, 1.2)],
+        Workload::Deep => vec![device_bytes(1.3), versus_kafka(Metric::Written, 1.2)],
         Workload::Large => {
-            let share = ours(Metric::Written).zip(ours(Metric::FloorRate));
-            vec![(
-                "rate / device",
-                share.map(|(ours, device)| ours / device),
-                AtLeast(0.85),
-            )]
+            let share = ratio(ours(row, Metric::Written), ours(row, Metric::FloorRate));
+            vec![("rate / device", share, AtLeast(0.85))]
         }
-        Workload::Small => vec![(
-            "rate / Kafka default",
-            versus(System::Kafka, Metric::Records),
-            AtLeast(3.0),
-        )],
-        Workload::Cold => vec![(
-            "rate / Kafka default",
-            versus(System::Kafka, Metric::Read),
-            AtLeast(1.0),
-        )],
+        Workload::Small => vec![versus_kafka(Metric::Records, 3.0)],
+        Workload::Cold => vec![versus_kafka(Metric::Read, 1.0)],
         _ => Vec::new(),
     }
+}
+
+fn disturbed(results: &Results, row: &Row) -> Vec<Check> {
+    let against = |baseline, metric| {
+        ratio(
+            ours(row, metric),
+            ours(results.row(baseline, row.replicas)?, metric),
+        )
+    };
+    vec![
+        keeps_rate(row),
+        (
+            "p50 / undisturbed",
+            against(Workload::Light, Metric::P50),
+            AtMost(3.0),
+        ),
+        (
+            "p99 / undisturbed",
+            against(Workload::Light, Metric::P99),
+            AtMost(3.0),
+        ),
+        (
+            "read rate / readers alone",
+            against(Workload::Readers, Metric::Read),
+            AtLeast(0.6),
+        ),
+    ]
+}
+
+fn keeps_rate(row: &Row) -> Check {
+    ("rate / offered", ours(row, Metric::Share), AtLeast(KEEPS_UP))
+}
+
+fn moderate_tail(row: &Row) -> Check {
+    let device = ratio(
+        ours(row, Metric::P99),
+        ours(row, Metric::DeviceP99).map(|p99| 2.0 * p99),
+    );
+    let ratios = versus(row, System::Kafka, Metric::P99).into_iter().chain(device);
+    (
+        "p99 / max(Kafka default, 2 x device)",
+        ratios.reduce(f64::min),
+        AtMost(1.0),
+    )
+}
+
+fn ours(row: &Row, metric: Metric) -> Option<f64> {
+    row.median(System::Ringfence, metric)
+}
+
+fn versus(row: &Row, system: System, metric: Metric) -> Option<f64> {
+    ratio(ours(row, metric), row.median(system, metric))
+}
+
+fn ratio(value: Option<f64>, baseline: Option<f64>) -> Option<f64> {
+    Some(value? / baseline?)
 }
 
 /// Memory is judged on the worst run.
