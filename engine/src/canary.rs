@@ -127,7 +127,7 @@ pub enum Mutant {
     JournalLimitsCopies,
     /// Timers go by the host's clock, however it steps.
     TrustsWallClock,
-    /// The runs of a wave are acknowledged without a sync of their files.
+    /// Extents are written without `RWF_DSYNC`.
     ExtentWithoutFlush,
     /// A completed run also releases the records of batches that came after it was issued.
     RunCoversLaterBatches,

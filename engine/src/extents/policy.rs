@@ -80,9 +80,15 @@ impl WritePolicy {
         bytes >= self.large_bytes
     }
 
-    /// The size from which a write to a segment pays on this device.
-    pub(crate) fn break_even(&self) -> u64 {
-        self.costs.break_even()
+    /// The backlog of a partition from which its batches are gathered. About half of it is in flight, so a run has the other half.
+    /// From a quarter of a large batch on, halving the device's wear is worth more than the time that the journal might save.
+    fn min_backlog(&self) -> u64 {
+        (2 * self.costs.break_even()).min(self.large_bytes / 4)
+    }
+
+    /// A run that stays below this takes the journal after all.
+    pub(crate) fn min_run_bytes(&self) -> u64 {
+        self.min_backlog() / 4
     }
 
     pub(crate) fn route(&mut self, now: u64, batch: Arrival) -> Route {
@@ -106,7 +112,7 @@ impl WritePolicy {
             self.log_backlogs.resize(index + 1, Average::default());
         }
         let expected = self.log_backlogs[index].add(batch.log_backlog + batch.bytes);
-        match self.is_loaded() && expected >= self.break_even() {
+        match self.is_loaded() && expected >= self.min_backlog() {
             true => Route::Gathered,
             false => Route::Journal,
         }

@@ -1,8 +1,8 @@
 //! Merges adjacent extents of a partition into *runs*, one write each, and decides when to issue them.
 //!
-//! Each partition has at most one open run. A large run closes at the end of the turn and is written with `RWF_DSYNC`. The others close
-//! together, as a *wave*, once the previous wave is durable: like a group commit, they grow with the device's latency. A wave's runs are
-//! all written, then all synced, then all released to the journal, so that they share the device's flushes and one frame.
+//! Each partition has at most one open run. That of a large batch closes at the end of the turn. The others close as a *wave*, once the
+//! previous wave is durable: like a group commit, they grow with the device's latency. A wave's runs are written concurrently and released
+//! to the journal together, so that they share the device's flushes and one frame.
 //!
 //! Runs of a partition are issued in order, and several may be in flight.
 
@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use super::costs::Progress;
 use crate::canary::Mutant;
 use crate::io::scheduler::IoClass;
+use crate::limits::BLOCK;
 use crate::types::{LogNo, Offset, Pos};
 
 /// Writes in flight, per shard. First writes of blocks are slower than the journal's overwrites, so there are more of them:
@@ -18,12 +19,9 @@ use crate::types::{LogNo, Offset, Pos};
 const DEPTH: usize = 16;
 /// Batches are not merged beyond this.
 const MAX_RUN_BYTES: u64 = 1 << 20;
-/// A wave waits for more batches while its runs are smaller on average. Each run also costs file system metadata, about 8 KiB on ext4.
-const WORTH_BYTES: u64 = 96 << 10;
-/// It waits at most as long as the last wave took, and never longer than this.
-const MAX_LINGER_NS: u64 = 4_000_000;
-/// When no batch comes for this share of that time, the producers are waiting for their acknowledgements.
-const QUIET_SHARE: u64 = 12;
+/// A run of less than the mean size stays open for up to so many waves. Each write also costs file system metadata, about 8 KiB on ext4,
+/// and this doubled their size with 160 batches of 16 KB in flight on 16 partitions.
+const MAX_SKIPPED_WAVES: u8 = 8;
 /// After this long the runs of a wave go on one by one, so that a file that hangs holds up no other.
 const WAVE_LIMIT_NS: u64 = 50_000_000;
 
@@ -38,8 +36,6 @@ pub(crate) struct Run {
     pub(crate) class: IoClass,
     /// One batch that the journal cannot take instead.
     pub(crate) is_oversized: bool,
-    /// It is written without `RWF_DSYNC`, and its file is synced afterwards.
-    pub(crate) needs_sync: bool,
 }
 
 impl Run {
@@ -60,22 +56,19 @@ impl Run {
     }
 }
 
-/// In the order in which a run passes them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Stage {
-    Writing,
-    Written,
-    Syncing,
-    Synced,
+#[derive(Debug, Clone, Copy)]
+struct OpenRun {
+    run: Run,
+    skipped_waves: u8,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Entry {
     run: Run,
-    stage: Stage,
+    is_durable: bool,
     /// The other runs of the current wave wait for it.
     is_awaited: bool,
-    /// When its last operation was issued.
+    /// When its last write was issued.
     issued_at: u64,
 }
 
@@ -83,7 +76,7 @@ impl Entry {
     fn new(run: Run, is_awaited: bool) -> Entry {
         Entry {
             run,
-            stage: Stage::Writing,
+            is_durable: false,
             is_awaited,
             issued_at: 0,
         }
@@ -92,18 +85,14 @@ impl Entry {
 
 #[derive(Debug, Default)]
 pub(crate) struct RunQueue {
-    open: BTreeMap<LogNo, Run>,
+    open: BTreeMap<LogNo, OpenRun>,
     /// Logs whose open runs close at the end of this turn.
     urgent: Vec<LogNo>,
-    /// When the first and the last batch of the open runs came.
-    gathering: (u64, u64),
     closed: VecDeque<Entry>,
     in_flight: Vec<Entry>,
     /// While a wave is under way, when it began.
     wave_since: Option<u64>,
-    last_wave_ns: u64,
-    /// Bytes of the open runs, and of all.
-    open_bytes: u64,
+    /// Bytes of all runs.
     backlog: u64,
     done: Progress,
 }
@@ -129,25 +118,20 @@ impl RunQueue {
         self.open.is_empty() && self.closed.is_empty() && self.in_flight.len() == 1
     }
 
-    /// Adds the extent of one batch; returns the size of its run.
-    pub(crate) fn push(&mut self, now: u64, extent: Run) -> u64 {
-        if self.open.is_empty() {
-            self.gathering.0 = now;
-        }
-        self.gathering.1 = now;
+    /// Adds the extent of one batch.
+    pub(crate) fn push(&mut self, extent: Run) {
         self.backlog += extent.len();
-        self.open_bytes += extent.len();
-        if let Some(run) = self
-            .open
-            .get_mut(&extent.log)
-            .filter(|run| run.is_continued_by(&extent))
-        {
+        let open = self.open.get_mut(&extent.log).map(|open| &mut open.run);
+        if let Some(run) = open.filter(|run| run.is_continued_by(&extent)) {
             (run.to, run.batches) = (extent.to, run.batches + 1);
-            return run.len();
+            return;
         }
         self.close(extent.log);
-        self.open.insert(extent.log, extent);
-        extent.len()
+        let open = OpenRun {
+            run: extent,
+            skipped_waves: 0,
+        };
+        self.open.insert(extent.log, open);
     }
 
     /// The log's open run does not wait for a wave.
@@ -156,82 +140,77 @@ impl RunQueue {
     }
 
     fn close(&mut self, log: LogNo) {
-        if let Some(run) = self.open.remove(&log) {
-            self.open_bytes -= run.len();
-            self.closed.push_back(Entry::new(run, false));
+        if let Some(open) = self.open.remove(&log) {
+            self.closed.push_back(Entry::new(open.run, false));
         }
     }
 
-    /// When the wave has taken too long, or else when the open runs close however small they are.
+    /// When the wave has taken too long; without a wave, open runs are due at once.
     pub(crate) fn next_wake(&self) -> Option<u64> {
-        let (first, last) = self.gathering;
-        let linger = self.last_wave_ns.min(MAX_LINGER_NS);
         match self.wave_since {
             Some(since) => Some(since + WAVE_LIMIT_NS),
-            None if self.open.is_empty() => None,
-            None => Some((first + linger).min(last + linger / QUIET_SHARE)),
+            None => (!self.open.is_empty()).then_some(0),
         }
     }
 
-    /// Moves the wave on. Returns the runs whose files are to be synced now, and those that are durable.
-    pub(crate) fn advance(&mut self, now: u64) -> (Vec<Run>, Vec<Run>) {
-        if self.wave_since.is_some_and(|since| since + WAVE_LIMIT_NS <= now) {
-            let entries = self.closed.iter_mut().chain(&mut self.in_flight);
-            entries.for_each(|entry| entry.is_awaited = false);
+    /// The durable runs that wait for no other. The caller must [`RunQueue::end`] them.
+    pub(crate) fn releasable(&mut self, now: u64) -> Vec<Run> {
+        let Some(since) = self.wave_since else {
+            return self.durable(|_| true);
+        };
+        let mut entries = self.closed.iter().chain(&self.in_flight);
+        if now < since + WAVE_LIMIT_NS && entries.any(|entry| entry.is_awaited && !entry.is_durable) {
+            return self.durable(|entry| !entry.is_awaited);
         }
-        let awaited = self
-            .closed
+        self.wave_since = None;
+        let entries = self.closed.iter_mut().chain(&mut self.in_flight);
+        entries.for_each(|entry| entry.is_awaited = false);
+        self.durable(|_| true)
+    }
+
+    fn durable(&self, is_free: impl Fn(&Entry) -> bool) -> Vec<Run> {
+        let entries = self
+            .in_flight
             .iter()
-            .chain(&self.in_flight)
-            .filter(|entry| entry.is_awaited);
-        let slowest = awaited.map(|entry| entry.stage).min().unwrap_or(Stage::Synced);
-        if let Some(since) = self.wave_since.take_if(|_| slowest == Stage::Synced) {
-            self.last_wave_ns = now.saturating_sub(since);
-        }
-        let (mut written, mut durable) = (Vec::new(), Vec::new());
-        for entry in &mut self.in_flight {
-            match entry.stage {
-                _ if entry.is_awaited && entry.stage > slowest => {}
-                Stage::Written => {
-                    (entry.stage, entry.issued_at) = (Stage::Syncing, now);
-                    written.push(entry.run);
-                }
-                Stage::Synced => durable.push(entry.run),
-                Stage::Writing | Stage::Syncing => {}
-            }
-        }
-        (written, durable)
+            .filter(|entry| entry.is_durable && is_free(entry));
+        entries.map(|entry| entry.run).collect()
     }
 
-    /// Closes the runs that are due. Returns those that stayed far below `break_even`, which are dropped from the queue.
-    pub(crate) fn close_due(&mut self, now: u64, break_even: u64) -> Vec<Run> {
+    /// Closes the runs that are due. Returns those of less than `min_bytes`, which are dropped from the queue.
+    pub(crate) fn close_due(&mut self, now: u64, min_bytes: u64) -> Vec<Run> {
         while let Some(log) = self.urgent.pop() {
             self.close(log);
         }
-        let is_full = |queue: &RunQueue| queue.open_bytes / queue.open.len() as u64 >= WORTH_BYTES;
-        if self.wave_since.is_some() || self.next_wake().is_none_or(|at| now < at && !is_full(self)) {
+        if self.wave_since.is_some() || self.open.is_empty() {
             return Vec::new();
         }
-        self.open_bytes = 0;
-        let runs = std::mem::take(&mut self.open).into_values();
-        let (wave, small): (Vec<Run>, Vec<Run>) = runs.partition(|run| run.len() >= break_even / 4);
+        let runs = self.take_largest(min_bytes).into_iter();
+        let (wave, small): (Vec<Run>, Vec<Run>) = runs.partition(|run| run.len() >= min_bytes);
         self.wave_since = (!wave.is_empty()).then_some(now);
-        // A single run has no flush to share.
-        let needs_sync = wave.len() > 1;
-        let entries = wave
-            .into_iter()
-            .map(|run| Entry::new(Run { needs_sync, ..run }, true));
-        self.closed.extend(entries);
+        self.closed
+            .extend(wave.into_iter().map(|run| Entry::new(run, true)));
         self.backlog -= small.iter().map(Run::len).sum::<u64>();
         small
     }
 
+    /// Takes the open runs of at least the mean size, and those that have waited long enough.
+    fn take_largest(&mut self, min_bytes: u64) -> Vec<Run> {
+        let mean = self.open.values().map(|open| open.run.len()).sum::<u64>() / self.open.len() as u64;
+        let mut taken = Vec::new();
+        self.open.retain(|_, open| {
+            // Runs of equally many batches can differ by a block.
+            let is_short = mean >= min_bytes && open.run.len() + (BLOCK as u64) < mean;
+            let stays = is_short && open.skipped_waves < MAX_SKIPPED_WAVES;
+            open.skipped_waves += 1;
+            taken.extend((!stays).then_some(open.run));
+            stays
+        });
+        taken
+    }
+
     /// The next run to write, if there is room in flight. The caller must [`RunQueue::end`] it.
     pub(crate) fn issue(&mut self, now: u64) -> Option<Run> {
-        let writing = self
-            .in_flight
-            .iter()
-            .filter(|entry| entry.stage == Stage::Writing);
+        let writing = self.in_flight.iter().filter(|entry| !entry.is_durable);
         if self.closed.is_empty() || writing.count() >= DEPTH {
             return None;
         }
@@ -257,16 +236,10 @@ impl RunQueue {
         }
     }
 
-    /// The last write of a run, or its sync, has succeeded.
+    /// The last write of a run has succeeded.
     pub(crate) fn complete(&mut self, run: &Run) {
-        if let Some(entry) = self.position(run).map(|at| &mut self.in_flight[at]) {
-            let is_unsynced =
-                entry.stage == Stage::Writing && run.needs_sync && !Mutant::ExtentWithoutFlush.is_on();
-            entry.stage = if is_unsynced {
-                Stage::Written
-            } else {
-                Stage::Synced
-            };
+        if let Some(at) = self.position(run) {
+            self.in_flight[at].is_durable = true;
         }
     }
 
@@ -285,11 +258,10 @@ impl RunQueue {
 
     /// Drops runs that are not yet issued.
     pub(crate) fn cancel(&mut self, is_cancelled: impl Fn(&Run) -> bool) {
-        for run in self.open.values().filter(|run| is_cancelled(run)) {
-            self.open_bytes -= run.len();
-            self.backlog -= run.len();
+        for open in self.open.values().filter(|open| is_cancelled(&open.run)) {
+            self.backlog -= open.run.len();
         }
-        self.open.retain(|_, run| !is_cancelled(run));
+        self.open.retain(|_, open| !is_cancelled(&open.run));
         for entry in self.closed.iter().filter(|entry| is_cancelled(&entry.run)) {
             self.backlog -= entry.run.len();
         }

@@ -19,7 +19,6 @@ fn extent(log: u32, from: u64, to: u64) -> Run {
         batches: 1,
         class: IoClass::Journal,
         is_oversized: false,
-        needs_sync: false,
     }
 }
 
@@ -34,67 +33,89 @@ fn places(runs: &[Run]) -> Vec<(u32, u64, u64)> {
         .collect()
 }
 
-fn counts((written, durable): (Vec<Run>, Vec<Run>)) -> (usize, usize) {
-    (written.len(), durable.len())
-}
-
 #[test]
 fn only_adjacent_extents_merge_and_their_order_stays() {
     let mut queue = RunQueue::default();
-    for (log, from, to) in [(0, 0, 16), (1, 0, 16), (0, 16, 32), (0, 36, 52), (1, 16, 32)] {
-        queue.push(0, extent(log, from, to));
+    for (log, from, to) in [(0, 0, 16), (1, 0, 16), (0, 16, 32), (0, 36, 68), (1, 16, 32)] {
+        queue.push(extent(log, from, to));
     }
     let runs = issue(&mut queue, 0);
-    assert_eq!(places(&runs), [(0, 0, 32), (0, 36, 52), (1, 0, 32)]);
+    assert_eq!(places(&runs), [(0, 0, 32), (0, 36, 68), (1, 0, 32)]);
     runs.iter().for_each(|run| queue.end(run));
     assert!(queue.is_idle());
 }
 
 #[test]
-fn a_wave_is_written_then_synced_then_released_while_the_next_gathers() {
+fn a_wave_is_released_together_while_the_next_gathers() {
     let mut queue = RunQueue::default();
-    (0..2).for_each(|log| _ = queue.push(0, extent(log, 0, 16)));
+    (0..2).for_each(|log| queue.push(extent(log, 0, 16)));
     let wave = issue(&mut queue, 0);
-    queue.push(0, extent(0, 16, 32));
-    for all in [(2, 0), (0, 2)] {
-        assert!(issue(&mut queue, MS).is_empty());
-        queue.complete(&wave[0]);
-        assert_eq!(counts(queue.advance(MS)), (0, 0));
-        queue.complete(&wave[1]);
-        assert_eq!(counts(queue.advance(MS)), all);
-    }
+    queue.push(extent(0, 16, 32));
+    queue.complete(&wave[0]);
+    assert!(queue.releasable(MS).is_empty());
+    assert!(issue(&mut queue, MS).is_empty());
+    queue.complete(&wave[1]);
+    assert_eq!(places(&queue.releasable(MS)), places(&wave));
     assert_eq!(places(&issue(&mut queue, MS)), [(0, 16, 32)]);
+}
+
+#[test]
+fn a_large_batch_waits_for_no_wave() {
+    let mut queue = RunQueue::default();
+    queue.push(extent(0, 0, 16));
+    issue(&mut queue, 0);
+    queue.push(extent(1, 0, 256));
+    queue.hurry(LogNo(1));
+    let large = issue(&mut queue, 0);
+    queue.complete(&large[0]);
+    assert_eq!(places(&queue.releasable(0)), [(1, 0, 256)]);
 }
 
 #[test]
 fn a_file_that_hangs_holds_up_its_wave_only_for_a_while() {
     let mut queue = RunQueue::default();
-    (0..2).for_each(|log| _ = queue.push(0, extent(log, 0, 16)));
+    (0..2).for_each(|log| queue.push(extent(log, 0, 16)));
     let wave = issue(&mut queue, 0);
     queue.complete(&wave[0]);
     let limit = queue.next_wake().unwrap();
-    assert_eq!(counts(queue.advance(limit)), (1, 0));
-    queue.complete(&wave[0]);
-    assert_eq!(places(&queue.advance(limit).1), [(0, 0, 16)]);
+    assert!(queue.releasable(limit - 1).is_empty());
+    assert_eq!(places(&queue.releasable(limit)), [(0, 0, 16)]);
+    queue.push(extent(0, 16, 32));
+    assert_eq!(places(&issue(&mut queue, limit)), [(0, 16, 32)]);
 }
 
 #[test]
 fn a_wave_may_have_more_runs_than_are_written_at_once() {
     let mut queue = RunQueue::default();
-    (0..40).for_each(|log| _ = queue.push(0, extent(log, 0, 16)));
+    (0..40).for_each(|log| queue.push(extent(log, 0, 16)));
     for expected in [16, 16, 8] {
         let runs = issue(&mut queue, 0);
         assert_eq!(runs.len(), expected);
         runs.iter().for_each(|run| queue.complete(run));
     }
-    assert_eq!(counts(queue.advance(0)), (40, 0));
+    assert_eq!(queue.releasable(0).len(), 40);
+}
+
+#[test]
+fn a_short_run_skips_at_most_eight_waves() {
+    let mut queue = RunQueue::default();
+    queue.push(extent(0, 0, 16));
+    let sizes = (0..9).map(|wave| {
+        queue.push(extent(1, 128 * wave, 128 * (wave + 1)));
+        let runs = issue(&mut queue, 0);
+        runs.iter().for_each(|run| queue.complete(run));
+        queue.releasable(0).iter().for_each(|run| queue.end(run));
+        runs.len()
+    });
+    assert_eq!(Vec::from_iter(sizes), [1, 1, 1, 1, 1, 1, 1, 1, 2]);
+    assert!(queue.is_idle());
 }
 
 #[test]
 fn runs_that_stay_small_leave_the_queue() {
     let mut queue = RunQueue::default();
-    queue.push(0, extent(0, 0, 8));
-    queue.push(0, extent(1, 0, 64));
+    queue.push(extent(0, 0, 8));
+    queue.push(extent(1, 0, 64));
     assert_eq!(places(&queue.close_due(0, 64 * K)), [(0, 0, 8)]);
     assert_eq!(queue.backlog(), 64 * K);
 }

@@ -6,7 +6,7 @@
 //! behind an extent waits for it (`Log::held`) while other logs go on; what an extent could not carry after all goes
 //! through the journal like everything else, unless it is [oversized](super::oversized).
 
-use crate::canary::Canary;
+use crate::canary::{Canary, Mutant};
 use crate::error::FenceReason;
 use crate::extents::costs::Progress;
 use crate::extents::policy::{Arrival, Route};
@@ -103,10 +103,9 @@ impl Store {
             return true;
         }
         let Some(log) = self.log_mut(no) else { return false };
-        let dir = log.dir();
-        let active = log.active_mut();
-        if active.name == NameState::Unsynced {
-            let paths = ["logs".to_owned(), dir];
+        if log.active().name == NameState::Unsynced {
+            let paths = ["logs".to_owned(), log.dir()];
+            let active = log.active_mut();
             active.name = NameState::Syncing(paths.len() as u8);
             let base = active.base;
             for path in paths {
@@ -115,7 +114,7 @@ impl Store {
             }
             return false;
         }
-        active.name == NameState::Durable
+        log.active().name == NameState::Durable
     }
 
     pub(crate) fn name_synced(
@@ -166,12 +165,11 @@ impl Store {
             from: straight.place.from,
             to: straight.place.to,
             batches: 1,
-            needs_sync: false,
             class,
             is_oversized,
         };
-        let run_bytes = self.runs.push(now.mono, extent);
-        if route == Route::Direct || self.write_policy.is_large(run_bytes) {
+        self.runs.push(extent);
+        if route == Route::Direct {
             self.runs.hurry(no);
         }
         let straight = Some(straight);
@@ -192,15 +190,11 @@ impl Store {
         for no in std::mem::take(&mut self.unblocked) {
             self.release(now, no);
         }
-        let (written, durable) = self.runs.advance(now.mono);
-        for run in written {
-            self.sync_run(now, run, out);
-        }
-        for run in durable {
+        for run in self.runs.releasable(now.mono) {
             self.extent_done(now, run, Ok(true), out);
             self.something_ended(now, run.log, out);
         }
-        for small in self.runs.close_due(now.mono, self.write_policy.break_even()) {
+        for small in self.runs.close_due(now.mono, self.write_policy.min_run_bytes()) {
             self.unblock(&small, false);
             self.release(now, small.log);
         }
@@ -259,7 +253,7 @@ impl Store {
             file,
             pos: at.0,
             bufs: segment.tail.slices(at, end),
-            sync: !extent.needs_sync,
+            sync: !Mutant::ExtentWithoutFlush.is_on(),
         };
 
         self.schedule(extent.class, Pending::Extent { extent, end }, write, out);
@@ -287,35 +281,6 @@ impl Store {
             Ok(true) => self.runs.complete(&extent),
             incomplete => self.extent_done(now, extent, incomplete, out),
         }
-    }
-
-    fn sync_run(&mut self, now: Now, extent: Run, out: &mut Outbox) {
-        let segment = self.log(extent.log).and_then(|log| log.segment(extent.segment));
-        match segment.map(|segment| segment.file) {
-            Some(FileState::Open(file)) if self.fenced.is_none() => {
-                out.ops
-                    .push((self.ops.id(Pending::SyncExtent { extent }), DiskOp::Sync { file }));
-            }
-            _ => {
-                self.extent_done(now, extent, Ok(false), out);
-                self.something_ended(now, extent.log, out);
-            }
-        }
-    }
-
-    pub(crate) fn extent_synced(
-        &mut self,
-        now: Now,
-        extent: Run,
-        result: Result<Done, DiskError>,
-        out: &mut Outbox,
-    ) {
-        if result.is_ok() {
-            return self.runs.complete(&extent);
-        }
-        // Not only these bytes may be lost, and the next checkpoint would not be told.
-        self.fence_shard(FenceReason::SyncFailed, out);
-        self.extent_done(now, extent, Ok(false), out);
     }
 
     /// Nothing of an extent is in flight any more; whether it is written.

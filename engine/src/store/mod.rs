@@ -548,7 +548,6 @@ impl Store {
                 self.write_back_done(now, log, base, end, bytes, result, out);
             }
             Pending::Extent { extent, end } => self.extent_written(now, extent, end, result, out),
-            Pending::SyncExtent { extent } => self.extent_synced(now, extent, result, out),
             Pending::SyncName { log, base } => self.name_synced(now, log, base, result, out),
             Pending::CutFile { log, base } => self.file_cut(log, base, result, out),
             Pending::Small { file } => self.small_step(now, file, result, out),
@@ -577,9 +576,6 @@ impl Store {
             | Pending::Extent {
                 extent: Run { log, .. },
                 ..
-            }
-            | Pending::SyncExtent {
-                extent: Run { log, .. },
             }
             | Pending::SyncName { log, .. }
             | Pending::CutFile { log, .. }

@@ -36,8 +36,6 @@ pub(crate) enum Pending {
     },
     /// A large batch on its way to its blocks; they are written up to `end` then.
     Extent { extent: Run, end: Pos },
-    /// The sync of its file.
-    SyncExtent { extent: Run },
     /// Recreating the file of an open segment, and then allocating its space.
     Remake {
         log: LogNo,

@@ -309,16 +309,15 @@ fn the_batches_of_a_turn_share_one_write_per_partition() {
 }
 
 #[test]
-fn a_wave_whose_sync_fails_fences_the_shard_and_acknowledges_nothing() {
+fn a_run_whose_write_fails_fences_its_partition_and_takes_the_journal() {
     let mut rig = gathering();
-    let fails = Fault::new(EIO, When::Nth(0)).kind(OpKind::Sync);
+    let fails = Fault::new(EIO, When::Nth(0)).kind(OpKind::Write);
     rig.disk.add_fault(fails.class(FileClass::Segment));
     append_six_each(&mut rig);
     while rig.turn() {}
-    assert_eq!(rig.store.fenced, Some(FenceReason::SyncFailed));
-    assert_eq!(
-        (rig.view(P).durable_end, rig.view(Q).durable_end),
-        (Offset(30), Offset(30))
-    );
-    assert!(rig.store.runs.is_idle());
+    let fenced = [P, Q].map(|partition| rig.view(partition).fenced);
+    assert_eq!(fenced, [Some(FenceReason::SegmentFailed), None]);
+    assert!(rig.store.fenced.is_none() && rig.store.runs.is_idle());
+    let mut rig = rig.restart(Crash::Power);
+    assert_eq!((rig.survey(P).0.len(), rig.survey(Q).0.len()), (36, 36));
 }
