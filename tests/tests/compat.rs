@@ -43,8 +43,8 @@ impl Release {
         }
     }
 
-    fn additions(self, broker: &Broker, ca: &Authority) -> Option<Additions> {
-        (self == Release::Second).then(|| Additions::create(broker, ca))
+    fn additions(self, brokers: &[Broker], ca: &Authority) -> Option<Additions> {
+        (self == Release::Second).then(|| Additions::create(brokers, ca))
     }
 }
 
@@ -108,7 +108,8 @@ struct Additions {
 impl Additions {
     const COMPACTED: &str = "consume compacted --from beginning";
 
-    fn create(broker: &Broker, ca: &Authority) -> Additions {
+    fn create(brokers: &[Broker], ca: &Authority) -> Additions {
+        let broker = &brokers[0];
         let admin = |command: &str, input: &str| run(broker, broker.setup.identity(), command, input);
         let eager = keyed::EAGER.map(|(key, value)| format!("--config={key}={value}"));
         admin(&format!("topics create compacted {}", eager.join(" ")), "");
@@ -129,6 +130,10 @@ impl Additions {
             listings: Self::listings(broker),
             consumed: 0,
         };
+        // The other brokers poll for users and ACLs, but load them before they list them.
+        for other in &brokers[1..] {
+            assert_eq!(Self::listings(other), additions.listings);
+        }
         additions.assert_kept(broker);
         additions
     }
@@ -216,7 +221,7 @@ fn upgrade_single_node(release: Release, stop: impl Fn(&mut Broker), cores: &str
     let setup = Setup::of(release.program(), dir.path()).small().cores("2");
     let mut old = release.with_all_features(setup, &ca).start();
     let (producer, last) = fill(&old, release);
-    let additions = release.additions(&old, &ca);
+    let additions = release.additions(std::slice::from_ref(&old), &ca);
     let before = contents(&old);
     stop(&mut old);
 
@@ -306,7 +311,7 @@ fn assert_holds_lines(release: Release, members: &Members, topic: TopicId, count
 fn upgrade_killed_cluster(release: Release) {
     let ca = Authority::new("compat");
     let (mut members, topic) = released_cluster(release, &ca);
-    let additions = release.additions(&members.brokers[0], &ca);
+    let additions = release.additions(&members.brokers, &ca);
     members.brokers.iter_mut().for_each(Broker::kill);
     for broker in &mut members.brokers {
         broker.setup.program = program().to_owned();
@@ -407,7 +412,7 @@ impl Drop for Load {
 fn upgrade_under_load(release: Release) {
     let ca = Authority::new("compat");
     let (mut members, topic) = released_cluster(release, &ca);
-    let mut additions = release.additions(&members.brokers[0], &ca);
+    let mut additions = release.additions(&members.brokers, &ca);
     let dir = scratch();
     let load = Load::start(&members, dir.path());
     for node in 1..=3 {

@@ -14,7 +14,8 @@ use crate::{Fixture, partition};
 const RECOVER: &str = "--recover-metadata";
 
 /// Creates the topic `t` with three records, and a user who may read it and has consumed the first in a group.
-fn populate(broker: &Broker, ca: &Authority, replicas: u32) -> Identity {
+fn populate(brokers: &[Broker], ca: &Authority, replicas: u32) -> Identity {
+    let broker = &brokers[0];
     let create = format!("topics create t --replication-factor {replicas} --config retention.ms=123456789");
     broker.run(&create, "");
     broker.run("produce t", "a\nb\nc\n");
@@ -22,6 +23,10 @@ fn populate(broker: &Broker, ca: &Authority, replicas: u32) -> Identity {
     broker.add_user("alice");
     broker.run("acls add --allow User:alice --operation read --topic t", "");
     broker.run("acls add --allow User:alice --operation read --group g", "");
+    // The other brokers poll for changes, but load them before they list them.
+    for broker in brokers {
+        broker.run("acls list", "");
+    }
     let alice = Identity::user(ca, "alice");
     assert_eq!(consume_next(broker, &alice), "a\n");
     alice
@@ -70,7 +75,7 @@ fn a_lost_etcd_is_rebuilt_from_the_brokers() {
     let Some(mut cluster) = Members::start("lost_etcd", 3, |setup| setup.secure(&ca)) else {
         return;
     };
-    let alice = populate(&cluster.brokers[0], &ca, 2);
+    let alice = populate(&cluster.brokers, &ca, 2);
     let before = metadata(&cluster.brokers[0]).unwrap();
     cluster
         .brokers
@@ -109,7 +114,7 @@ fn a_single_node_becomes_a_cluster() {
     };
     let ca = Authority::new("tests");
     let mut single = Fixture::with(|setup| setup.small().secure(&ca));
-    let alice = populate(&single.broker, &ca, 1);
+    let alice = populate(std::slice::from_ref(&single.broker), &ca, 1);
     let before = metadata(&single.broker).unwrap();
     assert!(single.broker.stop().success());
 
