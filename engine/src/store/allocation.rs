@@ -8,7 +8,7 @@ use crate::formats::meta::PartitionMeta;
 use crate::io::{DiskError, DiskOp, Done, FileClass, FileId, OpenHow};
 use crate::limits::{BLOCK, MAX_SEGMENT_BYTES};
 use crate::partition::damage::{Cause, Damage};
-use crate::partition::log::{DirState, Listing, LogState};
+use crate::partition::log::{DirState, Listing, Log, LogState};
 use crate::partition::segment::{FileState, IndexState, Segment, SegmentState};
 use crate::store::small_files::SmallKind;
 use crate::store::{Outbox, Pending, Store};
@@ -266,15 +266,15 @@ impl Store {
     /// The file of a segment that is still written is gone, and its directory is not: it is made anew. What only the file held is damage,
     /// which another replica may heal; what is in memory goes to its place.
     fn remake_segment(&mut self, now: Now, no: LogNo, base: Offset, out: &mut Outbox) {
-        let segment = self.log(no).and_then(|log| log.segment(base));
+        let Some(log) = self.log(no) else { return };
         // Who was told that it is gone may have cut it off, or opened it again.
-        let Some(segment) = segment.filter(|segment| segment.file == FileState::Closed) else {
+        let Some(segment) = log
+            .segment(base)
+            .filter(|segment| segment.file == FileState::Closed)
+        else {
             return;
         };
-        let Some((end, next)) = lost_with_file(segment) else {
-            self.fence_partition(no, FenceReason::FilesMissing, out);
-            return;
-        };
+        let (end, next) = lost_with_file(log, segment);
         let lost = Damage {
             offsets: base.0..next.0,
             segment: base,
@@ -496,18 +496,27 @@ impl Store {
     }
 }
 
-/// How far a segment goes with its file, as the end of a batch and the offset behind it: up to where this life began to write, or
-/// memory begins. `None` when nobody knows: a snapshot may have carried more than the last block.
-fn lost_with_file(segment: &Segment) -> Option<(Pos, Offset)> {
+/// How much of a segment only its file held: up to the first known end of a batch that is in memory, given with the offset behind it.
+fn lost_with_file(log: &Log, segment: &Segment) -> (Pos, Offset) {
     let held = segment.tail.start();
-    if held == segment.began.0.floor(B) {
-        return Some(segment.began);
-    }
-    let IndexState::Ready(builder) = &segment.index else {
-        return None;
+    let indexed = match &segment.index {
+        IndexState::Ready(builder) => builder
+            .index()
+            .covering(held)
+            .map(|interval| (interval.end, interval.next)),
+        _ => None,
     };
-    let interval = builder.index().covering(held)?;
-    Some((interval.end, interval.next))
+    // Replay has reported the extents of a missing file, and their blocks may have left memory since.
+    let replayed = log
+        .damage
+        .iter()
+        .filter(|damage| {
+            damage.segment == segment.base && damage.cause == Cause::Lost && !damage.bytes.is_empty()
+        })
+        .map(|damage| (Pos(damage.bytes.end), Offset(damage.offsets.end)));
+    let ends = replayed.chain(indexed).chain([segment.began]);
+    ends.filter(|(end, _)| *end >= held)
+        .fold((segment.end(), segment.next), Ord::min)
 }
 
 /// `to`, cut to what the segment can ever need, as a whole number of blocks.

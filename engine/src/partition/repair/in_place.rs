@@ -305,13 +305,12 @@ impl Repair<'_> {
             self.stats.restored_bytes += copy.to.0 - copy.from.0;
             if self.log.is_restored(copy) {
                 self.stats.restored_ranges += 1;
-                // Until a snapshot forgets the damage too, a start would refuse the range again.
-                self.tasks.extend([
-                    Task::InvalidateIndex(copy.segment),
-                    Task::LoadIndex(copy.segment),
-                    Task::Checkpoint,
-                ]);
+                self.tasks
+                    .extend([Task::InvalidateIndex(copy.segment), Task::LoadIndex(copy.segment)]);
             }
+            // Until a snapshot forgets the damage too, a start would refuse these offsets again. Each piece asks for one, because the
+            // last piece may never come: the rest can be truncated or given up.
+            self.tasks.push(Task::Checkpoint);
         }
         self.tasks.push(Task::Done(token, result));
     }

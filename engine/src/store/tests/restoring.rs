@@ -594,3 +594,81 @@ fn an_unreadable_segment_before_a_missing_one_is_repaired() {
     assert_eq!(rig.damaged(), []);
     assert!(rig.read_all() == values);
 }
+
+/// Batches of 50,000 bytes in one segment.
+fn large(rig: &mut Rig, count: usize) {
+    (0..count).for_each(|i| rig.append_durably(&[i as u8; 50_000]));
+}
+
+/// After a power cut without the first segment's file, the partition takes appends and is whole again with `log`.
+fn assert_repaired_without_file(rig: Rig, memory_bytes: u64, log: &[Vec<u8>]) -> Vec<u64> {
+    let mut disk = rig.disk.crash(Crash::Power, 2);
+    unlink(&mut disk, 0);
+    let cfg = StoreConfig {
+        memory_bytes,
+        ..rig.cfg
+    };
+    let mut rig = Rig::with(disk, 2, cfg, settings()).expect("recovery");
+    rig.append_durably(&small(0));
+    assert_eq!(rig.view(P).fenced, None);
+    let lost = rig.survey(P).1;
+    rig.restore_all(log, 1);
+    assert!(batches(&mut rig, 0)[..log.len()] == *log);
+    lost
+}
+
+#[test]
+fn a_missing_file_is_repaired_after_its_replayed_extents_left_memory() {
+    let mut rig = Rig::new_straight();
+    large(&mut rig, 2);
+    rig.checkpoint();
+    large(&mut rig, 3);
+    rig.append_durably(&small(1));
+    let log = batches(&mut rig, 0);
+    assert_eq!(assert_repaired_without_file(rig, 10_000, &log), [0, 1, 2, 3, 4]);
+}
+
+#[test]
+fn a_missing_file_is_repaired_when_a_snapshot_carried_unwritten_batches() {
+    use crate::io::sim::{Fault, FaultKind, OpKind, When};
+    let mut rig = Rig::new();
+    large(&mut rig, 2);
+    rig.checkpoint();
+    let fails = Fault::new(FaultKind::Error(crate::io::DiskError::Io(5)), When::Nth(0));
+    rig.disk
+        .add_fault(fails.kind(OpKind::Write).class(crate::io::FileClass::Segment));
+    large(&mut rig, 1);
+    rig.checkpoint();
+    assert_eq!(rig.view(P).fenced, Some(FenceReason::SegmentFailed));
+    let (log, memory_bytes) = (batches(&mut rig, 0), rig.cfg.memory_bytes);
+    assert_repaired_without_file(rig, memory_bytes, &log);
+}
+
+#[test]
+fn a_partial_repair_survives_a_power_cut_whatever_becomes_of_the_rest() {
+    let rests: [fn(&mut Store, Now, &mut Outbox); 2] = [
+        |store, now, out| store.truncate(now, 9, P, Offset(2), out),
+        |store, now, out| store.give_up(now, 9, P, 2..4, out),
+    ];
+    for end_of_rest in rests {
+        let mut rig = Rig::new();
+        large(&mut rig, 4);
+        rig.checkpoint();
+        let log = batches(&mut rig, 0);
+        let mut rig = rig
+            .try_restart(Crash::Power, |disk| unlink(disk, 0))
+            .expect("recovery");
+        assert!(rig.read(P, Offset(0)).is_err());
+        rig.settle();
+        rig.checkpoint();
+        assert_eq!(rig.survey(P).1, [0, 1, 2, 3]);
+        assert_eq!(rig.restore(&log[..2].concat()), Ok(()));
+        rig.call(end_of_rest);
+        assert_eq!(rig.done(9), Ok(()));
+        rig.pass(1_000);
+        let mut rig = rig.restart(Crash::Power);
+        let (kept, lost) = rig.survey(P);
+        assert_eq!(lost, [0u64; 0]);
+        assert_eq!(Vec::from_iter(kept.iter().map(|(offset, _)| *offset)), [0, 1]);
+    }
+}
