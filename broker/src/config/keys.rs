@@ -175,7 +175,7 @@ keys! {
         |d, v| put(&mut d.config.memory_bytes, Some(number(v, 1 << 20, 1 << 40)?));
     "log.burst.bytes", "Bytes that go through the journal before load counts as sustained. Default: derived from journal and memory size.",
         |d, v| put(&mut d.config.burst_bytes, Some(number(v, 0, 1 << 40)?));
-    "log.extent.bytes", "Under sustained load, a batch of this size is always written directly to its segment, and smaller ones if merging them pays on this device.",
+    "log.extent.bytes", "Under sustained load, a batch of this size is always written directly to its segment, and smaller ones if a quarter of this size queues for their partition, or less where that pays on this device.",
         |d, v| put(&mut d.config.extent_bytes, number(v, 0, 1 << 30)? as usize);
     "log.io.queue.bytes", "Background I/O of all shards that may be at the device ahead of a journal write. Set it to what the device reads in half a millisecond.",
         |_, v| number(v, 64 << 10, 1 << 30).map(drop);

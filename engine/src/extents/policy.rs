@@ -8,8 +8,8 @@ use crate::config::StoreConfig;
 use crate::journal::ExtentPlace;
 use crate::types::LogNo;
 
-/// Load has paused after this long without a candidate.
-const PAUSE_NS: u64 = 50_000_000;
+/// Load has paused after this long without a candidate. A saturated disk that several replicas share stalls them for less.
+const PAUSE_NS: u64 = 1_000_000_000;
 /// A pause earns a byte of the next burst in so many nanoseconds. If it earned a whole burst, each hiccup of the device or the
 /// producers would send that much through the journal again.
 const NS_PER_BURST_BYTE: u64 = 4;

@@ -163,8 +163,8 @@ fn a_hiccup_earns_only_a_part_of_a_burst() {
             .count()
     };
     assert_eq!(
-        [journaled(0), journaled(100 * MS), journaled(3_000 * MS)],
-        [512, 11, 512]
+        [0, 900, 1_950, 6_000].map(|ms| journaled(ms * MS)),
+        [512, 0, 11, 512]
     );
 }
 

@@ -34,7 +34,7 @@ fn load_that_lasts_goes_straight_and_a_burst_does_not() {
         0,
         "a burst goes through the journal"
     );
-    rig.pass(200);
+    rig.pass(1_200);
     (8..16).for_each(|i| rig.append_durably(&value(i)));
     rig.checkpoint();
     assert_eq!(
