@@ -1,9 +1,10 @@
-//! The cluster simulator: the shards of several brokers on disks that lose what was not synced, a network that delays, cuts and
-//! resets, controllers that die over a store that answers late, clients that try again, and a judge.
+//! The cluster simulator. It runs several brokers on disks that lose unsynced writes, over a network that delays,
+//! partitions and resets connections, with controller failovers, a slow metadata store and clients that retry. A
+//! checker, the judge, watches for violations.
 //!
-//! Nothing of the brokers is replaced but threads, sockets and clocks. First everything breaks at random, then all is healed
-//! and the cluster has to come together: every partition led, all replicas in sync and equal, everything acknowledged there.
-//! A run is its seed.
+//! Only threads, sockets and clocks are simulated; the broker code is real. A run injects random faults, heals them,
+//! and then requires the cluster to converge: every partition has a leader, and all replicas are in sync, identical,
+//! and hold every acknowledged record. The seed determines the whole run.
 
 mod clients;
 mod compaction;
@@ -69,46 +70,46 @@ const MS: u64 = 1_000_000;
 const SECOND: u64 = 1_000 * MS;
 /// Wall clock at simulated time 0, milliseconds since 1970.
 const EPOCH_MS: i64 = 1_700_000_000_000;
-/// How often control threads look whether there is something to say.
+/// The tick interval of the controller and the control threads.
 const LOOK_NS: u64 = 20 * MS;
-/// A node from which the controller has heard nothing for so long is gone.
+/// The controller expires a broker's session after this long without a heartbeat.
 const SESSION_MS: u64 = 1_000;
 const KAFKA_PORT: u16 = 9092;
 /// The clients' first topic.
 const TOPIC: TopicId = TopicId([7; 16]);
-/// Messages between all nodes of an idle cluster in a second.
+/// The maximum number of messages per second between all nodes of an idle cluster.
 const QUIET: u64 = 150;
-/// How often the judge reads the disks of those in sync.
+/// How often the judge reads the disks of the ISR members.
 const INSPECTION_NS: u64 = 3 * SECOND;
-/// In which a healed cluster has to come together. Half of it is over when damage that only a start mends is mended, and who left the
-/// in-sync set often has to keep up for 30 s after that.
+/// The time that a healed cluster has to converge. Replicas that only a restart repairs are restarted after half of it,
+/// and a replica that left the ISR often must then keep up for 30 s.
 const PATIENCE_NS: u64 = 90 * SECOND;
 
-/// Bytes that are kept of a partition where the oldest records go.
+/// `retention.bytes` in runs with retention.
 const KEPT: &str = "130000";
 
-/// A machine.
+/// A simulated machine, which outlives its broker processes.
 struct Host {
     generation: u64,
     /// `None` while the process is down.
     life: Option<Process>,
-    /// Those of its last start.
+    /// The settings of the last start.
     settings: NodeSettings,
     disk: Option<SimDisk>,
-    /// Which disk that is.
+    /// Changes when the disk is replaced.
     disk_id: u64,
-    /// Its wall clock is off by so much.
+    /// The offset of the wall clock.
     skew_ms: i64,
-    /// Its monotonic clock began so long before the simulation, or with its last boot.
+    /// The offset of the monotonic clock from simulated time. A reboot restarts that clock at 0.
     clock: i64,
     past: Past,
-    /// Its control thread; silent until the shard has recovered.
+    /// The state of the control thread; `None` until the shards have recovered.
     member: Option<Member>,
 }
 
-/// Something on its way between a node and the controller, or within a node.
+/// A scheduled event: a timer, or a message within a node or between a node and the controller.
 enum Post {
-    /// Between the threads of a process; nothing of that is lost.
+    /// A message between the threads of a process, which is never lost.
     Mail {
         node: u32,
         generation: u64,
@@ -169,20 +170,20 @@ struct Cluster {
     network: Network,
     control: Control,
     store_operator: StoreOperator,
-    /// What the clients' topic shall be.
+    /// The definition of the clients' topic.
     wanted: CreateTopic,
-    /// Its present id; it was there; the number of its first record.
+    /// The topic's current id, whether it existed at the last tick, and the number of its first record.
     topic: TopicId,
     made: bool,
     first: u64,
-    /// Partitions that nodes were told to drop, by the order's token.
+    /// Replica deletions in progress, by the command's token.
     drops: BTreeMap<u64, PendingDrop>,
-    /// When the judge looks at the records next, and at the disks.
+    /// When the judge next checks the partition records, and when it next reads the disks.
     look_at: u64,
     inspect_at: u64,
-    /// Nodes with a new disk, or one that lost what it had promised, that the records still count on.
+    /// Nodes that lost durable records (a wiped, restored or lying disk) while the metadata still counts on them.
     bare: BTreeSet<u32>,
-    /// Nodes that the controller does not reach.
+    /// Nodes that are partitioned from the controller.
     deaf: BTreeSet<u32>,
     posts: BTreeMap<(u64, u64), Post>,
     posted: u64,
@@ -192,14 +193,14 @@ struct Cluster {
     judge: Judge,
     summary: Summary,
     healed: bool,
-    /// The node whose disk rots.
+    /// The node whose disk suffers bit rot.
     rotting: Option<u32>,
 }
 
 /// Simulates a cluster.
 ///
 /// # Errors
-/// What must never happen.
+/// Returns the first violation that the run finds.
 pub fn run(plan: Plan) -> Result<Summary, Violation> {
     #[cfg(feature = "canary")]
     Canary::set(plan.canary);
@@ -281,7 +282,7 @@ impl Cluster {
             first: 0,
             drops: BTreeMap::new(),
             look_at: 0,
-            // What is told loses disks that were promised.
+            // Scenarios may lose synced data on purpose, so their disks are not inspected.
             inspect_at: plan.scenario.map_or(SECOND, |_| u64::MAX),
             bare: BTreeSet::new(),
             deaf: BTreeSet::new(),
@@ -312,7 +313,7 @@ impl Cluster {
         }
     }
 
-    /// What a node's monotonic clock shows at `at`.
+    /// Converts the simulated time `at` to a node's monotonic clock.
     fn clock_of(&self, node: u32, at: u64) -> u64 {
         let clock = self.hosts.get(&node).map_or(0, |host| host.clock);
         at.saturating_add_signed(clock)
@@ -360,7 +361,7 @@ impl Cluster {
             ..StoreConfig::new(node, ShardId(0))
         };
         let mut stores = match process::recover(&mut disk, &config, host.settings.shards, now) {
-            // Too much of what it promised is gone: a person gives the node an empty directory.
+            // Too much durable data is lost, so the operator gives the node an empty directory.
             Err(RecoverError::Damaged { .. }) if self.bare.contains(&node) => {
                 self.wipe(node);
                 return self.start(node);
@@ -411,7 +412,8 @@ impl Cluster {
             let (closes, generation) = (kind == Crash::Kill || life.is_stopped(), host.generation);
             host.disk = Some(life.disk.crash(kind, seed));
             self.network.host_died(self.now, node);
-            // Sometimes only the session timeout tells. Always so while a wiped node is in the ISR, which must not be left there alone.
+            // Sometimes the controller learns of the crash only from the session timeout. That is always so while a
+            // wiped node is in the ISR, which must not shrink to that node alone.
             if closes && self.bare.is_empty() && !seed.is_multiple_of(3) {
                 self.post(10 * MS, Post::Hung { node, generation });
             }
@@ -445,22 +447,22 @@ impl Cluster {
         }
     }
 
-    /// All topics as the store has them.
+    /// Returns all topics in the metadata store.
     fn topics(&self) -> Vec<Topic> {
         self.control.topics(self.now_at(0))
     }
 
-    /// The record of a partition as the store has it.
+    /// Returns a partition's record in the metadata store.
     fn record(&self, partition: PartitionId) -> Option<PartitionRecord> {
         self.control.record(self.now_at(0), partition)
     }
 
-    /// Whether something between a node and the controller, or it and its store, goes wrong.
+    /// Draws whether a message between a node and the controller is lost. None is lost after healing.
     fn is_lost(&mut self, one_in: u64) -> bool {
         !self.healed && self.rng.odds(1, one_in)
     }
 
-    /// Lets time pass for the controller and the control threads of the nodes.
+    /// Ticks the controller and the control threads of the nodes.
     fn look(&mut self) {
         self.vary_environment();
         let now = self.now_at(0);
@@ -479,11 +481,11 @@ impl Cluster {
         self.carry();
     }
 
-    /// Creates the clients' topic, and another one when it is deleted.
+    /// Creates the clients' topic, and recreates it after a deletion.
     fn keep_topic(&mut self, now: Now) {
         let (topic, index) = (self.topic, 0);
         let is_there = self.record(PartitionId { topic, index }).is_some();
-        // It may have come and gone between two looks; no id is given twice.
+        // The topic may have been created and deleted between two ticks, and its id must not be reused.
         if (self.made && !is_there) || self.control.is_deleted(topic) {
             self.begin_again();
         }
@@ -494,7 +496,7 @@ impl Cluster {
         }
     }
 
-    /// A node's control thread says what there is to say.
+    /// Sends a node's heartbeat if one is due.
     fn speak(&mut self, node: u32) {
         let (info, now) = (self.info(node), self.now);
         let Some(host) = self.hosts.get_mut(&node) else {
@@ -518,7 +520,7 @@ impl Cluster {
         }
     }
 
-    /// Takes along what the controller wants to be carried.
+    /// Schedules the delivery of the controller's outgoing messages.
     fn carry(&mut self) {
         for carried in std::mem::take(&mut self.control.out) {
             let delay = self.rng.between(50_000, 20 * MS);
@@ -547,7 +549,7 @@ impl Cluster {
                 ),
                 Carried::Probe { broker } => {
                     let (node, generation) = (broker.node.0, broker.generation);
-                    // A host without power refuses nobody.
+                    // A host without power does not refuse connections, so some probes get no result.
                     if !self.lives(node, generation) && self.rng.odds(2, 3) {
                         self.post(delay, Post::Refused { node, generation });
                     }
@@ -709,7 +711,7 @@ impl Cluster {
         }
     }
 
-    /// A connection from a node's shard to another node.
+    /// Opens a connection from a node's shard to another node.
     fn dial(&mut self, from: u32, to: u32) -> Socket {
         let conn = self.incoming_conn(to);
         let socket = self.network.connect(from, (to, conn));
@@ -717,7 +719,7 @@ impl Cluster {
         socket
     }
 
-    /// The id of a new connection to a running node; the kernel picks the shard.
+    /// Allocates the id of a new connection to a running node, on a random shard as the kernel would.
     fn incoming_conn(&mut self, node: u32) -> ConnId {
         let shards = self.shards(node).len();
         let shard = ShardId(self.variety.rng().index(shards) as u16);
@@ -745,7 +747,7 @@ impl Cluster {
         self.step(node, process::shard_of(conn), Event::Net(event));
     }
 
-    /// Executes what a shard decided.
+    /// Executes a shard's pending output.
     fn flush(&mut self, node: u32, shard: ShardId) {
         while let Some(out) = self.process(node).and_then(|process| process.flush(shard)) {
             for (to, mail) in out.mail {
@@ -853,7 +855,7 @@ impl Cluster {
         lives.chain(others).flatten().min().unwrap_or(u64::MAX)
     }
 
-    /// Everything that is due now.
+    /// Processes all events that are due now.
     fn advance(&mut self) -> Result<(), Violation> {
         let nodes: Vec<u32> = self.hosts.keys().copied().collect();
         for node in &nodes {
@@ -921,7 +923,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// With nothing to write, followers ask now and then and no more.
+    /// Checks that an idle cluster sends only the followers' periodic fetches.
     fn stay_quiet(&mut self) -> Result<(), Violation> {
         self.run_for(SECOND)?;
         let before = self.network.between_nodes;
@@ -934,7 +936,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until every partition is led, all its replicas are in sync, and the clients have nothing left to say.
+    /// Waits until every partition has a leader and a full ISR, and the clients have no pending requests.
     fn come_together(&mut self) -> Result<(), Violation> {
         let end = self.now + PATIENCE_NS;
         let mut helped = false;
@@ -954,7 +956,7 @@ impl Cluster {
                 Some(format!("partition {apart}: {:?}", topic.partitions[apart]))
             });
             let apart = apart.or_else(|| self.topics().is_empty().then(|| "there is no topic".to_owned()));
-            // The records look whole until the controller learns of a restart.
+            // The partition records look healthy until the controller learns of a restart.
             let absent = self
                 .hosts
                 .keys()

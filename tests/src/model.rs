@@ -1,24 +1,25 @@
-//! The replication rules (`docs/internals/replication.md`) as a model for exhaustive search: three replicas of one partition,
-//! a controller, and everything that may go wrong between them, in every order.
+//! The replication rules (`docs/internals/replication.md`) as a model for exhaustive search: three replicas of one
+//! partition, a controller, and every fault between them, in every order.
 //!
-//! **The broker's own code**: `replica::leader::Leader` and `replica::follower::Follower` with all that they decide,
-//! `replica::leader::divergence`, `controller::election::{elect, set_isr}`, the engine's `EpochTable`. They are part of the
-//! state. **Told again here**: what a shard does between them and its store (in [`replica`]), the disk ([`log`]), the
+//! The state contains the broker's own `replica::leader::Leader` and `replica::follower::Follower` and the engine's
+//! `EpochTable`, and the steps call `replica::leader::divergence` and `controller::election::{elect, set_isr}`. The
+//! model reimplements the shard's glue between them and the store ([`replica`]), the disk ([`log`]), and the
 //! controller's compare-and-set ([`controller`]).
 //!
-//! Clocks are left out: who is late, whose session ends and who is thought alive is anybody's choice at any time, so
-//! every timing is covered, also impossible ones. A [`Flaw`] breaks one rule, to show that the search would notice.
+//! There are no clocks. Any follower may lag, any session may expire, and any node may count as alive at any time,
+//! which covers every timing, including impossible ones. A [`Flaw`] breaks one rule, to show that the search would
+//! notice.
 //!
-//! What happens at once here, and why that leaves nothing out: a fetch, its answer, and the append that follows are one step,
-//! since neither side does anything in between that the other could tell; where one can (the follower hears of a new
-//! leader, starts again, or loses its connection meanwhile) the question, the answer or the acknowledgement is a
-//! [`Word`] that is under way for as long as it likes. One record is shipped at a time.
+//! A fetch, its response and the following append are one step, because neither side does anything in between that the
+//! other could observe. Where it could (the follower learns of a new leader, restarts or reconnects), the request,
+//! response or acknowledgement is a [`Word`] that stays in flight for any length of time. A response carries at most
+//! one record.
 //!
-//! The controller looks at no log when it elects here ([`election`] covers that), and what an epoch's leader and followers say to each other reaches no other
-//! epoch. So all that they still do after the next epoch began they may as well have done before: such replicas rest here
-//! until they hear of the present record, and no node hears of an outdated one. That the epochs are kept apart is not taken
-//! for granted: with [`Bounds::words`] above zero, old words reach new leaders and followers, and nodes of one epoch ask
-//! those of another. Disks are never swapped or wiped, and no election is unclean.
+//! Elections do not compare logs here ([`election`] covers that), and messages of one epoch do not affect another.
+//! Anything that replicas of an old epoch do after the next epoch began could therefore have happened before it. Such
+//! replicas pause until they receive the current partition record, and no node receives an outdated one. The separation
+//! of epochs is itself checked: with [`Bounds::words`] above zero, old messages reach new leaders and followers, and
+//! nodes fetch across epochs. Disks are never swapped or wiped, and no election is unclean.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -34,7 +35,8 @@ use stateright::{Model, Path, Property};
 use controller::Controller;
 use replica::{Answer, Question, Replica, Role};
 
-/// When leaders look who keeps up, in nanoseconds. All else happens at 0, so no pause of theirs is still on.
+/// The time at which leaders review their ISR, in nanoseconds. Everything else happens at 0, so every backoff has
+/// expired.
 const LATER: u64 = 3_600_000_000_000;
 
 pub mod controller;
@@ -49,21 +51,21 @@ pub const NODES: [u32; 3] = [1, 2, 3];
 /// A rule that is broken on purpose; named like the canaries of `broker/src/canary.rs`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Flaw {
-    /// A new follower cuts its log to the watermark it knows (KIP-101).
+    /// A new follower truncates its log to its own high watermark (KIP-101).
     CutToWatermark,
-    /// Epochs of fetches and answers are not compared (KIP-279, KIP-320).
+    /// The epochs of fetch requests and responses are not checked (KIP-279, KIP-320).
     UnfencedFetch,
-    /// What a follower has synced counts, whatever its epoch and whether or not it is the same as the leader's.
+    /// A follower's durable end counts, whatever its epoch and whether or not its log matches the leader's.
     UnmatchedAck,
-    /// Who has all below the watermark joins, though the epoch began further on.
+    /// A follower joins the ISR at the high watermark, even if the epoch starts at a higher offset.
     JoinsBelowEpochStart,
-    /// A set that was asked for counts no longer when no answer came.
+    /// A proposed ISR stops counting when its request gets no response.
     ForgottenProposal,
-    /// What is in memory counts as if it were synced.
+    /// Unsynced records count as durable.
     AckBeforeSync,
 }
 
-/// How far the search goes. Within these bounds it is complete.
+/// The limits of the search, which is exhaustive within them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bounds {
     /// `min.insync.replicas`.
@@ -74,14 +76,14 @@ pub struct Bounds {
     pub epochs: u32,
     /// Highest version of the partition's record; it begins at 1, and every change raises it by one.
     pub versions: u32,
-    /// A record is synced, and acknowledged to the leader, with the step that brings it. Otherwise a journal write is a step
-    /// of its own, and what it has not reached is lost when the process ends.
+    /// A record is synced and acknowledged to the leader in the step that appends it. Otherwise a journal write is a
+    /// separate step, and a restart loses unsynced records.
     pub quick_disks: bool,
-    /// Starts of all processes after the first.
+    /// Restarts, summed over all nodes.
     pub restarts: u64,
-    /// In-sync sets asked for and not answered.
+    /// ISR change requests pending at a time.
     pub wishes: usize,
-    /// Words under way at a time, beside those that arrive at once.
+    /// Delayed messages in flight at a time.
     pub words: usize,
     /// Connections lost.
     pub reconnects: u64,
@@ -93,21 +95,21 @@ pub struct Replication {
     bounds: Bounds,
     flaw: Option<Flaw>,
     settings: TopicSettings,
-    /// Steps that were taken before the search begins.
+    /// Steps that are applied before the search begins.
     before: Vec<Action>,
-    /// What happened in some state: a follower cut its log, an in-sync set of one grew.
+    /// Whether, in some state, a follower truncated its log, and an ISR of one replica expanded.
     cut: AtomicBool,
     grown: AtomicBool,
 }
 
-/// Something that arrives late, or never.
+/// A message in flight, which arrives late or never.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Word {
-    /// A follower's question to a node.
+    /// A follower's fetch request to a node.
     Question(Asker, u32, Question),
-    /// A node's answer to a question that was asked at this offset.
+    /// A node's response to a fetch at this offset.
     Answer(Asker, u32, Offset, Answer),
-    /// A follower of this epoch tells a node what it has synced.
+    /// A follower in this epoch reports its durable end to a node.
     Ack(Asker, u32, LeaderEpoch, Offset),
 }
 
@@ -132,49 +134,50 @@ pub struct State {
     pub replicas: [Arc<Replica>; 3],
     /// The partition's record.
     pub controller: Arc<Controller>,
-    /// What is under way.
+    /// The messages in flight.
     pub words: Vec<Word>,
-    /// Epochs of all records that ever lay below a leader's watermark: read by consumers, acknowledged to producers.
+    /// The epochs of all records that were ever below a leader's high watermark, and so visible to consumers and
+    /// acknowledged.
     pub committed: Vec<LeaderEpoch>,
-    /// An epoch began that was there already.
+    /// A leader began an epoch that some log already had.
     pub epoch_twice: bool,
 }
 
 /// A step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// A leader takes a record.
+    /// A leader appends a record.
     Write(u32),
-    /// A journal write ends. A follower's acknowledgement arrives at once, or is under way.
+    /// A journal write completes. A follower's acknowledgement arrives at once or is delayed.
     Sync(u32, Pace),
-    /// A follower fetches. All of it happens at once, or the question is under way.
+    /// A follower fetches. The whole exchange happens at once, or the request is delayed.
     Fetch(u32, Pace),
-    /// A word arrives.
+    /// A message arrives.
     Deliver(usize),
-    /// A word is lost.
+    /// A message is lost.
     Drop(usize),
     /// A follower's connection is lost.
     Reconnect(u32),
-    /// A node hears of the present record.
+    /// A node applies the current partition record.
     Obey(u32),
-    /// A leader looks who keeps up, where these are late.
+    /// A leader reviews its ISR, with these followers lagging.
     Review(u32, Vec<u32>),
-    /// The controller takes an in-sync set that the leader asked for.
+    /// The controller grants a pending ISR change.
     Grant(usize),
-    /// Another replica leads from now on, though nothing happened to the last one.
+    /// Leadership moves to another replica, although the leader has not failed.
     Elect(u32),
-    /// The process of a node ends and starts again; if it led, or nobody did, the second may lead next.
+    /// A node restarts. If it was the leader, or there was none, the second node may be elected.
     Restart(u32, u32),
-    /// The session of a node ends, though it may live on; if it led, the second may lead next.
+    /// A node's session expires, though it may keep running. If it was the leader, the second node may be elected.
     Expire(u32, u32),
 }
 
-/// How fast a word is.
+/// How fast a message travels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pace {
     /// It arrives within the step.
     Prompt,
-    /// It stays under way.
+    /// It stays in flight.
     Late,
 }
 
@@ -244,7 +247,7 @@ impl Replication {
         match word {
             Word::Question(asker, to, question) => {
                 let answer = state.replica_mut(to).answer(asker, &question, self.flaw);
-                // On a connection that is gone nothing comes back.
+                // No response is sent on a closed connection.
                 if state.replica(asker.node).asker == asker {
                     let answer = Word::Answer(asker, to, question.offset, answer);
                     state.words.push(answer);
@@ -381,7 +384,7 @@ impl Replication {
         }
         let epoch = replica.epoch();
         if epoch < LeaderEpoch(record.leader_epoch) {
-            // See above: only who speaks to another epoch is of interest.
+            // A replica of an old epoch only matters if it fetches from another epoch; see the module documentation.
             let asked = replica.follower().and_then(|own| own.leader());
             if asked.is_some_and(|leader| state.replica(leader).epoch() != epoch) {
                 actions.push(Action::Fetch(node, Pace::Prompt));
@@ -398,7 +401,8 @@ impl Replication {
                 if replica.log.records().len() < self.bounds.records {
                     actions.push(Action::Write(node));
                 }
-                // A wish that speaks of an older record is refused, and until it is, only slows the watermark down.
+                // An ISR change based on an older record is rejected, and until then only holds back the high
+                // watermark.
                 if leader.partition_epoch() == state.controller.record.partition_epoch
                     && state.controller.asked.len() < self.bounds.wishes
                 {
@@ -470,7 +474,7 @@ impl Model for Replication {
 }
 
 impl Action {
-    /// Whether it is about node 3 where the same could be said of node 2.
+    /// Returns whether the action involves node 3 and has a mirror image with node 2.
     fn prefers_last(&self) -> bool {
         match self {
             Action::Sync(node, _)
@@ -496,7 +500,8 @@ impl State {
         Arc::make_mut(&mut self.replicas[index(node)])
     }
 
-    /// Whether nodes 2 and 3 could still change places: none of them has done anything. Then 2 is the first to do so.
+    /// Returns whether nodes 2 and 3 are still interchangeable because neither has acted. The search then lets node 2
+    /// act first.
     fn is_even(&self) -> bool {
         let fresh = |node: u32| {
             let replica = self.replica(node);
@@ -518,7 +523,7 @@ impl State {
         Arc::make_mut(&mut self.controller)
     }
 
-    /// Takes note of what is committed now, and forgets what can no longer matter.
+    /// Records the newly committed records, and discards state that can no longer matter.
     fn settle(&mut self, speaks: bool) {
         for replica in &self.replicas {
             if let Some(leader) = replica.leader() {
@@ -563,7 +568,7 @@ impl fmt::Display for State {
     }
 }
 
-/// A way through the model, for people. A log is the epochs of its records; what follows `|` is not synced.
+/// Formats a path for reading. A log is shown as the epochs of its records; those after `|` are not synced.
 #[must_use]
 pub fn tell(path: Path<State, Action>) -> String {
     let mut told = String::new();

@@ -1,7 +1,7 @@
 //! Several shards on one simulated disk.
 //!
-//! Shards have rings of their own in the real process, so ids of files and operations are kept apart here by the
-//! shard's number in their upper bits.
+//! In the real process each shard has its own ring. Here the shard number in the upper bits keeps file and operation
+//! ids apart.
 
 use ringfence_engine::io::sim::SimDisk;
 use ringfence_engine::io::{Completion, Disk, DiskError, DiskGone, DiskOp, Done, FileId, OpId};

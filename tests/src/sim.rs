@@ -1,4 +1,4 @@
-//! The simulator: a store on a seeded disk, driven by a seeded workload and checked against a plain model.
+//! The storage simulator: a store on a simulated disk, driven by a seeded workload and checked against a simple model.
 //!
 //! `docs/internals/testing.md` says what is simulated and how to replay a seed.
 
@@ -23,7 +23,7 @@ pub use script::Script;
 use ringfence_engine::io::sim::Crash;
 use runner::Runner;
 
-/// Something a store must never do.
+/// A broken invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation(pub String);
 
@@ -33,7 +33,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// What happened in a run.
+/// The counters of a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Summary {
     pub seed: u64,
@@ -42,19 +42,19 @@ pub struct Summary {
     pub appended: u64,
     /// Appends refused with a typed error.
     pub refused: u64,
-    /// Retries answered with the original offsets.
+    /// Retries that returned the original offsets.
     pub duplicates: u64,
     /// Reads served and compared.
     pub reads: u64,
     pub time_lookups: u64,
-    /// Epochs, cuts and log starts that were answered.
+    /// Completed commands, such as new epochs, truncations and log start changes.
     pub commands: u64,
     pub drops: u64,
     pub log_start_moves: u64,
     pub fences: u64,
-    /// Times that a disk hung beyond the limit.
+    /// Disk stalls that exceeded the limit.
     pub stalls: u64,
-    /// Rounds of the scrub, damaged ranges that it found, and those it found or made right again.
+    /// Scrub rounds, the damaged ranges that they found, and the ranges that they repaired or found intact again.
     pub scrub_rounds: u64,
     pub scrub_found: u64,
     pub scrub_mended: u64,
@@ -66,16 +66,16 @@ pub struct Summary {
     pub power_cuts: u64,
     pub crashes_in_recovery: u64,
     pub failed_starts: u64,
-    /// Starts with another number of shards than the one before.
+    /// Starts that changed the number of shards.
     pub reshards: u64,
     /// Faults that fired.
     pub faults: BTreeMap<String, u64>,
-    /// Operations on the disk that could have been crashed at.
+    /// Disk operations at which a crash could have been injected.
     pub boundaries: u64,
-    /// The same at the end of the script.
+    /// The value of `boundaries` at the end of the script.
     pub script_boundaries: u64,
     pub simulated_ns: u64,
-    /// Equal for equal runs.
+    /// A hash that is equal for identical runs.
     pub trace: u64,
 }
 
@@ -162,7 +162,7 @@ thread_local! {
     static PANICKED_AT: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// Runs one plan. A panic, ours or the disk's, is a violation too.
+/// Runs one plan. A panic, in the store or in the simulated disk, is a violation too.
 pub fn run(plan: &Plan) -> Result<Summary, Violation> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {

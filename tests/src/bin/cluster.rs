@@ -11,7 +11,7 @@ use clap::Parser;
 use ringfence_tests::cluster::{Compaction, EXERCISED, Plan, Scenario, run};
 use ringfence_tests::sim::Violation;
 
-/// So many random runs with `--compaction` must between them exercise everything.
+/// A sample of at least this many random `--compaction` runs must exercise everything in `EXERCISED`.
 const SAMPLE: u64 = 30;
 
 /// Simulates whole clusters on faulty disks and a faulty network.
@@ -71,7 +71,7 @@ impl Args {
 fn main() -> ExitCode {
     let args = Args::parse();
     let is_single = args.count == 1 && args.minutes.is_none();
-    // What brokers say of faults is of interest for one cluster, and would hide everything for many.
+    // Broker logs help with a single run, but would drown the results of many.
     let level = match is_single {
         true => tracing_subscriber::filter::LevelFilter::DEBUG,
         false => tracing_subscriber::filter::LevelFilter::OFF,
@@ -94,7 +94,7 @@ fn main() -> ExitCode {
         while let Ok(at) = next.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take) {
             let seed = args.seed + at;
             let plan = Plan {
-                // Every third cluster has a disk that rots, and none that is wiped.
+                // Every third cluster has a disk with bit rot, and no wiped disk.
                 rots: seed.is_multiple_of(3) && !args.no_rot && args.scenario.is_none(),
                 scenario: args.scenario,
                 plain: args.plain,

@@ -1,4 +1,4 @@
-//! Flips every byte's worth of a small data directory, one bit at a time, and tells what each start makes of it; see
+//! Flips one bit of every byte of a small data directory, one at a time, and reports the result of each start; see
 //! `docs/internals/testing.md`.
 
 use std::collections::BTreeMap;
@@ -60,9 +60,10 @@ struct Row {
     /// Flips that were not run because nothing reads their byte; not counted in `flips`.
     unread: u64,
     noticed: u64,
-    /// Everything was served and nothing was said.
+    /// Flips after which everything was served and no damage was reported.
     silent: u64,
-    /// Flips that cost records, the records, the most of one flip, and those outside of the batch that was hit.
+    /// Flips that cost records, the total of those records, the maximum for one flip, and those outside the batch that
+    /// was hit.
     costly: u64,
     refused: u64,
     most: u64,
@@ -88,12 +89,12 @@ impl Row {
     }
 }
 
-/// A byte that nobody reads cannot change anything: equal bytes, equal runs. One of so many is tried all the same.
+/// Runs are deterministic, so a flip in an unread byte changes nothing. One in this many is tried anyway.
 const UNREAD: u64 = 64;
-/// A second start follows a first one that showed something; and one of so many others.
+/// A second start follows if the first showed a difference, and for one in this many other flips.
 const TWICE: u64 = 16;
 
-/// A number that looks random and is not.
+/// A deterministic hash of the seed and a number.
 fn mix(seed: u64, number: u64) -> u64 {
     let mixed = (number ^ seed.rotate_left(32)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (mixed ^ (mixed >> 32)).wrapping_mul(0xd6e8_feb8_6659_fd93) >> 32
@@ -140,7 +141,7 @@ impl Whole {
 
 struct Tally {
     rows: BTreeMap<&'static str, Row>,
-    /// What to tell, by kind and text, with its number.
+    /// Counts the failed starts by kind of file and error message.
     told: BTreeMap<(&'static str, String), u64>,
 }
 
@@ -206,7 +207,7 @@ impl Tally {
     }
 }
 
-/// Flips the bits of all places, with as many threads as wanted, and shows on a terminal how far it is.
+/// Flips the bits at all positions on `--jobs` threads, and shows progress on a terminal.
 fn flip_all(args: &Args, image: &Whole, places: &[(&ImageFile, u64)], tally: &Mutex<Tally>) {
     let next = AtomicU64::new(0);
     let watched = std::io::stderr().is_terminal();

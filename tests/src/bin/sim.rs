@@ -135,7 +135,7 @@ impl Plans {
     }
 }
 
-/// The seeds of a file of open ones, as their lines begin.
+/// Reads the seeds that are known to fail, as `seed profile steps`.
 fn open_seeds(args: &Args) -> Vec<String> {
     let Some(path) = &args.open else {
         return Vec::new();
@@ -170,7 +170,7 @@ struct Totals {
 }
 
 impl Totals {
-    /// Takes in a run; prints it when it failed or when `each` is set.
+    /// Adds a run to the totals, and prints it if it failed or `each` is set.
     fn add(&mut self, plan: &Plan, result: &Result<Summary, Violation>, each: bool) {
         self.runs += 1;
         let name = format!("{} {} {}", plan.seed, plan.profile, plan.ops);
@@ -191,7 +191,7 @@ impl Totals {
                 self.scrub_mended += summary.scrub_mended;
                 self.given_up += summary.given_up;
                 for (what, times) in &summary.faults {
-                    // Without the numbers of a fault, such as the length of a stall.
+                    // Strip the fault's parameters, such as the length of a stall.
                     let kind = what.split('(').next().unwrap_or(what).to_owned();
                     *self.faults.entry(kind).or_default() += times;
                 }
@@ -207,7 +207,7 @@ impl Totals {
         }
     }
 
-    /// A line now and then for somebody who watches.
+    /// Prints a progress line at most once a second.
     fn show_progress(&mut self, plan: &Plan) {
         let due = self.shown.is_none_or(|at| at.elapsed() >= Duration::from_secs(1));
         if due {

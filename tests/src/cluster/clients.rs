@@ -1,7 +1,8 @@
 //! Clients: for each partition a producer, a consumer, and in half of the random runs an administrator who deletes records.
 //!
-//! A [`Role`] decides what to request and judges the response, a [`Codec`] speaks one of the two protocols, and this module connects, finds
-//! leaders and times out. Kafka clients find leaders by Metadata requests; native ones read the controller's records, and sometimes err.
+//! A [`Role`] chooses requests and checks responses, a [`Codec`] implements one of the two protocols, and this module
+//! handles connections, leader discovery and timeouts. Kafka clients find leaders by Metadata requests. Native clients
+//! read the controller's records, and sometimes pick a wrong node on purpose.
 
 mod calls;
 mod consumer;
@@ -34,11 +35,11 @@ use native::Native;
 use producer::{Numbered, Producer};
 use role::{Context, Next, Role, Route};
 
-/// A client without a response for so long reconnects.
+/// A client reconnects after this long without a response.
 const TIMEOUT_NS: u64 = 2 * SECOND;
-/// A client that can do nothing looks again after so long.
+/// The backoff of a client that has nothing to send.
 const IDLE_NS: u64 = 20 * MS;
-/// More than are ever written to a topic.
+/// More records than a run ever writes to one topic.
 const RECORDS: u64 = 1 << 24;
 
 struct Connection {
@@ -47,7 +48,7 @@ struct Connection {
     route: Route,
     codec: Box<dyn Codec>,
     inbox: Vec<u8>,
-    /// What the node leads; `None` while a Metadata response is needed.
+    /// The partitions that the node leads; `None` while a Metadata response is needed.
     leads: Option<Vec<Leader>>,
 }
 
@@ -58,7 +59,7 @@ struct Client {
     /// The leader that the last Metadata response named.
     redirect: Option<u32>,
     is_waiting: bool,
-    /// When it sends next, or times out.
+    /// When the client sends its next request, or when the pending one times out.
     next_at: u64,
 }
 
@@ -66,16 +67,16 @@ struct Client {
 pub(super) struct Clients {
     rng: Rng,
     all: Vec<Client>,
-    /// The latest leader epochs that they heard of.
+    /// The latest leader epochs that any client has seen.
     epochs: HashMap<PartitionId, u32>,
-    /// Nothing new is written any more.
+    /// Clients start no new writes.
     finishing: bool,
-    /// Records are deleted all the same.
+    /// Deleters continue even while `finishing` is set.
     deleting: bool,
 }
 
 impl Clients {
-    /// The clients of these partitions; `first` is the number of the first record.
+    /// Creates the clients of these partitions; `first` is the number of the first record.
     pub(super) fn new(mut rng: Rng, partitions: &[PartitionId], first: u64, plan: Plan) -> Clients {
         let profile = Profile::of(plan);
         let may_delete =
@@ -128,24 +129,24 @@ impl Clients {
         (self.finishing, self.deleting) = (true, true);
     }
 
-    /// Takes that back.
+    /// Resumes writing after `finish` or `only_delete`.
     pub(super) fn go_on(&mut self) {
         self.finishing = false;
     }
 
-    /// A write that is not acknowledged yet.
+    /// Describes a write that is not acknowledged yet, if there is one.
     pub(super) fn unfinished(&self) -> Option<String> {
         self.all.iter().find_map(|client| client.role.unfinished())
     }
 }
 
 impl Cluster {
-    /// The clients' topic was deleted, and nothing that it held is promised any more. They go on with another of the same name, whose
-    /// records have other numbers.
+    /// Moves the clients to a new topic of the same name after theirs was deleted. The new topic uses a different range
+    /// of record numbers, and the old one is no longer checked.
     pub(super) fn begin_again(&mut self) {
         for at in 0..self.clients.all.len() {
             let client = &self.clients.all[at];
-            // A request that names its topic would reach the new one.
+            // Drop requests in flight: one that addresses its topic by name would reach the new topic.
             if let Some(connection) = client.connection.as_ref().filter(|_| client.speaks_kafka) {
                 self.network.lose_from_client(connection.wire);
             }
@@ -178,7 +179,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Gives a connection up; the request is repeated elsewhere.
+    /// Closes a client's connection. The client retries its request on a new one.
     fn hang_up(&mut self, at: usize) {
         let pause = self.clients.rng.between(5, 60) * MS;
         let client = &mut self.clients.all[at];
@@ -188,7 +189,8 @@ impl Cluster {
         }
     }
 
-    /// The record of a partition as brokers tell clients, which forget no later epoch when the store does.
+    /// Returns a partition's record as clients see it. A record with an older leader epoch than they have seen, as
+    /// after a restore of the store, is ignored.
     fn told(&mut self, partition: PartitionId) -> Option<PartitionRecord> {
         let record = self.record(partition)?;
         let latest = self.clients.epochs.entry(partition).or_default();
@@ -196,7 +198,7 @@ impl Cluster {
         (record.leader_epoch >= *latest).then_some(record)
     }
 
-    /// The node that a client believes to lead; sometimes it is wrong.
+    /// Returns the node that a native client takes for the leader, which is sometimes a random one.
     fn believed(&mut self, partition: PartitionId) -> Option<u32> {
         let known = self.told(partition).and_then(|record| record.leader);
         let nodes: Vec<u32> = self.hosts.keys().copied().collect();
@@ -244,7 +246,7 @@ impl Cluster {
         })
     }
 
-    /// The role of a connected client, and what it may see; `None` while the connection needs metadata.
+    /// Returns a connected client's role and context; `None` while the connection needs metadata.
     fn role(&mut self, at: usize) -> Option<(&mut dyn Role, Context<'_>)> {
         let epoch = match self.clients.all[at].role.route() {
             Route::AnyNode => None,
@@ -326,7 +328,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Stays with a node that leads the client's partition, else turns to the leader that it names.
+    /// Keeps the connection if its node leads the client's partition, and otherwise redirects the client to the leader.
     fn on_metadata(&mut self, at: usize, reply: Reply) -> Result<Next, Violation> {
         let client = &mut self.clients.all[at];
         let (partition, mut leaders) = match (client.role.route(), reply) {

@@ -23,7 +23,7 @@ pub use scenarios::Compaction;
 use super::{Cluster, MS, PATIENCE_NS, Plan, Process, SECOND, Summary, TOPIC};
 use crate::sim::Violation;
 
-/// What many runs must have done at least once, or they prove nothing. These are keys of [`Summary::cleaning`].
+/// Keys of [`Summary::cleaning`] that must be nonzero over a large sample of runs. Otherwise the sample proves nothing.
 pub const EXERCISED: [&str; 5] = [REMOVED, PURGED, RESYNCS, REPAIRS, SCANS];
 
 const REMOVED: &str = "cleaner_removed_records";
@@ -32,7 +32,7 @@ const REPAIRS: &str = "restored_ranges";
 const RESYNCS: &str = "resyncs from empty";
 const SCANS: &str = "scans by consumers";
 
-/// What the judge knows of compacted topics.
+/// The judge's state for compacted topics.
 #[derive(Debug)]
 pub(super) struct Keyed {
     pub(super) profile: Profile,
@@ -43,7 +43,7 @@ pub(super) struct Keyed {
     pub(super) retention_ns: u64,
     /// Nodes that may still hold records that an unclean election discarded.
     stale: BTreeSet<u32>,
-    /// Since when every replica is completely cleaned.
+    /// When every replica was found to be completely cleaned.
     settled_at: Option<u64>,
     /// When the last complete scan of each partition began.
     scanned: BTreeMap<PartitionId, u64>,
@@ -66,7 +66,7 @@ impl Keyed {
         self.histories.entry(id).or_default()
     }
 
-    /// Records below this offset may lack a key. Only the first topic gets its policy late.
+    /// Returns the offset below which records may lack a key. Only the first topic gets its policy late.
     pub(super) fn keyless(&self, id: PartitionId) -> u64 {
         if id.topic == TOPIC {
             self.profile.keyless
@@ -75,7 +75,7 @@ impl Keyed {
         }
     }
 
-    /// A consumer that began at the log start at `began` has reached the high watermark.
+    /// Records that a consumer's scan from the log start, begun at `began`, has reached the high watermark.
     pub(super) fn scan_ended(&mut self, id: PartitionId, began: u64, summary: &mut Summary) {
         self.scanned.insert(id, began);
         *summary.cleaning.entry(SCANS).or_default() += 1;
@@ -87,7 +87,7 @@ impl Keyed {
     }
 }
 
-/// Adds the metrics of a process that ends.
+/// Adds the metrics of an exiting process to the summary.
 pub(super) fn add_totals(summary: &mut Summary, process: &Process) {
     for name in ["cleaner_passes", "cleaner_failures", REMOVED, PURGED, REPAIRS] {
         *summary.cleaning.entry(name).or_default() += metric(process, name);
@@ -102,12 +102,12 @@ fn metric(process: &Process, name: &str) -> u64 {
 }
 
 impl Cluster {
-    /// A whole run: faults, healing, and a last look at every replica.
+    /// Runs the faults, heals the cluster, and checks every replica a last time.
     pub(super) fn run_compaction(&mut self, compaction: Compaction) -> Result<(), Violation> {
         self.play(compaction)?;
         self.heal();
         if let Some(node) = self.rotting {
-            // Its cache would hide damage that the judge finds on its disk.
+            // Restart the node: its cache would hide damage that the judge finds on its disk.
             self.crash(node, Crash::Kill);
             self.start(node);
         }
@@ -131,7 +131,7 @@ impl Cluster {
             .collect()
     }
 
-    /// The request may be lost with its controller, so callers repeat it.
+    /// Changes topic settings. A controller failover may lose the request, so callers repeat it.
     pub(super) fn alter(&mut self, settings: &[(&str, String)]) {
         let request = Request::AlterTopic(AlterTopic {
             name: self.wanted.name.clone(),
@@ -143,7 +143,7 @@ impl Cluster {
         self.carry();
     }
 
-    /// Makes the existing topic a compacted one, once no record without a key waits to be acknowledged.
+    /// Enables compaction on the existing topic, once all records without a key are acknowledged.
     fn set_policy_when_due(&mut self) {
         let profile = self.keyed().profile;
         let is_due = |id| self.judge.deletions.get(id).end() >= profile.keyless;
@@ -185,7 +185,7 @@ impl Cluster {
         self.expect("consumers read the cleaned logs to their ends", is_read)
     }
 
-    /// Waits for a condition that has to come about.
+    /// Waits for a condition; a timeout is a violation.
     pub(super) fn expect(&mut self, what: &str, is_so: impl Fn(&Cluster) -> bool) -> Result<(), Violation> {
         match self.wait(PATIENCE_NS, is_so)? {
             true => Ok(()),

@@ -1,7 +1,8 @@
-//! The controller of a simulated cluster, its store, and what the nodes' control threads do.
+//! The controller of a simulated cluster, its metadata store, and the brokers' control threads.
 //!
-//! The controller and the records that brokers keep are the real ones. The store loses only what an [operator](super::store) takes from it,
-//! but answers to commits get lost, and controllers die: then another one begins with what the store has.
+//! The controller and the brokers' metadata caches are the real code. The store loses data only through the
+//! [operator](super::store), but commit responses get lost and controllers crash. A new controller then starts from the
+//! store's contents.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,10 +30,10 @@ use ringfence_engine::types::{Now, PartitionId, ShardId, TopicId};
 
 use super::{MS, SESSION_MS};
 
-/// A node asks again when it was not answered for so long.
+/// A node sends another heartbeat after this long without a response.
 const SILENCE_NS: u64 = 150 * MS;
 
-/// Who asks the controller, and which of its questions that is.
+/// Identifies a heartbeat by its sender's incarnation and its sequence number.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Asker {
     pub(super) node: u32,
@@ -40,48 +41,48 @@ pub(super) struct Asker {
     question: u64,
 }
 
-/// What a node's control thread knows, in its present life.
+/// The state of a node's control thread in the current incarnation.
 #[derive(Default)]
 pub(super) struct Member {
     pub(super) records: Records,
     pub(super) copy: MetadataCopy,
     pub(super) is_copy_wanted: bool,
-    /// The store's revision and the number of its restores, as of the last update that it obeyed.
+    /// The store's revision and its number of restores, as of the last update that the node applied.
     pub(super) obeyed: (u64, u32),
     epoch: ControllerEpoch,
     seen: u64,
     known: u64,
     asked_at: Option<u64>,
-    /// When each question was asked that has no answer yet.
+    /// The send time of each heartbeat without a response.
     open: BTreeMap<u64, u64>,
     pub(super) wanted: Vec<IsrWanted>,
     questions: u64,
-    /// What was deleted, and the first question that says so; 0 is none yet.
+    /// Completed replica deletions, each with the first heartbeat that reported it, or 0 if none has yet.
     dropped: Vec<(u64, PartitionsDropped)>,
-    /// How far its replicas go, as the controller asked.
+    /// The log ends that the controller requested.
     pub(super) ends: Vec<ReplicaEnd>,
-    /// Shards that take no writes any more.
+    /// Shards that no longer accept writes.
     pub(super) fenced: BTreeSet<ShardId>,
-    /// Copies that take no records.
+    /// Replicas that refuse appends.
     pub(super) suspects: Suspects,
-    /// It wants to stop, and does so then at the latest.
+    /// The deadline of a controlled shutdown in progress.
     pub(super) leaves_at: Option<u64>,
 }
 
-/// What a node's disk remembers of its lives.
+/// The node's persistent state outside its logs, which survives restarts.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Past {
-    /// The latest controller that was followed.
+    /// The latest controller that the node followed.
     pub(super) followed: FollowedRecord,
-    /// Holds its copy of the metadata.
+    /// Holds the node's copy of the metadata.
     pub(super) store: Memory,
     pub(super) boot: BootRecord,
-    /// The same as this life began.
+    /// `boot` at the start of this incarnation.
     pub(super) began: BootRecord,
-    /// Runs of its machine.
+    /// Counts the reboots of the machine.
     pub(super) machine: u64,
     pub(super) stopped_cleanly: bool,
-    /// Blocks of producer ids that it has used.
+    /// The number of producer id blocks that the node has used.
     pub(super) producer_blocks: i64,
 }
 
@@ -95,7 +96,7 @@ impl Past {
 }
 
 impl Member {
-    /// What it says to the controller now, if it is time for that.
+    /// Returns the next heartbeat and its sequence number, if one is due.
     pub(super) fn ask(
         &mut self,
         now: u64,
@@ -104,7 +105,7 @@ impl Member {
         past: &mut Past,
     ) -> Option<(u64, Box<SessionRequest>)> {
         let followed = &mut past.followed;
-        // Written down before it is obeyed.
+        // The controller's epoch is persisted before the node acts on it.
         if self.epoch.0 >= followed.epoch && self.epoch.0 > 0 {
             (followed.epoch, followed.seen) = (self.epoch.0, self.seen);
         }
@@ -134,7 +135,7 @@ impl Member {
             rebooted: past.boot.rebooted,
             lives: past.began.lives.clone(),
             wanted: std::mem::take(&mut self.wanted),
-            // Said in each question until one is answered.
+            // Repeated in every heartbeat until one gets a response.
             dropped: self.dropped.iter().map(|(_, dropped)| dropped.clone()).collect(),
             ends: std::mem::take(&mut self.ends),
         });
@@ -143,19 +144,19 @@ impl Member {
         Some((self.questions, request))
     }
 
-    /// Files are gone, durably.
+    /// Records that the files of these partitions are durably deleted.
     pub(super) fn has_dropped(&mut self, dropped: PartitionsDropped) {
         self.dropped.push((0, dropped));
     }
 
-    /// Until when the controller waits for the node, as it heard this question.
+    /// Returns the time until which the session is valid, given that the controller received this heartbeat.
     pub(super) fn in_session(&mut self, to: Asker) -> Option<u64> {
         let asked = self.open.remove(&to.question)?;
         self.open = self.open.split_off(&to.question);
         Some(asked + SESSION_MS * MS)
     }
 
-    /// Takes an answer; true when the records changed.
+    /// Handles a heartbeat response. Returns whether the metadata changed.
     pub(super) fn hear(&mut self, to: Asker, answer: &SessionAnswer) -> bool {
         self.dropped
             .retain(|(question, _)| *question == 0 || *question > to.question);
@@ -175,30 +176,30 @@ impl Member {
     }
 }
 
-/// What the simulation has to carry.
+/// A message from the controller that the simulation must deliver.
 pub(super) enum Carried {
-    /// To a node.
+    /// A heartbeat response to a node.
     Answer { to: Asker, answer: Box<SessionAnswer> },
     /// The controller asks a node for its copy of the metadata.
     CopyWanted { node: u32 },
-    /// To the store.
+    /// A transaction for the store.
     Commit {
         term: u64,
         write: u64,
         transaction: Transaction,
     },
-    /// Whether a life of a node is there.
+    /// A check whether an incarnation of a node is still running.
     Probe { broker: BrokerInfo },
 }
 
 pub(super) struct Control {
     store: Memory,
-    /// Its topics, decoded while there is no controller.
+    /// The store's topics, decoded on demand while there is no controller.
     stored: OnceCell<Vec<Topic>>,
     epoch: ControllerEpoch,
-    /// Unlike the epoch, it never repeats.
+    /// Identifies a controller's term. Unlike the epoch, it does not repeat after a restore.
     term: u64,
-    /// The revision of the term's last write; the greatest once the store has lost it.
+    /// The revision of the term's last write; `u64::MAX` once the store has lost that write.
     latest: Version,
     controller: Option<Controller>,
     calls: BTreeMap<u64, Asker>,
@@ -229,7 +230,7 @@ impl Control {
         }
     }
 
-    /// What the store has now.
+    /// Returns a copy of the store.
     pub(super) fn backup(&self) -> Memory {
         self.store.clone()
     }
@@ -240,7 +241,8 @@ impl Control {
         found.map(|found| found.version).unwrap_or_default()
     }
 
-    /// Tells the controller if the store has lost writes of its term, as its driver does; returns whether that is so.
+    /// Notifies the controller, as its real driver does, if the store has lost writes of its term. Returns whether it
+    /// has.
     pub(super) fn check_store(&mut self, now: Now) -> bool {
         let is_lost = self.last_write() < self.latest;
         if is_lost {
@@ -250,7 +252,8 @@ impl Control {
         is_lost
     }
 
-    /// The store has this again, with its revision raised by `bump`. The controller stays if its term is in the backup.
+    /// Replaces the store with a backup whose revision is raised by `bump`. The controller survives if the backup has
+    /// its epoch.
     pub(super) fn restore(&mut self, mut backup: Memory, bump: u64) {
         for _ in 0..bump {
             let _applied = backup.commit(Transaction::default());
@@ -263,7 +266,7 @@ impl Control {
         (self.store, self.stored) = (backup, OnceCell::new());
     }
 
-    /// Another controller takes over, with the epoch after the last one that the store knows.
+    /// Starts a new controller with the epoch after the last one in the store.
     pub(super) fn take_over(&mut self, now: Now) {
         let last =
             fetch::<ControllerEpochRecord>(&self.store, CONTROLLER_EPOCH).expect("the store loses nothing");
@@ -291,13 +294,13 @@ impl Control {
         self.controller.is_some()
     }
 
-    /// How many brokers are in session.
+    /// Returns the number of brokers with a live session.
     pub(super) fn live(&self) -> usize {
         let controller = self.controller.as_ref();
         controller.map_or(0, |controller| controller.live().count())
     }
 
-    /// Whether this incarnation of a broker is in session.
+    /// Returns whether this incarnation of a broker has a live session.
     pub(super) fn is_live(&self, broker: &BrokerInfo) -> bool {
         self.controller
             .iter()
@@ -305,7 +308,7 @@ impl Control {
             .any(|live| live == broker)
     }
 
-    /// The controller's process dies.
+    /// Kills the controller.
     pub(super) fn die(&mut self) {
         self.controller = None;
     }
@@ -323,7 +326,7 @@ impl Control {
         self.step(now, Event::Request { call, request, fresh });
     }
 
-    /// A broker says something.
+    /// Passes a broker's heartbeat to the controller.
     pub(super) fn hear(&mut self, now: Now, question: u64, request: Box<SessionRequest>) {
         self.next_call += 1;
         let (node, generation) = (request.broker.node.0, request.broker.generation);
@@ -336,7 +339,7 @@ impl Control {
         self.ask(now, Request::Session(request), TopicId::default());
     }
 
-    /// Somebody wants something of topics; what comes of it does not matter.
+    /// Sends an admin request and ignores the response.
     pub(super) fn administer(&mut self, now: Now, request: Request<BufSlice>, fresh: TopicId) {
         self.next_call += 1;
         self.ask(now, request, fresh);
@@ -369,7 +372,7 @@ impl Control {
         }
     }
 
-    /// The store gets a transaction; with `shaky` its answer, or itself, may be lost.
+    /// Commits a transaction to the store. With `shaky`, the transaction or its response may be lost.
     pub(super) fn commit(
         &mut self,
         now: Now,
@@ -378,7 +381,7 @@ impl Control {
         transaction: Transaction,
         shaky: Option<&mut Rng>,
     ) {
-        // Guarded by the office: what comes late of an earlier controller changes nothing.
+        // The election fences writes: a late transaction of an earlier controller changes nothing.
         let is_marked = transaction.writes.iter().any(|(key, _)| key == LAST_WRITE);
         if term != self.term || (is_marked && self.check_store(now)) {
             return;
@@ -397,7 +400,7 @@ impl Control {
         self.step(now, Event::Committed { write, result });
     }
 
-    /// The record of a partition as the store has it.
+    /// Returns a partition's record in the store.
     pub(super) fn record(&self, now: Now, at: PartitionId) -> Option<PartitionRecord> {
         match &self.controller {
             Some(controller) => controller.record(at).cloned(),
@@ -414,7 +417,7 @@ impl Control {
         found.is_some()
     }
 
-    /// All topics as the store has them.
+    /// Returns all topics in the store.
     pub(super) fn topics(&self, now: Now) -> Vec<Topic> {
         match &self.controller {
             Some(controller) => controller.topics().cloned().collect(),
@@ -434,13 +437,13 @@ impl Control {
         })
     }
 
-    /// Deletions that are not over, as far as a controller is there to tell.
+    /// Returns the number of pending deletions, or 1 while there is no controller.
     pub(super) fn deletions(&self) -> u64 {
         let figures = self.controller.as_ref().map(Controller::figures);
         figures.map_or(1, |figures| figures.deletions_pending)
     }
 
-    /// Transitions that were refused: a fault of the controller.
+    /// Returns the number of illegal state transitions, each of which is a controller bug.
     pub(super) fn illegal(&self) -> u64 {
         let figures = self.controller.as_ref().map(Controller::figures);
         figures.map_or(0, |figures| figures.illegal_transitions)

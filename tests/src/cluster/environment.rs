@@ -1,6 +1,7 @@
-//! Faults of the hosts, beside those of every random run: resources that run out, wall clocks that step, and limits that are lowered.
+//! Host faults, in addition to the usual random faults: exhausted resources, wall clock steps and lowered limits.
 //!
-//! They have their own generator. Some runs begin with a drill on the healthy cluster, which checks what a broker has to do meanwhile.
+//! They use a separate random generator. Some runs begin with a drill on the healthy cluster, which checks how brokers
+//! behave during such a fault.
 
 mod clocks;
 mod limits;
@@ -20,7 +21,7 @@ use resources::Resources;
 pub(super) trait Workload {
     fn cluster(&mut self) -> &mut Cluster;
 
-    /// Lets a few milliseconds pass.
+    /// Advances the simulation by a few milliseconds.
     fn step(&mut self) -> Result<(), Violation>;
 
     fn expect(&mut self, what: &str, is_so: impl Fn(&Cluster) -> bool) -> Result<(), Violation> {
@@ -58,7 +59,7 @@ pub(super) struct Environment {
     rng: Rng,
     is_enabled: bool,
     pub(super) drill: Option<Drill>,
-    /// Not before the drill is over.
+    /// `u64::MAX` until the drill is over.
     next_fault_at: u64,
     pub(super) clocks: Clocks,
     pub(super) limits: Limits,
@@ -125,7 +126,7 @@ impl Cluster {
         begin(&mut Clients(self), at)
     }
 
-    /// Ends the faults whose time is up, and now and then begins one.
+    /// Ends expired faults, and occasionally starts a new one.
     pub(super) fn vary_environment(&mut self) {
         let now = if self.healed { u64::MAX } else { self.now };
         self.environment.clocks.correct(now);
@@ -156,7 +157,7 @@ impl Cluster {
         self.record(at)?.leader
     }
 
-    /// Of its leader.
+    /// Returns the leader's view of the partition.
     pub(super) fn leader_view(&self, at: PartitionId) -> Option<ringfence_engine::store::PartitionView> {
         self.hosts[&self.leader_of(at)?].life.as_ref()?.view(at)
     }

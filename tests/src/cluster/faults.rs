@@ -1,4 +1,4 @@
-//! What goes wrong in a simulated cluster, and what people do to it meanwhile.
+//! The random faults of a simulated cluster, and the admin operations that run between them.
 
 use ringfence_broker::native::{AlterTopic, DeleteTopic, Move, NodeId, ReassignRequest, Request, Setting};
 use ringfence_engine::io::fault::{Fault, FaultKind, OpKind, When};
@@ -22,8 +22,8 @@ impl Cluster {
         match self.rng.below(128) {
             0..35 if self.is_up(node) => {
                 let kind = match *self.rng.pick(&[Crash::Kill, Crash::Power]) {
-                    // A wiped node is in sync by the records until it speaks. Whoever loses its power then is taken out, as somebody seems
-                    // to have everything, and nobody is left who does.
+                    // A wiped node stays in the ISR until its first heartbeat. A replica that lost power meanwhile
+                    // would be removed in favour of the wiped one, leaving no complete replica in the ISR.
                     Crash::Power if !self.bare.is_empty() => Crash::Kill,
                     kind => kind,
                 };
@@ -35,11 +35,12 @@ impl Cluster {
             }
             0..60 if !self.is_up(node) => {
                 let down = self.hosts.values().filter(|host| host.life.is_none()).count();
-                // One copy of three may go for good, not the last one that has everything.
+                // One replica of three may be wiped, but never the last complete one.
                 if down == 1 && self.rotting.is_none() && self.may_wipe(node) && self.rng.odds(1, 4) {
                     self.count("wiped disk");
                     self.wipe(node);
-                    // Who has everything would else stop taking records before the wiped one has spoken, and that one would lead.
+                    // Otherwise the complete replica could fail before the wiped node's first heartbeat, and the wiped
+                    // node would lead.
                     let lives = self.hosts.values_mut().filter_map(|host| host.life.as_mut());
                     lives.for_each(|life| life.disk.clear_faults());
                 }
@@ -93,7 +94,7 @@ impl Cluster {
         }
     }
 
-    /// The disk of a node hangs or fails now and then.
+    /// Injects a stall or a write error into a node's disk.
     fn break_disk(&mut self, node: u32, kind: u64) {
         match kind {
             105..110 => {
@@ -117,7 +118,7 @@ impl Cluster {
         }
     }
 
-    /// A node that is down gets an empty disk.
+    /// Replaces the disk of a node that is down with an empty one.
     pub(super) fn wipe(&mut self, node: u32) {
         let seed = self.rng.bits();
         self.bare.insert(node);
@@ -129,7 +130,7 @@ impl Cluster {
         }
     }
 
-    /// Something happens to journal writes of a node.
+    /// Injects a fault into a node's journal writes.
     pub(super) fn strike(&mut self, node: u32, fault: Fault) {
         self.strike_at(node, fault.class(FileClass::Journal).kind(OpKind::Write));
     }
@@ -140,7 +141,7 @@ impl Cluster {
         }
     }
 
-    /// Somebody wants a partition on other nodes.
+    /// Requests a partition reassignment.
     fn move_partition(&mut self) {
         let mut nodes: Vec<NodeId> = self.hosts.keys().map(|node| NodeId(*node)).collect();
         let first = self.rng.below(nodes.len() as u64) as usize;
@@ -150,7 +151,7 @@ impl Cluster {
             topic: self.wanted.name.clone(),
             moves: vec![Move {
                 partition: self.rng.below(2) as u32,
-                // Now and then a move is taken back before it has ended.
+                // An empty list cancels a reassignment in progress.
                 replicas: if self.rng.odds(1, 3) { Vec::new() } else { nodes },
             }],
         });
@@ -159,7 +160,7 @@ impl Cluster {
         self.carry();
     }
 
-    /// Somebody deletes the clients' topic.
+    /// Requests the deletion of the clients' topic.
     fn delete_topic(&mut self) {
         let request = Request::DeleteTopic(DeleteTopic {
             name: self.wanted.name.clone(),
@@ -170,7 +171,7 @@ impl Cluster {
         self.carry();
     }
 
-    /// Somebody wants other copies to be enough.
+    /// Sets a random `min.insync.replicas`.
     fn change_minimum(&mut self) {
         let most = u64::from(self.wanted.replication_factor.min(2));
         let least = self.rng.between(1, most);
@@ -191,9 +192,10 @@ impl Cluster {
         self.carry();
     }
 
-    /// Whether nobody needs the disk of a node: for each partition there are others with everything. Should the controller not
-    /// reach one of those, it may take the wiped one for the last in sync, before it hears of the disk. Nor hears it in time when somebody's
-    /// power was just cut: that one is taken out, as the wiped one seems to have everything.
+    /// Returns whether a node's disk can be wiped without loss: each of its partitions has enough other ISR members.
+    ///
+    /// No node may be partitioned from the controller or have just lost power. The controller could remove such a node
+    /// from the ISR before it learns of the wipe, and leave the wiped node as the last member.
     fn may_wipe(&self, node: u32) -> bool {
         let just_booted = |other: &u32| self.clock_of(*other, self.now) < 2 * SESSION_MS * MS;
         !self.hosts.keys().any(just_booted)
@@ -207,7 +209,8 @@ impl Cluster {
             })
     }
 
-    /// A copy that takes no records and that others may need begins anew by nobody's decision but a person's, who restarts its broker.
+    /// Restarts the brokers with a replica that refuses appends. While other replicas may need it, such a replica
+    /// resyncs only after an operator's restart.
     pub(super) fn restart_damaged(&mut self) {
         let damaged = self.hosts.iter().filter(|(_, host)| {
             let mut lives = host.life.iter();
@@ -228,7 +231,7 @@ impl Cluster {
             if let Some(life) = &mut host.life {
                 life.disk.clear_faults();
             }
-            // A shard that takes no writes does so again after a restart.
+            // A fenced shard accepts writes again only after a restart.
             let fenced = |life: &Process| life.total(|stats| stats.shard_fenced.get()) > 0;
             if host.life.as_ref().is_some_and(fenced) {
                 self.crash(node, Crash::Kill);

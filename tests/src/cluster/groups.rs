@@ -35,7 +35,7 @@ struct Client {
     member: Member,
     wire: Option<u64>,
     is_waiting: bool,
-    /// When it sends its next request, or gives up on the last.
+    /// When the client sends its next request, or when the pending one times out.
     due: u64,
     succeeded_at: u64,
 }
@@ -188,7 +188,8 @@ impl GroupRun<'_> {
         for number in 0..self.clients.len() {
             let client = &mut self.clients[number];
             let is_due = client.due <= self.cluster.now;
-            // A deposed coordinator cannot know that a member lost its partitions: it has to ask the current one.
+            // A deposed coordinator cannot know that a member lost its partitions, so the member must ask the current
+            // one.
             if client.member.notices_takeover(&self.owners) || (is_due && client.is_waiting) {
                 self.disconnect(number, 0);
             } else if is_due {

@@ -1,4 +1,5 @@
-//! The judge: what was acknowledged or read once stays where it is, whoever leads; in the end all logs are equal.
+//! The judge checks the cluster's invariants: a record that was acknowledged or read keeps its offset across leader
+//! changes, and all replicas end up identical.
 
 mod deletions;
 
@@ -16,30 +17,31 @@ use crate::batch::{self, Record};
 use crate::sim::Violation;
 use deletions::Deletions;
 
-/// What the cluster has promised.
+/// The guarantees that the cluster has given so far, and the state needed to check them.
 #[derive(Debug, Default)]
 pub(super) struct Judge {
     /// Record numbers by offset.
     promised: BTreeMap<PartitionId, BTreeMap<u64, u64>>,
-    /// Who led in an epoch, and the highest watermark it told.
+    /// The leader of each epoch, and the highest high watermark that it reported.
     reigns: BTreeMap<(PartitionId, u32), (u32, u64)>,
-    /// The latest leader and partition epoch of each record, and who led.
+    /// The latest leader epoch, partition epoch and leader of each partition.
     epochs: BTreeMap<PartitionId, (u32, u32, Option<u32>)>,
     pub(super) deletions: Deletions,
-    /// Of a run with compacted topics.
+    /// Present in a run with compacted topics.
     pub(super) keyed: Option<Keyed>,
     producer_ids: BTreeSet<i64>,
-    /// Nodes that lost records and are in no ISR, but may yet join one for what their previous incarnation had.
+    /// Nodes that lost records and are in no ISR, but may still join one through the progress of their previous
+    /// incarnation.
     may_join_bare: BTreeSet<u32>,
-    /// The store is restored, and the controller has not yet acted on that.
+    /// The store was restored, and the controller has not yet acted on that.
     pub(super) distrusts: bool,
-    /// It may have lost the order to delete a replica.
+    /// A restore may have lost a pending replica deletion.
     expects_strays: bool,
-    /// The leader epoch and ISR of each record at the last look.
+    /// The leader epoch and ISR of each partition at the last check.
     isrs: BTreeMap<PartitionId, (u32, Vec<u32>)>,
-    /// Producers add so many records to a batch for each that they would write.
+    /// Producers multiply the number of records per batch by one more than this.
     pub(super) extra_records: u64,
-    /// Disks may break their promises: then a leader may lack what a replica in sync knows to be committed.
+    /// Disks may lose synced data, so a leader may lack records that an ISR member knows to be committed.
     expects_losses: bool,
 }
 
@@ -90,19 +92,19 @@ impl Judge {
         Ok(())
     }
 
-    /// Everything below was told to be committed.
+    /// Returns the highest high watermark that any leader has reported.
     pub(super) fn committed(&self, partition: PartitionId) -> u64 {
         let reigns = self.reigns.iter().filter(|((id, _), _)| *id == partition);
         reigns.map(|(_, (_, watermark))| *watermark).max().unwrap_or(0)
     }
 
-    /// The store was restored: what it says of epochs and of who is in sync counts for nothing.
+    /// Suspends the checks of epochs and ISRs after a restore of the store.
     pub(super) fn distrust(&mut self) {
         self.epochs.clear();
         (self.distrusts, self.expects_strays) = (true, true);
     }
 
-    /// The epochs of a record never fall, and one node leads in each.
+    /// Checks that a partition's epochs never decrease, and that each leader epoch has one leader.
     pub(super) fn recorded(
         &mut self,
         partition: PartitionId,
@@ -121,7 +123,7 @@ impl Judge {
         }
     }
 
-    /// A node served a fetch as the leader of an epoch; no other does.
+    /// Records that a node served a fetch as the leader of an epoch, and checks that no other node did.
     pub(super) fn led(
         &mut self,
         id: PartitionId,
@@ -140,7 +142,7 @@ impl Judge {
         Ok(())
     }
 
-    /// No producer id is handed out twice.
+    /// Checks that no producer id is issued twice.
     pub(super) fn producer_id(&mut self, id: i64) -> Result<(), Violation> {
         match self.producer_ids.insert(id) {
             true => Ok(()),
@@ -150,7 +152,7 @@ impl Judge {
 }
 
 impl Cluster {
-    /// What must hold at any time: epochs rise, and every replica in sync has synced what was told to be committed.
+    /// Checks the invariants that always hold: epochs increase, and every ISR member has synced all committed records.
     pub(super) fn check_records(&mut self) -> Result<(), Violation> {
         let stopped = |life: &super::Process| life.total(|stats| stats.replicas_stopped.get()) > 0;
         let stopped = self
@@ -209,7 +211,7 @@ impl Cluster {
         records.flat_map(|record| record.isr).collect()
     }
 
-    /// A request to add a node to the ISR may be under way when its disk is wiped. Once that is granted, the node is bare again.
+    /// An ISR expansion may be in flight when the node's disk is wiped. Once it is granted, the node returns to `bare`.
     fn note_late_joins(&mut self) {
         if !self.judge.may_join_bare.is_empty() {
             let in_sync = self.in_any_isr();
@@ -218,10 +220,11 @@ impl Cluster {
         }
     }
 
-    /// Ends the excuse of nodes that are in no ISR. What the controller decides after it has heard of their new incarnation is judged.
+    /// Ends the exemption of `bare` nodes that are in no ISR. The controller's decisions are checked again once it
+    /// knows their new incarnation.
     fn release_bare(&mut self) {
         let (in_sync, mut waiting) = (self.in_any_isr(), std::mem::take(&mut self.judge.may_join_bare));
-        // While there is no controller, nothing is known of them.
+        // While there is no controller, the ISRs may be unknown.
         if !in_sync.is_empty() {
             waiting.extend(self.bare.difference(&in_sync));
             self.bare.retain(|node| in_sync.contains(node));
@@ -233,7 +236,7 @@ impl Cluster {
         self.judge.may_join_bare = waiting;
     }
 
-    /// A replica that joins the ISR has accepted the leader's epoch, unless it has no records.
+    /// Checks that a replica that joins the ISR has accepted the leader's epoch, unless it has no records.
     fn check_joined(&mut self, at: PartitionId, record: &PartitionRecord) -> Result<(), Violation> {
         let before = self
             .judge
@@ -262,7 +265,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// For whoever replays a run that gets stuck.
+    /// Logs the state of each replica, to help debug a run that gets stuck.
     fn log_replicas(&self, at: PartitionId, record: &PartitionRecord) {
         for node in &record.replicas {
             let view = self.hosts[node].life.as_ref().and_then(|life| life.view(at));
@@ -275,8 +278,8 @@ impl Cluster {
         checked.map_err(|what| Violation(format!("{id}: node {node} is in sync and {what}")))
     }
 
-    /// What a power cut would leave now on the disks of those in sync: below what is committed their logs are equal, and hold all that was
-    /// promised.
+    /// Checks the data that a power cut would leave on the ISR members now: their committed prefixes are identical, and
+    /// hold every record that was acknowledged or read.
     pub(super) fn inspect(&mut self) -> Result<(), Violation> {
         let is_fit =
             |cluster: &Cluster, node: &u32| !cluster.bare.contains(node) && cluster.rotting != Some(*node);
@@ -309,7 +312,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Power goes everywhere at once; then all replicas of a partition hold the same bytes, and all that was promised.
+    /// Cuts the power of all nodes, then checks that the replicas of each partition are identical and hold every record
+    /// that was acknowledged or read.
     pub(super) fn compare_logs(&mut self) -> Result<(), Violation> {
         let nodes: Vec<u32> = self.hosts.keys().copied().collect();
         nodes.iter().for_each(|node| self.crash(*node, Crash::Power));
@@ -339,7 +343,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// What was deleted, or moved away, is gone.
+    /// Checks that a node has no files of deleted or reassigned partitions.
     pub(super) fn check_leftovers(&self, node: u32, found: &Recovered) -> Result<(), Violation> {
         let is_wanted = |at: PartitionId| {
             let record = self.record(at);
@@ -352,7 +356,8 @@ impl Cluster {
         }
     }
 
-    /// Compares logs from where the last of them begins, and with what was promised below `end`. Returns that first offset.
+    /// Compares the logs from the highest log start on, with each other and with the known records below `end`. Returns
+    /// that log start.
     fn compare(&self, id: PartitionId, copies: &[(u32, Log)], end: u64) -> Result<u64, Violation> {
         for (node, log) in copies {
             self.check_start(id, *node, log.start)?;
@@ -379,7 +384,7 @@ impl Cluster {
         records.retain(|record| record.offset as u64 >= start);
         for (offset, record) in (start..).zip(&records) {
             let found = record.value.as_deref().and_then(number);
-            // Each is written once, in order.
+            // Each record is written once, in order.
             if record.offset as u64 != offset || found != Some(self.first + offset) {
                 return Err(Violation(format!(
                     "{id}: record {found:?} is at offset {}, where {} belongs to {offset}",
@@ -404,7 +409,7 @@ impl Cluster {
     }
 }
 
-/// The batches of a log from the one on that holds `start`.
+/// Returns the suffix of a log that begins with the batch containing `start`.
 fn from_offset(log: &[u8], start: u64) -> &[u8] {
     let below = ringfence_engine::batch::batches(log)
         .map_while(Result::ok)

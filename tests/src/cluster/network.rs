@@ -1,4 +1,5 @@
-//! Connections between nodes and from clients: bytes arrive in order, late, held back while a link is cut, or never.
+//! The simulated connections between nodes and from clients. Bytes arrive in order after a delay, are held back while a
+//! link is down, or are lost.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::fs::File;
@@ -12,15 +13,15 @@ use ringfence_engine::types::ShardId;
 use super::{Cluster, MS};
 use crate::sim::Violation;
 
-/// Clients have this number instead of a node's; their links are never cut.
+/// The node id of all clients. Their links never fail.
 const CLIENTS: u32 = 0;
 
-/// Who has one end of a connection.
+/// The owner of one end of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Owner {
     Client,
     Shard(ConnId),
-    /// A descriptor that a shard has not taken yet.
+    /// A descriptor that no shard has adopted yet.
     Waiting,
     Nobody,
 }
@@ -35,7 +36,7 @@ enum Packet {
 struct End {
     node: u32,
     owner: Owner,
-    /// On its way here, with the time of arrival; held back while the link is cut.
+    /// Inbound packets with their arrival times; `u64::MAX` for those held back by a failed link.
     packets: VecDeque<(u64, Packet)>,
     fill: Option<(AppendBuf, usize)>,
 }
@@ -54,15 +55,15 @@ pub(super) struct Network {
     next: u64,
     by_conn: HashMap<(u32, ConnId), (u64, usize)>,
     by_socket: HashMap<i32, (u64, usize)>,
-    /// Directions in which nothing arrives.
+    /// Failed links, as (from, to).
     cuts: BTreeSet<(u32, u32)>,
-    /// Directions in which everything takes so much longer.
+    /// The extra delay of slow links.
     slow: BTreeMap<(u32, u32), u64>,
-    /// Pieces that arrived from one node at another.
+    /// Counts the packets delivered between nodes.
     pub(super) between_nodes: u64,
 }
 
-/// What arrived for a client: its connection, and the bytes; none when it is closed.
+/// A delivery to a client: its connection and the bytes, or `None` if the connection closed.
 pub(super) type Arrival = (u64, Option<Vec<u8>>);
 
 impl Network {
@@ -87,12 +88,12 @@ impl Network {
         self.cuts.insert((from, to));
     }
 
-    /// What goes there arrives later from now on.
+    /// Adds a delay to one direction of a link.
     pub(super) fn slow(&mut self, from: u32, to: u32, delay: u64) {
         self.slow.insert((from, to), delay);
     }
 
-    /// Links work again; connections that were cut go on, or have been given up.
+    /// Restores all links. Each connection with held packets either resumes or is reset.
     pub(super) fn heal(&mut self, now: u64) {
         self.cuts.clear();
         self.slow.clear();
@@ -110,7 +111,7 @@ impl Network {
         }
     }
 
-    /// When something arrives.
+    /// Returns the time of the next arrival.
     pub(super) fn next_at(&self) -> Option<u64> {
         let ends = self.wires.values().flat_map(|wire| &wire.ends);
         let ready = ends.filter(|end| end.owner != Owner::Waiting);
@@ -135,13 +136,13 @@ impl Network {
         self.next
     }
 
-    /// A connection that a node dialed; the descriptor is for its shard.
+    /// Opens a connection between nodes, and returns the descriptor for the dialing shard.
     pub(super) fn connect(&mut self, from: u32, to: (u32, ConnId)) -> Socket {
         let wire = self.add((from, Owner::Waiting), (to.0, Owner::Shard(to.1)));
         self.socket_for(wire, 0)
     }
 
-    /// A shard gives a connection up for another to adopt; what arrives meanwhile waits.
+    /// Detaches a connection from its shard so that another can adopt it. Packets are queued meanwhile.
     fn release(&mut self, node: u32, conn: ConnId) -> Option<Socket> {
         let (wire, side) = self.by_conn.remove(&(node, conn))?;
         self.wires.get_mut(&wire)?.ends[side].owner = Owner::Waiting;
@@ -154,7 +155,7 @@ impl Network {
         socket
     }
 
-    /// A client's connection to a node.
+    /// Opens a client's connection to a node.
     pub(super) fn dial(&mut self, to: (u32, ConnId)) -> u64 {
         self.add((CLIENTS, Owner::Client), (to.0, Owner::Shard(to.1)))
     }
@@ -182,7 +183,7 @@ impl Network {
         self.send(now, wire, 0, Packet::Bytes(bytes));
     }
 
-    /// Loses what a client has sent and its node has not received.
+    /// Drops the packets that a client has sent and its node has not received.
     pub(super) fn lose_from_client(&mut self, wire: u64) {
         if let Some(wire) = self.wires.get_mut(&wire) {
             wire.ends[1].packets.clear();
@@ -194,7 +195,7 @@ impl Network {
         self.forget(wire, 0);
     }
 
-    /// Connections of a process that is gone: the other ends hear of it, unless a link is cut.
+    /// Closes the connections of a crashed process. The peers notice unless their link is down.
     pub(super) fn host_died(&mut self, now: u64, node: u32) {
         let of_node = |(id, wire): (&u64, &Wire)| {
             let side = wire.ends.iter().position(|end| end.node == node)?;
@@ -207,7 +208,7 @@ impl Network {
         }
     }
 
-    /// One end is gone.
+    /// Closes one end, and removes the connection once both are closed.
     fn forget(&mut self, id: u64, side: usize) {
         let Some(wire) = self.wires.get_mut(&id) else {
             return;
@@ -223,7 +224,7 @@ impl Network {
         }
     }
 
-    /// The next packet that has arrived.
+    /// Takes the next packet that is due.
     fn arrived(&mut self, now: u64) -> Option<(u64, usize, Packet)> {
         let due =
             |end: &End| end.owner != Owner::Waiting && end.packets.front().is_some_and(|(at, _)| *at <= now);
@@ -237,7 +238,7 @@ impl Network {
 }
 
 impl Cluster {
-    /// Hands everything that has arrived to shards and clients.
+    /// Delivers all due packets to shards and clients.
     pub(super) fn deliver(&mut self) -> Result<(), Violation> {
         while let Some((id, side, packet)) = self.network.arrived(self.now) {
             let Some(wire) = self.network.wires.get(&id) else {

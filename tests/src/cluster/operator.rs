@@ -21,11 +21,10 @@ pub(super) struct Backup {
     disk: SimDisk,
     disk_id: u64,
     past: Past,
-    /// The partitions that it may have files of.
+    /// The partitions that the copy may contain.
     partitions: Vec<PartitionId>,
 }
 
-/// See the module.
 pub(super) struct Operator {
     rng: Rng,
     backups: BTreeMap<u32, Backup>,
@@ -39,7 +38,7 @@ impl Operator {
         }
     }
 
-    /// Takes a turn between two faults.
+    /// Performs a random action between two faults.
     pub(super) fn act(&mut self, cluster: &mut Cluster) -> Result<(), Violation> {
         let nodes: Vec<u32> = cluster.hosts.keys().copied().collect();
         let node = *self.rng.pick(&nodes);
@@ -54,11 +53,11 @@ impl Operator {
     }
 
     fn back_up(&mut self, cluster: &mut Cluster, node: u32) {
-        // Files of a deleted topic would come back as strays, which the judge takes for an unfinished deletion.
+        // Files of a deleted topic would come back as strays, which the judge would report as an unfinished deletion.
         if cluster.control.deletions() > 0 {
             return;
         }
-        // A copy of the files has the page cache; a volume snapshot does not.
+        // A copy of the files includes the page cache; a volume snapshot does not.
         let crash = *self.rng.pick(&[Crash::Kill, Crash::Power]);
         if let Some(backup) = cluster.snapshot(node, crash) {
             self.backups.insert(node, backup);
@@ -96,7 +95,7 @@ impl Operator {
 }
 
 impl Cluster {
-    /// Copies a node's directory; that of a running one as `crash` would leave it.
+    /// Copies a node's directory. A running node's directory is copied as `crash` would leave it.
     pub(super) fn snapshot(&mut self, node: u32, crash: Crash) -> Option<Backup> {
         let host = &self.hosts[&node];
         let (disk, kind) = match &host.life {
@@ -155,7 +154,7 @@ fn may_restore(cluster: &Cluster, node: u32, backup: &Backup) -> bool {
         })
 }
 
-/// Waits until every partition has a leader and none counts on what the restored node lacks.
+/// Waits until every partition has a leader and none lists the restored node as eligible.
 fn await_recovery(cluster: &mut Cluster, node: u32) -> Result<(), Violation> {
     let nodes: Vec<u32> = cluster.hosts.keys().copied().collect();
     let deadline = cluster.now + PATIENCE_NS;
@@ -181,7 +180,8 @@ fn await_recovery(cluster: &mut Cluster, node: u32) -> Result<(), Violation> {
     )))
 }
 
-/// A backup from before the last start is known to be stale. If its broker was the last in the ISR, the election is the operator's.
+/// Requests unclean elections for partitions without a candidate. A backup from before the last start is known to be
+/// stale, so if its broker was the last ISR member, only an operator can elect a leader.
 fn elect_abandoned(cluster: &mut Cluster) {
     let abandoned = records(cluster).filter(|(_, record)| record.has_nobody());
     let partitions: Vec<u32> = abandoned.map(|(at, _)| at.index).collect();
@@ -198,7 +198,8 @@ fn elect_abandoned(cluster: &mut Cluster) {
     }
 }
 
-/// A copy of a running broker tries to register from another host. It needs no shards, as it must get no further.
+/// Lets a clone of a running broker try to register from another host. The clone needs no shards, because it must be
+/// rejected.
 fn start_clone(cluster: &mut Cluster, node: u32) -> Result<(), Violation> {
     let (now, original) = (cluster.now_at(0), cluster.info(node));
     cluster.control.step(now, ControlEvent::Tick);

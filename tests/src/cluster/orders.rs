@@ -1,4 +1,4 @@
-//! What nodes make of the controller's records: orders to their shards, and a polite stop.
+//! How nodes apply the controller's metadata: commands to their shards, and controlled shutdown.
 
 use std::sync::Arc;
 
@@ -14,10 +14,10 @@ use ringfence_engine::types::{LeaderEpoch, ShardId};
 use super::control::Asker;
 use super::{Cluster, Post, Process, SECOND};
 
-/// Others have so long to take over what a node leads that stops.
+/// How long a controlled shutdown waits for other replicas to take over leadership.
 const LEAVE_NS: u64 = 2 * SECOND;
 
-/// A drop that not all shards of a node have finished.
+/// A replica deletion that not all shards of a node have finished.
 pub(super) struct PendingDrop {
     said: PartitionsDropped,
     shards_left: usize,
@@ -35,14 +35,14 @@ impl Cluster {
         self.post(delay, post);
     }
 
-    /// Sends an order to every shard of a node.
+    /// Sends a command to every shard of a node.
     fn order(&mut self, node: u32, order: impl Fn() -> Order) {
         for shard in self.shards(node) {
             self.order_shard(10_000, node, shard, order());
         }
     }
 
-    /// The same without a delay.
+    /// Like `order`, but without a delay.
     fn order_now(&mut self, node: u32, order: impl Fn() -> Order) {
         for shard in self.shards(node) {
             let (from, mail) = (Peer::Control, Mail::Order(order()));
@@ -60,7 +60,7 @@ impl Cluster {
         });
     }
 
-    /// A shard needs producer ids.
+    /// Sends a shard a new block of producer ids.
     pub(super) fn grant_producer_ids(&mut self, node: u32, shard: ShardId) {
         let host = self.hosts.get_mut(&node).expect("its shard asked");
         // The host's generation is not restored with its directory.
@@ -72,7 +72,7 @@ impl Cluster {
         self.order_shard(10_000, node, shard, Order::ProducerIds(ids));
     }
 
-    /// A node hears of the controller's records, and its shards do.
+    /// Applies a heartbeat response to a node and its shards.
     pub(super) fn hear(&mut self, to: Asker, answer: SessionAnswer) {
         let node = to.node;
         if !answer.asked.is_empty() {
@@ -128,7 +128,7 @@ impl Cluster {
         }
     }
 
-    /// The files of these partitions go; `said` is what the controller hears then.
+    /// Tells the shards to delete these partitions. `said` is reported to the controller when all have finished.
     fn order_drop(&mut self, node: u32, said: PartitionsDropped, partitions: Vec<u32>) {
         self.tokens += 1;
         let (token, shards_left) = (self.tokens, self.shards(node).len());
@@ -141,7 +141,8 @@ impl Cluster {
         self.drops.insert(token, PendingDrop { said, shards_left });
     }
 
-    /// A shard has done an order; what it dropped the controller has to know, and it may be wanted there again.
+    /// Handles a shard's completion of a command. A finished deletion is reported to the controller, and the topics are
+    /// resent because the partition may be assigned to the node again.
     pub(super) fn on_ordered(&mut self, node: u32, token: u64, done: bool) {
         let Some(mut pending) = self.drops.remove(&token).filter(|_| done) else {
             return;
@@ -161,7 +162,7 @@ impl Cluster {
         self.order_topics(node, &topics);
     }
 
-    /// Somebody wants a node to stop.
+    /// Starts a node's controlled shutdown.
     pub(super) fn leave(&mut self, node: u32) {
         let until = self.now + LEAVE_NS;
         if let Some(member) = self.hosts.get_mut(&node).and_then(|host| host.member.as_mut())
@@ -172,7 +173,7 @@ impl Cluster {
         }
     }
 
-    /// A node that wants to stop does so when others have taken over, or had their time.
+    /// Stops a node in controlled shutdown once its leaderships have moved or the timeout has expired.
     pub(super) fn let_go(&mut self, node: u32) {
         let member = self.hosts.get(&node).and_then(|host| host.member.as_ref());
         let goes = member.is_some_and(|member| {
@@ -184,7 +185,7 @@ impl Cluster {
         }
     }
 
-    /// A process that has stopped needs no power any more: all that it accepted is on its disk.
+    /// Cuts the power of a process that has stopped cleanly: everything that it accepted must be durable.
     pub(super) fn look_whether_stopped(&mut self, node: u32) {
         if self.hosts[&node].life.as_ref().is_some_and(Process::is_stopped) {
             self.crash(node, Crash::Power);

@@ -1,4 +1,4 @@
-//! What a run is asked to simulate, and what it reports.
+//! The parameters and the results of a run.
 
 use std::collections::BTreeMap;
 
@@ -7,11 +7,11 @@ use super::{Compaction, Scenario};
 /// What to simulate.
 #[derive(Debug, Clone, Copy)]
 pub struct Plan {
-    /// Decides everything else.
+    /// Determines every random choice.
     pub seed: u64,
     /// Faults before the cluster is healed.
     pub faults: u64,
-    /// Records rot on the disk of one node.
+    /// One node's disk suffers bit rot.
     pub rots: bool,
     /// One shard per node, equal settings, and only native producers and consumers.
     pub plain: bool,
@@ -51,7 +51,7 @@ impl Plan {
                 .is_some_and(|compaction| compaction != Compaction::Random)
     }
 
-    /// Whether the disk of one node rots.
+    /// Returns whether one node's disk suffers bit rot.
     pub(super) fn has_rot(&self) -> bool {
         match self.compaction {
             None | Some(Compaction::Random) => self.rots,
@@ -59,7 +59,7 @@ impl Plan {
         }
     }
 
-    /// Whether the oldest records go by retention.
+    /// Returns whether the topic has retention by size.
     pub(super) fn retains(&self) -> bool {
         // Cleaned replicas differ in size, so retention could take the only intact copy of a damaged range.
         let needs_copies = self.compaction.is_some() && self.rots;
@@ -71,19 +71,19 @@ impl Plan {
 #[cfg(feature = "canary")]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Canary {
-    /// Of the store.
+    /// A bug in the store.
     Store(ringfence_engine::canary::Canary),
-    /// Of the engine.
+    /// A bug elsewhere in the engine.
     Engine(ringfence_engine::canary::Mutant),
-    /// Of the replicas.
+    /// A bug in replication.
     Replica(ringfence_broker::canary::Canary),
-    /// Of the broker.
+    /// A bug elsewhere in the broker.
     Mutant(ringfence_broker::canary::Mutant),
 }
 
 #[cfg(feature = "canary")]
 impl Canary {
-    /// Gives all code on this thread the bug, and no other. A store gets its own through its settings.
+    /// Enables this bug, and no other, on the current thread. A store's canary is passed in its configuration instead.
     pub(super) fn set(canary: Option<Canary>) {
         let (mut engine, mut replica, mut broker) = (None, None, None);
         match canary {
@@ -98,7 +98,7 @@ impl Canary {
     }
 }
 
-/// What happened.
+/// The counters of a run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Summary {
     /// Records acknowledged, and read by consumers.
@@ -108,15 +108,15 @@ pub struct Summary {
     pub cuts: u64,
     /// Replicas that refused appends and were resynced.
     pub renewed: u64,
-    /// Damaged ranges repaired from other replicas since the last start of the node whose disk rots.
+    /// Damaged ranges that the node with bit rot has repaired from other replicas since its last start.
     pub restored: u64,
-    /// Records below the log start of the partitions in the end.
+    /// Records below the partitions' final log starts.
     pub retired: u64,
     /// Replicas that were inspected during the run.
     pub inspected: u64,
     /// Faults by kind.
     pub faults: BTreeMap<&'static str, u64>,
-    /// What the cleaners did, and what followed from it.
+    /// Counters of the cleaners and of the resyncs, repairs and scans around them.
     pub cleaning: BTreeMap<&'static str, u64>,
     /// Simulated nanoseconds.
     pub simulated_ns: u64,

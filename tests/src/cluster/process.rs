@@ -36,7 +36,7 @@ pub(super) fn recover(
     (0..shards).map(ShardId).map(store).collect()
 }
 
-/// The shard that has a connection made by [`Process::next_conn`].
+/// Returns the shard that owns a connection from [`Process::next_conn`].
 pub(super) fn shard_of(conn: ConnId) -> ShardId {
     ShardId((conn.generation - 1) as u16)
 }
@@ -45,11 +45,11 @@ struct Core {
     shard: Shard,
     stats: Arc<ShardStats>,
     out: Outbox,
-    /// When the last mail from another shard arrives.
+    /// The arrival time of the last message from another shard.
     mail_at: u64,
-    /// It has had an event since its last turn ended, as a real shard has whenever it turns.
+    /// The shard has had an event since its last turn ended. A real shard turns only after an event.
     is_turning: bool,
-    /// Asked of every shard at every event of the cluster, so it is kept until the shard changes.
+    /// Caches `Shard::next_wake` until the shard changes, because every event of the cluster queries every shard.
     wake: OnceCell<Option<u64>>,
 }
 
@@ -59,7 +59,6 @@ impl Core {
     }
 }
 
-/// See the module.
 pub(super) struct Process {
     pub(super) disk: SimDisk,
     cores: Vec<Core>,
@@ -132,14 +131,14 @@ impl Process {
         (!out.mail.is_empty() || !out.net.is_empty()).then(|| std::mem::take(out))
     }
 
-    /// When mail for a shard arrives that would at `at`: mailboxes keep their order.
+    /// Returns the arrival time of a message that is due at `at`, delayed if needed to keep the mailbox in order.
     pub(super) fn mail_arrival(&mut self, to: ShardId, at: u64) -> u64 {
         let core = self.core(to);
         core.mail_at = core.mail_at.max(at);
         core.mail_at
     }
 
-    /// A connection id that is unique in the process and tells its shard.
+    /// Returns a connection id that is unique in the process and encodes its shard.
     pub(super) fn next_conn(&mut self, shard: ShardId) -> ConnId {
         self.connections += 1;
         ConnId {

@@ -1,4 +1,4 @@
-//! What a fresh start finds on a node's disk, for the judge to read.
+//! Recovers a node's disk as a restart would, so that the judge can read it.
 
 use ringfence_engine::config::StoreConfig;
 use ringfence_engine::io::sim::SimDisk;
@@ -58,7 +58,7 @@ impl Recovered {
                 .iter()
                 .for_each(|piece| bytes.extend_from_slice(piece));
             if read.next == next {
-                // A batch goes on behind the limit.
+                // The next batch extends beyond the limit.
                 break;
             }
             next = read.next;

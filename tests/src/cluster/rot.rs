@@ -1,8 +1,8 @@
-//! Rot at rest: committed records of one replica rot in its segment files, sectors of those cannot be read any more, or whole files are
-//! gone, while another replica has them.
+//! Corruption at rest: bit flips, unreadable sectors and lost files in committed segments of one replica, while another
+//! replica has the same records.
 //!
-//! Only one node's disk rots in a run, and none is wiped: somebody always has what is lost. In the end the brokers must have
-//! found all of it, by their scrubs or their readers, and healed it from each other.
+//! Only one node's disk is corrupted in a run, and none is wiped, so an intact copy always exists. By the end the
+//! brokers must have found all damage, by scrubs or reads, and repaired it from each other.
 
 use std::collections::BTreeMap;
 
@@ -14,18 +14,18 @@ use super::recovered::Recovered;
 use super::{Cluster, MS, PATIENCE_NS, SECOND};
 use crate::sim::Violation;
 
-/// A batch in a segment file.
+/// A batch in a segment file, and its position.
 struct Place {
     path: String,
     pos: u64,
     bytes: Vec<u8>,
 }
 
-/// What lies so far before the end of a segment is in a closed interval of its index, which is what the scrub looks at. The last
-/// ones of a sealed segment it leaves to readers as long as memory has them; a power cut would show that rot first to the judge.
+/// A batch this many bytes before the end of a segment lies in a closed index interval, which the scrub covers. The
+/// scrub leaves the last intervals of a sealed segment to readers while they are in memory, so after a power cut the
+/// judge would be the first to see damage there.
 const CLOSED: u64 = 40_000;
 
-/// Whether a file is sealed.
 fn is_sealed(disk: &SimDisk, id: PartitionId, path: &str) -> bool {
     batches_on(disk, id, 0).values().any(|place| *place.path > *path)
 }
@@ -38,7 +38,7 @@ fn has_partial_batch(disk: &SimDisk, path: &str) -> bool {
     bytes[end..].iter().any(|byte| *byte != 0)
 }
 
-/// Whether all that a file holds is committed and in files of others.
+/// Returns whether every batch of a file is committed and also in another node's files.
 fn is_elsewhere(
     disk: &SimDisk,
     id: PartitionId,
@@ -54,7 +54,7 @@ fn is_elsewhere(
     })
 }
 
-/// Batches of a partition that are in files, but for those within `open` bytes of the last one of each, by base offset.
+/// Returns a partition's batches on disk by base offset, except those within `open` bytes of each file's last batch.
 fn batches_on(disk: &SimDisk, id: PartitionId, open: u64) -> BTreeMap<u64, Place> {
     let dir = format!("logs/{}", id.dir_name());
     let mut found = BTreeMap::new();
@@ -82,7 +82,7 @@ fn batches_on(disk: &SimDisk, id: PartitionId, open: u64) -> BTreeMap<u64, Place
     found
 }
 
-/// The worst that a power cut can do to indexes.
+/// Removes all indexes, which is the worst that a power cut can do to them.
 fn lose_indexes(disk: &mut SimDisk, partitions: &[PartitionId]) {
     for id in partitions {
         let dir = format!("logs/{}", id.dir_name());
@@ -100,7 +100,7 @@ impl Cluster {
         running.or(host.disk.as_mut())
     }
 
-    /// Some neighbouring batches rot on the node whose disk does.
+    /// Corrupts a few adjacent batches, a sector or a whole file on a node.
     pub(super) fn rot(&mut self, node: u32) {
         let index = self.rng.below(2) as u32;
         let Some(topic) = self.topics().first().map(|topic| topic.id) else {
@@ -109,7 +109,7 @@ impl Cluster {
         let id = PartitionId { topic, index };
         let committed = self.judge.committed(id);
         let Some(record) = self.record(id) else { return };
-        // A copy that is about to go when a move ends helps nobody.
+        // A replica that a reassignment is about to remove is no source for a repair.
         let stays = |other: &u32| *other != node && !record.removing.contains(other);
         let others: Vec<u32> = record.replicas.iter().copied().filter(stays).collect();
         let (mut elsewhere, mut everything) = (BTreeMap::new(), BTreeMap::new());
@@ -147,7 +147,7 @@ impl Cluster {
             tracing::debug!(us = self.now / 1000, node, %id, path, pos, "a file is bad");
             match self.disk_of(node) {
                 Some(disk) if is_up => disk.spoil(&path, pos),
-                // Under a running process the file would live on.
+                // Only while the node is down: a running process would keep the file open.
                 Some(disk) => disk.lose_file(&path),
                 None => {}
             }
@@ -165,7 +165,7 @@ impl Cluster {
         }
     }
 
-    /// The newest segment file of a partition is gone from a node that does not run.
+    /// Removes a partition's newest segment file from a node that is down.
     pub(super) fn lose_newest_file(&mut self, node: u32, id: PartitionId) {
         let Some(disk) = self.disk_of(node) else { return };
         let newest = batches_on(disk, id, 0).into_values().next_back();
@@ -175,7 +175,7 @@ impl Cluster {
         }
     }
 
-    /// [`super::Scenario::DamagedEligible`].
+    /// Runs [`super::Scenario::DamagedEligible`].
     pub(super) fn damage_eligible(&mut self) -> Result<(), Violation> {
         let at = PartitionId {
             topic: self.topic,
@@ -233,8 +233,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// The scrub skips the records below a log's start. They are read only to rebuild an index that a power cut took, and a running
-    /// broker repairs what it finds then.
+    /// Returns whether damage below a log's start would break a read after a power cut. The scrub skips those records.
+    /// They are read only to rebuild a lost index, and a running broker then repairs what it finds.
     fn hides_damage_in_deleted_records(&self, node: u32) -> Result<bool, Violation> {
         let host = &self.hosts[&node];
         let process = host.life.as_ref().expect("everything is healed");
@@ -249,7 +249,7 @@ impl Cluster {
         Ok(trimmed.into_iter().any(|id| found.is_unreadable_below_start(id)))
     }
 
-    /// Waits until a scrub that began after everything was healed has found nothing that stays damaged.
+    /// Waits until a scrub that began after healing leaves no damaged range.
     fn await_scrub(&mut self, node: u32) -> Result<(), Violation> {
         let end = self.now + PATIENCE_NS;
         let figures = |cluster: &Cluster| {
@@ -269,12 +269,12 @@ impl Cluster {
             while is_scrubbing(figures(self).0) && self.now < end {
                 self.run_for(100 * MS)?;
             }
-            // Figures are told twice a second.
+            // Metrics are published twice a second.
             self.run_for(SECOND)?;
             match figures(self) {
                 (_, 0, restored) => {
                     self.summary.restored += restored;
-                    // A checkpoint has to forget it, too: the judge cuts the power.
+                    // Wait for a checkpoint to record the repair, because the judge cuts the power.
                     return self.run_for(SECOND);
                 }
                 (_, damaged, _) if self.now >= end => {

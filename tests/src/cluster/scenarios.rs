@@ -1,7 +1,7 @@
-//! Situations that random faults rarely meet, told step by step. What is between the steps is the seed's.
+//! Scripted timelines for states that random faults rarely reach. The seed determines the timing between the steps.
 //!
-//! The timelines of `docs/internals/fault-coverage.md` that need no whole cluster are told to a leader, a follower or an election alone
-//! (`tests/cluster_canaries.rs`).
+//! The timelines of `docs/internals/fault-coverage.md` that need no whole cluster drive a single leader, follower or
+//! election (`tests/cluster_canaries.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -74,13 +74,13 @@ impl Scenario {
     ];
 }
 
-/// Longest that a starved follower's disk takes for nothing, and how long it is well in between.
+/// How long a starved follower's disk stalls, and how long it works between stalls.
 const STARVED_NS: u64 = 1_500 * MS;
-/// How often it may leave in the two minutes of the scenario: three times, and then once in half a minute.
+/// How often the follower may leave the ISR in the scenario's two minutes: three times, and then once per 30 s.
 const MOST_LEAVES: u32 = 8;
 
 impl Cluster {
-    /// Tells a scenario up to where everything is healed.
+    /// Runs the fault phase of a scenario.
     pub(super) fn tell(&mut self, scenario: Scenario) -> Result<(), Violation> {
         self.run_for(600 * MS)?;
         match scenario {
@@ -134,13 +134,14 @@ impl Cluster {
         self.control.die();
         self.bare.insert(liar);
         while !nodes.is_empty() {
-            // Within a session's time: nobody waits longer for who may have more.
+            // Restart within a session timeout: the controller waits no longer for a replica that may have a longer
+            // log.
             let pause = self.rng.between(1, 100) * MS;
             self.run_for(pause)?;
             let node = nodes.swap_remove(self.rng.index(nodes.len()));
             self.start(node);
             if self.rng.odds(1, 3) {
-                // What was in doubt before it started again still is.
+                // A replica that was unverified before this second restart must remain so.
                 let life = self.rng.between(1, 100) * MS;
                 self.run_for(life)?;
                 self.crash(node, Crash::Kill);
@@ -150,7 +151,7 @@ impl Cluster {
                 self.control.die();
             }
         }
-        // Until all are in sync again, there may be nobody else who has everything.
+        // Until the ISR is full again, a second lying disk could hit the only complete replica.
         self.wait_for_all(&before)?;
         self.bare.remove(&liar);
         Ok(())
@@ -162,7 +163,7 @@ impl Cluster {
         records.map(|record| record.leader_epoch).collect()
     }
 
-    /// Until each partition has a leader that came after those of `before`, and all its replicas in sync.
+    /// Waits until each partition has a leader in a later epoch than in `before`, and a full ISR.
     fn wait_for_all(&mut self, before: &[u32]) -> Result<(), Violation> {
         let end = self.now + PATIENCE_NS;
         while self.now < end {
@@ -181,7 +182,7 @@ impl Cluster {
         Err(Violation("the replicas do not get in sync again".to_owned()))
     }
 
-    /// How far the replicas of a partition go on running nodes.
+    /// Returns the log ends of a partition's replicas on running nodes.
     fn ends(&self, at: PartitionId) -> BTreeMap<u32, u64> {
         let lives = self
             .hosts
@@ -191,7 +192,7 @@ impl Cluster {
         ends.collect()
     }
 
-    /// The longest log of each partition, of nodes that are down.
+    /// Returns the highest log end of each partition among the nodes that are down.
     fn most_on_disks(&self) -> Result<BTreeMap<PartitionId, u64>, Violation> {
         let mut most = BTreeMap::new();
         for (node, host) in &self.hosts {
@@ -217,7 +218,7 @@ impl Cluster {
         self.run_for(load)?;
         let nodes = self.nodes();
         nodes.iter().for_each(|node| self.crash(*node, Crash::Power));
-        // Producers would have to begin anew, and nothing that was acknowledged is promised any more.
+        // Acknowledged records may be lost and producers could not continue, so drop the clients and reset the judge.
         self.clients = Clients::new(self.rng.fork(), &[], 0, self.plan);
         self.judge = Judge::default();
         let most = self.most_on_disks()?;
@@ -282,7 +283,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The leader dies; its successor hears of that later than the others.
+    /// Kills the leader, and lets its successor learn of the election later than the followers.
     fn keep_leader_in_the_dark(&mut self) -> Result<(), Violation> {
         let at = PartitionId {
             topic: self.topic,
@@ -294,7 +295,7 @@ impl Cluster {
         self.crash(old, Crash::Kill);
         let end = self.now + 10 * SECOND;
         let new = loop {
-            // Short steps: it is cut off as soon as the record names it.
+            // Use short steps, to disconnect the new leader as soon as it is elected.
             self.run_for(MS)?;
             let leader = self.record(at).and_then(|record| record.leader);
             if let Some(new) = leader.filter(|leader| *leader != old) {
@@ -332,7 +333,7 @@ impl Cluster {
     }
 
     fn outlive_session(&mut self) -> Result<(), Violation> {
-        // No other trouble: with less time the others would lack what they have to have.
+        // Disable random message loss: the followers need the whole session time to catch up.
         self.healed = true;
         let began = self.wait(PATIENCE_NS, |cluster| cluster.has_in_sync(3))?;
         let mut others = self.nodes();
@@ -372,7 +373,7 @@ impl Cluster {
         self.run_for(4 * SECOND)
     }
 
-    /// Whether every partition is led, with so many replicas in sync.
+    /// Returns whether every partition has a leader and an ISR of `count` replicas.
     pub(super) fn has_in_sync(&self, count: usize) -> bool {
         let topics = self.topics();
         let mut records = topics.iter().flat_map(|topic| &topic.partitions);
@@ -402,7 +403,7 @@ impl Cluster {
         let load = self.rng.between(200, 1_500) * MS;
         self.run_for(load)?;
         self.crash(last, Crash::Kill);
-        // The one that left last, and then the other.
+        // Start the replica that left the ISR last, and then the other.
         for node in others.iter().rev() {
             self.run_for(2 * SESSION_MS * MS)?;
             self.start(*node);
@@ -447,13 +448,13 @@ impl Cluster {
     }
 
     fn cut_controller(&mut self) -> Result<(), Violation> {
-        // No other trouble: the time that this takes is what is looked at.
+        // Disable random message loss, because this scenario checks how long the failover takes.
         self.healed = true;
         let is_whole = |cluster: &Cluster| cluster.has_in_sync(3) && cluster.control.live() == 3;
         if !self.wait(PATIENCE_NS, is_whole)? {
             return Err(Violation("there are never 3 in sync".to_owned()));
         }
-        // All were heard just now.
+        // Let every broker send a fresh heartbeat.
         self.run_for(SESSION_MS / 2 * MS)?;
         let mut others = self.nodes();
         let host = others.swap_remove(self.rng.index(others.len()));
@@ -463,7 +464,7 @@ impl Cluster {
             self.network.cut(host, *node);
         }
         self.deaf.extend(&others);
-        // Unless it leaves, nobody takes the office, and nothing below holds.
+        // Unless the isolated controller resigns, no other is elected and the check below fails.
         self.wait(4 * SESSION_MS * MS, |cluster| !cluster.control.is_there())?;
         if !self.control.is_there() {
             self.deaf = BTreeSet::from([host]);
@@ -481,7 +482,7 @@ impl Cluster {
         self.run_for(SECOND)
     }
 
-    /// Lets time pass in short steps until it is so, or was not for too long; which of the two.
+    /// Advances in short steps until the condition holds or `most` nanoseconds have passed. Returns whether it holds.
     pub(super) fn wait(&mut self, most: u64, is_so: impl Fn(&Cluster) -> bool) -> Result<bool, Violation> {
         let end = self.now + most;
         while !is_so(self) {
@@ -493,9 +494,9 @@ impl Cluster {
         Ok(true)
     }
 
-    /// Random faults, one after the other.
+    /// Injects a sequence of random faults.
     pub(super) fn break_often(&mut self, faults: u64) -> Result<(), Violation> {
-        // Rot and scenarios count on the other disks keeping their records.
+        // Bit rot and scenarios rely on the other disks keeping their records.
         let restores = self.plan.scenario.is_none() && !self.plan.rots && !self.plan.plain;
         let mut operator = restores.then(|| Operator::new(self.plan.seed));
         for _ in 0..faults {
@@ -530,7 +531,7 @@ impl Scenario {
         }
     }
 
-    /// By how much the wall clock of a node is wrong, in milliseconds.
+    /// Returns the error of a node's wall clock in milliseconds.
     pub(super) fn skew(self, node: u32) -> Option<i64> {
         const DAY: i64 = 86_400_000;
         match (self, node) {

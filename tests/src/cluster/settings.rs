@@ -12,8 +12,8 @@ use ringfence_engine::types::ShardId;
 use super::compaction::Profile;
 use super::{KEPT, Plan, Scenario};
 
-/// Settings that one broker in three has, each. None may cost a record or keep a replica out of the ISR: the controllers run with stock
-/// defaults, and those win.
+/// Unusual settings, each of which one broker in three has. None may lose a record or keep a replica out of the ISR:
+/// the controllers run with stock defaults, which take precedence.
 const ODD: &[&[(&str, &str)]] = &[
     &[("num.replica.fetchers", "3")],
     &[("leader.replication.throttled.rate", "300000")],
@@ -30,17 +30,18 @@ const ODD: &[&[(&str, &str)]] = &[
     &[("log.message.timestamp.before.max.ms", "1")],
 ];
 
-/// What one broker is started with.
+/// The startup settings of one broker.
 #[derive(Clone)]
 pub(super) struct NodeSettings {
     pub(super) shards: u16,
     pub(super) config: Config,
     pub(super) journal_file_bytes: u64,
-    /// What its heartbeats report of them.
+    /// The settings as the broker's heartbeats report them.
     pub(super) profile: Vec<ReplicaEnd>,
 }
 
-/// Draws what brokers differ in. It has its own generator, so a plain run draws the same faults as it always has.
+/// Draws the differences between brokers. It has its own generator, so that it does not affect which faults a seed
+/// draws.
 pub(super) struct Variety {
     rng: Rng,
     plan: Plan,
@@ -101,7 +102,7 @@ impl Variety {
         }
     }
 
-    /// An operator may change a broker's settings before it starts.
+    /// Sometimes changes a broker's settings before it starts, as an operator might.
     pub(super) fn reconfigure(&mut self, settings: &mut NodeSettings) {
         if self.rng.odds(1, 4) {
             *settings = self.settings();

@@ -1,4 +1,4 @@
-//! Scenarios in which a data directory or the metadata store goes back in time at the worst moment.
+//! Scenarios in which a data directory or the metadata store is restored to an older state at the worst moment.
 
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::PartitionId;
@@ -7,7 +7,7 @@ use super::operator::Backup;
 use super::{Cluster, MS, SECOND, environment, store};
 use crate::sim::Violation;
 
-/// Longer than a scenario runs before it means retention to apply, and than clocks differ.
+/// Longer than the clock skew, and than the part of a scenario before retention is meant to apply.
 const RETENTION_MS: u64 = 60_000;
 
 impl Cluster {
@@ -60,7 +60,7 @@ impl Cluster {
         self.restore_last(last, &others, snapshot)
     }
 
-    /// Leaves `last` alone in the ISR with nothing that the others lack, and brings it back first, from a snapshot.
+    /// Shrinks the ISR to `last` while all replicas are equal, then restarts `last` first, from a snapshot.
     fn restore_last(&mut self, last: u32, others: &[u32], snapshot: Option<Backup>) -> Result<(), Violation> {
         self.clients.finish();
         self.expect("all replicas are in sync", |cluster| cluster.has_in_sync(3))?;
@@ -81,7 +81,7 @@ impl Cluster {
         let (last, others) = self.await_leader()?;
         self.set_retention(Some(RETENTION_MS))?;
         let backup = self.back_up_store();
-        // So that the others notice the restore too.
+        // Change the metadata after the backup, so that the other brokers notice the restore too.
         self.set_retention(Some(RETENTION_MS + 1))?;
         self.run_for(3 * SECOND)?;
         others.iter().for_each(|node| self.crash(*node, Crash::Kill));
@@ -95,7 +95,7 @@ impl Cluster {
         self.run_for(15 * SECOND)
     }
 
-    /// Changes `retention.ms`, and gives the running brokers time to hear of it.
+    /// Changes `retention.ms`, and gives the running brokers time to learn of it.
     fn set_retention(&mut self, ms: Option<u64>) -> Result<(), Violation> {
         while self
             .topics()

@@ -12,13 +12,13 @@ use super::environment::Workload;
 use super::{Cluster, Plan};
 use crate::sim::Violation;
 
-/// By which a restore raises leader epochs.
+/// The step by which a restore raises leader epochs.
 const EPOCH_STEP: u32 = 1_000_000;
 
 #[derive(Clone, Default)]
 pub(super) struct Backup {
     store: Memory,
-    /// Of the last write of a controller.
+    /// The revision of the last write of a controller.
     revision: u64,
     topic: TopicId,
 }
@@ -46,7 +46,7 @@ impl StoreOperator {
     }
 }
 
-/// Takes a turn between two faults.
+/// Performs a random action between two faults.
 pub(super) fn act(workload: &mut impl Workload) -> Result<(), Violation> {
     let cluster = workload.cluster();
     if !cluster.store_operator.is_enabled {
@@ -58,7 +58,7 @@ pub(super) fn act(workload: &mut impl Workload) -> Result<(), Violation> {
             cluster.store_operator.backup = Some(cluster.back_up_store());
             None
         }
-        // The judge knows nothing of a deleted topic that returns.
+        // The judge cannot check a deleted topic that returns.
         4..7 => cluster
             .store_operator
             .backup

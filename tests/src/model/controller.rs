@@ -1,4 +1,5 @@
-//! The controller: one versioned record, changed by the decisions that are shipped, and what is under way to and from it.
+//! The controller: one versioned partition record, changed by the broker's own election code, and the pending ISR
+//! changes.
 
 use ringfence_broker::controller::election::{elect, set_isr};
 use ringfence_broker::metadata::records::PartitionRecord;
@@ -6,17 +7,17 @@ use ringfence_engine::types::LeaderEpoch;
 
 use super::NODES;
 
-/// The record of the partition.
+/// The controller's state for the partition.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Controller {
-    /// As it is now.
+    /// The current partition record.
     pub record: PartitionRecord,
-    /// In-sync sets that the leader asked for under the present version. Each may still arrive.
+    /// The ISRs that the leader proposed under the current version. Each request may still arrive.
     pub asked: Vec<Vec<u32>>,
 }
 
 impl Controller {
-    /// Node 1 leads epoch 1, everybody is in sync.
+    /// Starts with node 1 as the leader of epoch 1, and a full ISR.
     #[must_use]
     pub fn new() -> Controller {
         let record = PartitionRecord {
@@ -31,7 +32,7 @@ impl Controller {
         }
     }
 
-    /// Takes a leader's wish, if it speaks of the present record.
+    /// Queues a leader's ISR change request if it is based on the current record.
     pub fn ask(&mut self, from: u32, epoch: LeaderEpoch, partition_epoch: u32, isr: Vec<u32>) {
         let record = &self.record;
         let is_current = record.leader == Some(from)
@@ -42,13 +43,14 @@ impl Controller {
         }
     }
 
-    /// A wish arrives.
+    /// Applies a pending ISR change.
     pub fn grant(&mut self, at: usize, least: u32) {
         let isr = self.asked[at].clone();
         self.change(|record| set_isr(record, isr, least));
     }
 
-    /// The session of a node ends: it is no longer in sync, and leads no more. Of the others only `next` is thought alive.
+    /// Expires a node's session, which removes it from the ISR and from leadership. Of the other nodes only `next`
+    /// counts as alive.
     pub fn lose(&mut self, node: u32, next: u32, least: u32) {
         self.change(|record| {
             if record.isr.contains(&node) {
@@ -61,19 +63,20 @@ impl Controller {
         });
     }
 
-    /// A node begins another life, with its disk. What it led, or nobody leads, goes to `next` if it may lead.
+    /// Registers a new incarnation of a node with the same disk. If it was the leader, or there is none, `next` is
+    /// elected if it may lead.
     pub fn register(&mut self, node: u32, next: u32, least: u32) {
         if self.record.leader.is_none_or(|leader| leader == node) {
             self.change(|record| elect(record, |other| other == next, least));
         }
     }
 
-    /// Gives the partition to `next`, which is in sync.
+    /// Moves leadership to `next`, which is in the ISR.
     pub fn prefer(&mut self, next: u32, least: u32) {
         self.change(|record| elect(record, |other| other == next, least));
     }
 
-    /// Who may be elected now; node 0, which is nobody, when there is none.
+    /// Returns the nodes that may be elected now, or the nonexistent node 0 if there is none.
     #[must_use]
     pub fn heirs(&self) -> Vec<u32> {
         let heirs: Vec<u32> = self

@@ -3,8 +3,9 @@
 //! Unlike [the replication model](super), it runs none of the broker's code, and every step is durable at once. That leaves
 //! room for more epochs, for `DeleteRecords`, and for one replica that is restored from an earlier snapshot of itself.
 //!
-//! Nobody is up or down here. The controller may remove anybody from the ISR at any time, and compare any set of replicas
-//! that its rule allows, which covers every crash and timeout. Only the restored replica has to be treated as unverified.
+//! The model does not track which nodes are up. The controller may remove any replica from the ISR at any time, and
+//! compare any set of replicas that its rule allows, which covers every crash and timeout. Only the restored replica
+//! has to be treated as unverified.
 //!
 //! With `min.insync.replicas=1`, a replica can acknowledge alone and then be restored, which no election can make up for. Such an
 //! acknowledgement counts here from the moment that an intact replica is in the ISR.
@@ -15,11 +16,11 @@ use stateright::{Model, Property};
 pub const NOTHING_LOST: &str = "no committed record is lost";
 /// No leader starts below what `DeleteRecords` acknowledged.
 pub const STAYS_DELETED: &str = "no acknowledged deletion is undone";
-/// Seen in some state.
+/// Must hold in some state.
 pub const OUTSIDER_WINS: &str = "a replica that is not a candidate wins";
-/// Seen in some state.
+/// Must hold in some state.
 pub const START_ADOPTED: &str = "a winner raises its log start";
-/// Seen in some state.
+/// Must hold in some state.
 pub const COMMITS_LOST_BY_RESTORE: &str = "the restored replica lacks a committed record";
 
 const NODES: [usize; 3] = [0, 1, 2];
@@ -52,7 +53,7 @@ pub enum Flaw {
     LoneCandidateLeads,
 }
 
-/// How far the search goes. Within these bounds it is complete.
+/// The limits of the search, which is exhaustive within them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bounds {
     /// `min.insync.replicas`.
@@ -65,13 +66,13 @@ pub struct Bounds {
     pub deletions: u8,
 }
 
-/// What a replica has on disk.
+/// A replica's durable state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Log {
     /// The epoch of each record, then zeros. Records below `start` stay here so that logs can be compared.
     epochs: [u8; MAX_RECORDS],
     start: u8,
-    /// 0 for none.
+    /// The accepted epoch, or 0 for none.
     accepted: u8,
 }
 
@@ -102,7 +103,7 @@ impl Log {
         prefix
     }
 
-    /// How far this log may raise its start on the report of `other`: across records of epochs that `other` accepted.
+    /// Returns the log start that this log may adopt from `other`: only across records of epochs that `other` accepted.
     fn adoptable(&self, other: &Log) -> u8 {
         let below = self.epochs.iter().take(other.start.into());
         let known = below.take_while(|epoch| (1..=other.accepted).contains(*epoch));
@@ -114,12 +115,12 @@ impl Log {
 enum Backup {
     NotTaken,
     Taken(Log),
-    /// Restored, and since then it has neither joined the ISR nor won a comparison.
+    /// The replica was restored, and has since neither joined the ISR nor won a comparison.
     Unverified,
     Verified,
 }
 
-/// The replicas, the controller's record, and what clients were promised.
+/// The replicas, the controller's record, and the acknowledgements that clients received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct State {
     logs: [Log; 3],
@@ -128,7 +129,7 @@ pub struct State {
     leader: Option<u8>,
     isr: Nodes,
     eligible: Nodes,
-    /// The committed records, and as its start the acknowledged deletion.
+    /// The committed records. Its `start` is the acknowledged deletion.
     promised: Log,
     /// What the last step did, if a property looks for it.
     event: Option<&'static str>,
@@ -154,7 +155,7 @@ impl State {
         log.common(&self.promised) == self.promised.end()
     }
 
-    /// Whether a restore may still take away everything that has been acknowledged by all candidates.
+    /// Returns whether the only candidate is the replica that may still be restored.
     fn relies_on_one_disk(&self) -> bool {
         self.candidates() == 1 << RESTORED && matches!(self.backup, Backup::NotTaken | Backup::Taken(_))
     }
@@ -175,7 +176,7 @@ impl State {
     }
 }
 
-/// One step. Replicas 1 and 2 may trade names after each.
+/// One step. Replicas 1 and 2 may be swapped after each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
     /// The new leader accepts its epoch.
@@ -194,7 +195,7 @@ pub enum Action {
     Remove(Nodes),
     /// A verified candidate is elected.
     Elect(usize),
-    /// These replicas report. This winner adopts the log start if it lacks it, and otherwise leads.
+    /// These replicas report their logs. The winner adopts the highest log start if it lacks it, and otherwise leads.
     Compare(Nodes, usize),
     /// The snapshot is taken.
     Snapshot,

@@ -1,4 +1,4 @@
-//! The log of a replica: what a record is, what a power cut leaves, and the store's own table of epochs.
+//! The log of a replica: its records, its durable prefix, and the store's own epoch table.
 
 use std::hash::{Hash, Hasher};
 
@@ -6,13 +6,13 @@ use ringfence_engine::epochs::{EpochEnd, EpochTable};
 use ringfence_engine::store::PartitionView;
 use ringfence_engine::types::{LeaderEpoch, Offset};
 
-/// Records from offset 0 on. A record is its epoch and its offset: whoever has both alike has the same bytes.
+/// Records from offset 0 on. A record is represented by its epoch: equal epoch and offset imply equal bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Log {
     records: Vec<LeaderEpoch>,
     durable: usize,
     table: EpochTable,
-    /// An epoch that began at the end of what is synced: its entry is synced too.
+    /// An epoch that began at the durable end. Its entry survives a power cut.
     begun: Option<LeaderEpoch>,
 }
 
@@ -43,7 +43,7 @@ impl Log {
         Offset(self.records.len() as u64)
     }
 
-    /// Exclusive end of what a power cut leaves.
+    /// Exclusive end of the records that survive a power cut.
     #[must_use]
     pub fn durable_end(&self) -> Offset {
         Offset(self.durable as u64)
@@ -55,13 +55,13 @@ impl Log {
         &self.records
     }
 
-    /// The epochs of the records that a power cut leaves.
+    /// The epochs of the records that survive a power cut.
     #[must_use]
     pub fn synced(&self) -> &[LeaderEpoch] {
         &self.records[..self.durable]
     }
 
-    /// What the store tells of it.
+    /// Returns the view that a store would report.
     #[must_use]
     pub fn view(&self) -> PartitionView {
         PartitionView {
@@ -83,13 +83,13 @@ impl Log {
         }
     }
 
-    /// Whether it has seen this epoch begin, or a record of it.
+    /// Returns whether the epoch table has this epoch.
     #[must_use]
     pub fn has(&self, epoch: LeaderEpoch) -> bool {
         self.table.iter().any(|entry| entry.epoch == epoch)
     }
 
-    /// An epoch begins here; that, and everything before it, is synced.
+    /// Begins an epoch, and syncs its entry and all earlier records.
     pub fn begin(&mut self, epoch: LeaderEpoch) {
         let assigned = self.table.assign(epoch, self.end());
         assert!(assigned.is_ok(), "{epoch:?} begins: {assigned:?}");
@@ -97,7 +97,7 @@ impl Log {
         self.begun = Some(epoch);
     }
 
-    /// One more record; refused, and nothing changed, when the table has later epochs.
+    /// Appends a record. Returns false and changes nothing if the table has a later epoch.
     pub fn append(&mut self, epoch: LeaderEpoch) -> bool {
         let taken = self.table.assign(epoch, self.end()).is_ok();
         if taken {
@@ -106,7 +106,7 @@ impl Log {
         taken
     }
 
-    /// A journal write ends.
+    /// Completes a journal write.
     pub fn sync(&mut self) {
         if self.durable < self.records.len() {
             self.durable = self.records.len();
@@ -114,7 +114,7 @@ impl Log {
         }
     }
 
-    /// Nothing from `end` on is there any more, for good.
+    /// Durably truncates the log to `end`.
     pub fn cut(&mut self, end: Offset) {
         self.table.truncate_from_end(end);
         self.records.truncate(end.0 as usize);
@@ -124,7 +124,7 @@ impl Log {
         }
     }
 
-    /// What was not synced is gone.
+    /// Discards everything that is not synced.
     pub fn power_cut(&mut self) {
         self.records.truncate(self.durable);
         self.table.truncate_from_end(self.end());

@@ -1,5 +1,5 @@
-//! A replica: its log, and the broker's own leader or follower on top of it. What a shard does between store and peers
-//! (`broker/src/shard/{order,fetch,follow}.rs`) is told again here, without waiting: every step ends at once.
+//! A replica: its log, and the broker's own leader or follower on top of it. This module reimplements what a shard does
+//! between its store and its peers (`broker/src/shard/{order,fetch,follow}.rs`), with every step completing at once.
 
 use std::fmt;
 
@@ -14,44 +14,44 @@ use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
 use super::log::Log;
 use super::{Flaw, NODES};
 
-/// What a replica does for its partition.
+/// A replica's role.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Role {
-    /// It has heard of no leader since it started, or only of earlier ones; everything below the offset is committed.
+    /// The replica knows no current leader. Everything below the offset is committed.
     Idle(Offset),
-    /// It leads.
+    /// The replica leads.
     Leading(Leader),
-    /// It follows whom the record names, or nobody.
+    /// The replica follows the leader in the partition record, if there is one.
     Following(Follower),
 }
 
-/// One copy of the partition, and the process that keeps it.
+/// One replica of the partition, and its process.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Replica {
-    /// The process and its connection to whoever it follows.
+    /// Identifies the process and its connection to the leader.
     pub asker: Asker,
-    /// Its disk.
+    /// The log on its disk.
     pub log: Log,
-    /// What it does.
+    /// The current role.
     pub role: Role,
-    /// Version of the newest record that it obeyed.
+    /// The version of the newest partition record that the replica applied.
     pub held: u32,
 }
 
-/// A follower's question.
+/// A follower's fetch request.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Question {
-    /// Epoch of the leader it wants.
+    /// The follower's current leader epoch.
     pub epoch: LeaderEpoch,
-    /// Where its log ends.
+    /// The follower's log end.
     pub offset: Offset,
-    /// Epoch of its last record.
+    /// The epoch of the follower's last record.
     pub last: Option<LeaderEpoch>,
-    /// What it has synced.
+    /// The follower's durable end.
     pub durable: Offset,
 }
 
-/// A leader's answer, with one record at most; a record is its epoch.
+/// A leader's fetch response, with at most one record. A record is represented by its epoch.
 pub type Answer = FetchedPartition<LeaderEpoch>;
 
 impl Replica {
@@ -70,7 +70,7 @@ impl Replica {
         }
     }
 
-    /// The leader that it is.
+    /// Returns the leader state if the replica leads.
     #[must_use]
     pub fn leader(&self) -> Option<&Leader> {
         match &self.role {
@@ -79,7 +79,7 @@ impl Replica {
         }
     }
 
-    /// Whom it follows.
+    /// Returns the follower state if the replica follows.
     #[must_use]
     pub fn follower(&self) -> Option<&Follower> {
         match &self.role {
@@ -88,7 +88,7 @@ impl Replica {
         }
     }
 
-    /// The leader epoch that it is in; none after a start.
+    /// Returns the replica's leader epoch, or 0 while it is idle.
     #[must_use]
     pub fn epoch(&self) -> LeaderEpoch {
         match &self.role {
@@ -98,7 +98,7 @@ impl Replica {
         }
     }
 
-    /// Everything below is committed, as far as it knows.
+    /// Returns the high watermark that the replica knows.
     #[must_use]
     pub fn high_watermark(&self) -> Offset {
         match &self.role {
@@ -108,7 +108,8 @@ impl Replica {
         }
     }
 
-    /// A follower hears of another record of its epoch. That changes nothing but whether it would stop, so it may be at once.
+    /// Gives a follower a newer partition record of its epoch. That only affects whether it would stop, so it needs no
+    /// step of its own.
     pub fn hear(&mut self, record: &PartitionRecord) {
         if let Role::Following(follower) = &mut self.role {
             follower.update(self.asker.node, record);
@@ -116,8 +117,8 @@ impl Replica {
         }
     }
 
-    /// Another epoch began, of which this replica does not know. What it still did in its own it may as well have done
-    /// before, so of what it knows only counts what it takes along: its watermark, and whom it speaks to if `speaks`.
+    /// Reduces the state of a replica that has not yet learned of a newer epoch. Its further steps in the old epoch
+    /// could have happened earlier, so it keeps only its high watermark and, if `speaks` is set, its role and peers.
     pub fn retire(&mut self, speaks: bool) {
         let known = self.high_watermark();
         let me = self.asker.node;
@@ -133,7 +134,7 @@ impl Replica {
             Role::Leading(leader) => {
                 let record = record(Some(me), leader.epoch(), leader.isr());
                 let (end, durable) = (self.log.end(), self.log.durable_end());
-                // With so many wanted in sync the watermark stays where it is.
+                // An unreachable `min.insync.replicas` freezes the high watermark.
                 let settings = settings(u32::MAX, None);
                 *leader = Leader::new(leader.epoch(), end, durable, &settings).among(0, me, &record, known);
             }
@@ -145,7 +146,7 @@ impl Replica {
         }
     }
 
-    /// Hears of a record that is newer than the one it holds.
+    /// Applies a partition record that is newer than the replica's.
     pub fn obey(&mut self, record: &PartitionRecord, settings: &TopicSettings, flaw: Option<Flaw>) {
         let me = self.asker.node;
         let epoch = LeaderEpoch(record.leader_epoch);
@@ -183,7 +184,7 @@ impl Replica {
         let epoch = LeaderEpoch(record.leader_epoch);
         self.log.begin(epoch);
         let end = self.log.end();
-        // A leader that is told of the rest of its log later takes the watermark for the start of its epoch.
+        // The flaw starts the epoch at the high watermark, and reports the rest of the log afterwards.
         let start = match flaw {
             Some(Flaw::JoinsBelowEpochStart) => known,
             _ => end,
@@ -193,7 +194,7 @@ impl Replica {
         leader
     }
 
-    /// A client's record, if it leads.
+    /// Appends a client's record if the replica leads.
     pub fn write(&mut self) {
         if let Role::Leading(leader) = &mut self.role {
             let taken = self.log.append(leader.epoch());
@@ -202,7 +203,7 @@ impl Replica {
         }
     }
 
-    /// A journal write ends.
+    /// Completes a journal write.
     pub fn sync(&mut self) {
         self.log.sync();
         if let Role::Leading(leader) = &mut self.role {
@@ -210,7 +211,7 @@ impl Replica {
         }
     }
 
-    /// The process ends without a word; the next one has what was synced.
+    /// Crashes and restarts the process. Only synced records survive.
     pub fn restart(&mut self) {
         self.log.power_cut();
         self.asker.generation += 1;
@@ -218,7 +219,7 @@ impl Replica {
         self.held = 0;
     }
 
-    /// A new connection: what was asked on the old one will not be answered.
+    /// Opens a new connection. Requests on the old one get no response.
     pub fn reconnect(&mut self) {
         self.asker.session += 1;
         if let Role::Following(follower) = &mut self.role
@@ -228,7 +229,7 @@ impl Replica {
         }
     }
 
-    /// Asks for what follows its log, if it may: of whom, and what.
+    /// Starts a fetch from the log end if the follower is ready. Returns the leader and the request.
     pub fn ask(&mut self) -> Option<(u32, Question)> {
         let Role::Following(follower) = &mut self.role else {
             return None;
@@ -247,7 +248,7 @@ impl Replica {
         Some((leader, question))
     }
 
-    /// Answers a follower: role, epoch, divergence and range, in this order.
+    /// Handles a follower's fetch. Checks role, epoch, divergence and range, in this order.
     pub fn answer(&mut self, asker: Asker, asked: &Question, flaw: Option<Flaw>) -> Answer {
         let id = PartitionId::default();
         let Role::Leading(leader) = &mut self.role else {
@@ -285,7 +286,7 @@ impl Replica {
         }
     }
 
-    /// Makes of an answer what the follower says. Whether it cut its log.
+    /// Applies a fetch response as the follower decides. Returns whether it truncated the log.
     pub fn take(&mut self, from: u32, mut answer: Answer, at: Offset, flaw: Option<Flaw>) -> bool {
         let view = self.log.view();
         let Role::Following(follower) = &mut self.role else {

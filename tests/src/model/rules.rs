@@ -1,4 +1,4 @@
-//! What must hold in every state, and what has to happen in some.
+//! The properties of the replication model: invariants, and states that the search must reach.
 //!
 //! The first three are those of Kafka's published TLA+ specification (hachikuji/kafka-specification).
 
@@ -11,28 +11,28 @@ use stateright::Property;
 use super::replica::Replica;
 use super::{Replication, State};
 
-/// The controller's leader, if there is one, is in sync.
+/// The leader in the controller's record, if any, is in the ISR.
 pub const LEADER_IN_ISR: &str = "LeaderInIsr";
-/// Whoever leads, or still thinks so: what is below its watermark is synced on all that it takes to be in sync.
+/// The records below a leader's high watermark are synced on every member of its own ISR, even if it is deposed.
 pub const WEAK_ISR: &str = "WeakIsr";
-/// The same of all that are in sync by the controller's record.
+/// The same holds for every member of the controller's ISR.
 pub const STRONG_ISR: &str = "StrongIsr";
-/// No watermark is beyond its log, and what lies below any is what was committed.
+/// No high watermark exceeds its log end, and the records below it are the committed ones.
 pub const VALID_WATERMARK: &str = "ValidHighWatermark";
-/// Everything that was ever committed is synced, unchanged, on each that a clean election may choose.
+/// Every record that was ever committed is synced, unchanged, on each replica that a clean election may choose.
 pub const NOTHING_LOST: &str = "NothingLost";
 /// An epoch has one leader, which begins it once.
 pub const ONE_LEADER: &str = "OneLeaderPerEpoch";
-/// No follower in sync is told to let go of committed records.
+/// No ISR member is told to truncate committed records.
 pub const NOBODY_STOPS: &str = "NobodyStops";
-/// Seen in some state: records of two epochs are committed.
+/// Must hold in some state: records of two epochs are committed.
 pub const TWO_EPOCHS: &str = "two epochs are committed";
-/// Seen in some state: a follower cut its log on its leader's word.
+/// Must hold in some state: a follower truncated its log where its leader said.
 pub const CUT: &str = "a log is cut";
-/// Seen in some state: an in-sync set of one grew again.
+/// Must hold in some state: an ISR of one replica expanded again.
 pub const GROWN: &str = "a set of one grows";
 
-/// All of them.
+/// Returns all properties.
 #[must_use]
 pub fn all() -> Vec<Property<Replication>> {
     vec![

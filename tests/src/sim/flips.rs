@@ -1,9 +1,9 @@
-//! One bit flips at a time, anywhere in a data directory: what the next start makes of it.
+//! Flips one bit at a time, anywhere in a data directory, and checks the next start.
 //!
-//! An [`Image`] is a small directory in which everything has its place: sealed and active segments with their indexes,
-//! epochs, producers, both checkpoints, a cut, a raised log start, records that only the journal has. Each flip is made
-//! on a copy of it. A node starts on the copy, serves everything, takes new records, is killed and does it again. What
-//! it shows is compared with what it shows on the whole image.
+//! An [`Image`] is a small directory with every kind of state: sealed and active segments with their indexes, epochs,
+//! producers, both checkpoints, a truncation, a raised log start, and records that only the journal has. Each flip is
+//! made on a copy. A node starts on the copy, serves everything, accepts new records, is killed, and repeats that. The
+//! results are compared with those of the intact image.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,20 +21,20 @@ use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, ShardId, TopicId
 use super::node::Node;
 use crate::batch::{self, Producer, at};
 
-/// Simulated time after which whoever does not answer never will.
+/// The simulated time after which an operation counts as hung.
 const PATIENCE_NS: u64 = 60_000_000_000;
-/// The Mark window and a write or two.
+/// Long enough for the Mark window and a write or two.
 const QUIET_NS: u64 = 20_000_000;
-/// Epoch of the first life that a flip meets.
+/// The leader epoch of the first start after a flip.
 const EPOCH: u32 = 10;
 
-/// A data directory at rest, and what it holds.
+/// A data directory at rest, and its expected contents.
 #[derive(Debug)]
 pub struct Image {
     disk: SimDisk,
     config: StoreConfig,
     partitions: BTreeMap<PartitionId, LogSettings>,
-    /// What its two lives show when nothing is flipped.
+    /// The results of two consecutive starts without a flip.
     whole: Vec<Sight>,
     files: Vec<ImageFile>,
 }
@@ -44,18 +44,18 @@ pub struct Image {
 pub struct ImageFile {
     /// Relative to the data directory.
     pub path: String,
-    /// What it is, for tables.
+    /// The kind of file, for the result table.
     pub kind: &'static str,
-    /// Its length.
+    /// The length in bytes.
     pub len: u64,
-    /// Bytes of batches in it: from, to, partition and first offset.
+    /// The batches in the file: start and end position, partition and base offset.
     batches: Vec<(u64, u64, PartitionId, u64)>,
-    /// Whether anybody reads it, by block.
+    /// For each block, whether the node reads it.
     read: Vec<bool>,
 }
 
 impl ImageFile {
-    /// A file of which nothing is known but that it is read.
+    /// Describes a file without known structure, all of which is read.
     #[must_use]
     pub fn plain(path: &str, kind: &'static str, len: u64) -> ImageFile {
         ImageFile {
@@ -67,18 +67,18 @@ impl ImageFile {
         }
     }
 
-    /// Whether the node reads the block with this byte in the time that it is looked at. A flip of another one changes
-    /// nothing: equal bytes, equal runs.
+    /// Returns whether the node reads the block with this byte during a run. Runs are deterministic, so a flip in an
+    /// unread block changes nothing.
     #[must_use]
     pub fn is_read(&self, pos: u64) -> bool {
         self.read.get(pos as usize / BLOCK).is_some_and(|read| *read)
     }
 }
 
-/// A batch as it was served: its end and its bytes.
+/// A batch as it was served: its end offset and its bytes.
 type Served = (u64, Vec<u8>);
 
-/// What one partition shows.
+/// The observed state of one partition.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct View {
     start: u64,
@@ -86,30 +86,30 @@ struct View {
     fenced: bool,
     batches: BTreeMap<u64, Served>,
     refused: Vec<(u64, u64)>,
-    /// It took a new record after all that.
+    /// The partition accepted a new record after the reads.
     writable: bool,
 }
 
-/// What a node shows.
+/// The observed state of a node in one incarnation.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Sight {
     partitions: BTreeMap<PartitionId, View>,
-    /// The start or a read said that something is damaged.
+    /// Recovery or a read reported damage.
     noticed: bool,
     /// Simulated nanoseconds from the process's start to the last leader epoch.
     ready_ns: u64,
 }
 
-/// What came of one flip.
+/// The result of one flip.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Outcome {
-    /// Something said that there is damage.
+    /// The node reported damage.
     pub noticed: bool,
     /// Records that were refused with a typed error.
     pub refused: u64,
     /// Of those, records outside of the batch that was hit.
     pub beyond: u64,
-    /// What must never happen: a record gone without a word, a wrong byte, a partition that takes nothing.
+    /// Violations: a silently lost record, a wrong byte, or a partition that refuses writes.
     pub broken: Vec<String>,
     /// Why the node did not start.
     pub not_started: Option<String>,
@@ -157,7 +157,7 @@ impl Session {
         result.map_err(|error| error.to_string())
     }
 
-    /// Appends a batch and waits until it is durable; its first offset.
+    /// Appends a batch, waits until it is durable, and returns its base offset.
     fn append(&mut self, id: PartitionId, bytes: &[u8]) -> Result<u64, String> {
         let token = self.token();
         let view = self.node.store_of(id).view(id).ok_or("the partition is gone")?;
@@ -193,7 +193,7 @@ impl Session {
         Ok(appended.base.0)
     }
 
-    /// Everything that the partition serves.
+    /// Reads everything that the partition serves.
     fn survey(&mut self, id: PartitionId) -> Result<View, String> {
         let view = self.node.store_of(id).view(id).ok_or("the partition is gone")?;
         let mut seen = View {
@@ -247,8 +247,8 @@ impl Session {
     }
 }
 
-/// The lives of a node on one disk, and the disk after them. A second one follows when the first showed something else
-/// than the whole image does, or when it is asked for.
+/// Starts a node on `disk`, and returns the results of each start and the final disk. A second start follows if the
+/// first differed from the intact image, or if `twice` is set.
 fn observe(image: &Image, mut disk: SimDisk, twice: bool) -> Result<(Vec<Sight>, SimDisk), Outcome> {
     let mut lives = Vec::new();
     for life in 0..2 {
@@ -279,7 +279,7 @@ fn observe(image: &Image, mut disk: SimDisk, twice: bool) -> Result<(Vec<Sight>,
     Ok((lives, disk))
 }
 
-/// Serves everything once and takes a new record for each partition.
+/// Reads every partition completely and appends a new record to each.
 fn look(image: &Image, session: &mut Session, epoch: u32, began: u64) -> Result<Sight, String> {
     let mut sight = Sight::default();
     for (id, settings) in &image.partitions {
@@ -302,7 +302,7 @@ fn look(image: &Image, session: &mut Session, epoch: u32, began: u64) -> Result<
         };
         sight.partitions.insert(*id, seen);
     }
-    // The last record gets its promise.
+    // Wait until a Mark confirms the last record as durable.
     session.pass(QUIET_NS);
     let found = session
         .node
@@ -314,10 +314,10 @@ fn look(image: &Image, session: &mut Session, epoch: u32, began: u64) -> Result<
 }
 
 impl Image {
-    /// Makes the directory, with the smallest journal there is.
+    /// Builds the directory, with the smallest possible journal.
     ///
     /// # Panics
-    /// When a store on a healthy disk does not do as it is told, or the image is not what it shall be.
+    /// If a store command fails on the healthy disk, or the intact image shows damage.
     #[must_use]
     pub fn make() -> Image {
         let config = StoreConfig {
@@ -366,7 +366,7 @@ impl Image {
         image
     }
 
-    /// Its files.
+    /// Returns the files of the image.
     #[must_use]
     pub fn files(&self) -> &[ImageFile] {
         &self.files
@@ -378,7 +378,7 @@ impl Image {
         self.whole[0].ready_ns
     }
 
-    /// Flips one bit and looks what comes of it; `twice`: also after a second start, whatever the first one showed.
+    /// Flips one bit and checks the result. `twice` forces a second start, whatever the first one showed.
     #[must_use]
     pub fn flip(&self, file: &ImageFile, pos: u64, bit: u8, twice: bool) -> Outcome {
         let mut disk = self.disk.clone();
@@ -403,7 +403,7 @@ impl Image {
         };
         for (life, sight) in (1..).zip(&lives) {
             for id in self.partitions.keys() {
-                // What the second life finds depends on whether the first one took a record.
+                // The second start's expected state depends on whether the first appended a record.
                 let wrote = life == 2 && lives[0].partitions.get(id).is_some_and(|seen| seen.writable);
                 let whole = &self.whole[usize::from(wrote)].partitions[id];
                 let mut judge = Judge {
@@ -427,7 +427,7 @@ impl Image {
     }
 }
 
-/// Compares one partition with what it was.
+/// Compares one partition with the intact image.
 struct Judge {
     id: PartitionId,
     life: u32,
@@ -460,7 +460,7 @@ impl Judge {
             match seen.batches.get(base) {
                 Some((_, served)) if served == bytes => {}
                 Some(_) => self.broken(format_args!("wrong bytes at {base}")),
-                // What lies beyond the end of a fenced partition is refused with the fence.
+                // Offsets beyond the end of a fenced partition count as refused.
                 None if refused || (seen.fenced && *base >= seen.end) => {
                     self.outcome.refused += end - base;
                     if self.hit != Some(*base) {
@@ -488,7 +488,7 @@ fn value(len: usize, salt: usize) -> Vec<u8> {
     (0..len).map(|i| (i + i / 251 + salt * 7) as u8).collect()
 }
 
-/// Writes what the image shall hold; the partitions with their settings.
+/// Writes the contents of the image, and returns the partitions with their settings.
 fn fill(session: &mut Session) -> Result<BTreeMap<PartitionId, LogSettings>, String> {
     let settings = |segment_bytes| LogSettings {
         segment_bytes,
@@ -542,7 +542,7 @@ fn fill(session: &mut Session) -> Result<BTreeMap<PartitionId, LogSettings>, Str
         session.raise_start(raised, 6)?;
         session.checkpoint()?;
     }
-    // From here on the journal alone has it, as far as nothing is written back.
+    // The remaining records are only in the journal, unless they are written back.
     for len in [200, 900, 3_000] {
         append(session, rolled, len)?;
         append(session, late, len)?;
@@ -652,7 +652,7 @@ fn image_file(disk: &SimDisk, path: String) -> ImageFile {
     }
 }
 
-/// Where batches lie in a segment.
+/// Returns the positions of the batches in a segment.
 fn segment_batches(path: &str, bytes: &[u8]) -> Vec<(u64, u64, PartitionId, u64)> {
     let ids = (1..=4).map(partition);
     let Some(id) = ids.into_iter().find(|id| path.contains(&id.dir_name())) else {
@@ -672,7 +672,7 @@ fn segment_batches(path: &str, bytes: &[u8]) -> Vec<(u64, u64, PartitionId, u64)
     batches
 }
 
-/// Where the batches of good frames lie in a journal file.
+/// Returns the positions of the batches in the valid frames of a journal file.
 fn journal_batches(bytes: &[u8]) -> Vec<(u64, u64, PartitionId, u64)> {
     let mut batches = Vec::new();
     let Ok(file) = FileHeader::decode(bytes) else {

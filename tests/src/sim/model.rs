@@ -1,7 +1,7 @@
-//! The plain in-memory model: what a partition must contain, and what a crash may have left of it.
+//! The in-memory model: what a partition must contain, and which states a crash may leave.
 //!
-//! A partition is a list of changes in the order they were accepted. The first so many are acknowledged and so
-//! certain; of the rest a prefix may survive a crash. Log start is a bound of its own, as retention moves it too.
+//! A partition is a list of changes in the order in which they were accepted. A prefix is acknowledged and must survive
+//! a crash; any prefix of the rest may survive. The log start is tracked separately, because retention also moves it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,15 +31,15 @@ pub(super) struct Batch {
     pub base: u64,
     /// Offset after the last record.
     pub end: u64,
-    /// The stamped bytes.
+    /// The bytes, with base offset and leader epoch assigned.
     pub bytes: Arc<[u8]>,
     /// Timestamp of all its records.
     pub time: i64,
-    /// Who sent it, when it has an identity.
+    /// The producer identity, if the producer is idempotent.
     pub sequence: Option<Sequence>,
 }
 
-/// One step of a partition's life.
+/// One change to a partition.
 #[derive(Debug, Clone)]
 pub(super) enum Change {
     Append(Batch),
@@ -50,7 +50,7 @@ pub(super) enum Change {
         from: u64,
         to: u64,
     },
-    /// What was lost behind the end is given up; `epoch` was the partition's then.
+    /// The lost records from `end` on are given up; `epoch` is the partition's epoch at that time.
     AcceptLoss {
         end: u64,
         epoch: u32,
@@ -61,17 +61,17 @@ pub(super) enum Change {
 /// Content of a partition after some changes.
 #[derive(Debug, Clone, Default)]
 pub(super) struct State {
-    /// All batches since the partition was made, also those below log start.
+    /// All batches since the partition was created, including those below the log start.
     pub batches: Vec<Batch>,
-    /// Epochs and where they start, rising in both.
+    /// Epochs and their start offsets, both increasing.
     pub epochs: Vec<(u32, u64)>,
     /// Next offset.
     pub end: u64,
-    /// Dropped for good.
+    /// The partition is deleted.
     pub dropped: bool,
-    /// A truncation happened, so how much producers remember is not certain.
+    /// The log was truncated, so the store may have lost producer state.
     pub truncated: bool,
-    /// Given up: a gap is served in their place.
+    /// Ranges that were given up, and are served as gaps.
     gaps: Vec<(u64, u64)>,
 }
 
@@ -83,7 +83,7 @@ impl State {
                 self.batches.push(batch.clone());
             }
             Change::Epoch(epoch) => {
-                // An epoch without records is replaced by the next one at the same place.
+                // An epoch without records is replaced by the next one at the same offset.
                 self.epochs.retain(|(_, start)| *start < self.end);
                 self.epochs.push((*epoch, self.end));
             }
@@ -150,14 +150,14 @@ impl State {
 #[derive(Debug, Clone)]
 struct Pending {
     change: Change,
-    /// Token of the command whose answer acknowledges it; appends are acknowledged by the durable end.
+    /// The token of the command whose completion acknowledges the change. Appends are acknowledged by the durable end.
     token: Option<u64>,
 }
 
-/// What a reopened store shows of a partition.
+/// The observed state of a partition in a reopened store.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Observed {
-    /// Log start at first; retention may raise it during the check.
+    /// The log start right after recovery; retention may raise it during the check.
     pub first_start: u64,
     /// Log start that was known before the restart.
     pub known_start: u64,
@@ -166,13 +166,13 @@ pub(super) struct Observed {
     pub epoch: u32,
     /// Batches served from `log_start` on.
     pub batches: Vec<(u64, Arc<[u8]>)>,
-    /// Ranges that were answered with a typed error.
+    /// Ranges whose reads failed with a typed error.
     pub refused: Vec<(u64, u64)>,
     /// Ranges without records.
     pub gaps: Vec<(u64, u64)>,
-    /// The store said that this partition is damaged.
+    /// The store reported the partition as damaged.
     pub fenced: bool,
-    /// Of a journal that rotted an order to give something up may be lost.
+    /// The journal is corrupt, and may have lost a command that gave up a range.
     pub may_forget_orders: bool,
 }
 
@@ -186,19 +186,19 @@ pub(super) struct Partition {
     pending: Vec<Pending>,
     /// With every pending change applied.
     pub state: State,
-    /// Highest log start that was announced or answered.
+    /// Highest log start that the store reported.
     pub start_known: u64,
     /// Highest log start that was asked for.
     pub start_asked: u64,
     /// Highest durable end since the last truncation.
     pub durable: u64,
-    /// Batches cut away in this life of the process, for reads that were under way.
+    /// Batches truncated in this incarnation, which reads in flight may still return.
     pub cut: Vec<Batch>,
-    /// Set by faults that damage silently: content may be refused, never wrong.
+    /// The store reported a fence: the partition may refuse requests, but never return wrong bytes.
     pub fence_seen: bool,
-    /// Records may be damaged, and their times lost with them: such a segment goes when the one behind it is too old.
+    /// Damage may destroy timestamps. Such a segment expires together with the next one.
     pub may_lose_times: bool,
-    /// Some of its records were lost to damage, and with them what the store knew of who sent them.
+    /// Damage destroyed some records, and with them their producer state.
     pub damaged: bool,
 }
 
@@ -223,12 +223,12 @@ impl Partition {
         }
     }
 
-    /// A change was accepted; `token` is that of the answer that will acknowledge it.
+    /// Records an accepted change; the completion of `token` will acknowledge it.
     pub(super) fn accept(&mut self, change: Change, token: Option<u64>) {
         if let Change::Truncate(offset) = change {
             let cut = self.state.batches.iter().filter(|batch| batch.base >= offset);
             self.cut.extend(cut.cloned());
-            // A cut below the log start takes the log start along.
+            // A truncation below the log start lowers the log start too.
             self.start_known = self.start_known.min(offset);
         }
         self.damaged |= matches!(change, Change::GiveUp { .. } | Change::AcceptLoss { .. });
@@ -236,7 +236,7 @@ impl Partition {
         self.pending.push(Pending { change, token });
     }
 
-    /// The command behind `token` was refused: it never happened.
+    /// Removes the change of a command that the store refused.
     pub(super) fn refuse(&mut self, token: u64) {
         self.pending.retain(|pending| pending.token != Some(token));
         self.state = self.certain.clone();
@@ -245,7 +245,7 @@ impl Partition {
             .for_each(|pending| self.state.apply(&pending.change));
     }
 
-    /// The answer to `token` came: everything up to its change is certain.
+    /// Makes all changes up to the one of `token` certain.
     pub(super) fn acknowledge(&mut self, token: u64) {
         let index = self.pending.iter().position(|p| p.token == Some(token));
         self.settle(index.map_or(0, |index| index + 1));
@@ -257,7 +257,7 @@ impl Partition {
             let was = self.durable;
             return self.wrong(format!("durable end moved back from {was} to {end}"));
         }
-        // Until a cut is answered, bytes above it may still become durable; bytes after it say nothing yet.
+        // Until a truncation completes, batches above its offset may still become durable, and later appends cannot.
         let is_cut = |p: &Pending| matches!(p.change, Change::Truncate(_));
         let cut = self.pending.iter().position(is_cut);
         let before = &self.pending[..cut.unwrap_or(self.pending.len())];
@@ -284,7 +284,7 @@ impl Partition {
         }
     }
 
-    /// Offsets acknowledged for sure, whatever the crash.
+    /// Returns the end of the offsets that survive any crash.
     #[cfg(test)]
     pub(super) fn certain_end(&self) -> u64 {
         self.certain.end
@@ -301,8 +301,8 @@ impl Partition {
         self.pending.is_empty()
     }
 
-    /// Whether the batches of a producer that the store must remember all lie above the log start. Of one of which
-    /// nothing is left there, it cannot know what lay below.
+    /// Returns whether the batches of a producer that the store must remember all lie above the log start. If none lies
+    /// there, the store cannot know what was below.
     #[must_use]
     pub(super) fn holds_last_batches_of(&self, id: i64) -> bool {
         let start = self.start_known.max(self.start_asked);
@@ -312,19 +312,19 @@ impl Partition {
         start == 0 || (own.peek().is_some() && own.all(|above| above))
     }
 
-    /// Whether the store may know less of a producer than its batches say, so that it refuses what comes next or again,
-    /// until the producer takes a new epoch.
+    /// Returns whether the store may have lost a producer's state, so that it refuses the next batch or a retry until
+    /// the producer bumps its epoch.
     ///
-    /// A cut has the table built again from what the log still holds: what lies below the log start, or is damaged, is
-    /// told by nobody. Nor is what a frame held that rotted in the journal, when its offsets were below the log start
-    /// and so are no damage to the log: whose batches they were was in the frame alone.
+    /// A truncation rebuilds the producer table from the log, which omits damaged batches and those below the log
+    /// start. A corrupt journal frame also loses state if its offsets are below the log start: the log is then
+    /// undamaged, but only the frame named the producers.
     #[must_use]
     pub(super) fn may_forget(&self, id: i64, may_damage: bool, rotted: bool) -> bool {
         let in_log = self.holds_last_batches_of(id);
         self.damaged || (self.state.truncated && may_damage) || ((self.state.truncated || rotted) && !in_log)
     }
 
-    /// Whether a batch is what its producer's batches in the log ask for next.
+    /// Returns whether a batch continues its producer's sequence in the log.
     #[must_use]
     pub(super) fn is_next(&self, sequence: Sequence) -> bool {
         match self.state.newest_of(sequence.id) {
@@ -352,7 +352,7 @@ impl Partition {
         self.state.dropped
     }
 
-    /// Log start moved by the store.
+    /// Checks and records a log start that the store reported.
     pub(super) fn log_start_moved(&mut self, start: u64, wall_ms: i64) -> Result<(), Violation> {
         if start < self.start_known {
             let was = self.start_known;
@@ -363,13 +363,13 @@ impl Partition {
         Ok(())
     }
 
-    /// Everything between the known log start and `start` must have been asked or allowed to go.
+    /// Checks that every record between the known log start and `start` was deleted by request or by retention.
     fn check_retention(&self, start: u64, wall_ms: i64) -> Result<(), Violation> {
         let from = self.start_known.max(self.start_asked);
         if start <= from {
             return Ok(());
         }
-        // After a crash retention may be quicker than the look whether a cut without an answer happened.
+        // After a crash, retention may run before the check that decides whether a pending truncation happened.
         let undecided = self
             .pending
             .iter()
@@ -403,8 +403,8 @@ impl Partition {
         Ok(())
     }
 
-    /// Takes in what a reopened store shows: some prefix of the unacknowledged changes must explain it. From then on
-    /// all of it is certain.
+    /// Checks that some prefix of the unacknowledged changes explains the state of a reopened store, and makes that
+    /// state certain.
     pub(super) fn adopt(&mut self, seen: &Observed, lenient: bool, wall_ms: i64) -> Result<(), Violation> {
         let mut reasons = Vec::new();
         for count in (0..=self.pending.len()).rev() {
@@ -445,7 +445,7 @@ impl Partition {
         Ok(())
     }
 
-    /// A violation in this partition.
+    /// Returns a violation that describes this partition.
     pub(super) fn wrong<T>(&self, what: String) -> Result<T, Violation> {
         let trail: Vec<String> = self.pending.iter().map(|p| short(&p.change)).collect();
         Err(Violation(format!(
@@ -470,7 +470,7 @@ fn short(change: &Change) -> String {
     }
 }
 
-/// Where the refused ranges and gaps that begin at or below `next` end.
+/// Returns the first offset from `next` on that is in no refused range or gap.
 fn behind_refused(seen: &Observed, mut next: u64) -> u64 {
     let holes = seen.refused.iter().chain(&seen.gaps);
     while let Some((_, to)) = holes.clone().find(|(from, to)| *from <= next && next < *to) {
@@ -479,7 +479,7 @@ fn behind_refused(seen: &Observed, mut next: u64) -> u64 {
     next
 }
 
-/// Whether `state` explains what was seen; else why not.
+/// Checks that `state` explains the observation, and otherwise returns why not.
 fn explains(state: &State, seen: &Observed, lenient: bool) -> Result<(), String> {
     if state.dropped {
         return Err("it was dropped".to_owned());
@@ -488,8 +488,8 @@ fn explains(state: &State, seen: &Observed, lenient: bool) -> Result<(), String>
     if seen.log_end != state.end && !(damaged && seen.fenced) {
         return Err(format!("log end {} instead of {}", seen.log_end, state.end));
     }
-    // A cut may take the last entry of a table whose older ones are gone (by the log start, or by the table's bound);
-    // the next leader begins a new one.
+    // A truncation may empty an epoch table whose older entries were removed by the log start or the table's size
+    // limit. The next leader begins a new entry.
     let emptied = state.truncated && seen.epoch == 0;
     if seen.epoch != state.epoch() && !damaged && !emptied {
         return Err(format!("epoch {} instead of {}", seen.epoch, state.epoch()));
@@ -515,14 +515,14 @@ fn explains(state: &State, seen: &Observed, lenient: bool) -> Result<(), String>
     Ok(())
 }
 
-/// Gaps are where something was given up, and nowhere else.
+/// Checks that gaps appear exactly where a range was given up.
 fn explains_gaps(state: &State, seen: &Observed) -> Result<(), String> {
     let is_one = |(from, to): &&(u64, u64)| state.gap_at(*from).is_some_and(|(_, end)| *to <= end);
     if let Some((from, to)) = seen.gaps.iter().find(|gap| !is_one(gap)) {
         return Err(format!("a gap {from}..{to} that nobody ordered"));
     }
     let served = seen.batches.iter().map(|(base, _)| base);
-    // What is served in place of a gap has the epoch of what lies before it, which damage may hide.
+    // A gap is served with the epoch of the preceding batch, which damage may hide.
     let is_behind_damage = |from: u64| {
         let gap = state.gap_at(from);
         gap.is_some_and(|(start, _)| seen.refused.iter().any(|(_, to)| *to == start))

@@ -14,19 +14,18 @@ const EPOCH_MS: i64 = 1_700_000_000_000;
 /// A running node.
 #[derive(Debug)]
 pub(super) struct Node {
-    /// The disk.
     pub disk: SimDisk,
     stores: Vec<Store>,
     reports: Vec<RecoveryReport>,
     events: Vec<StoreEvent>,
     out: Outbox,
-    /// Turns since time last moved.
+    /// Turns since the clock last advanced.
     turns_at_once: u32,
 }
 
 impl Node {
-    /// Starts `shards` stores on `disk`, whatever their number was before. When it fails the disk comes back with the
-    /// reason, as it was then.
+    /// Starts `shards` stores on `disk`, whatever their number was before. On failure, returns the disk in its current
+    /// state along with the error.
     pub(super) fn start(
         mut disk: SimDisk,
         shards: u16,
@@ -65,7 +64,6 @@ impl Node {
         })
     }
 
-    /// The moment.
     #[must_use]
     pub(super) fn now(&self) -> Now {
         now_of(&self.disk)
@@ -83,7 +81,7 @@ impl Node {
         &self.stores
     }
 
-    /// What the start found, by shard.
+    /// The recovery reports, by shard.
     #[must_use]
     pub(super) fn reports(&self) -> &[RecoveryReport] {
         &self.reports
@@ -116,18 +114,18 @@ impl Node {
         self.flush(shard);
     }
 
-    /// What the stores said since the last call.
+    /// Takes the events that the stores have emitted since the last call.
     pub(super) fn take_events(&mut self) -> Vec<StoreEvent> {
         std::mem::take(&mut self.events)
     }
 
-    /// Events first: whoever crashes while the operations are submitted has already answered.
+    /// Collects events before it submits operations, so a crash during the submission comes after the responses.
     fn flush(&mut self, shard: usize) {
         self.events.append(&mut self.out.events);
         shared_disk::submit(&mut self.disk, ShardId(shard as u16), self.out.ops.drain(..));
     }
 
-    /// When something is due on its own: a completion or a timer. `None`: nothing will ever happen again.
+    /// Returns the time of the next completion or timer, or `None` if nothing is pending.
     #[must_use]
     pub(super) fn next_at(&self) -> Option<u64> {
         let wakes = self.stores.iter().filter_map(Store::next_wake);
@@ -142,7 +140,7 @@ impl Node {
         self.call_all(|store, now, out| store.turn_end(now, out));
     }
 
-    /// One loop turn: everything that is due at the next moment something happens, at the latest at `limit`.
+    /// Runs one loop turn at the time of the next event, or at `limit` if that is earlier.
     pub(super) fn turn(&mut self, limit: u64) {
         let before = self.disk.now();
         let until = self.next_at().unwrap_or(limit).min(limit);
@@ -169,7 +167,7 @@ impl Node {
         );
     }
 
-    /// The process ends here; the disk as the next one finds it.
+    /// Ends the process, and returns the disk as the next start finds it.
     #[must_use]
     pub(super) fn crash(self, kind: Crash, seed: u64) -> SimDisk {
         self.disk.crash(kind, seed)

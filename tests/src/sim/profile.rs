@@ -1,4 +1,4 @@
-//! Fault profiles: what may go wrong in a run, and what the store then owes.
+//! Fault profiles: the faults of a run, and the guarantees that the store must keep under them.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,19 +11,20 @@ use ringfence_engine::io::{DiskError, FileClass};
 pub enum Profile {
     /// Only crashes, stalls and slow operations. Everything acknowledged survives; nothing is fenced.
     Calm,
-    /// The disk fills up and gets room again. Produce is refused with a typed error, nothing else changes.
+    /// The disk fills up and is freed again. Produce is refused with a typed error; nothing else changes.
     Enospc,
     /// Operations fail with EIO, writes tear and then fail, syncs fail. Typed errors and fences; after a restart on
     /// a healthy disk everything acknowledged is there.
     Eio,
     /// Full disk, EIO, short writes, failed syncs and stalls together; the contract of `eio`.
     Flaky,
-    /// Bits flip, writes are lost or misdirected, also while the disk is full. Wrong bytes are never served; what is
-    /// damaged answers with typed errors, everything else is intact.
+    /// Bits flip, and writes are lost or misdirected, also while the disk is full. Wrong bytes are never served: reads
+    /// of damaged ranges fail with typed errors, and everything else is intact.
     Rot,
-    /// Once in a run, after a quiet time, a bit of the journal flips while the process is down. The contract of `rot`.
+    /// Once per run, after an idle period, a bit of the journal flips while the process is down. The contract of `rot`.
     Decay,
-    /// Operations hang for seconds. Appends are refused while they do, everything is answered in time, nothing else changes.
+    /// Operations hang for seconds. Appends are refused meanwhile, every request completes in time, and nothing else
+    /// changes.
     Slow,
 }
 
@@ -60,11 +61,11 @@ impl Profile {
         matches!(self, Profile::Enospc | Profile::Flaky | Profile::Rot)
     }
 
-    /// Faults of one life of the process.
+    /// Draws the faults for one incarnation of the process.
     #[must_use]
     pub fn faults(self, rng: &mut Rng) -> Vec<Fault> {
         let mut faults = Vec::new();
-        // A stalled Mark would leave the last frame without a promise.
+        // A stalled Mark would leave the last frame unconfirmed, so that its corruption would look like a torn tail.
         if self != Profile::Decay && rng.odds(1, 3) {
             let stall = FaultKind::Stall(rng.between(10_000_000, 3_000_000_000));
             faults.push(Fault::new(stall, When::OneIn(rng.between(20, 400))).at_most(3));
@@ -143,8 +144,8 @@ fn hangs(rng: &mut Rng) -> Vec<Fault> {
     (0..rng.between(1, 3)).map(|_| hang(rng)).collect()
 }
 
-/// Not in the journal: a rotten last frame and a crash within the Mark window look like a torn tail, which is a stated
-/// limit of one copy. [`Profile::Decay`] is for the journal.
+/// Draws corruption outside the journal. A corrupt last frame and a crash within the Mark window look like a torn tail,
+/// which is a documented limit of a single replica. [`Profile::Decay`] covers the journal.
 fn rot(rng: &mut Rng) -> Vec<Fault> {
     let classes = [
         FileClass::Segment,

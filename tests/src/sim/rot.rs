@@ -1,24 +1,24 @@
-//! Damage at rest: bits that flip while the process is down, at places that matter.
+//! Corruption at rest: targeted bit flips while the process is down.
 
 use ringfence_engine::io::sim::{Rng, SimDisk};
 use ringfence_engine::journal::{FileHeader, Frame, FrameHeader, Record};
 use ringfence_engine::snapshot::SnapshotHeader;
 
-/// What rots.
+/// The target of a bit flip.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Rot {
     /// The newest snapshot of each shard.
     NewestSnapshot,
     /// The last frame of each shard's journal that holds a batch.
     LastFrame,
-    /// The first segment of a partition, where its first batch of some size is.
+    /// The first 4,000 bytes of the first segment that is at least that long.
     Segment,
     /// One bit of one frame, or of the header of one journal file, that recovery may read.
     Journal,
 }
 
 impl Rot {
-    /// Flips one bit of whatever it names.
+    /// Flips one bit of each target.
     pub(super) fn spoil(self, disk: &mut SimDisk, rng: &mut Rng) {
         let mut shards = shards_of(disk);
         if self == Rot::Journal {
@@ -48,7 +48,7 @@ fn names(disk: &SimDisk, dir: &str) -> Vec<String> {
         .collect()
 }
 
-/// Directories of the shards' journals; of the newest generation when a change of their number was cut short.
+/// Returns the shards' journal directories, of the newest generation if a change of the shard count was interrupted.
 fn shards_of(disk: &SimDisk) -> Vec<String> {
     let generation = names(disk, "journal").pop();
     generation.map_or(Vec::new(), |generation| names(disk, &generation))
@@ -72,7 +72,7 @@ fn first_segment(disk: &SimDisk, least: usize) -> Option<String> {
     files.find(|path| path.ends_with(".log") && disk.peek(path).is_some_and(|bytes| bytes.len() >= least))
 }
 
-/// Headers and frames of the journal's files, by address, and whether it is a frame with a batch.
+/// Returns the file headers and frames of a journal by address, each with whether it holds a batch.
 fn journal_places(disk: &SimDisk, dir: &str) -> Vec<(u64, Place, bool)> {
     let mut places = Vec::new();
     for path in names(disk, dir) {

@@ -1,4 +1,4 @@
-//! Drives a node through a seeded random workload and compares everything it says with the model.
+//! Drives a node through a seeded random workload and compares every result with the model.
 
 mod events;
 mod operator;
@@ -21,16 +21,16 @@ use super::rot::Rot;
 use super::script::{self, Script};
 use super::{Profile, Summary, Violation};
 
-/// Simulated time after which an unanswered command counts as hung.
+/// The simulated time after which a pending command counts as hung.
 const PATIENCE_NS: u64 = 120_000_000_000;
 
-/// Time after which the last frame has its promise: the Mark window and a slow write or two.
+/// The time until a Mark confirms the last frame: the Mark window and a slow write or two.
 const QUIET_NS: u64 = 20_000_000;
 
 /// Bytes that a start needs on a full disk.
 const START_RESERVE: u64 = 64 << 10;
 
-/// What a run looks like; everything follows from the seed.
+/// The parameters of a run.
 #[derive(Debug, Clone)]
 pub struct Plan {
     /// The seed.
@@ -43,7 +43,7 @@ pub struct Plan {
     pub script: Option<Script>,
     /// The only crash during a script: at this boundary of the disk.
     pub crash_at: Option<(u64, Crash)>,
-    /// A second crash of the script, so many boundaries after the start that follows the first.
+    /// A second crash of the script, this many boundaries after the first restart.
     pub then_after: Option<u64>,
     /// A deliberate bug of the store.
     #[cfg(feature = "canary")]
@@ -66,8 +66,8 @@ impl Plan {
         }
     }
 
-    /// Whether the data directory spans several file systems, and every start looks for missing files. Takes no random
-    /// number, so that the recorded seeds keep their timelines.
+    /// Returns whether the data directory spans several file systems, and every start looks for missing files. Draws no
+    /// random number, so that the recorded seeds keep their timelines.
     #[must_use]
     pub fn is_spread(&self) -> bool {
         self.seed % 16 == 12
@@ -84,7 +84,7 @@ impl Plan {
     }
 }
 
-/// A command that was not yet answered.
+/// A command that has not completed.
 #[derive(Debug)]
 enum Waiting {
     Append {
@@ -92,7 +92,7 @@ enum Waiting {
         bytes: Vec<u8>,
         time: i64,
         sequence: Option<Sequence>,
-        /// It begins an epoch that its producer never used before: nobody may refuse its sequence.
+        /// The batch begins a new epoch of its producer, so its sequence must not be refused.
         fresh: bool,
         /// Original offsets, when this is a retry of a batch that is in the log.
         original: Option<(u64, u64)>,
@@ -138,11 +138,11 @@ pub(super) struct Runner {
     config: StoreConfig,
     shards: u16,
     partitions: BTreeMap<PartitionId, Partition>,
-    /// Dropped and answered: must never be seen again.
+    /// Partitions whose deletion completed, and which must never reappear.
     gone: BTreeSet<PartitionId>,
-    /// Producers that a partition no longer knows after a cut; they go on with a new epoch.
+    /// Producers that a partition forgot after a truncation. They continue with a new epoch.
     forgotten: BTreeSet<(PartitionId, i64)>,
-    /// The highest epoch in which a producer sent something to a partition, kept or not.
+    /// The highest epoch that each producer has used on a partition, whether or not the batch was kept.
     epochs_used: BTreeMap<(PartitionId, i64), i16>,
     waiting: BTreeMap<u64, (u64, Waiting)>,
     last_read: Option<(u64, Result<ReadBytes, ReadError>)>,
@@ -150,22 +150,23 @@ pub(super) struct Runner {
     next_topic: u64,
     next_epoch: u32,
     shard_fenced: bool,
-    /// The next life crashes so many boundaries after its start.
+    /// The next incarnation crashes this many boundaries after its start.
     crash_again: Option<u64>,
-    /// What rots while the process is down the next time.
+    /// The corruption to inject at the next restart.
     rot: Option<Rot>,
-    /// In the next life no segment gets more place.
+    /// Segment allocations fail in the next incarnation.
     no_place: bool,
-    /// The journal rots once in a run: of two flips one may hide the other.
+    /// The journal is corrupted at most once per run, because one flip could hide another.
     has_rotted: bool,
-    /// Partitions that were cut, with the epoch asked for since. Where writes may get lost, nothing is appended before it
-    /// holds: no two leaders write the same offset in one epoch, and what a lost write leaves there is known by its epoch.
+    /// Truncated partitions, each with the token of the epoch requested since. In profiles that lose writes, appends
+    /// wait for that epoch. Then no offset is written twice in one epoch, and stale data left by a lost write is
+    /// recognised by its epoch.
     cut: BTreeMap<PartitionId, Option<u64>>,
     summary: Summary,
 }
 
 impl Runner {
-    /// A node on an empty disk.
+    /// Starts a node on an empty disk.
     pub(super) fn new(plan: Plan) -> Result<Runner, Violation> {
         let mut rng = Rng::new(plan.seed);
         let grain = match plan.script {
@@ -189,7 +190,7 @@ impl Runner {
         let config = StoreConfig {
             stall_ns: match plan.profile {
                 Profile::Slow => *rng.pick(&[20_000_000, 100_000_000, 1_000_000_000]),
-                // There a disk may take its time, and who waits for it shall get what was asked for.
+                // Other profiles disable stall detection, so requests wait for a slow disk and then succeed.
                 _ => 0,
             },
             ..config
@@ -226,7 +227,7 @@ impl Runner {
         Ok(runner)
     }
 
-    /// The whole run: the workload, then a power cut, then everything must be there and writable on a healthy disk.
+    /// Runs the workload, cuts the power, and checks on a healthy disk that everything is present and writable.
     pub(super) fn run(mut self) -> Result<Summary, Violation> {
         match self.plan.script {
             Some(script) => {
@@ -302,7 +303,8 @@ impl Runner {
         Ok(())
     }
 
-    /// What a failed sync or write left behind is seen by the next life, and gone with the power soon after.
+    /// Kills the process, so that the next one sees the remains of a failed sync or write, and cuts the power soon
+    /// after.
     fn die_after_failure(&mut self) -> Result<(), Violation> {
         self.restart(Crash::Kill, false)?;
         for _ in 0..self.rng.below(4) {
@@ -320,7 +322,7 @@ impl Runner {
         self.watch()
     }
 
-    /// After a call: the turn's end, its events, and a crash when one was planned for about now.
+    /// Follows a store call: handles its events, may end the turn, and crashes if a planned crash is due.
     fn called(&mut self) -> Result<(), Violation> {
         self.take_events()?;
         if self.rng.odds(1, 2) {
@@ -345,7 +347,7 @@ impl Runner {
         *self.rng.pick(&[Crash::Kill, Crash::Power])
     }
 
-    /// Full or not, no append and no cut waits for somebody to free space: they are taken or refused.
+    /// Checks that appends and truncations succeed or fail promptly on a full disk, and never wait for space.
     fn full_disk_answers(&mut self) -> Result<(), Violation> {
         const SOON_NS: u64 = 30_000_000_000;
         let start = self.node()?.disk.now();
@@ -376,7 +378,7 @@ impl Runner {
         waiting.any(|(_, waiting)| matches!(waiting, Waiting::Command { what: "drop" }))
     }
 
-    /// Who deletes a topic to make room gets that room, however full the disk is.
+    /// Checks that deleting a partition frees its space, however full the disk is.
     fn a_drop_frees_its_space(&mut self) -> Result<(), Violation> {
         let soon = 60_000_000_000 + self.config.delete_delay_ms * 1_000_000;
         let victim = self.partitions.keys().next().copied();
@@ -388,7 +390,7 @@ impl Runner {
         loop {
             self.node()?.end_turn();
             self.take_events()?;
-            // It may have been busy with a command before this one.
+            // The store may have refused the drop because it was busy with an earlier command.
             let is_known = self.partitions.contains_key(&victim);
             let refused = is_known && !self.waits_for_drop();
             let disk = &self.node()?.disk;
@@ -397,7 +399,7 @@ impl Runner {
             let forgotten = !is_known && left.is_some_and(|left| left.name == victim.dir_name());
             match left {
                 _ if disk.stopped() => return Ok(()),
-                // The process died, and the node knows nothing of it. Its owner does, and repeats the order.
+                // The process crashed and the store has forgotten the drop. Repeat it, as the broker does.
                 Some(_) if forgotten => {
                     let again = Partition::new(victim, "", LogSettings::default());
                     self.partitions.insert(victim, again);
@@ -416,13 +418,13 @@ impl Runner {
         }
     }
 
-    /// With room on the disk everything must come to rest: answered, durable.
+    /// Frees the disk, and waits until every command has completed and every change is durable.
     pub(super) fn drain(&mut self) -> Result<(), Violation> {
         if self.plan.profile == Profile::Enospc {
             self.full_disk_answers()?;
             self.a_drop_frees_its_space()?;
         }
-        // What is accepted may wait for space.
+        // Accepted batches may be waiting for space.
         self.node()?.disk.set_capacity(None);
         let start = self.node()?.disk.now();
         loop {
@@ -478,8 +480,8 @@ impl Runner {
         self.restart(Crash::Power, false)
     }
 
-    /// Whatever was accepted becomes durable, and what is durable gets its promise on the disk. Then a bit of the journal
-    /// flips while the process is down.
+    /// Waits until all accepted data is durable and confirmed by a Mark, then flips a bit of the journal while the
+    /// process is down.
     fn rot_journal(&mut self) -> Result<(), Violation> {
         if std::mem::replace(&mut self.has_rotted, true) {
             return Ok(());
@@ -492,7 +494,7 @@ impl Runner {
             let before = (self.summary.starts, self.summary.log_start_moves);
             self.drain()?;
             self.pass_time(QUIET_NS)?;
-            // A planned crash may have come in between, or retention with a record of its own.
+            // Repeat if a planned crash intervened, or retention wrote a journal record.
             if before == (self.summary.starts, self.summary.log_start_moves) {
                 break;
             }
@@ -502,13 +504,13 @@ impl Runner {
         self.restart(kind, false)
     }
 
-    /// Power is cut, and in the next life no segment gets more place.
+    /// Cuts the power, and makes segment allocations fail in the next incarnation.
     pub(in crate::sim) fn restart_without_place(&mut self) -> Result<(), Violation> {
         self.no_place = true;
         self.restart(Crash::Power, false)
     }
 
-    /// The process dies and comes back. With `heal` the disk has no more faults and room again.
+    /// Crashes and restarts the process. `heal` removes the disk's faults and its capacity limit.
     pub(super) fn restart(&mut self, kind: Crash, heal: bool) -> Result<(), Violation> {
         let Some(node) = self.node.take() else {
             return Err(Violation("the node is down".to_owned()));
@@ -546,7 +548,7 @@ impl Runner {
     }
 
     fn reopen(&mut self, mut disk: SimDisk) -> Result<(), Violation> {
-        // A command without an answer may or may not have happened.
+        // A command that did not complete may or may not have taken effect.
         self.waiting.clear();
         self.cut.clear();
         self.shard_fenced = false;
@@ -561,12 +563,12 @@ impl Runner {
                 disk.set_capacity(None);
             }
             if self.plan.script.is_none() && self.rng.odds(1, 8) {
-                // Another number of shards needs room for journals of their own.
+                // A different shard count needs space for new journals.
                 let before = std::mem::replace(&mut self.shards, *self.rng.pick(&[1, 2, 3]));
                 self.summary.reshards += u64::from(before != self.shards && self.summary.starts > 0);
                 disk.set_capacity(None);
             }
-            // The broker keeps some space back for its start.
+            // The broker reserves some space for its start.
             disk.keep_room(START_RESERVE);
             match Node::start(disk, self.shards, &self.config) {
                 Ok(node) if node.disk.stopped() => {
@@ -602,11 +604,11 @@ impl Runner {
     }
 }
 
-/// A store small enough to lap its journal and to checkpoint often.
+/// Draws a store configuration small enough to wrap its journal and to checkpoint often.
 fn store_config(rng: &mut Rng, grain: usize) -> StoreConfig {
     let journal_file_bytes = *rng.pick(&[65, 129, 257]) * grain as u64;
     let journal_files = rng.between(5, 8) as usize;
-    // Of a stream of its own: seeds without extents and without a scrub mean what they meant before there were any.
+    // These settings use a separate generator, so that they do not shift the random numbers of recorded seeds.
     let mut own = Rng::new(rng.clone().bits());
     StoreConfig {
         journal_file_bytes,

@@ -1,4 +1,4 @@
-//! Short fixed workloads, each around one mechanism, made to be crashed at every boundary.
+//! Short fixed workloads. Each exercises one mechanism, and is crashed at every boundary.
 
 use std::fmt;
 use std::str::FromStr;
@@ -14,7 +14,7 @@ use super::runner::Runner;
 use super::{Profile, Violation};
 use crate::batch::{self, Producer};
 
-/// Grains of a journal file.
+/// The size of a journal file in grains.
 const JOURNAL_GRAINS: u64 = 193;
 
 /// Producers that a partition admits.
@@ -27,13 +27,13 @@ pub enum Script {
     Append,
     /// Segments that roll with nearly every batch.
     Roll,
-    /// Cuts in the middle of a block and of a segment, each followed by other bytes at the same offsets.
+    /// Truncations in the middle of a block and of a segment, each followed by other bytes at the same offsets.
     Truncate,
-    /// Log start by command and by retention, and the removal of what lies below.
+    /// The log start moves by command and by retention, and the segments below it are removed.
     Retain,
     /// A drop, and a new partition under the same name.
     Drop,
-    /// Enough bytes to lap the journal, so that checkpoints and recycled files are in play.
+    /// Enough bytes to wrap the journal, which exercises checkpoints and recycled files.
     Lap,
     /// A clean stop between appends.
     Stop,
@@ -45,19 +45,19 @@ pub enum Script {
     Retry,
     /// Checkpoints whose snapshots are of equal length.
     Snapshots,
-    /// The newer snapshot rots after laps of the journal.
+    /// The newer snapshot is corrupted after the journal has wrapped.
     RottenSnapshot,
-    /// The last frame rots after a quiet time.
+    /// The last frame is corrupted after an idle period.
     RottenFrame,
-    /// Large batches that go straight to their segments, with small ones between them.
+    /// Large batches that are written directly to their segments, with small ones between them.
     Extents,
-    /// A batch rots in its segment and is given up.
+    /// A batch is corrupted in its segment and is given up.
     GiveUp,
     /// Two journal files that claim the same addresses.
     TwoLives,
-    /// What was accepted finds no place after a power cut.
+    /// After a power cut, no space can be allocated for accepted records.
     NoPlace,
-    /// More producers than a partition admits, and retries of the quietest.
+    /// More producers than a partition admits, and retries from the one that has been idle longest.
     ProducerLimit,
     /// Retention of a record without a timestamp, across a restart.
     Ageing,
@@ -93,7 +93,7 @@ impl Script {
         Script::Runs,
     ];
 
-    /// The faults whose contract holds.
+    /// Returns the profile whose guarantees apply to the script.
     pub(super) fn profile(self) -> Profile {
         match self {
             Script::RottenFrame | Script::GiveUp => Profile::Decay,
@@ -101,7 +101,7 @@ impl Script {
         }
     }
 
-    /// What the disk writes as one.
+    /// Returns the physical block size of the disk.
     pub(super) fn grain(self) -> usize {
         match self {
             Script::LargeBlocks => 8 << 10,
@@ -148,7 +148,7 @@ fn append(runner: &mut Runner) -> Result<(), Violation> {
     runner.begin_epoch(a)?;
     runner.append_values(a, &[bytes(50, 9)], 1)?;
     runner.drain()?;
-    // Write-back and marks.
+    // Leave time for write-back and Marks.
     runner.pass_time(100_000_000)
 }
 
@@ -180,7 +180,7 @@ fn truncate(runner: &mut Runner) -> Result<(), Violation> {
         runner.drain()?;
         runner.pass_time(20_000_000)?;
         if back > 1 {
-            // From here on what is below the cut is in the segment only.
+            // After the checkpoint, the records below the truncation point are only in the segment.
             runner.checkpoint()?;
         }
         runner.truncate_to(a, runner.end_of(a).saturating_sub(back as u64))?;
@@ -251,7 +251,7 @@ fn drop_and_make_again(runner: &mut Runner) -> Result<(), Violation> {
     runner.append_values(again, &[bytes(6_000, 2)], -1)?;
     runner.drain()?;
     runner.pass_time(20_000_000)?;
-    // The name is taken again before the drop is answered.
+    // The name is reused before the drop completes.
     runner.drop_partition(again)?;
     let once_more = runner.create_as("a", settings())?;
     runner.append_values(once_more, &[bytes(6_000, 3)], -1)?;
@@ -259,8 +259,8 @@ fn drop_and_make_again(runner: &mut Runner) -> Result<(), Violation> {
     runner.pass_time(200_000_000)
 }
 
-/// Frames 10 and 11 in flight; the crash tears 10 and leaves 11; the next life writes a 10' of the same size; a second
-/// crash: 11 must not be replayed.
+/// Frames 10 and 11 are in flight. A crash tears 10 and keeps 11, and the next incarnation writes a new frame 10 of the
+/// same size. After a second crash, 11 must not be replayed.
 fn frames(runner: &mut Runner) -> Result<(), Violation> {
     let a = runner.create_as("a", settings())?;
     let b = runner.create_as("b", settings())?;
@@ -277,7 +277,8 @@ fn frames(runner: &mut Runner) -> Result<(), Violation> {
     Ok(())
 }
 
-/// A retry is recognised while the original is on its way; power goes; the producer was told that it is stored.
+/// A retry arrives while the original is not durable yet. If it were acknowledged then, a power cut would lose the
+/// batch.
 fn retry(runner: &mut Runner) -> Result<(), Violation> {
     let a = runner.create_as("a", settings())?;
     runner.append_values(a, &[bytes(50, 0)], 1)?;
@@ -328,8 +329,8 @@ fn ageing(runner: &mut Runner) -> Result<(), Violation> {
     runner.check_expired(a)
 }
 
-/// A snapshot goes over the last but one, which is as long; of its blocks the header survives a power cut, the body does
-/// not.
+/// A snapshot overwrites the second to last, which has the same length. A power cut may keep the new header and the old
+/// body.
 fn snapshots(runner: &mut Runner) -> Result<(), Violation> {
     let a = runner.create_as("a", settings())?;
     let value = value_of_batch(1024);
@@ -351,7 +352,7 @@ fn snapshots(runner: &mut Runner) -> Result<(), Violation> {
     Ok(())
 }
 
-/// The newer snapshot rots; the older one must find its journal.
+/// The newer snapshot is corrupted, so the journal must still reach back to the older one.
 fn rotten_snapshot(runner: &mut Runner) -> Result<(), Violation> {
     lap(runner)?;
     runner.rot_after_quiet(Rot::NewestSnapshot)?;
@@ -359,7 +360,7 @@ fn rotten_snapshot(runner: &mut Runner) -> Result<(), Violation> {
     runner.rot_after_quiet(Rot::NewestSnapshot)
 }
 
-/// The last frame before a quiet time rots: nothing but a Mark says that it is no torn tail.
+/// The last frame before an idle period is corrupted. Only a Mark distinguishes that from a torn tail.
 fn rotten_frame(runner: &mut Runner) -> Result<(), Violation> {
     let a = runner.create_as("a", settings())?;
     runner.append_values(a, &[bytes(500, 1)], -1)?;
@@ -368,7 +369,7 @@ fn rotten_frame(runner: &mut Runner) -> Result<(), Violation> {
     runner.rot_after_quiet(Rot::LastFrame)
 }
 
-/// What was given up stays so: through the journal, through snapshots, and when the log is cut behind it.
+/// A range that was given up stays so, through journal replay, snapshots, and a truncation above it.
 fn give_up(runner: &mut Runner) -> Result<(), Violation> {
     let a = runner.create_as("a", settings())?;
     for round in 0..3 {
@@ -388,9 +389,9 @@ fn give_up(runner: &mut Runner) -> Result<(), Violation> {
     runner.checkpoint()
 }
 
-/// A file is begun while the last frame of the file before it hangs; meanwhile a checkpoint frees a file with a lower
-/// number; power goes, and the hanging frame never was. The next life takes the freed file for the same addresses: now
-/// two files claim them.
+/// A new journal file is started while the last frame of the previous one is stalled, and a checkpoint frees a file
+/// with a lower number. A power cut loses the stalled frame. The next incarnation uses the freed file for the same
+/// addresses, so two files claim them.
 fn two_lives(runner: &mut Runner) -> Result<(), Violation> {
     const HANGS_NS: u64 = 400_000_000;
     let file = JOURNAL_GRAINS * 4096;
@@ -419,8 +420,8 @@ fn two_lives(runner: &mut Runner) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Power takes the place of accepted records, and others take that space. Checkpoints go on, and the journal behind them is
-/// not read again: only the snapshots have those records.
+/// A power cut loses the space allocated for accepted records, and the disk then has none left. Checkpoints continue
+/// and the journal before them is not replayed, so only the snapshots hold those records.
 fn no_place(runner: &mut Runner) -> Result<(), Violation> {
     let a = runner.create_as("a", settings())?;
     for round in 0..4 {
@@ -435,8 +436,8 @@ fn no_place(runner: &mut Runner) -> Result<(), Violation> {
     runner.drain()
 }
 
-/// The first batches of a segment take the journal, until its name is durable: the second round finds it so, and the
-/// third one rolls.
+/// A segment's first batches go through the journal until its name is durable. The second round writes directly, and
+/// the third rolls the segment.
 fn extents(runner: &mut Runner) -> Result<(), Violation> {
     let small = LogSettings {
         segment_bytes: 256 << 10,
@@ -524,9 +525,9 @@ fn settings() -> LogSettings {
     }
 }
 
-/// A small store without anything random.
+/// Returns a small, fixed store configuration.
 pub(super) fn store_config(script: Script) -> StoreConfig {
-    // So many files that no checkpoint begins on its own before two of them are full.
+    // Enough files that no checkpoint begins on its own before two of them are full.
     let (journal_files, checkpoint_bytes) = match script {
         Script::TwoLives => (12, 4 << 20),
         _ => (5, 400 << 10),

@@ -1,4 +1,4 @@
-//! Requests and responses of simulated clients, whatever the protocol.
+//! Protocol-independent requests and responses of simulated clients.
 
 use ringfence_broker::error::WireError;
 use ringfence_engine::types::{PartitionId, TopicId};
@@ -6,7 +6,6 @@ use ringfence_engine::types::{PartitionId, TopicId};
 pub(super) const PRODUCE_TIMEOUT_MS: u32 = 1_000;
 pub(super) const FETCH_WAIT_MS: u32 = 300;
 
-/// A request.
 #[derive(Debug)]
 pub(super) enum Call {
     Metadata,
@@ -55,7 +54,6 @@ pub(super) struct Fetched {
     pub(super) batches: Vec<u8>,
 }
 
-/// A response.
 #[derive(Debug)]
 pub(super) enum Reply {
     Failed(WireError),

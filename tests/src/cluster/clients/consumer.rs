@@ -18,7 +18,8 @@ struct Progress {
     seen: (u32, u64),
     /// The leader epoch and low watermark of the last deletion that was acknowledged before the fetch was sent.
     deleted: (u32, u64),
-    /// Of a compacted topic: the pass from its start, when that began unless it has reached the end, and when the last fetch was sent.
+    /// For a compacted topic: the current scan, its start time until it reaches the end, and the send time of the last
+    /// fetch.
     scan: Scan,
     began_at: Option<u64>,
     requested_at: u64,
@@ -63,7 +64,7 @@ impl Consumer {
 }
 
 impl Progress {
-    /// Reads on in a compacted log; at its end, sometimes starts over.
+    /// Continues the scan of a compacted log, and sometimes starts over at its end.
     fn scan(&mut self, cx: &mut Context<'_>, at: PartitionId, fetched: &Fetched) -> Result<(), String> {
         let keyed = cx.judge.keyed.as_mut().expect("this run compacts");
         let reading = Reading {
@@ -146,7 +147,7 @@ impl Role for Consumer {
                 for (at, part) in parts {
                     match part {
                         Ok(fetched) => self.consume(cx, at, &fetched)?,
-                        // Deleted records, or a deposed leader that lacks the newest.
+                        // The records were deleted, or a deposed leader lacks the newest ones.
                         Err(WireError::OffsetOutOfRange) => {
                             (self.resetting, next) = (Some(at), Next::Reconnect);
                         }

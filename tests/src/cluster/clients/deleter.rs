@@ -8,7 +8,7 @@ use super::role::{Context, Next, Role, Route, retry};
 use crate::cluster::MS;
 use crate::sim::Violation;
 
-/// Beyond the end of every log.
+/// An offset beyond the end of every log.
 const FAR: u64 = 1 << 40;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

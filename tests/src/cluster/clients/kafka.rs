@@ -1,6 +1,6 @@
 //! Kafka's protocol for simulated clients, encoded by the `kafka-protocol` crate in a random version per request.
 //!
-//! Another API takes a [`Call`], a [`Reply`] and one function that passes both to [`Kafka::send`].
+//! To add an API, add a [`Call`], a [`Reply`] and one function that passes both to [`Kafka::send`].
 
 use std::ops::RangeInclusive;
 
@@ -30,7 +30,7 @@ pub(super) struct Kafka {
     decoder: Option<Decoder>,
 }
 
-/// Of the codes that the broker's own type lacks, only whether to retry matters.
+/// Maps a Kafka error code. A code that [`WireError`] lacks keeps only whether it is retriable.
 fn error(code: i16) -> Option<WireError> {
     let other = match ResponseError::try_from_code(code)?.is_retriable() {
         true => WireError::RequestTimedOut,
@@ -50,7 +50,7 @@ impl Kafka {
         }
     }
 
-    /// Encodes a request; `read` gets its response.
+    /// Encodes a request; `read` converts its response.
     fn send<R: Request + 'static>(
         &mut self,
         versions: RangeInclusive<u64>,

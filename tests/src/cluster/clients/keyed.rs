@@ -15,14 +15,15 @@ struct Batch {
     base: u64,
     count: u64,
     bytes: Vec<u8>,
-    /// It was acknowledged before.
+    /// The batch was acknowledged before.
     is_duplicate: bool,
 }
 
 #[derive(Default)]
 pub(super) struct KeyedRecords {
     pending: Option<Batch>,
-    /// The last batch of each earlier producer id. Brokers must recognise it when its records are long gone.
+    /// The last batch of each earlier producer id. Brokers must detect its retry even after its records were compacted
+    /// away.
     retired: Vec<Batch>,
 }
 
@@ -114,7 +115,8 @@ impl Workload for KeyedRecords {
 }
 
 impl KeyedRecords {
-    /// A deleted batch is forgotten with its producer, and a large one or one without keys is refused by now.
+    /// Keeps a batch for a late retry. Skips batches that could be deleted along with their producer state, and large
+    /// or keyless ones, which the broker would now reject.
     fn retire(&mut self, cx: &Context<'_>, partition: PartitionId, batch: Batch) {
         let keyed = cx.judge.keyed.as_ref().expect("this run compacts");
         if !keyed.profile.deletes && batch.count <= 6 && batch.base >= keyed.keyless(partition) {

@@ -18,7 +18,7 @@ pub(super) struct Native {
 }
 
 impl Native {
-    /// A connection, and the Hello to send first.
+    /// Returns the codec of a new connection, and the Hello to send first.
     pub(super) fn open(shard: Option<u16>) -> (Native, Vec<u8>) {
         (
             Native {

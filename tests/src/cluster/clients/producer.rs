@@ -8,7 +8,7 @@ use super::role::{Context, Next, Role, Route, retry};
 use crate::batch;
 use crate::sim::Violation;
 
-/// The value of a record by its number, of a length that depends on it.
+/// Derives a record's value, including its length, from its number.
 fn value(number: u64) -> Vec<u8> {
     let len = 8 + (number * 2_654_435_761 % 1500) as usize;
     let mut value = number.to_be_bytes().to_vec();
@@ -16,7 +16,7 @@ fn value(number: u64) -> Vec<u8> {
     value
 }
 
-/// The number in a record's value; `None` when the value is not what was written.
+/// Returns the number in a record's value, or `None` if the value differs from what was written.
 pub(in crate::cluster) fn number(found: &[u8]) -> Option<u64> {
     let number = u64::from_be_bytes(*found.first_chunk()?);
     (value(number) == found).then_some(number)
@@ -25,7 +25,7 @@ pub(in crate::cluster) fn number(found: &[u8]) -> Option<u64> {
 /// What a producer needs to address and number its next batch.
 pub(super) struct Session {
     pub(super) partition: PartitionId,
-    /// Without one it requests one.
+    /// `None` makes the producer request an id.
     pub(super) id: Option<i64>,
     pub(super) sequence: i32,
 }
@@ -97,7 +97,7 @@ impl<W: Workload> Role for Producer<W> {
                 Ok(Next::Continue)
             }
             Reply::Produced(base) => self.workload.acknowledged(cx, &mut self.session, base),
-            // A replica that never had any of its records accepts it after a pause.
+            // A replica that never had a record of this producer accepts the batch after a delay.
             Reply::Failed(WireError::UnknownProducerId)
                 if cx.judge.deletions.of(partition).may_be_empty() =>
             {

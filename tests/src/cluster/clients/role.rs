@@ -19,12 +19,12 @@ pub(super) enum Route {
 /// What a client does after a response.
 pub(super) enum Next {
     Continue,
-    /// Continue after so many nanoseconds.
+    /// Continue after this many nanoseconds.
     Sleep(u64),
     Reconnect,
 }
 
-/// What a role sees of the simulation.
+/// The part of the simulation that a role can access.
 pub(super) struct Context<'a> {
     pub(super) rng: &'a mut Rng,
     pub(super) judge: &'a mut Judge,
@@ -33,28 +33,28 @@ pub(super) struct Context<'a> {
     pub(super) now: u64,
     /// See [`crate::cluster::Plan::plain`].
     pub(super) plain: bool,
-    /// Some disk rots.
+    /// The run injects bit rot.
     pub(super) rots: bool,
-    /// The node at the other end, and what it leads by its Metadata response, if there was one.
+    /// The connected node, and the partitions that it leads according to its Metadata response, if any.
     pub(super) node: u32,
     pub(super) leads: &'a [Leader],
-    /// The latest leader epoch that clients know of the partition of the route.
+    /// The latest leader epoch that clients know for the route's partition.
     pub(super) epoch: Option<u32>,
 }
 
-/// A producer, a consumer, an administrator.
+/// The behaviour of a producer, a consumer or an administrator.
 pub(super) trait Role {
     fn route(&self) -> Route;
 
-    /// The next request; `None` to be asked again later.
+    /// Returns the next request, or `None` to be polled again later.
     fn call(&mut self, cx: &mut Context<'_>) -> Option<Call>;
 
     fn on_reply(&mut self, cx: &mut Context<'_>, reply: Reply) -> Result<Next, Violation>;
 
-    /// What it has begun and must still finish.
+    /// Describes an operation that the client must still finish, if there is one.
     fn unfinished(&self) -> Option<String>;
 
-    /// Whether it stops when the run winds down.
+    /// Returns whether the client changes the log, and so stops when the run winds down.
     fn writes(&self) -> bool;
 
     fn deletes(&self) -> bool {

@@ -1,4 +1,4 @@
-//! Faults that aim at the cleaner, between those of every random run.
+//! Faults that target the cleaner, mixed with the usual random faults.
 
 use ringfence_engine::io::DiskError;
 use ringfence_engine::io::fault::{Fault, FaultKind, OpKind, When};
@@ -71,7 +71,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The disk is full for a while, often from the middle of a swap on.
+    /// Fills the disk for a while, often in the middle of a swap.
     pub(super) fn fill_disk(&mut self, node: u32) -> Result<(), Violation> {
         if self.rng.odds(1, 2) {
             self.await_swap(node)?;
@@ -90,7 +90,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// One operation on the cleaner's next output fails.
+    /// Fails one operation on the cleaner's next output file.
     fn fail_output(&mut self, node: u32) {
         let operation = *self
             .rng
@@ -105,7 +105,7 @@ impl Cluster {
         }
     }
 
-    /// The cleaner can create no file until the node restarts.
+    /// Keeps the cleaner from creating files until the node restarts.
     pub(super) fn stop_cleaner(&mut self, node: u32) {
         let fault = Fault::new(FaultKind::Error(DiskError::NoSpace), When::From(0));
         if let Some(process) = self.process(node) {
@@ -113,7 +113,7 @@ impl Cluster {
         }
     }
 
-    /// Damages a sealed segment whose offsets another member of the ISR has, however it has cleaned them.
+    /// Damages a sealed segment whose offsets another ISR member also has, cleaned or not.
     fn rot_sealed(&mut self, node: u32) {
         let partitions = self.partitions();
         let id = *self.rng.pick(&partitions);
@@ -137,7 +137,7 @@ impl Cluster {
         sealed
     }
 
-    /// A flipped bit, an unreadable sector, or the loss of the whole file.
+    /// Flips a bit, makes a sector unreadable, or removes the whole file.
     pub(super) fn damage(&mut self, node: u32, segment: &Sealed) {
         let (is_up, kind, random) = (self.is_up(node), self.rng.below(4), self.rng.bits());
         let Some(disk) = self.disk_of(node) else { return };
@@ -151,7 +151,7 @@ impl Cluster {
                 disk.spoil(&segment.path, position);
                 "bad sector"
             }
-            // Under a running process the file would live on.
+            // Only while the node is down: a running process would keep the file open.
             0 => {
                 disk.lose_file(&segment.path);
                 "lost file"

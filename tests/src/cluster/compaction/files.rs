@@ -6,7 +6,7 @@ use ringfence_engine::batch::{self, BatchHeader};
 use ringfence_engine::io::sim::SimDisk;
 use ringfence_engine::types::PartitionId;
 
-/// A segment file that another one follows.
+/// A segment file other than the last.
 #[derive(Debug, Clone)]
 pub(super) struct Sealed {
     pub(super) path: String,

@@ -38,7 +38,7 @@ pub(in crate::cluster) struct History {
     /// For each offset, the next one with the same key.
     successors: BTreeMap<u64, u64>,
     latest: BTreeMap<String, u64>,
-    /// Removed in favour of records that an unclean election has discarded since.
+    /// Offsets that were compacted away in favour of records that an unclean election later discarded.
     forfeited: BTreeSet<u64>,
     /// The highest high watermark that any replica has had.
     committed: u64,
@@ -84,7 +84,7 @@ impl History {
         (is_needless && offset + 1 < self.committed) || self.forfeited.contains(&offset)
     }
 
-    /// An unclean election discards everything from `end` on, and the `forfeited` offsets below.
+    /// Applies an unclean election, which discards everything from `end` on and the `forfeited` offsets below it.
     pub(super) fn truncate(&mut self, end: u64, forfeited: BTreeSet<u64>) {
         for (offset, mut record) in (0..end).zip(std::mem::take(self).records) {
             record.key.take_if(|_| forfeited.contains(&offset));

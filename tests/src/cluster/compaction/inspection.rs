@@ -1,4 +1,4 @@
-//! Judges what a power cut would leave on the disks of the replicas.
+//! Checks the data that a power cut would leave on the disks of the replicas.
 
 use ringfence_engine::io::sim::{Crash, SimDisk};
 use ringfence_engine::types::PartitionId;
@@ -8,11 +8,12 @@ use crate::cluster::Cluster;
 use crate::cluster::recovered::Recovered;
 use crate::sim::Violation;
 
-/// The replicas of one node. One that cannot be read, on the disk that rots, has no scan.
+/// The scans of one node's replicas. A replica that bit rot has made unreadable has no scan.
 type Scans = Vec<(PartitionId, Option<Scan>)>;
 
 impl Cluster {
-    /// Notes what is committed. A cleaner needs the disk to act on its high watermark, so this always comes first.
+    /// Records the high watermarks. A cleaner needs disk I/O to act on a high watermark, so the judge always sees it
+    /// first.
     pub(in crate::cluster) fn note_watermarks(&mut self) {
         let Some(keyed) = &mut self.judge.keyed else {
             return;
@@ -27,7 +28,7 @@ impl Cluster {
         }
     }
 
-    /// Judges every running replica, in the ISR or not.
+    /// Checks every running replica, in the ISR or not.
     pub(in crate::cluster) fn inspect_tables(&mut self) -> Result<(), Violation> {
         self.nodes()
             .into_iter()
@@ -91,7 +92,7 @@ impl Cluster {
         Ok(scans)
     }
 
-    /// What keeps the cluster from being completely cleaned.
+    /// Returns why the cluster is not completely cleaned yet, or `None` if it is.
     pub(super) fn uncleaned(&mut self) -> Result<Option<String>, Violation> {
         for node in self.nodes() {
             if let Some(what) = self.uncleaned_on(node)? {
@@ -119,7 +120,8 @@ impl Cluster {
         Ok(unfinished.or_else(|| is_blocked.then(|| "reports a blocked partition".to_owned())))
     }
 
-    /// Power goes everywhere at once. Then every replica holds the whole table, and all agree on the epochs.
+    /// Cuts the power of all nodes, then checks that every replica holds the whole table and that all agree on the
+    /// epochs.
     pub(super) fn compare_tables(&mut self) -> Result<(), Violation> {
         let mut replicas: Vec<(u32, PartitionId, Scan)> = Vec::new();
         self.rotting = None;

@@ -6,7 +6,7 @@ use ringfence_engine::io::rng::Rng;
 use super::Compaction;
 use crate::cluster::Plan;
 
-/// Longer than any replica is away.
+/// Longer than any replica is offline.
 const LONG_MS: u64 = 600_000;
 /// Bytes of one slot of the cleaner's key map.
 const SLOT_BYTES: usize = 17;
@@ -17,10 +17,10 @@ pub(in crate::cluster) struct Profile {
     pub(in crate::cluster) deletes: bool,
     /// Unless 0, the policy is set late, and records below this offset may lack a key.
     pub(in crate::cluster) keyless: u64,
-    /// Of 8 records, so many have a key that is soon never written again.
+    /// How many records in 8 have a key that is written only for a short time.
     pub(in crate::cluster) short_lived: u64,
     pub(in crate::cluster) max_value_bytes: u64,
-    /// Of each shard.
+    /// The size of each shard's key map.
     pub(in crate::cluster) map_bytes: usize,
     pub(super) retention_ms: u64,
     segment_bytes: u64,
@@ -68,7 +68,7 @@ impl Profile {
         })
     }
 
-    /// The same with settings under which an idle log is cleaned to its end.
+    /// Returns the profile with settings under which an idle log is cleaned to its end.
     pub(super) fn eager(self) -> Profile {
         Profile {
             retention_ms: self.retention_ms.min(1_000),

@@ -1,4 +1,4 @@
-//! Judges one pass over a compacted log, by a consumer or over a replica's disk.
+//! Checks one pass over a compacted log, by a consumer or over a replica's disk.
 //!
 //! Every record must be the one that was written at its offset, and every absent one needs a reason.
 
@@ -12,7 +12,7 @@ use ringfence_engine::types::PartitionId;
 use super::{History, Keyed, Written};
 use crate::cluster::MS;
 
-/// When some batches were read, and from whom.
+/// When some batches were read, and in which leader epoch.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::cluster) struct Reading {
     pub(in crate::cluster) requested_at: u64,
@@ -42,7 +42,8 @@ impl Scan {
         }
     }
 
-    /// Judges batches that continue the scan; the first may begin below it. Returns how many records were new.
+    /// Checks batches that continue the scan; the first may begin below its position. Returns the number of new
+    /// records.
     pub(in crate::cluster) fn read(
         &mut self,
         keyed: &Keyed,
@@ -173,14 +174,15 @@ impl Scan {
     }
 }
 
-/// A reader that saw a value misses its tombstone only if it takes longer than `delete.retention.ms`, or turns to another replica.
+/// A reader that saw a value may miss its tombstone only if it takes longer than `delete.retention.ms` or switches to
+/// another replica.
 fn may_miss_tombstone(keyed: &Keyed, value: Reading, tombstone: Reading) -> bool {
     let is_slow = tombstone.received_at - value.requested_at > keyed.retention_ns;
     let is_settled = keyed.settled_at.is_some_and(|at| at <= value.requested_at);
     !is_settled && (is_slow || value.leader_epoch != tombstone.leader_epoch)
 }
 
-/// The records of a batch, read by another implementation than the cleaner's.
+/// Decodes a batch with an implementation that is independent of the cleaner's.
 fn decode(header: &BatchHeader, bytes: &[u8]) -> Result<Vec<Record>, String> {
     let unreadable = |error: String| format!("the batch at {} cannot be read: {error}", header.base_offset);
     if !crate::batch::are_whole(bytes) {

@@ -1,4 +1,4 @@
-//! Scripted timelines for compacted topics, on three nodes. Each fails if it does not reach the situation that it is about.
+//! Scripted timelines for compacted topics, on three nodes. Each fails if it does not reach the state that it tests.
 
 use std::ops::Range;
 
@@ -39,11 +39,11 @@ pub enum Compaction {
     SwapSteps,
 }
 
-/// How often a scenario tries to reach its situation.
+/// How often a scenario tries to reach the state that it tests.
 const ATTEMPTS: u32 = 30;
 
 impl Cluster {
-    /// Runs up to where everything is healed.
+    /// Runs the fault phase.
     pub(super) fn play(&mut self, compaction: Compaction) -> Result<(), Violation> {
         let script = match compaction {
             Compaction::Random => return self.break_cleaners(self.plan.faults),
@@ -57,7 +57,7 @@ impl Cluster {
             Compaction::Splice => Cluster::splice,
             Compaction::SwapSteps => Cluster::swap_steps,
         };
-        // The script is the only trouble.
+        // Disable random message loss, so that the script injects the only faults.
         self.healed = true;
         self.await_isr(3)?;
         let load = self.rng.between(500, 2_500) * MS;
@@ -130,7 +130,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A node is down while the others write on and purge their tombstones.
+    /// Takes a node down while the others keep writing and purge their tombstones.
     fn outlast_tombstones(&mut self, node: u32) -> Result<(), Violation> {
         self.crash(node, Crash::Power);
         self.await_isr(2)?;
@@ -210,7 +210,7 @@ impl Cluster {
             .collect()
     }
 
-    /// Where the log of a node that is down ends.
+    /// Returns the log end of a node that is down.
     fn end_on_disk(&mut self, node: u32, id: PartitionId) -> Result<u64, Violation> {
         let disk = self.hosts[&node].disk.clone().expect("it is down");
         Ok(self.recover(node, disk)?.open(id)?.log_end.0)
@@ -254,7 +254,7 @@ impl Cluster {
             self.others(leader)
                 .into_iter()
                 .for_each(|other| self.crash(other, Crash::Kill));
-            // Longer than the clocks differ: by then `max.compaction.lag.ms` has sealed the batch.
+            // Wait longer than the clock skew, so that `max.compaction.lag.ms` has sealed the batch.
             self.run_for(15 * SECOND)?;
             let is_met = is_ahead(self) && self.cleaned_end_on(leader, id) > 0;
             self.inspect_node(leader)?;
@@ -280,8 +280,8 @@ impl Cluster {
         self.lose_others(node, true)
     }
 
-    /// A node that is down wins an unclean election. The judge forgets what follows its log, and new clients write other records
-    /// there. Only a partial copy may lack anything else.
+    /// Lets a node that is down win an unclean election. The judge forgets the offsets beyond its log end, and new
+    /// clients write other records there. Only a partial copy may lack lower offsets too.
     fn lose_others(&mut self, node: u32, is_partial: bool) -> Result<(), Violation> {
         let others = self.others(node);
         others.iter().for_each(|other| self.crash(*other, Crash::Kill));
@@ -327,7 +327,7 @@ impl Cluster {
 
     fn blocked_by_damage(&mut self, node: u32) -> Result<(), Violation> {
         let (damaged, healthy) = (self.partitions()[0], self.partitions()[1]);
-        // The others must have all that gets damaged, so nothing is written until then.
+        // The other replicas must have every record that gets damaged, so writes stop until then.
         self.clean_to(node, damaged)?;
         self.lead_alone(node)?;
         self.crash(node, Crash::Kill);
@@ -373,7 +373,7 @@ impl Cluster {
         self.expect("all writes are acknowledged", |it| {
             it.clients.unfinished().is_none()
         })?;
-        // Consumers report the last high watermark.
+        // Give the consumers time to report the last high watermark.
         self.run_for(100 * MS)
     }
 
@@ -396,7 +396,7 @@ impl Cluster {
             self.clean_completely(&[node])?;
             self.clients.go_on();
             self.run_for(SECOND)?;
-            // Else the journal still had what was damaged.
+            // Without a repair, the journal still had the damaged records, so try again.
             if self.metric_on(node, REPAIRS) > 0 {
                 self.count("splice");
                 return self.lead_alone(node);

@@ -1,5 +1,5 @@
-//! Wall clocks that are wrong for a moment. The judge notices records, producers and offsets that expire by them, and tombstones that
-//! expire too early or never.
+//! Temporarily wrong wall clocks. The judge detects records, producers and offsets that expire because of them, and
+//! tombstones that expire too early or never.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ const YEAR_MS: i64 = 365 * 24 * HOUR_MS;
 /// Also the default of `producer.id.expiration.ms`.
 pub(super) const RETENTION_MS: i64 = 24 * HOUR_MS;
 const STEPS_MS: [i64; 4] = [5_000, HOUR_MS, 30 * 24 * HOUR_MS, 20 * YEAR_MS];
-/// A broker cannot tell that its clock is wrong when it starts, so that error stays well below the retention.
+/// A broker cannot detect a wrong clock at startup, so this error stays well below the retention.
 const BOOT_ERROR_MS: i64 = 6 * HOUR_MS;
 
 struct Step {

@@ -1,4 +1,4 @@
-//! Limits that are lowered at a restart, below the size of batches that are stored by then.
+//! Limits that are lowered at a restart, below the size of batches that are already stored.
 
 use std::collections::BTreeMap;
 
@@ -12,15 +12,15 @@ use crate::cluster::settings::NodeSettings;
 use crate::cluster::{Cluster, SECOND};
 use crate::sim::Violation;
 
-/// Journal files that take batches of 120 KiB, and of 24 KiB.
+/// Journal file sizes that admit batches of 120 KiB and of 24 KiB.
 const LARGE_BLOCKS: u64 = 257;
 const SMALL_BLOCKS: u64 = 65;
-/// Producers write so many more records per batch.
+/// The factor by which producers enlarge their batches during the drill.
 const SCALE: u64 = 18;
 
 pub(in crate::cluster) struct Limits {
     is_generous: bool,
-    /// What the nodes that run with generous limits get at their next start.
+    /// The settings for the next start of each node that runs with generous limits.
     lowered: BTreeMap<u32, NodeSettings>,
 }
 
@@ -41,7 +41,7 @@ impl Limits {
         }
     }
 
-    /// Changes the settings with which a node is about to start. Returns whether its journals take their new size.
+    /// Adjusts the settings of a node that is about to start. Returns whether its journals must be resized.
     pub(in crate::cluster) fn apply(&mut self, node: u32, settings: &mut NodeSettings) -> bool {
         if self.is_generous {
             resize_journal(settings, SMALL_BLOCKS);
@@ -57,7 +57,8 @@ impl Limits {
     }
 }
 
-/// Large batches are written; then a replica has to copy them with a small journal. Later faults lower the other nodes' limits.
+/// Writes large batches, then makes a replica with a small journal copy them. Later restarts lower the other nodes'
+/// limits.
 pub(super) fn drill(workload: &mut impl Workload, at: PartitionId) -> Result<(), Violation> {
     workload.expect("the topic is in sync", |cluster| cluster.is_whole(at))?;
     let cluster = workload.cluster();

@@ -13,15 +13,15 @@ use crate::cluster::{Cluster, SECOND};
 use crate::sim::Violation;
 
 const READ_ONLY: DiskError = DiskError::Denied(30);
-/// Longer than a preferred leader waits for its partitions.
+/// Longer than the delay before leadership returns to the preferred leader.
 const WATCH_NS: u64 = 6 * SECOND;
 
-/// Until when each node lacks something. A restart ends that too.
+/// The end time of each node's shortage. A restart also ends it.
 #[derive(Default)]
 pub(super) struct Resources(BTreeMap<u32, u64>);
 
 impl Cluster {
-    /// What a node's heartbeat says of its shortages.
+    /// Returns the exhausted shards that a node reports in its heartbeat.
     pub(in crate::cluster) fn exhausted_shards(&self, node: u32) -> Vec<ShardId> {
         let processes = self.hosts[&node].life.iter();
         processes
@@ -74,7 +74,7 @@ impl Cluster {
         }
     }
 
-    /// No deletion frees anything.
+    /// Fills the disk so that not even a deletion frees space.
     fn fill_completely(&mut self, node: u32) {
         if let Some(process) = self.process(node) {
             process.disk.set_capacity(Some(0));
@@ -92,7 +92,7 @@ impl Cluster {
     }
 }
 
-/// The leader's disk fills up, then all disks do, and then there is space again.
+/// Fills the leader's disk, then all disks, and then frees the space again.
 pub(super) fn drill(workload: &mut impl Workload, at: PartitionId) -> Result<(), Violation> {
     workload.expect("the topic is in sync", |cluster| cluster.is_whole(at))?;
     workload.cluster().count("full disks drill");

@@ -1,4 +1,4 @@
-//! The clients of a group run, each with one request in flight, and what they must never see.
+//! The clients of a group run, each with one request in flight, and the checks of their responses.
 
 use std::collections::BTreeMap;
 
@@ -31,16 +31,16 @@ const FENCED_MEMBER_EPOCH: i16 = 110;
 pub(super) enum Next {
     Continue,
     Committed,
-    /// It has what it came for: its offset, or a place in its group.
+    /// The client has read its offset, or is an active member of its group.
     Served,
     FindCoordinator,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Owners {
-    /// The classic group's only partition, by generation.
+    /// The owner of the classic group's only partition, by generation.
     classic: BTreeMap<i32, StrBytes>,
-    /// The highest epoch at which each partition of the KIP-848 group was assigned, and to whom.
+    /// The highest epoch at which each partition of the KIP-848 group was assigned, and its owner in that epoch.
     latest: BTreeMap<i32, (i32, StrBytes)>,
     member_ids: u64,
 }
@@ -93,7 +93,7 @@ impl Member {
         }
     }
 
-    /// True once when a partition that it still holds has gone to another member.
+    /// Returns true, once, when a partition that this member still holds has been assigned to another.
     pub(super) fn notices_takeover(&mut self, owners: &Owners) -> bool {
         let Member::Consumer(own) = self else { return false };
         let is_taken = own.partitions().any(|index| owners.latest[&index].1 != own.id);
@@ -118,7 +118,7 @@ fn retry(error: i16) -> Result<Next, Violation> {
     }
 }
 
-/// Commits rising offsets in a group of its own, and reads them back, first of all from a new coordinator.
+/// Commits increasing offsets in its own group and reads them back. After a reconnect it always reads first.
 #[derive(Debug)]
 pub(super) struct Committer {
     last: i64,
@@ -174,7 +174,7 @@ impl Committer {
                 self.acknowledged
             )));
         }
-        // What was read is a promise too.
+        // An offset that was read must survive too.
         self.acknowledged = offset;
         Ok(Next::Served)
     }

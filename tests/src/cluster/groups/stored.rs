@@ -1,4 +1,5 @@
-//! What is stored in the offsets topic before the members begin, and has to outlast wrong clocks and lowered limits.
+//! Records that are written to the offsets topic before the members start, and must survive wrong clocks and lowered
+//! limits.
 
 use kafka_protocol::messages::OffsetCommitRequest;
 use kafka_protocol::messages::offset_commit_request::{
@@ -37,7 +38,7 @@ impl GroupRun<'_> {
         environment::begin(self, OFFSETS)
     }
 
-    /// Every snapshot from now on repeats a record that is above `max.message.bytes`.
+    /// Lowers `max.message.bytes` below a stored record, which every later snapshot must repeat.
     fn lower_limit(&mut self) -> Result<(), Violation> {
         self.cluster.count("lowered limits");
         self.commit_once("large", METADATA_BYTES)?;
@@ -96,7 +97,7 @@ impl GroupRun<'_> {
         )))
     }
 
-    /// One request to the coordinator, on a connection of its own.
+    /// Sends one request to the coordinator on a new connection, and waits for the response.
     fn exchange(&mut self, frame: Vec<u8>) -> Result<Option<Vec<u8>>, Violation> {
         let Some(wire) = self.connect() else {
             return Ok(None);

@@ -1,4 +1,4 @@
-//! Where logs may start: not below an acknowledged deletion, and without retention not above a requested one.
+//! The bounds of the log start: not below an acknowledged deletion, and without retention not above a requested one.
 //!
 //! Only acknowledged records are deleted. As in Kafka, a replica that never had a deleted batch cannot tell its retry from a new one.
 
@@ -12,7 +12,7 @@ pub(in crate::cluster) struct Deleted {
     /// The end of the acknowledged records.
     end: u64,
     requested: u64,
-    /// The highest low watermark that was acknowledged, and a leader epoch from which on it holds.
+    /// The highest acknowledged low watermark, and the leader epoch from which it holds.
     low_watermark: u64,
     epoch: u32,
     is_producing: bool,
@@ -66,7 +66,7 @@ impl Deleted {
         }
     }
 
-    /// Judges the log start of a replica in the ISR.
+    /// Checks the log start of a replica in the ISR.
     pub(super) fn check(&self, start: u64, has_retention: bool) -> Result<(), String> {
         if start < self.low_watermark {
             return Err(format!(

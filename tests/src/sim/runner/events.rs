@@ -1,4 +1,4 @@
-//! Checks of everything a store says while it runs.
+//! Checks the events of a running store against the model.
 
 use std::sync::Arc;
 
@@ -40,7 +40,7 @@ impl Runner {
             } => self.on_done(token, partition, result),
             StoreEvent::Durable { partition, end } => {
                 self.known(partition)?.durable_to(end.0)?;
-                // One node: what is durable here is durable everywhere.
+                // With a single node, the durable end is the high watermark.
                 self.node()?
                     .call(partition, |store, _, _| store.set_high_watermark(partition, end));
                 Ok(())
@@ -72,7 +72,7 @@ impl Runner {
                 self.summary.stalls += 1;
                 Ok(())
             }
-            // Nobody here asks about epochs.
+            // The workload never reads epochs.
             StoreEvent::StallEnded { .. } | StoreEvent::EpochsRead { .. } => Ok(()),
         }
     }
@@ -112,7 +112,8 @@ impl Runner {
         };
         let partition = self.known(id)?;
         let settings = partition.settings.clone();
-        // Reckoned behind a cut that was then refused, it may be the very batch that the cut would have taken.
+        // A batch that was built to follow a truncation that was then refused may duplicate the batch that stayed in
+        // the log.
         let original = original.or_else(|| {
             let stayed = sequence.and_then(|sequence| partition.state.batch_of(sequence))?;
             Some((stayed.base, stayed.end))
@@ -148,7 +149,7 @@ impl Runner {
         partition.accept(Change::Append(batch), None);
         self.summary.appended += 1;
         if settings.memory {
-            // Its consumers do not wait for the journal; a crash may take what they saw.
+            // With `durability=memory`, consumers do not wait for the journal, and a crash may lose what they read.
             self.node()?
                 .call(id, |store, _, _| store.set_high_watermark(id, appended.end));
         }
@@ -177,12 +178,12 @@ impl Runner {
         let (rotted, max_producers) = (self.has_rotted, self.config.producers);
         let partition = self.known(id)?;
         let allowed = match error {
-            // Nobody copies here.
+            // Only a follower's append can fail this way.
             AppendError::NotNext { .. } => false,
             AppendError::NoSpace => profile.may_fill(),
             AppendError::Stalled => profile == Profile::Slow,
             AppendError::Place(_) | AppendError::Fenced(_) => profile.may_fence(),
-            // The epoch moved, or a cut or drop was under way.
+            // The epoch changed, or a truncation or drop was in progress.
             AppendError::WrongEpoch { .. } | AppendError::Busy => true,
             AppendError::UnknownPartition(_) => partition.is_dropping(),
             AppendError::UnknownProducer {
@@ -193,7 +194,7 @@ impl Runner {
             AppendError::OutOfOrderSequence { .. }
             | AppendError::UnknownProducer { .. }
             | AppendError::InvalidProducerEpoch { .. } => sequence.is_some_and(|sequence| {
-                // It was reckoned behind a cut that was then refused.
+                // The sequence may be wrong because it assumed a truncation that was then refused.
                 let is_next = retry || partition.is_next(sequence);
                 !is_next || (!fresh && partition.may_forget(sequence.id, profile.may_damage(), rotted))
             }),
@@ -224,7 +225,7 @@ impl Runner {
                 check_served(partition, offset, limit, &bytes)
             }
             Err(ReadError::OutOfRange { log_start, log_end }) => {
-                // A cut or a log start may have overtaken the read.
+                // A truncation or a new log start may have overtaken the read.
                 match offset < log_start.0 || offset > log_end.0 {
                     true => Ok(()),
                     false => partition.wrong(format!("read at {offset} refused by {log_start}..{log_end}")),
@@ -270,7 +271,7 @@ impl Runner {
             Err(error) => return partition.wrong(format!("lookup of time {timestamp}: {error}")),
         };
         self.summary.time_lookups += 1;
-        // Log start may have moved since the question: any start up to the newest explains the answer.
+        // The log start may have moved since the request, so accept a result that matches any known start.
         let expect = |start: u64| {
             let batches = partition.state.batches.iter();
             let mut reachable = batches
@@ -314,7 +315,7 @@ impl Runner {
         }
         let is_gone = self.gone.contains(&id) && !self.partitions.contains_key(&id);
         if what == "drop" && result.is_ok() && is_gone {
-            // Asked for twice.
+            // The drop was requested twice.
             return Ok(());
         }
         let partition = self.known(id)?;
@@ -337,7 +338,7 @@ impl Runner {
                 Ok(())
             }
             Err(CommandError::Fenced(_)) if may_fence => {
-                // With the whole shard fenced it may have reached the journal all the same.
+                // If the whole shard is fenced, the command may still have reached the journal.
                 if !shard_fenced {
                     partition.refuse(token);
                 }
@@ -367,7 +368,7 @@ impl Runner {
     }
 }
 
-/// The pieces of an answer, one after the other.
+/// Concatenates the pieces of a read result.
 pub(super) fn join(bytes: &ReadBytes) -> Vec<u8> {
     bytes
         .batches

@@ -1,4 +1,4 @@
-//! The operator: has the disks looked at, and goes on without what is lost.
+//! The operator's actions: requesting scrubs, and giving up lost records.
 
 use ringfence_engine::damage::Cause;
 use ringfence_engine::error::FenceReason;
@@ -10,7 +10,8 @@ use crate::sim::Violation;
 use crate::sim::model::Change;
 
 impl Runner {
-    /// A bit of a segment flips while everything runs, where there is a scrub; every other time that is asked to look.
+    /// Flips a bit of a segment while the node runs, if scrubbing is enabled. Half of the time it also requests a
+    /// scrub.
     pub(super) fn rot_in_a_segment(&mut self) -> Result<(), Violation> {
         if self.config.scrub_bytes_per_second == 0 {
             return Ok(());
@@ -34,7 +35,7 @@ impl Runner {
         self.called()
     }
 
-    /// Now and then, where there is a scrub.
+    /// Occasionally requests a scrub or gives up damage, if scrubbing is enabled.
     pub(super) fn operate(&mut self) -> Result<(), Violation> {
         if self.config.scrub_bytes_per_second == 0 || self.plan.script.is_some() {
             return Ok(());
@@ -46,7 +47,7 @@ impl Runner {
         }
     }
 
-    /// Gives one damaged range of a partition up, or what recovery could not name.
+    /// Gives up one damaged range of a partition, or accepts a loss whose extent recovery could not determine.
     pub(in crate::sim) fn give_something_up(&mut self, id: PartitionId) -> Result<(), Violation> {
         let store = self.node()?.store_of(id);
         let Some(view) = store.view(id) else {

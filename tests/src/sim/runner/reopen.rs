@@ -1,4 +1,4 @@
-//! Checks of a node that came back: everything it serves is compared with the model.
+//! Checks a restarted node: everything that it serves is compared with the model.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,9 +16,9 @@ use crate::sim::model::Observed;
 /// Log starts of a partition around a restart.
 #[derive(Clone, Copy)]
 struct Starts {
-    /// Told before it.
+    /// Reported before the restart.
     known: u64,
-    /// What the node came back with.
+    /// Found right after the restart.
     first: u64,
 }
 
@@ -36,8 +36,8 @@ impl Runner {
                     .call(id, |store, _, _| store.create(id, &name, settings));
             }
         }
-        // Before any time passes, both: retention raises log starts again, which a crash may take back until they are
-        // durable, and tells of them while other partitions are checked.
+        // Capture both log starts before any time passes. A crash may undo a log start that was not durable, and
+        // retention then raises and reports it again while other partitions are checked.
         let mut starts = BTreeMap::new();
         for id in &ids {
             let known = self.partitions[id].start_known;
@@ -76,7 +76,7 @@ impl Runner {
         }
     }
 
-    /// A drop without an answer is ordered again, as the broker does with what its metadata no longer names.
+    /// Repeats a drop that did not complete, as the broker does for partitions that its metadata no longer lists.
     fn finish_drop(&mut self, id: PartitionId) -> Result<(), Violation> {
         let known = self
             .node()?
@@ -132,7 +132,7 @@ impl Runner {
         while next < seen.log_end {
             let max_bytes = *self.rng.pick(&[1, 30_000, 1 << 20]);
             let token = self.issue_read(id, next, seen.log_end, max_bytes)?;
-            // The model does not know yet which state is right, so the answer is not checked against it.
+            // The model does not know yet which state survived, so the result is not checked against it.
             self.waiting.remove(&token);
             match self.await_read(token)? {
                 Ok(bytes) if bytes.batches.is_empty() => {
@@ -185,7 +185,7 @@ impl Runner {
         }
     }
 
-    /// With a healthy disk every partition takes writes again.
+    /// Checks that every partition accepts writes again on a healthy disk.
     pub(super) fn check_service_returned(&mut self) -> Result<(), Violation> {
         let ids: Vec<PartitionId> = self.partitions.keys().copied().collect();
         for id in ids {

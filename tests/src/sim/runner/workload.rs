@@ -1,4 +1,4 @@
-//! Commands to the node: what a run does, chosen by the seed or by a script.
+//! The commands that a run sends to the node, chosen by the seed or by a script.
 
 use ringfence_engine::batch::TimestampType;
 use ringfence_engine::io::buf::BufSlice;
@@ -13,7 +13,7 @@ use crate::sim::Violation;
 use crate::sim::model::{Batch, Change, Partition, Sequence};
 
 impl Runner {
-    /// A partition that lives and is not being dropped.
+    /// Picks a random partition that is not being dropped.
     pub(super) fn some_partition(&mut self) -> Option<PartitionId> {
         let live = self.partitions.values().filter(|p| !p.is_dropping());
         let live: Vec<PartitionId> = live.map(|p| p.id).collect();
@@ -35,7 +35,7 @@ impl Runner {
         self.create_as(&name, settings).map(|_| ())
     }
 
-    /// Makes a partition and begins its first epoch.
+    /// Creates a partition and begins its first epoch.
     pub(in crate::sim) fn create_as(
         &mut self,
         name: &str,
@@ -127,7 +127,7 @@ impl Runner {
         self.append_values(id, &values, producer)
     }
 
-    /// Appends one batch of `values`, from the producer of that id (-1: from nobody).
+    /// Appends one batch of `values` from the given producer; -1 means no producer id.
     pub(in crate::sim) fn append_values(
         &mut self,
         id: PartitionId,
@@ -141,7 +141,7 @@ impl Runner {
             return Ok(());
         };
         let epoch = partition.state.epoch();
-        // A producer sends its next sequence; what it has under way counts.
+        // A producer sends its next sequence. While it has a batch in flight, the new batch carries no producer id.
         let newest = partition.state.newest_of(producer_id);
         let under_way = self.waiting.values().any(|(_, waiting)| {
             matches!(waiting, Waiting::Append { partition, sequence: Some(s), .. }
@@ -184,9 +184,9 @@ impl Runner {
         )
     }
 
-    /// Retention must have emptied the partition by now.
+    /// Checks that retention has emptied the partition.
     pub(in crate::sim) fn check_expired(&mut self, id: PartitionId) -> Result<(), Violation> {
-        // A crash may take the high watermark back, and retention stops there.
+        // A crash may lower the high watermark, and retention stops there.
         let mut starts = 0;
         while starts != self.summary.starts {
             starts = self.summary.starts;
@@ -236,7 +236,7 @@ impl Runner {
         self.take_events()
     }
 
-    /// Takes note of an epoch that a producer uses; whether it never used it, nor a higher one, before.
+    /// Records a producer's epoch. Returns whether it is higher than any that the producer has used.
     fn begins_epoch(&mut self, id: PartitionId, sequence: Sequence) -> bool {
         let used = self.epochs_used.get(&(id, sequence.id)).copied();
         let is_new = used.is_none_or(|used| sequence.epoch > used);
@@ -246,7 +246,7 @@ impl Runner {
         is_new
     }
 
-    /// Sends a batch again that is in the log already: an answer must have got lost.
+    /// Resends a batch that is already in the log, as if its response was lost.
     pub(super) fn retry_an_old_batch(&mut self) -> Result<(), Violation> {
         let Some(id) = self.some_partition() else {
             return Ok(());
@@ -265,7 +265,7 @@ impl Runner {
             return Ok(());
         }
         if partition.damaged || (self.has_rotted && !partition.holds_last_batches_of(producer_id)) {
-            // Whether the original is remembered is not known.
+            // The store may have forgotten the original.
             return Ok(());
         }
         let batch = self.rng.pick(&own).clone();
@@ -314,7 +314,7 @@ impl Runner {
         self.resend(id, batch, Some((batch.base, batch.end)))
     }
 
-    /// `original` is where the log has the batch.
+    /// Resends a batch. `original` is its offset range if the log still has it.
     fn resend(
         &mut self,
         id: PartitionId,
@@ -411,7 +411,7 @@ impl Runner {
         let Some(view) = self.node()?.store_of(id).view(id) else {
             return Ok(());
         };
-        // Mostly near the end, always at a batch's start: that is where replicas part.
+        // Truncate mostly near the end, and always at a batch boundary, where replicas diverge.
         let (start, end) = (view.log_start.0, view.log_end.0);
         let Some(partition) = self.partitions.get(&id) else {
             return Ok(());
@@ -425,7 +425,7 @@ impl Runner {
         };
         let offset = bases[bases.len() - 1 - back];
         self.truncate_to(id, offset)?;
-        // A leader that was cut begins a reign of its own.
+        // A truncated replica usually begins a new leader epoch.
         if self.rng.odds(3, 4) && self.partitions.contains_key(&id) {
             self.begin_epoch(id)?;
         }
@@ -514,7 +514,7 @@ impl Runner {
         Ok(())
     }
 
-    /// Ends a turn of the node: what the group holds becomes a frame.
+    /// Ends the node's turn, which turns the pending group commit into a frame.
     pub(in crate::sim) fn end_turn(&mut self) -> Result<(), Violation> {
         self.node()?.end_turn();
         self.take_events()?;
@@ -548,20 +548,20 @@ impl Runner {
         Ok(())
     }
 
-    /// Begins a checkpoint and lets it take what it holds.
+    /// Begins a checkpoint and runs two turns, so that it captures the current state.
     pub(in crate::sim) fn begin_checkpoint(&mut self) -> Result<(), Violation> {
         self.node()?.call_all(|store, _, _| store.request_checkpoint());
         self.end_turn()?;
         self.end_turn()
     }
 
-    /// Journal files taken into use, and bytes of frames, by the first shard in this life.
+    /// Returns how many journal files and frame bytes the first shard has used in this incarnation.
     pub(in crate::sim) fn journal(&mut self) -> Result<(u64, u64), Violation> {
         let stats = self.node()?.stores()[0].commit_stats();
         Ok((stats.files_taken, stats.bytes))
     }
 
-    /// Writes to the journal take `ns` longer.
+    /// Delays journal writes by `ns`.
     pub(in crate::sim) fn stall_journal(&mut self, when: When, ns: u64) -> Result<(), Violation> {
         let stall = Fault::new(FaultKind::Stall(ns), when);
         let stall = stall.class(FileClass::Journal).kind(OpKind::Write);
@@ -590,7 +590,8 @@ impl Runner {
     }
 }
 
-/// What producer `id` sends behind its `newest` batch in the log; `left` is the epoch that it leaves for a higher one.
+/// Returns the identity of the batch that follows the producer's `newest` one. With `left`, the producer bumps that
+/// epoch instead.
 fn next_sequence(id: i64, newest: Option<Sequence>, left: Option<i16>) -> Producer {
     let (epoch, sequence) = match (left, newest) {
         (Some(left), _) => (left + 1, 0),
@@ -600,7 +601,8 @@ fn next_sequence(id: i64, newest: Option<Sequence>, left: Option<i16>) -> Produc
     Producer { id, epoch, sequence }
 }
 
-/// Values of a batch: mostly small, sometimes many, sometimes beyond a block or beyond 64 KiB; at most `max` in all.
+/// Draws the values of a batch: mostly small, sometimes many, sometimes larger than a block or 64 KiB; at most `max`
+/// bytes in total.
 fn values(rng: &mut Rng, max: usize) -> Vec<Vec<u8>> {
     let max = max.saturating_sub(1_000);
     let (count, size) = match rng.below(20) {
