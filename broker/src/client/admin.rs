@@ -1,4 +1,4 @@
-//! Topic administration and questions about the cluster.
+//! Admin requests: topics, elections, reassignments, faults and repair.
 
 use std::time::Instant;
 
@@ -23,7 +23,8 @@ pub struct NewTopic {
     pub partitions: u32,
     /// Replicas of each partition; 0 is the broker's default.
     pub replication_factor: u16,
-    /// Brokers of each partition, preferred leader first; none leaves them to the cluster. With them both numbers are 0.
+    /// Replicas of each partition, preferred leader first. If empty, the cluster assigns them; otherwise both counts
+    /// must be 0.
     pub assignment: Vec<Vec<u32>>,
     /// Settings that differ from the defaults.
     pub settings: Vec<(String, String)>,
@@ -38,7 +39,7 @@ fn nodes(replicas: Vec<u32>) -> Vec<NodeId> {
     replicas.into_iter().map(NodeId).collect()
 }
 
-/// Names and settings longer than a string of the protocol would be cut on the wire; they are refused before.
+/// Refuses names and settings that exceed the protocol's string limit, which encoding would truncate.
 fn check_strings<'a>(mut strings: impl Iterator<Item = &'a str>) -> Result<(), ClientError> {
     match strings.find(|text| text.len() > crate::native::MAX_STRING) {
         None => Ok(()),
@@ -66,7 +67,7 @@ macro_rules! answer {
 }
 
 impl Client {
-    /// Creates a topic; returns its id. A repetition after a lost answer fails with `TopicAlreadyExists`.
+    /// Creates a topic and returns its id. A retry after a lost response fails with `TopicAlreadyExists`.
     pub async fn create_topic(&self, topic: NewTopic) -> Result<TopicId, ClientError> {
         let pairs = topic
             .settings
@@ -123,7 +124,7 @@ impl Client {
         answer!(self, request, Response::AddPartitions => ())
     }
 
-    /// Elects leaders of `partitions` (none is all) of a topic; what came of each. Asking twice does no harm.
+    /// Elects leaders for `partitions` of a topic (all if empty) and returns the result for each. Safe to retry.
     pub async fn elect(
         &self,
         kind: ElectionKind,
@@ -139,9 +140,9 @@ impl Client {
         answer!(self, request, Response::Elect(results) => results)
     }
 
-    /// Begins to move partitions of a topic, or takes unfinished moves back (see [`Move::replicas`]). It returns when the moves are
-    /// in the cluster's records; the copying takes its time. All of them are refused when one is. A repetition after a lost
-    /// answer fails with `NoReassignmentInProgress` where a move was taken back.
+    /// Starts or cancels reassignments of a topic's partitions (see [`Move::replicas`]). Returns once they are stored
+    /// in the metadata, before the data is copied. If one is refused, all are. A retry of a cancellation after a lost
+    /// response fails with `NoReassignmentInProgress`.
     pub async fn reassign(&self, topic: &str, moves: Vec<Move>) -> Result<(), ClientError> {
         check_strings([topic].into_iter())?;
         let request = Request::Reassign(ReassignRequest {
@@ -175,26 +176,26 @@ impl Client {
         answer!(self, Request::ListDeletions, Response::ListDeletions(deletions) => deletions)
     }
 
-    /// Forgets a broker that is gone for good; refused while it lives or has replicas. A repetition after a lost answer fails, as
-    /// nobody knows it.
+    /// Unregisters a broker that is permanently gone. Refused while it is alive or has replicas. A retry after a lost
+    /// response fails, because the broker is then unknown.
     pub async fn forget_broker(&self, node: NodeId) -> Result<(), ClientError> {
         let request = Request::ForgetBroker(ForgetBroker { node });
         answer!(self, request, Response::ForgetBroker => ())
     }
 
-    /// Bounds what each broker sends to replicas outside the in-sync sets; 0 leaves it to the brokers' settings.
+    /// Limits the rate at which each broker sends to replicas outside the ISR; 0 restores the brokers' own settings.
     pub async fn throttle(&self, bytes_per_second: u64) -> Result<(), ClientError> {
         let request = Request::Throttle(ThrottleRequest { bytes_per_second });
         answer!(self, request, Response::Throttle => ())
     }
 
-    /// How brokers, shards and partitions stand, as one broker knows it; [`Client::look`] asks all.
+    /// One broker's view of brokers, shards and partitions. [`Client::look`] queries all brokers.
     pub async fn cluster_info(&self) -> Result<ClusterInfo, ClientError> {
         answer!(self, Request::ClusterInfo, Response::ClusterInfo(info) => info)
     }
 
-    /// Adds rules to the fault plan, with a seed to start the shards' random streams anew from it; their numbers. A
-    /// repetition after a lost answer adds them twice.
+    /// Adds rules to the fault plan and returns their ids. `seed` reseeds the shards' random streams. A retry after a
+    /// lost response adds the rules twice.
     pub async fn add_faults(
         &self,
         seed: Option<u64>,
@@ -212,17 +213,17 @@ impl Client {
         answer!(self, request, Response::FaultAdd(added) => added.ids)
     }
 
-    /// The fault plan and what it has done.
+    /// The fault plan and its hit counts.
     pub async fn faults(&self) -> Result<FaultPlanInfo, ClientError> {
         answer!(self, Request::FaultList, Response::FaultList(info) => info)
     }
 
-    /// Takes rules out of the fault plan, all of them when none is named; how many there were.
+    /// Removes rules from the fault plan (all if `ids` is empty) and returns how many.
     pub async fn clear_faults(&self, ids: Vec<u32>) -> Result<u32, ClientError> {
         answer!(self, Request::FaultClear(FaultClear { ids }), Response::FaultClear(cleared) => cleared.rules)
     }
 
-    /// How the bytes of partitions stand, one answer for each in their order; see [`InspectRequest`].
+    /// Reports damage in partitions, with one result per partition in request order; see [`InspectRequest`].
     pub async fn inspect(
         &self,
         inspection: Inspection,
@@ -237,7 +238,7 @@ impl Client {
         answer!(self, request, Response::Inspect(answers) => answers)
     }
 
-    /// Gives up what is lost, or tells what that would mean. A repetition after a lost answer is refused as not damaged.
+    /// Skips lost offsets, or reports what that would skip. A retry after a lost response is refused as not damaged.
     pub async fn repair(&self, order: RepairOrder) -> Result<Repaired, ClientError> {
         let mut answers = answer!(self, Request::Repair(vec![order]), Response::Repair(answers) => answers)?;
         answers.pop().ok_or_else(|| ClientError::Protocol {
@@ -251,7 +252,7 @@ impl Client {
         answer!(self, Request::InitProducer, Response::InitProducer(assigned) => assigned)
     }
 
-    /// The offset of a time (see [`OffsetQuestion::timestamp`]); `None` when every record is older.
+    /// The offset for a timestamp (see [`OffsetQuestion::timestamp`]); `None` when every record is older.
     pub async fn offset_for(
         &self,
         partition: PartitionId,
@@ -268,7 +269,7 @@ impl Client {
             let seen = self.topology().version();
             let result = self.ask_leader(partition, &request).await;
             if result.as_ref().is_err_and(ClientError::retriable) {
-                // The error that matters is the one that led here.
+                // Return the original error, not that of the refresh.
                 let _ = self.refresh_topology(seen, &[]).await;
             }
             result

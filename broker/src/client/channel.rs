@@ -28,7 +28,7 @@ pub(super) struct Channel {
     stream: Box<dyn Stream>,
 }
 
-/// Failures of TLS and SASL are final, and have the code of a denial.
+/// Converts an I/O error. TLS and SASL failures are not retriable and get the code of an authorization failure.
 fn failed(address: &str, error: &io::Error) -> ClientError {
     let cause = match (tls::explain(error), error.kind()) {
         (Some(cause), _) => cause,
@@ -61,7 +61,7 @@ async fn dial(address: &str) -> Result<TcpStream, ClientError> {
         address: address.to_owned(),
         cause,
     };
-    // Blocks this thread while the resolver works; literal addresses and hosts-file names return at once.
+    // Name resolution blocks this thread; literal addresses and hosts-file names return at once.
     let targets: Vec<SocketAddr> = address
         .to_socket_addrs()
         .map_err(|error| resolve(error.to_string()))?
@@ -82,13 +82,13 @@ async fn dial(address: &str) -> Result<TcpStream, ClientError> {
     })
 }
 
-/// The handshake of a client; without TLS the socket comes back.
+/// Runs the client's TLS handshake. Without TLS, returns the plain socket as the inner `Err`.
 pub(crate) async fn secure(
     socket: TcpStream,
     address: &str,
     credentials: &Credentials,
 ) -> io::Result<Result<TlsStream<TcpStream>, TcpStream>> {
-    // Small requests leave at once; batching is done here, not by the kernel.
+    // The client does its own batching, so small requests must not wait in the kernel.
     socket.set_nodelay(true)?;
     let Some(config) = credentials.tls.clone() else {
         return Ok(Err(socket));
@@ -176,7 +176,7 @@ impl Channel {
         }
     }
 
-    /// The channel must be with the partition's shard.
+    /// Requests a partition's epoch report. The channel must be connected to the partition's shard.
     pub(super) async fn report(&mut self, partition: PartitionId) -> Result<Report, ClientError> {
         let frame = self.exchange(&concat(&report::request(partition))).await?;
         if report::is_report(&frame.header) {
@@ -202,7 +202,7 @@ impl Channel {
             .write_all(request)
             .await
             .and(self.stream.flush().await);
-        // Also after a failed write: an alert may say why.
+        // Read even after a failed write: a TLS alert may give the cause.
         let mut start = [0; 4];
         self.stream
             .read_exact(&mut start)

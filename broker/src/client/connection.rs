@@ -1,8 +1,8 @@
-//! One TCP connection to one shard: pipelined requests, answers in order.
+//! One TCP connection to one shard, with pipelined requests.
 //!
-//! A task writes what is queued, in one piece when much is; another reads. Answers come in the order of the
-//! requests, so the waiting ones are a queue. When the connection ends, every waiting request is answered with
-//! [`ClientError::Disconnected`]; nothing is ever sent again on it.
+//! One task writes the queued requests, coalesced; another reads. Responses arrive in request order, so the pending
+//! requests form a queue. When the connection closes, each of them fails with [`ClientError::Disconnected`], and the
+//! connection is never reused.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -22,10 +22,10 @@ use crate::native::{
     Acks, Api, ClusterId, Frame, Header, HelloAnswer, HelloRequest, Request, Response, Role,
 };
 
-/// Bytes asked of the socket at once while small answers come in.
+/// Read size for small responses.
 const READ_CHUNK: usize = 64 << 10;
 
-/// Called once with the answer, or with the reason why there is none.
+/// Called once with the response or an error.
 pub(crate) type OnAnswer = Box<dyn FnOnce(Result<Response<Bytes>, ClientError>)>;
 
 /// A connection; dropping it closes the socket.
@@ -40,10 +40,10 @@ struct Waiting {
     done: OnAnswer,
 }
 
-/// What the connection shares with its two tasks.
+/// State shared between the connection and its two tasks.
 struct Link {
     address: String,
-    /// Who reads and who writes; the socket closes when both are gone.
+    /// The reader and writer tasks; the socket closes when both have ended.
     tasks: RefCell<Vec<AbortHandle>>,
     max_frame: usize,
     /// Frames not handed to the kernel yet.
@@ -51,7 +51,7 @@ struct Link {
     written: Notify,
     waiting: RefCell<VecDeque<Waiting>>,
     next_correlation: Cell<u64>,
-    /// Since when nothing has come, as far as something was waited for.
+    /// When data last arrived, or when the first pending request was queued if that is later.
     quiet_since: Cell<Instant>,
     ended: RefCell<Option<ClientError>>,
 }
@@ -68,7 +68,7 @@ pub(crate) fn client_hello(shard: Option<ShardId>, software: &str) -> HelloReque
 }
 
 impl Connection {
-    /// Connects to `address`, says Hello, and asks to be served by `shard`.
+    /// Connects to `address` and sends a Hello that asks for `shard`.
     pub async fn open(
         address: &str,
         shard: Option<ShardId>,
@@ -83,7 +83,7 @@ impl Connection {
         .await
     }
 
-    /// Connects to `address` with `credentials`, and says `hello`.
+    /// Connects to `address` with `credentials` and sends `hello`.
     pub async fn open_with(
         address: &str,
         hello: HelloRequest,
@@ -132,13 +132,13 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Who answered.
+    /// The broker's Hello response.
     #[must_use]
     pub fn hello(&self) -> &HelloAnswer {
         &self.hello
     }
 
-    /// Where it leads.
+    /// The broker's address.
     #[must_use]
     pub fn address(&self) -> &str {
         &self.link.address
@@ -150,24 +150,24 @@ impl Connection {
         self.link.ended.borrow().is_none()
     }
 
-    /// Whether something waits for an answer and not a byte has come for so long.
+    /// Whether a request is pending and no byte has arrived for longer than `limit`.
     pub(super) fn is_silent(&self, limit: Duration) -> bool {
         let link = &self.link;
         self.is_open() && !link.waiting.borrow().is_empty() && link.quiet_since.get().elapsed() > limit
     }
 
-    /// Ends it; what waits fails as when the other end had closed it.
+    /// Closes the connection. Pending requests fail as if the broker had closed it.
     pub(super) fn end(&self, cause: &str) {
         self.link.end(cause.to_owned());
     }
 
-    /// Sends a request and waits for its answer. A refusal is an error.
+    /// Sends a request and waits for its response. A refusal is an error.
     pub async fn request(&self, request: &Request<Bytes>) -> Result<Response<Bytes>, ClientError> {
         let (sender, receiver) = oneshot::channel();
         self.send(
             request,
             Box::new(move |answer| {
-                // The asker may have lost interest; that is its right.
+                // The caller may have been cancelled.
                 let _ = sender.send(answer);
             }),
         );
@@ -178,7 +178,7 @@ impl Connection {
         }
     }
 
-    /// Queues a request; `done` is called with its answer. A Produce with acks 0 has none: use
+    /// Queues a request; `done` is called with its response. For a Produce with acks=0, use
     /// [`Connection::send_unanswered`].
     pub(crate) fn send(&self, request: &Request<Bytes>, done: OnAnswer) {
         debug_assert!(!matches!(request, Request::Produce(produce) if produce.acks == Acks::None));
@@ -197,7 +197,7 @@ impl Connection {
         });
     }
 
-    /// Queues a request that has no answer.
+    /// Queues a request that gets no response.
     pub(super) fn send_unanswered(&self, request: &Request<Bytes>) -> Result<(), ClientError> {
         if !self.is_open() {
             return Err(self.link.ended_error());
@@ -206,7 +206,7 @@ impl Connection {
         Ok(())
     }
 
-    /// The error for an answer of another kind than asked for.
+    /// The error for a response of the wrong type.
     pub(crate) fn unexpected(&self, answer: &Response<Bytes>) -> ClientError {
         match answer {
             Response::Refused(refusal) => refusal.clone().into(),
@@ -258,7 +258,7 @@ impl Link {
         self.end_with(error);
     }
 
-    /// Ends the connection once; answers everything that waits.
+    /// Closes the connection and fails all pending requests. Idempotent.
     fn end_with(&self, error: ClientError) {
         if self.ended.borrow().is_some() {
             return;
@@ -272,7 +272,7 @@ impl Link {
         }
     }
 
-    /// Hands one whole frame to the request it answers.
+    /// Completes the oldest pending request with a response frame.
     fn answer(&self, bytes: Vec<u8>) -> Result<(), ClientError> {
         let protocol = |cause: &str| ClientError::Protocol {
             address: self.address.clone(),
@@ -321,8 +321,8 @@ async fn read_loop(link: Rc<Link>, mut socket: ReadHalf<Box<dyn Stream>>) {
     link.end_with(error);
 }
 
-/// Reads frames until the peer closes. Small ones are cut out of a shared chunk, the rest of a large one is read
-/// straight into memory of its own.
+/// Reads frames until the peer closes. Small frames are copied out of a shared chunk; the rest of a large frame is read
+/// directly into its own buffer.
 async fn read_frames(link: &Link, socket: &mut ReadHalf<Box<dyn Stream>>) -> Result<(), ClientError> {
     let mut chunk = Vec::with_capacity(READ_CHUNK);
     while read_some(link, socket, &mut chunk, READ_CHUNK).await? > 0 {
@@ -352,7 +352,7 @@ async fn read_frames(link: &Link, socket: &mut ReadHalf<Box<dyn Stream>>) -> Res
     Ok(())
 }
 
-/// Appends what has come to `buf`, which grows to `most` bytes; returns the count, 0 at the end.
+/// Reads into `buf` up to a total length of `most`. Returns the number of bytes read, 0 at end of stream.
 async fn read_some(
     link: &Link,
     socket: &mut ReadHalf<Box<dyn Stream>>,

@@ -1,7 +1,8 @@
-//! The consumer: long polls to the owning shards, checked batches in order per partition.
+//! The consumer: long-polls the owning shards and returns verified batches, in order per partition.
 //!
-//! One fetch per shard is under way at a time and asks for all partitions that shard leads; answers are prefetched up to
-//! a limit. [`Consumer::next`] drives all fetching; only offset lookups run in the background. Dropping the consumer ends both.
+//! Each shard has at most one fetch in flight, for all assigned partitions that it leads. Responses are prefetched up
+//! to a limit. [`Consumer::next`] drives all fetching; only offset lookups run in the background. Dropping the consumer
+//! ends both.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashSet, VecDeque};
@@ -20,23 +21,24 @@ use crate::native::{
     TIMESTAMP_EARLIEST, TIMESTAMP_LATEST,
 };
 
-/// No producer makes more of one batch.
+/// Limit on a decompressed batch; no producer builds a larger one.
 const MOST_PLAIN: usize = 1 << 30;
 
 /// How a consumer fetches.
 #[derive(Debug, Clone)]
 pub struct ConsumerConfig {
-    /// Longest wait of the broker for `min_bytes`.
+    /// How long the broker may wait for `min_bytes`.
     pub max_wait: Duration,
-    /// Least number of bytes worth an answer.
+    /// Minimum bytes that the broker waits for before it responds.
     pub min_bytes: u32,
-    /// About how many bytes per answer.
+    /// Approximate maximum bytes per response.
     pub max_bytes: u32,
-    /// About how many bytes per partition and answer.
+    /// Approximate maximum bytes per partition in a response.
     pub partition_max_bytes: u32,
-    /// No more is fetched while this many bytes wait to be taken.
+    /// Fetching pauses while this many bytes are buffered.
     pub buffer_bytes: usize,
-    /// Who leads is asked at least so often: *a leader that is cut off from its cluster answers, and never has anything new*.
+    /// Metadata is refreshed at least this often. A deposed leader that is partitioned from its cluster keeps returning
+    /// empty responses.
     pub metadata_max_age: Duration,
 }
 
@@ -58,14 +60,14 @@ impl Default for ConsumerConfig {
 pub enum StartAt {
     /// The first readable record.
     Beginning,
-    /// Behind the last record that consumers see now.
+    /// The high watermark at the time of the lookup.
     End,
     /// This offset.
     Offset(Offset),
 }
 
 impl StartAt {
-    /// The offset that this stands for now; may wait for the partition's leader.
+    /// Looks up the offset; may wait for the partition to have a leader.
     pub(crate) async fn resolve(
         self,
         client: &Client,
@@ -89,7 +91,8 @@ pub struct Fetched {
     pub from: Offset,
     /// Offset after the last batch; compaction may have removed the records before it.
     pub next: Offset,
-    /// Whole batches, contiguous. Their checksums were right; those that were compressed are not any more, and keep theirs.
+    /// Whole, contiguous batches with verified checksums. Compressed batches are decompressed but keep their original
+    /// checksum.
     pub batches: Bytes,
 }
 
@@ -119,12 +122,12 @@ fn damaged(partition: PartitionId, offset: Offset, cause: String) -> ClientError
     }
 }
 
-/// Where reading a partition has come to.
+/// The fetch position of a partition.
 #[derive(Debug)]
 struct Position {
     next: Offset,
     high_watermark: Option<Offset>,
-    /// Since when, how often and why it cannot be read.
+    /// Retry state, while fetches fail.
     trouble: Option<Trouble>,
 }
 
@@ -137,7 +140,7 @@ struct Trouble {
 
 type Group = (NodeId, ShardId);
 
-/// The answer to the fetch of a group; with the offsets asked for.
+/// The result of one shard's fetch, with the requested offsets.
 struct Event {
     group: Group,
     asked: Vec<(PartitionId, Offset)>,
@@ -155,14 +158,14 @@ pub struct Consumer {
     ready: VecDeque<Fetched>,
     ready_bytes: usize,
     stale: bool,
-    /// When it was asked last who leads.
+    /// When the metadata was last refreshed.
     looked_at: Instant,
     events: mpsc::UnboundedReceiver<Event>,
     answered: mpsc::UnboundedSender<Event>,
 }
 
 impl Consumer {
-    /// A consumer of nothing yet.
+    /// Creates a consumer with no assigned partitions.
     #[must_use]
     pub fn new(client: &Client, config: ConsumerConfig) -> Consumer {
         let (answered, events) = mpsc::unbounded_channel();
@@ -181,8 +184,8 @@ impl Consumer {
         }
     }
 
-    /// Adds a partition; returns the offset it begins with. Unless that is given, this waits for the partition's leader:
-    /// for several partitions see [`Consumer::assign_deferred`].
+    /// Assigns a partition and returns its start offset. Unless `start` is an offset, this waits for the partition's
+    /// leader; for several partitions see [`Consumer::assign_deferred`].
     pub async fn assign(&mut self, partition: PartitionId, start: StartAt) -> Result<Offset, ClientError> {
         let next = start.resolve(&self.client, partition).await?;
         self.starts.cancel(partition);
@@ -190,10 +193,10 @@ impl Consumer {
         Ok(next)
     }
 
-    /// Adds a partition without waiting, so one that has no leader does not hold up the others.
+    /// Assigns a partition without waiting, so that a leaderless partition does not delay the others.
     ///
-    /// It has no [`Consumer::position`] until its leader has told where `start` is. If that fails for good,
-    /// [`Consumer::next`] returns the error once and the partition is no longer assigned.
+    /// The partition has no [`Consumer::position`] until its leader has resolved `start`. If that fails permanently,
+    /// [`Consumer::next`] returns the error once and the partition is unassigned.
     pub fn assign_deferred(&mut self, partition: PartitionId, start: StartAt) {
         self.unassign(partition);
         let client = self.client.clone();
@@ -210,19 +213,19 @@ impl Consumer {
         self.positions.insert(partition, position);
     }
 
-    /// The offset after the last record fetched of a partition; handed out already or not.
+    /// The offset after the last fetched record of a partition, including records that are still buffered.
     #[must_use]
     pub fn position(&self, partition: PartitionId) -> Option<Offset> {
         self.positions.get(&partition).map(|position| position.next)
     }
 
-    /// The high watermark of a partition as of the last answer.
+    /// The high watermark of a partition as of the last fetch response.
     #[must_use]
     pub fn high_watermark(&self, partition: PartitionId) -> Option<Offset> {
         self.positions.get(&partition)?.high_watermark
     }
 
-    /// Takes a partition out; what was fetched of it and not taken yet is dropped.
+    /// Unassigns a partition and drops its buffered batches.
     pub fn unassign(&mut self, partition: PartitionId) {
         self.starts.cancel(partition);
         self.positions.remove(&partition);
@@ -230,8 +233,8 @@ impl Consumer {
         self.ready_bytes = self.ready.iter().map(|fetched| fetched.batches.len()).sum();
     }
 
-    /// The next batches of any partition. Waits as long as there are none; safe to cancel. Passing failures are
-    /// retried until the client's retry deadline.
+    /// Waits for the next batches of any partition. Cancel-safe. Transient failures are retried until the client's
+    /// retry deadline.
     pub async fn next(&mut self) -> Result<Fetched, ClientError> {
         loop {
             let now = Instant::now();
@@ -248,7 +251,7 @@ impl Consumer {
                 self.ready_bytes -= fetched.batches.len();
                 return Ok(fetched);
             }
-            // What is due already has a fetch under way; its answer is the next thing to happen.
+            // A partition whose retry is due already has a fetch in flight, so it needs no timer.
             let retries = self
                 .positions
                 .values()
@@ -265,7 +268,7 @@ impl Consumer {
         }
     }
 
-    /// Sends a fetch to every shard that leads partitions and has none under way.
+    /// Sends a fetch to every shard that leads assigned partitions and has no fetch in flight.
     async fn fetch(&mut self, now: Instant) -> Result<(), ClientError> {
         self.stale |= now.duration_since(self.looked_at) > self.config.metadata_max_age;
         let lost = self.due(now).filter(|(_, leader)| self.stale || leader.is_none());
@@ -289,7 +292,7 @@ impl Consumer {
         Ok(())
     }
 
-    /// The partitions that may be asked for now, with their leaders.
+    /// The partitions that are not backing off, with their leaders.
     fn due(&self, now: Instant) -> impl Iterator<Item = (PartitionId, Option<Leader>)> {
         let waits = move |position: &Position| {
             position
@@ -349,7 +352,7 @@ impl Consumer {
         connection.send(
             &request,
             Box::new(move |answer| {
-                // A consumer that was dropped meanwhile needs no answer.
+                // The consumer may have been dropped.
                 let _ = answered.send(Event { group, asked, answer });
             }),
         );
@@ -385,14 +388,14 @@ impl Consumer {
             let leader = self.client.topology().leader(read.partition);
             let moved = leader.is_some_and(|leader| (leader.node, leader.shard) != event.group);
             if read.error == Some(WireError::NotLeaderOrFollower) && moved {
-                // The next fetch goes there.
+                // The next fetch goes to the new leader.
                 continue;
             }
             let asked = event
                 .asked
                 .iter()
                 .find(|(partition, _)| *partition == read.partition);
-            // The position may have moved since the question, or the partition may be gone: then the answer is void.
+            // Ignore the response if the partition was unassigned or its position changed since the request.
             if let Some(&(partition, offset)) = asked
                 && self.position(partition) == Some(offset)
             {
@@ -405,7 +408,7 @@ impl Consumer {
     fn absorb_partition(&mut self, from: Offset, read: FetchedPartition<Bytes>) -> Result<(), ClientError> {
         let partition = read.partition;
         let batches = read.records.into_iter().next().unwrap_or_default();
-        // Good records may come before what cannot be read: they are handed out, and the next fetch meets the error.
+        // Valid records may precede the error. Return them first; the next fetch gets the error again.
         if let Some(error) = read.error
             && batches.is_empty()
         {
@@ -435,7 +438,7 @@ impl Consumer {
         Ok(())
     }
 
-    /// Remembers that partitions cannot be read now; fails when the reason will not pass, or has lasted too long.
+    /// Schedules a retry for the partitions. Fails if the error is not retriable or has outlasted the retry deadline.
     fn note_trouble(&mut self, partitions: &[PartitionId], error: &ClientError) -> Result<(), ClientError> {
         let passing = error.retriable() || error.wire().is_some_and(WireError::retriable);
         if !passing {
@@ -465,8 +468,8 @@ impl Consumer {
     }
 }
 
-/// The batches from `from` on, checked and without compression, and the offset behind them. What comes before one that cannot be used is handed
-/// out; the next fetch begins with that.
+/// Returns the next offset and the verified, decompressed batches from `from` on. Stops before a bad batch, which the
+/// next fetch then reports.
 fn usable(partition: PartitionId, from: Offset, bytes: &Bytes) -> Result<(Offset, Bytes), ClientError> {
     let (mut next, mut end) = (from, 0);
     let mut opened: Option<Vec<u8>> = None;
@@ -493,7 +496,7 @@ fn usable(partition: PartitionId, from: Offset, bytes: &Bytes) -> Result<(Offset
     Ok((next, opened.map_or_else(|| bytes.cut(0..end), Bytes::from)))
 }
 
-/// Whether a batch is whole and continues at `next`; the first one may begin below what was asked for.
+/// Checks a batch's checksum and that it starts at `next`. The first batch may start below the requested offset.
 fn check(header: &BatchHeader, whole: &[u8], first: Option<Offset>, next: Offset) -> Result<(), String> {
     let fits = match first {
         Some(from) => header.base_offset <= from && from < header.next_offset(),
@@ -511,7 +514,7 @@ fn check(header: &BatchHeader, whole: &[u8], first: Option<Offset>, next: Offset
     }
 }
 
-/// The batch without compression.
+/// Decompresses a batch.
 fn open(whole: &[u8]) -> Result<Cow<'_, [u8]>, String> {
     let plain = batch::plain(whole, MOST_PLAIN).map_err(|error| error.to_string())?;
     match plain.len() > MAX_BATCH_BYTES {

@@ -121,7 +121,7 @@ impl Credentials {
         *PROCESS_DEFAULT.write().unwrap_or_else(PoisonError::into_inner) = Some(self);
     }
 
-    /// What [`Credentials::set_default`] has set, or plaintext.
+    /// The credentials set by [`Credentials::set_default`], or plaintext.
     #[must_use]
     pub fn process_default() -> Credentials {
         PROCESS_DEFAULT

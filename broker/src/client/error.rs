@@ -1,4 +1,4 @@
-//! What can go wrong for a client: each message names the cause and the next step.
+//! Client errors. Each message names the cause and the next step.
 
 use std::time::Duration;
 
@@ -18,13 +18,13 @@ pub enum ClientError {
     /// The address cannot be resolved.
     #[error("cannot resolve {address}: {cause}; give HOST:PORT, for instance 127.0.0.1:9192")]
     Resolve { address: String, cause: String },
-    /// Nobody listens, or the network is broken.
+    /// The connection was refused, or the network failed.
     #[error("cannot connect to {address}: {cause}; is a broker running there? `ringfence serve` starts one")]
     Connect { address: String, cause: String },
-    /// The connection ended while an answer was awaited.
+    /// The connection closed while a response was pending.
     #[error("the connection to {address} ended: {cause}")]
     Disconnected { address: String, cause: String },
-    /// What came back is not the native protocol.
+    /// The response is not valid in the native protocol.
     #[error("{address} does not speak this native protocol: {cause}; check address, port and versions")]
     Protocol { address: String, cause: String },
     /// The broker refused the request.
@@ -40,7 +40,7 @@ pub enum ClientError {
         partition: u32,
         count: u32,
     },
-    /// Nobody leads the partition at the moment.
+    /// The partition currently has no leader.
     #[error("partition {0} has no leader at the moment; `ringfence cluster` shows why")]
     NoLeader(PartitionId),
     /// Metadata names a broker without an address.
@@ -49,14 +49,14 @@ pub enum ClientError {
     /// A record is larger than a batch may be.
     #[error("a record of {size} bytes does not fit into a batch: {cause}")]
     RecordTooLarge { size: usize, cause: BatchError },
-    /// Bytes that a broker served are not what they should be.
+    /// A fetched batch is corrupt or has an unexpected offset.
     #[error("partition {partition}: the batch at offset {offset} cannot be used: {cause}")]
     Damaged {
         partition: PartitionId,
         offset: Offset,
         cause: String,
     },
-    /// Tried again until the deadline.
+    /// Retries continued until the deadline.
     #[error("gave up after {} s: {last}", waited.as_secs_f32())]
     GaveUp {
         waited: Duration,
@@ -68,7 +68,7 @@ pub enum ClientError {
     /// The producer was dropped before the batch was acknowledged.
     #[error("the producer was closed before the batch was acknowledged")]
     Closed,
-    /// A batch failed, and whether it is stored is not known. After any other error of a delivery it is not.
+    /// A batch failed but may have been stored. After any other delivery error the batch is not stored.
     #[error("{0}; the batch may be stored, because a response is missing")]
     InDoubt(Box<ClientError>),
 }
@@ -82,7 +82,7 @@ impl ClientError {
             | ClientError::Disconnected { .. }
             | ClientError::NoLeader(_)
             | ClientError::UnknownNode(_) => true,
-            // A topic that nobody has heard of is far more often a typing error than a race.
+            // An unknown topic is far more often a typo than a race.
             ClientError::Refused { error, .. } => {
                 error.retriable() && *error != WireError::UnknownTopicOrPartition
             }
@@ -90,7 +90,7 @@ impl ClientError {
         }
     }
 
-    /// The error on the wire, if that is what it was.
+    /// The broker's error code, if there is one.
     #[must_use]
     pub fn wire(&self) -> Option<WireError> {
         match self {
@@ -102,7 +102,7 @@ impl ClientError {
         }
     }
 
-    /// An error of one partition or topic in an answer; `message` may be empty.
+    /// The error for a code in a response. An empty `message` is replaced by the code's own.
     #[must_use]
     pub fn refused(error: WireError, message: &str) -> ClientError {
         let message = if message.is_empty() {
@@ -123,12 +123,12 @@ impl ClientError {
         }
     }
 
-    /// The same for a batch that may be stored.
+    /// Marks the error of a batch that may have been stored.
     pub(super) fn in_doubt(self) -> ClientError {
         ClientError::InDoubt(Box::new(self))
     }
 
-    /// What the batches behind one that failed so are told.
+    /// The error for the batches queued behind one that failed with this error.
     pub(super) fn of_earlier(self) -> ClientError {
         match self {
             ClientError::EarlierFailed(_) => self,
@@ -136,11 +136,11 @@ impl ClientError {
         }
     }
 
-    /// Whether a request to produce that ended so may have stored its batch.
+    /// Whether a produce request that failed with this error may have stored its batch.
     pub(super) fn leaves_doubt(&self) -> bool {
         match self {
             ClientError::Disconnected { .. } | ClientError::Protocol { .. } => true,
-            // What a broker may answer after it has appended.
+            // Errors that a broker may return after the append.
             ClientError::Refused { error, .. } => matches!(
                 error,
                 WireError::UnknownServerError

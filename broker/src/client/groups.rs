@@ -24,7 +24,7 @@ use crate::kafka::wire::Field;
 use crate::kafka::{self, RequestHeader};
 use crate::native::TIMESTAMP_LATEST;
 
-/// How long a coordinator that moves or loads is waited for.
+/// How long to retry while a coordinator moves or loads.
 const PATIENCE: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Items of one OffsetFetch or OffsetCommit, well within the broker's limits.
@@ -312,7 +312,7 @@ impl GroupClient {
         Ok(())
     }
 
-    /// In version 0, in which the coordinator chooses the member id.
+    /// Sends version 0, in which the coordinator chooses the member id.
     pub(crate) async fn heartbeat(
         &mut self,
         request: &ConsumerHeartbeatRequest,

@@ -1,7 +1,8 @@
-//! How a cluster stands, as all its brokers tell it.
+//! A view of the cluster, merged from the responses of all brokers.
 //!
-//! Each broker knows the ends of its own replicas only, and one that is frozen or cut off tells old tales or nothing. So everybody
-//! is asked at once, who does not answer in time is left out, and of each partition the newest record counts.
+//! A broker knows only the offsets of its own replicas, and a frozen or partitioned broker returns stale data or
+//! nothing. So all brokers are queried in parallel, late ones are left out, and the highest partition epoch wins for
+//! each partition.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::rc::Rc;
@@ -12,22 +13,22 @@ use ringfence_engine::types::PartitionId;
 use super::{Bytes, Client, ClientError, Connection};
 use crate::native::{ClusterInfo, MetadataAnswer, NodeId, PartitionStanding, Request, Response};
 
-/// One look at a cluster.
+/// A snapshot of the cluster's state.
 #[derive(Debug, Clone)]
 pub struct Look {
-    /// The newest records. The offsets of a partition are its leader's, where that one answered; the shards are those of everybody
-    /// who did.
+    /// The newest metadata. A partition's offsets come from its leader, if that responded. The shards are those of all
+    /// brokers that responded.
     pub info: ClusterInfo,
-    /// Brokers that count as live and did not answer.
+    /// Brokers that count as live but did not respond.
     pub silent: BTreeSet<NodeId>,
-    /// What each broker told of its own replicas.
+    /// Each broker's report of its own replicas.
     replicas: HashMap<(PartitionId, NodeId), PartitionStanding>,
-    /// How each broker that responded names its program.
+    /// The software name and version of each broker that responded.
     software: HashMap<NodeId, String>,
 }
 
 impl Look {
-    /// Puts the answers of brokers together; `None` without any.
+    /// Merges the brokers' responses; `None` if there are none.
     #[must_use]
     pub fn of(answers: BTreeMap<NodeId, ClusterInfo>) -> Option<Look> {
         let authority = authority(&answers)?;
@@ -77,7 +78,7 @@ impl Look {
         Some(software.strip_prefix("ringfence ").unwrap_or(software))
     }
 
-    /// What a broker told of its own replica of a partition; `None` when it did not answer or has none.
+    /// A broker's report of its own replica; `None` if it did not respond or has no such replica.
     #[must_use]
     pub fn replica(&self, partition: PartitionId, node: NodeId) -> Option<&PartitionStanding> {
         let told = self.replicas.get(&(partition, node));
@@ -85,8 +86,8 @@ impl Look {
     }
 }
 
-/// Whose word counts for brokers, topics and controller: the controller's own; of two that think they are it, and where none
-/// answers, that of the one with the newest records.
+/// Chooses the broker whose lists of brokers and topics are used: the controller. If several brokers or none claim that
+/// role, the one with the newest partition epochs wins.
 fn authority(answers: &BTreeMap<NodeId, ClusterInfo>) -> Option<NodeId> {
     let weight = |(node, info): &(&NodeId, &ClusterInfo)| {
         let epochs = info
@@ -107,8 +108,8 @@ fn take_offsets(standing: &mut PartitionStanding, leader: &PartitionStanding) {
 }
 
 impl Client {
-    /// Asks all brokers how the cluster stands. Each has `patience` to answer; it fails when none does. What is asked next goes to
-    /// the controller, if that one answered, else to another that did.
+    /// Queries all brokers, each with the timeout `patience`, and fails if none responds. Later requests go to the
+    /// controller if it responded, and otherwise to another broker that did.
     pub async fn look(&self, patience: Duration) -> Result<Look, ClientError> {
         let mut addresses: BTreeSet<String> = self.config().bootstrap.iter().cloned().collect();
         addresses.extend(self.topology().addresses());
@@ -193,7 +194,7 @@ mod tests {
         }
     }
 
-    /// What a broker says of one partition on brokers 1 to 3.
+    /// A broker's response for one partition on brokers 1 to 3.
     fn told(controller: u32, leader: u32, epoch: u32, end: u64) -> ClusterInfo {
         let all = || (1..=3).map(NodeId).collect();
         ClusterInfo {
@@ -247,7 +248,7 @@ mod tests {
 
     #[test]
     fn a_broker_that_was_frozen_does_not_hide_the_news() {
-        // Broker 1 was the controller, and does not know yet that it is so no more.
+        // Broker 1 does not know yet that it is no longer the controller.
         let look = look(&[(1, told(1, 1, 4, 70)), (2, told(2, 3, 5, 90))]);
         assert_eq!(look.info.controller, Some(NodeId(2)));
         assert_eq!(look.info.partitions[0].leader, Some(NodeId(3)));

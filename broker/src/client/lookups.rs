@@ -1,4 +1,4 @@
-//! Lookups that run side by side, one per partition, so that each waits only for its own leader.
+//! Concurrent lookups, one per partition, so that each waits only for its own leader.
 
 use std::collections::BTreeMap;
 
@@ -55,7 +55,7 @@ impl<T: 'static> Lookups<T> {
         }
     }
 
-    /// A result that is there already.
+    /// A result that is ready now.
     pub(crate) fn try_next(&mut self) -> Option<Finished<T>> {
         loop {
             let joined = self.tasks.try_join_next_with_id()?;

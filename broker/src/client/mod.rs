@@ -1,13 +1,12 @@
 //! Client library for the native protocol, on a single-threaded tokio runtime.
 //!
-//! [`Client`] finds the brokers and keeps one connection per shard it talks to; [`Producer`] appends, [`Consumer`]
-//! reads, and the administration of topics is on the client itself. Everything is single-threaded (`Rc`): it runs
-//! inside [`crate::executor::run`] and its futures are not `Send`.
+//! [`Client`] discovers the brokers, keeps one connection per shard in use, and sends admin requests. [`Producer`]
+//! appends and [`Consumer`] reads. Everything is single-threaded (`Rc`): it runs inside [`crate::executor::run`] and
+//! its futures are not `Send`.
 //!
 //! Invariants:
-//! - A batch is never sent in a way that could reorder it with another batch of its partition or store it twice
-//!   (`producer/lane.rs`).
-//! - A consumer hands out nothing whose checksum or offset does not fit.
+//! - Retries never reorder the batches of a partition or store one twice (`producer/lane.rs`).
+//! - A consumer returns no batch with a wrong checksum or offset.
 //! - Every wait has a deadline; every error names its cause and the next step.
 
 mod admin;
@@ -57,21 +56,21 @@ pub use partitioner::Partitioner;
 pub use producer::{Delivered, Delivery, OutgoingRecord, Producer, ProducerConfig, Totals};
 pub use topology::{Leader, Topic, Topology};
 
-/// An address has so long to answer before the next one is tried beside it. A broker that is about to stop takes connections and says nothing.
+/// Delay before the next address is tried in parallel. A stopping broker accepts connections but does not respond.
 const HEAD_START: Duration = Duration::from_millis(40);
 
 /// How a client connects and how long it keeps trying.
 #[derive(Debug, Clone)]
 pub struct ClientConfig {
-    /// `HOST:PORT` of brokers to ask first, in order.
+    /// `HOST:PORT` of the bootstrap brokers, in order.
     pub bootstrap: Vec<String>,
-    /// Name and version told to brokers, for their logs.
+    /// Name and version sent to brokers, for their logs.
     pub software: String,
     /// Longest wait for a connection and its Hello.
     pub connect_timeout: Duration,
-    /// How long a request that fails for a passing reason (broker restarting, no leader) is tried again.
+    /// How long a request is retried after transient errors, such as a broker restart or a missing leader.
     pub retry_deadline: Duration,
-    /// Largest answer taken, in bytes.
+    /// Maximum response size, in bytes.
     pub max_frame: usize,
 }
 
@@ -92,7 +91,7 @@ impl ClientConfig {
     }
 }
 
-/// Connects to the first address that answers. One that is frozen or cut off holds the others up for [`HEAD_START`] only.
+/// Connects to the first address that responds. An unresponsive one delays the next by only [`HEAD_START`].
 async fn first_connection(addresses: Vec<String>, client: &Client) -> Result<Connection, ClientError> {
     let config = client.config();
     let (sender, mut receiver) = mpsc::unbounded_channel();
@@ -105,7 +104,7 @@ async fn first_connection(addresses: Vec<String>, client: &Client) -> Result<Con
                 let (sender, opening) = (sender.clone(), client.open(&address, None));
                 open += 1;
                 tokio::task::spawn_local(async move {
-                    // Who comes late is not needed any more.
+                    // The receiver is gone once another address has won.
                     let _ = sender.send(opening.await);
                 });
             }
@@ -114,7 +113,7 @@ async fn first_connection(addresses: Vec<String>, client: &Client) -> Result<Con
         }
         let patience = match addresses.peek() {
             Some(_) => HEAD_START,
-            // Each has its own end.
+            // Each attempt has its own timeout.
             None => config.connect_timeout * 2,
         };
         match tokio::time::timeout(patience, receiver.recv()).await {
@@ -128,12 +127,12 @@ async fn first_connection(addresses: Vec<String>, client: &Client) -> Result<Con
     }
 }
 
-/// Pause before the n-th try (from 0): 5 ms doubling to 1 s. A new leader serves within a few of them.
+/// Backoff before retry `tries` (from 0): 5 ms, doubling up to 1 s. A new leader is ready within a few retries.
 fn backoff(tries: u32) -> Duration {
     Duration::from_millis((5u64 << tries.min(8)).min(1000))
 }
 
-/// A cluster as seen from here. Clones share everything.
+/// A client of one cluster. Clones share connections and metadata.
 #[derive(Clone)]
 pub struct Client {
     inner: Rc<Inner>,
@@ -143,27 +142,27 @@ struct Inner {
     credentials: Credentials,
     config: ClientConfig,
     topology: RefCell<Topology>,
-    /// Any live connection, for questions that every broker answers.
+    /// A connection for requests that any broker can serve.
     any: RefCell<Option<Rc<Connection>>>,
-    /// Brokers that were left because they could not answer: the next one is asked first.
+    /// How often the client has switched brokers. Rotates the address list, so that the next broker is tried first.
     left: Cell<usize>,
     /// Connections to shards.
     shards: RefCell<HashMap<(NodeId, ShardId), Rc<Connection>>>,
-    /// Held while connecting or refreshing, so that many waiters cause one connection and one question.
+    /// Held while connecting or refreshing, so that concurrent callers share one connection and one metadata request.
     connecting: tokio::sync::Mutex<()>,
     refreshing: tokio::sync::Mutex<()>,
-    /// The same for the shards of each broker, so that a silent one does not hold up connections to the others.
+    /// One lock per broker for shard connections, so that an unresponsive broker does not delay the others.
     connecting_to: RefCell<HashMap<NodeId, Rc<tokio::sync::Mutex<()>>>>,
 }
 
 impl Client {
-    /// Connects to the first bootstrap address that answers. Fails at once when none does: a wrong address shall
-    /// not look like a slow broker.
+    /// Connects to the first bootstrap address that responds. Fails without retrying if none does, so that a wrong
+    /// address does not look like a slow broker.
     pub async fn connect(config: ClientConfig) -> Result<Client, ClientError> {
         Client::connect_with(config, Credentials::process_default()).await
     }
 
-    /// The same with TLS or SASL.
+    /// Like [`Client::connect`], with explicit TLS or SASL credentials.
     pub async fn connect_with(config: ClientConfig, credentials: Credentials) -> Result<Client, ClientError> {
         let client = Client {
             inner: Rc::new(Inner {
@@ -220,17 +219,17 @@ impl Client {
         &self.inner.config
     }
 
-    /// What is known of the cluster; may be stale.
+    /// The cached cluster metadata; may be stale.
     pub fn topology(&self) -> std::cell::Ref<'_, Topology> {
         self.inner.topology.borrow()
     }
 
-    /// Takes in who leads partitions that another broker was asked for.
+    /// Applies the leader hints from a response.
     fn learn_leaders(&self, leaders: Vec<LeaderNow>) {
         self.inner.topology.borrow_mut().learn_leaders(leaders);
     }
 
-    /// A connection to some broker: an open one, else a bootstrap address, else a broker known from before.
+    /// A connection to any broker: the open one, or a new one to a bootstrap address or a known broker.
     pub async fn any_connection(&self) -> Result<Rc<Connection>, ClientError> {
         if let Some(connection) = self.live_any() {
             return Ok(connection);
@@ -292,7 +291,7 @@ impl Client {
         Ok((leader, connection))
     }
 
-    /// A topic by name, from what is known or by asking.
+    /// Returns a topic by name, fetching its metadata if it is not cached.
     pub async fn topic(&self, name: &str) -> Result<Topic, ClientError> {
         if let Some(topic) = self.inner.topology.borrow().topic(name) {
             return Ok(topic);
@@ -307,7 +306,8 @@ impl Client {
         .await
     }
 
-    /// Asks for the topics known here and for `more`, unless that was done since `seen` (a [`Topology::version`]).
+    /// Fetches the metadata of the cached topics and of `more`. Skipped if `more` is empty and the cache is newer than
+    /// `seen`, a [`Topology::version`].
     pub async fn refresh_topology(&self, seen: u64, more: &[String]) -> Result<(), ClientError> {
         let _one_at_a_time = self.inner.refreshing.lock().await;
         if more.is_empty() && self.inner.topology.borrow().version() > seen {
@@ -336,8 +336,8 @@ impl Client {
                 }
                 let news = self.inner.topology.borrow_mut().learn(answer);
                 if is_doubt && !news {
-                    // Something is wrong with what was known, and this broker knows no better. *A leader that is cut off from its cluster
-                    // sends everybody away, and names itself when it is asked who leads.*
+                    // The cached metadata seems wrong, yet this broker has nothing newer, so switch brokers. A leader
+                    // that is partitioned from its cluster rejects requests but still names itself as the leader.
                     self.leave_any();
                 }
                 Ok(())
@@ -346,7 +346,8 @@ impl Client {
         }
     }
 
-    /// Asks some broker. One that cannot answer now, as it stops or has only just started, is left where there are others.
+    /// Sends a request to any broker. After a retriable error, as from a stopping or starting broker, switches to
+    /// another.
     async fn ask_any(
         &self,
         request: &Request<Bytes>,
@@ -359,7 +360,7 @@ impl Client {
         Ok((connection, answer?))
     }
 
-    /// Asks another broker next time, if there is one.
+    /// Switches to another broker for the next request, if there is one.
     fn leave_any(&self) {
         let others = self.inner.config.bootstrap.len() > 1 || self.topology().addresses().len() > 1;
         if others {
@@ -368,14 +369,14 @@ impl Client {
         }
     }
 
-    /// Asks any broker; tries again until the retry deadline when the reason is a passing one.
+    /// Sends a request to any broker, and retries transient errors until the retry deadline.
     pub(crate) async fn ask(&self, request: &Request<Bytes>) -> Result<Response<Bytes>, ClientError> {
         let deadline = Instant::now() + self.inner.config.retry_deadline;
         self.retry(deadline, || async { Ok(self.ask_any(request).await?.1) })
             .await
     }
 
-    /// Runs `attempt` until it succeeds, fails for good, or the deadline is over.
+    /// Runs `attempt` until it succeeds, fails with a non-retriable error, or the deadline passes.
     async fn retry<T, F: Future<Output = Result<T, ClientError>>>(
         &self,
         deadline: Instant,

@@ -1,4 +1,4 @@
-//! Which partition a record goes to: by key as Kafka's clients choose, else in turn.
+//! Chooses a record's partition: by key hash as Kafka's clients do, otherwise round-robin.
 
 use std::cell::Cell;
 
@@ -19,7 +19,7 @@ impl Partitioner {
         }
     }
 
-    /// The partition for a record: a key always gets the same one; without a key the partitions take turns.
+    /// The partition for a record. A key always maps to the same one; records without a key go round-robin.
     #[must_use]
     pub fn choose(&self, key: Option<&[u8]>) -> u32 {
         match key {

@@ -1,4 +1,4 @@
-//! Client against a scripted broker: retries, repetitions, reconnects, order, damage.
+//! The client against a scripted broker: retries, duplicates, reconnects, order, corruption.
 
 mod fake;
 mod leaderless;
@@ -45,10 +45,10 @@ fn start<T>(test: impl Future<Output = T>) -> T {
     crate::executor::run(test).unwrap()
 }
 
-/// What a producer was told of a record: its offset.
+/// The producer's result for a record.
 type Told = Result<Option<Offset>, ClientError>;
 
-/// Writes `count` records into each of two partitions while the broker follows `faults`; returns what became of them.
+/// Writes `count` records to each of two partitions while the broker injects `faults`; returns their results.
 fn produce_under(faults: &[Fault], count: usize) -> (FakeBroker, Vec<Told>) {
     let broker = FakeBroker::start(2);
     broker.model.lock().unwrap().faults.extend(faults);
@@ -72,7 +72,7 @@ fn produce_under(faults: &[Fault], count: usize) -> (FakeBroker, Vec<Told>) {
     (broker, results)
 }
 
-/// Every record stored once, in order, at the offset that was told.
+/// Checks that every record is stored once, in order, at the reported offset.
 fn check_exactly_once(faults: &[Fault]) {
     const COUNT: usize = 60;
     let (broker, results) = produce_under(faults, COUNT);
@@ -140,8 +140,8 @@ proptest! {
     }
 }
 
-/// Of each partition a prefix is acknowledged, everything behind it failed; what is stored is a prefix too. It is longer
-/// only by records whose error says so.
+/// Checks that a prefix of each partition is acknowledged and the rest failed. The stored records are a prefix too,
+/// which may be longer only by records that are in doubt.
 fn check_prefix(faults: &[Fault]) {
     const COUNT: usize = 40;
     let (broker, results) = produce_under(faults, COUNT);
@@ -267,7 +267,7 @@ fn one_connection_per_shard_carries_all_its_partitions() {
         producer.flush().await;
         assert_eq!(producer.totals().acknowledged, 16);
     });
-    // One for questions, one per shard.
+    // One for metadata, one per shard.
     assert_eq!(
         broker.model.lock().unwrap().connections,
         1 + u32::from(fake::SHARDS)
@@ -355,7 +355,7 @@ fn values(fetched: &Fetched) -> Vec<String> {
 
 #[test]
 fn a_frozen_broker_does_not_hold_up_the_others() {
-    // It takes connections, as the kernel does for a stopped process, and never says a word.
+    // Like a stopped process: the kernel accepts connections, but nothing responds.
     let frozen = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let broker = FakeBroker::start(1);
     let addresses = format!("{},{}", frozen.local_addr().unwrap(), broker.address);
@@ -369,7 +369,7 @@ fn a_frozen_broker_does_not_hold_up_the_others() {
     });
 }
 
-/// Two brokers: the first one led, and the second one does.
+/// Two brokers: the former leader and the current one.
 fn after_an_election() -> [FakeBroker; 2] {
     let brokers = [FakeBroker::start(1), FakeBroker::start(1)];
     let addresses = [0, 1].map(|node| (node, brokers[node as usize].address));
@@ -384,7 +384,7 @@ fn after_an_election() -> [FakeBroker; 2] {
     brokers
 }
 
-/// It lost its links to the others, not those to its clients: they hear from nobody else that it does not lead.
+/// The old leader is partitioned from the other brokers but not from its clients, so they get no leader hint.
 #[test]
 fn a_leader_that_is_cut_off_is_left() {
     let [old, new] = after_an_election();
@@ -394,7 +394,7 @@ fn a_leader_that_is_cut_off_is_left() {
         let topic = client.topic("events").await.unwrap();
         let producer = Producer::new(&client, producer_config()).await.unwrap();
         send(&producer, &topic, 0, "after").await.wait().await.unwrap();
-        // One that only reads has to find out by itself.
+        // A consumer gets no error, and must find out by refreshing its metadata.
         let client = Client::connect(config(&old)).await.unwrap();
         let config_of_reader = ConsumerConfig {
             max_wait: Duration::from_millis(10),
@@ -416,7 +416,7 @@ fn a_leader_that_is_cut_off_is_left() {
     assert_eq!(new.model.lock().unwrap().values(0), ["after"]);
 }
 
-/// Its successor is elected after the first question who that is.
+/// The new leader is elected only after the client's first metadata request.
 #[test]
 fn a_leader_that_is_gone_is_asked_after_until_there_is_another() {
     let [mut old, new] = after_an_election();

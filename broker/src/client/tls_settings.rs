@@ -16,7 +16,8 @@ const HONOURED: &[&str] = &[
     "ssl.truststore.type",
 ];
 
-/// They choose parts of another TLS library, open files that need no password here, or ask for no more than is always done.
+/// Safe to ignore: these configure another TLS library, give passwords that are not needed here, or request what is
+/// always done.
 const HARMLESS: &[&str] = &[
     "ssl.ca.certificate.stores",
     "ssl.client.auth",
@@ -32,7 +33,7 @@ const HARMLESS: &[&str] = &[
     "ssl.truststore.password",
 ];
 
-/// For properties that ask for TLS.
+/// Refuses unsupported `ssl.*` properties. Called only when TLS is enabled.
 pub(super) fn check(settings: &Settings) -> Result<(), String> {
     let is_known = |key: &str| HONOURED.contains(&key) || HARMLESS.contains(&key);
     let mut all = settings.iter();
@@ -45,7 +46,7 @@ pub(super) fn check(settings: &Settings) -> Result<(), String> {
     }
 }
 
-/// For properties without `security.protocol`: whether they evidently do not mean plaintext.
+/// Whether properties without `security.protocol` evidently intend TLS or SASL.
 pub(super) fn expect_security(settings: &Settings) -> bool {
     settings.keys().any(|key| {
         let key = key.to_ascii_lowercase().replace(['_', '-'], ".");

@@ -1,7 +1,7 @@
-//! What a client knows of the cluster: brokers' addresses, topics, leaders.
+//! The client's metadata cache: broker addresses, topics and leaders.
 //!
-//! Per topic id the partition entry with the highest partition epoch is kept, so that an older answer never
-//! replaces a newer one; a new topic id under the same name replaces the topic.
+//! Each partition keeps the entry with the highest partition epoch, so a stale response never replaces newer metadata.
+//! A new topic id under the same name replaces the topic.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -31,7 +31,7 @@ impl Topic {
     }
 }
 
-/// Who leads a partition, and which shard of it owns the partition.
+/// A partition's leader, and the shard that owns the partition there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Leader {
     /// The broker.
@@ -42,19 +42,19 @@ pub struct Leader {
     pub epoch: LeaderEpoch,
 }
 
-/// What is known, and a number that rises with every answer.
+/// Cached cluster metadata with a version.
 #[derive(Debug, Default)]
 pub struct Topology {
     version: u64,
     brokers: HashMap<NodeId, BrokerInfo>,
     topics: HashMap<String, TopicId>,
     partitions: HashMap<TopicId, Vec<PartitionInfo>>,
-    /// Topics that were known and are not at the moment: a broker that has only just started may not know them yet.
+    /// Known topics that the last response lacked. A broker that has just started may not know them yet.
     missing: BTreeSet<String>,
 }
 
 impl Topology {
-    /// Rises with every answer taken in.
+    /// Rises with every metadata response or newer leader hint.
     #[must_use]
     pub fn version(&self) -> u64 {
         self.version
@@ -102,7 +102,7 @@ impl Topology {
         self.brokers.values().map(address).collect()
     }
 
-    /// Takes an answer in; whether any partition stands otherwise than before.
+    /// Applies a metadata response. Returns whether any partition is new or has a higher partition epoch.
     pub fn learn(&mut self, answer: MetadataAnswer) -> bool {
         self.version += 1;
         if !answer.brokers.is_empty() {
@@ -119,7 +119,7 @@ impl Topology {
         news
     }
 
-    /// Takes in who leads partitions that another broker was asked for; whether any of that is news.
+    /// Applies leader hints from a produce or fetch response. Returns whether any was newer than the cache.
     pub fn learn_leaders(&mut self, leaders: Vec<LeaderNow>) -> bool {
         let mut news = false;
         for now in leaders {
@@ -205,7 +205,7 @@ mod tests {
         }
     }
 
-    /// A broker that had only just started did not know the topic; who forgot its name then never asked for it again.
+    /// A broker that has just started may not know the topic yet. The client must keep requesting it.
     #[test]
     fn a_topic_that_is_missing_is_asked_for_again() {
         let mut topology = Topology::default();
@@ -221,7 +221,7 @@ mod tests {
         );
     }
 
-    /// Who is sent away is told where to go. Word of an earlier leader is no news.
+    /// A leader hint applies only if it is newer than the cache.
     #[test]
     fn only_a_later_leader_is_believed() {
         let at = PartitionId {

@@ -1,7 +1,7 @@
-//! Looks after connections that are silent: a broker that is frozen keeps its sockets, and who waits for it would wait for ever.
+//! Detects frozen brokers. They keep their sockets open, so pending requests would wait forever.
 //!
-//! Silence alone means nothing, for a fetch may be parked. So another broker is asked who lives, and only a connection to one that does
-//! not is ended; what waits on it is tried again with whoever leads now.
+//! Silence alone proves nothing, because a fetch may be parked. So the client asks another broker for the live brokers,
+//! and closes only connections to those not listed. Their pending requests are retried with the current leaders.
 
 use std::rc::{Rc, Weak};
 use std::time::Duration;
@@ -9,9 +9,8 @@ use std::time::Duration;
 use super::{Client, Connection, Inner};
 use crate::native::{MetadataRequest, NodeId, Request, Response, Scope};
 
-/// How often connections are looked at.
 const LOOK: Duration = Duration::from_millis(500);
-/// A connection on which something waits is suspicious after so long without a byte.
+/// A connection with a pending request is suspect after this long without a byte.
 const SILENCE: Duration = Duration::from_secs(2);
 
 /// Watches the connections of a client until that is dropped.
@@ -28,7 +27,7 @@ pub(super) async fn watch(client: Weak<Inner>) {
 }
 
 impl Client {
-    /// Connections on which something has waited for long, by the node at the other end.
+    /// The suspect connections, each with its broker.
     fn silent(&self) -> Vec<(NodeId, Rc<Connection>)> {
         let any = self.inner.any.borrow();
         let shards = self.inner.shards.borrow();
@@ -50,7 +49,7 @@ impl Client {
         }
     }
 
-    /// Who lives, by the word of a broker that is not among the silent ones; `None` when there is no such word.
+    /// The live brokers according to a broker that is not suspect; `None` if none responds.
     async fn live_brokers(&self, silent: &[(NodeId, Rc<Connection>)]) -> Option<Vec<NodeId>> {
         let others: Vec<String> = {
             let topology = self.inner.topology.borrow();

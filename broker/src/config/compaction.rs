@@ -1,5 +1,5 @@
-//! Settings of compaction. `TopicSettings` cannot get fields without breaking programs, so they are read from the text that a
-//! topic or broker was given.
+//! Compaction settings. New fields in the public `TopicSettings` would break programs, so these are parsed from the
+//! topic's or broker's settings as text.
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::compaction::CompactionPolicy;
@@ -29,7 +29,7 @@ pub(crate) struct Cleanup {
 }
 
 impl Cleanup {
-    /// The default, and all that releases without compaction know.
+    /// The default, and the only policy in releases without compaction.
     pub(crate) const DELETE: Cleanup = Cleanup {
         compacts: false,
         deletes: true,
@@ -84,7 +84,7 @@ pub(super) fn check(key: &str, text: &str) -> Result<(), String> {
     tune(&mut CompactionPolicy::default(), key, text)
 }
 
-/// What a broker was given for the topics that do not choose.
+/// The broker's defaults for topics without their own settings.
 pub(crate) fn defaults(given: &BTreeMap<String, String>) -> CompactionPolicy {
     let mut policy = CompactionPolicy::default();
     for (key, text) in TUNING

@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use super::security::is_overridable;
 use super::{ConfigError, ENV_PREFIX, KEYS, Layer, Source, foreign};
 
-/// Ours, but not settings of a broker.
+/// Variables with our prefix that are not broker settings.
 const OTHERS: [&str; 4] = ["BOOTSTRAP", "COMMAND_CONFIG", "CONFIG", "LOG"];
 
 impl Layer {
@@ -20,7 +20,7 @@ impl Layer {
         }
     }
 
-    /// The same for variables that may not be text.
+    /// Like [`Layer::from_env`], for variables that may not be UTF-8.
     pub(crate) fn from_os_env(
         variables: impl Iterator<Item = (OsString, OsString)>,
     ) -> Result<Layer, ConfigError> {

@@ -1,4 +1,4 @@
-//! Security settings that protect less than they seem to. Those that would have no effect at all refuse the start.
+//! Security settings that protect less than they seem to. A setting with no effect at all fails startup.
 
 use super::listeners::{ADMIN, CONTROLLER, NATIVE, canonical};
 use super::security::{CLUSTER_NAME, MAP, Policy, has_authorizer, split_override};
@@ -75,7 +75,7 @@ impl Config {
         )
     }
 
-    /// What to warn of at the start, beside plaintext listeners.
+    /// The weaknesses to warn of at startup, apart from plaintext listeners.
     pub(crate) fn exposures(&self) -> Vec<Exposure> {
         let all = [
             self.anonymous_listeners(),

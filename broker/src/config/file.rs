@@ -35,7 +35,7 @@ impl Layer {
     }
 }
 
-/// Of a key that is set twice the last value counts, as in Java.
+/// Parses Java properties. As in Java, the last value of a duplicate key wins.
 pub(crate) fn properties(text: &str) -> Result<BTreeMap<String, String>, java_properties::PropertiesError> {
     let mut entries = BTreeMap::new();
     PropertiesIter::new_with_encoding(text.as_bytes(), encoding_rs::UTF_8)

@@ -97,7 +97,7 @@ pub(super) fn is_ignorable(key: &str, value: &str) -> Result<bool, String> {
     Err(refusal.to_owned())
 }
 
-/// Whether two keys differ by no more than a slip of the finger.
+/// Whether two keys differ by at most two edits.
 pub(crate) fn is_typo(typed: &str, key: &str) -> bool {
     strsim::osa_distance(typed, key) <= 2
 }

@@ -1,4 +1,4 @@
-//! The replicas that a topic should have, when it was created with the default factor and there were too few brokers for that.
+//! The target replication factor of a topic that was created with the default factor while there were too few brokers.
 
 use std::collections::BTreeMap;
 
@@ -8,19 +8,19 @@ use super::number_or_default;
 use crate::group::topic::NAME as OFFSETS_TOPIC;
 use crate::native::CreateTopic;
 
-/// What a factor of 0 stands for, as far as there are brokers.
+/// The meaning of factor 0, given enough brokers.
 const USUAL_REPLICAS: u16 = 3;
 pub(crate) const MIN_ISR: &str = "min.insync.replicas";
 pub(crate) const DEFAULT_FACTOR: &str = "default.replication.factor";
 pub(crate) const OFFSETS_FACTOR: &str = "offsets.topic.replication.factor";
 
-/// Part of a topic's record until it is reached.
+/// Stored in the topic's record until the goal is reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ReplicaGoal {
     pub(crate) replicas: u16,
-    /// What a setting asked for: fewer are a shortfall even while there are no brokers for more.
+    /// The explicitly configured factor. Fewer replicas are a shortfall even while there are too few brokers.
     pub(crate) configured: u16,
-    /// Nobody chose `min.insync.replicas`, so it rises with the replicas.
+    /// `min.insync.replicas` was not set, so it rises with the number of replicas.
     pub(crate) derives_min_isr: bool,
 }
 
@@ -32,7 +32,7 @@ impl ReplicaGoal {
         derives_min_isr: false,
     };
 
-    /// The replicas that a partition could or should have by now.
+    /// The number of replicas that a partition should have with this many brokers.
     pub(crate) fn due(self, brokers: usize) -> usize {
         usize::from(self.replicas)
             .min(brokers)
@@ -40,7 +40,7 @@ impl ReplicaGoal {
     }
 }
 
-/// The settings that give topics their factor; 0 is unset.
+/// The configured default replication factors; 0 is unset.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Factors {
     pub(crate) default: u16,

@@ -1,4 +1,4 @@
-//! The table of a node's settings: name, meaning, how its text is read.
+//! The table of a node's settings: name, description and parser.
 
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -15,7 +15,7 @@ pub struct Key {
     pub name: &'static str,
     /// Meaning and unit, one line.
     pub doc: &'static str,
-    /// Reads the text into the draft; the error says what is allowed.
+    /// Parses a value into the draft; the error states the allowed values.
     pub(super) set: fn(&mut Draft, &str) -> Result<(), String>,
 }
 
@@ -271,7 +271,7 @@ pub(super) fn number(text: &str, least: u64, most: u64) -> Result<u64, String> {
     }
 }
 
-/// A count of a larger unit as text in the smaller one; -1 stays -1.
+/// Converts a number to a smaller unit; -1 stays -1.
 fn times(text: &str, factor: i64) -> Result<String, String> {
     let value = i64::from_str(text).map_err(|_| "expected a whole number".to_owned())?;
     if value == -1 {

@@ -1,4 +1,5 @@
-//! What the layers said before they were merged, and the merges that would leave a broker more open than one of them says.
+//! Remembers each layer's listener settings, and refuses a merge that leaves the broker more open than a layer
+//! intended.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +26,7 @@ pub(super) struct History {
 }
 
 impl History {
-    /// Takes a valid setting.
+    /// Records a valid setting.
     pub(super) fn note(&mut self, key: &str, value: &str, from: Source) {
         if key == "listeners" {
             self.lists.push((from, listeners::names(value)));
@@ -52,7 +53,8 @@ impl History {
         self.check_internal_listeners(config)
     }
 
-    /// In Kafka `listeners` is the whole list, so who lists a secured listener does not expect a plaintext one from elsewhere.
+    /// In Kafka `listeners` is the whole list, so an operator who lists a secured listener does not expect another
+    /// layer to add a plaintext one.
     fn check_lists(&self, config: &Config) -> Result<(), String> {
         let names = config.kafka_listeners().into_iter().map(|listener| listener.name);
         let (secured, open): (Vec<_>, Vec<_>) =

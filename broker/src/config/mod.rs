@@ -167,16 +167,16 @@ pub enum Cores {
     List(Vec<u16>),
 }
 
-/// Where the cluster's metadata live.
+/// Where the cluster's metadata is stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MetadataChoice {
-    /// In this node's data directory; a cluster of one.
+    /// In this node's data directory, for a single node.
     Embedded,
-    /// In etcd; this node is one of many.
+    /// In etcd, for a cluster.
     Etcd(EtcdConfig),
 }
 
-/// What a node needs in a cluster only.
+/// Settings that apply only in a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterConfig {
     /// `broker.session.timeout.ms`.
@@ -195,13 +195,13 @@ pub struct ClusterConfig {
     pub rebalance_s: u64,
     /// `controlled.shutdown.enable`.
     pub polite: bool,
-    /// Where the controller listens for brokers, should it be this node.
+    /// The controller listener, which serves brokers while this node is the controller.
     pub control: SocketAddr,
-    /// What brokers are told to dial; the listener's own address when unset.
+    /// The controller address given to brokers; the listen address when unset.
     pub advertised_control: Option<HostPort>,
 }
 
-/// An address as told to clients: a name or IP address, and a port.
+/// An advertised address: a host name or IP address, and a port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostPort {
     /// Name or IP address.
@@ -220,7 +220,7 @@ impl fmt::Display for HostPort {
     }
 }
 
-/// Bounds on what clients may hold of the node. All per shard unless said otherwise.
+/// Limits on the resources that clients can use. Per shard unless stated otherwise.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits {
     /// `max.connections`: connections of the process; each shard takes its share, rounded up.
@@ -233,26 +233,26 @@ pub struct Limits {
     pub handshake_ms: u64,
     /// `max.in.flight.requests.per.connection`: beyond it the connection is not read from.
     pub max_in_flight: usize,
-    /// `max.in.flight.bytes.per.connection`: requests being worked on and answers not yet sent.
+    /// `max.in.flight.bytes.per.connection`: requests in progress and unsent responses.
     pub max_connection_bytes: usize,
     /// `queued.max.request.bytes`: the same over all connections of a shard.
     pub max_shard_bytes: usize,
-    /// `queued.max.fetches`: fetches that wait at one shard; beyond it the wait that ends next is cut short.
+    /// `queued.max.fetches`: parked fetches; beyond it the next to expire completes early.
     pub max_fetches: usize,
-    /// `queued.max.requests`: other requests in work at one shard; beyond it clients are not read from.
+    /// `queued.max.requests`: other requests in flight; beyond it reading from clients pauses.
     pub max_requests: usize,
-    /// `forward.max.bytes`: requests on their way from one shard to one other.
+    /// `forward.max.bytes`: requests in flight from one shard to one other shard.
     pub max_forward_bytes: usize,
     /// `fetch.max.wait.limit.ms`: the longest a fetch may be parked.
     pub max_fetch_wait_ms: u64,
-    /// `replica.lag.time.max.ms`: how long a follower in sync may lack records.
+    /// `replica.lag.time.max.ms`: how long a follower may lag before it is removed from the ISR.
     pub replica_lag_ms: u64,
-    /// `num.replica.fetchers`: connections to each shard of another node that leads partitions of this one's.
+    /// `num.replica.fetchers`: connections from each follower shard to each leader shard.
     pub replica_fetchers: u16,
-    /// `leader.replication.throttled.rate`: bytes per second of the whole node for replicas outside the in-sync sets; 0 is
+    /// `leader.replication.throttled.rate`: bytes per second from the whole node to replicas outside the ISR; 0 is
     /// unlimited.
     pub catch_up_rate: u64,
-    /// `fetch.max.bytes`: the most one fetch answers with, whatever it asks for.
+    /// `fetch.max.bytes`: the maximum size of a fetch response, whatever the request asks for.
     pub max_fetch_bytes: usize,
     /// `request.timeout.limit.ms`: the longest a produce may wait for its acknowledgement.
     pub max_request_timeout_ms: u64,
@@ -273,17 +273,17 @@ pub struct Config {
     pub kafka: Option<SocketAddr>,
     /// Admin HTTP listener.
     pub admin: SocketAddr,
-    /// What clients are told to dial; the listener's own address when unset.
+    /// The native address given to clients; the listen address when unset.
     pub advertised_native: Option<HostPort>,
     /// The same for Kafka clients.
     pub advertised_kafka: Option<HostPort>,
     /// `auto.create.topics.enable`.
     pub creates_topics: bool,
-    /// What was set, by key; the latest word on each.
+    /// The explicit settings by key, after merging the layers.
     pub given: BTreeMap<String, String>,
     /// `metadata.store`.
     pub metadata: MetadataChoice,
-    /// What counts in a cluster only.
+    /// Settings that apply only in a cluster.
     pub cluster: ClusterConfig,
     /// Defaults of topics.
     pub topic_defaults: TopicSettings,
@@ -297,15 +297,16 @@ pub struct Config {
     pub journal_bytes: Option<u64>,
     /// `log.memory.bytes`: memory for accepted bytes not yet in segments, of one shard; `None` lets the engine choose.
     pub memory_bytes: Option<u64>,
-    /// `log.burst.bytes`: large batches that take the journal before load counts as lasting; `None` lets the engine choose.
+    /// `log.burst.bytes`: bytes of large batches that go through the journal before load counts as sustained; `None`
+    /// lets the engine choose.
     pub burst_bytes: Option<u64>,
-    /// `log.extent.bytes`: least size of a large batch.
+    /// `log.extent.bytes`: the batch size from which direct writes apply under sustained load.
     pub extent_bytes: usize,
     /// `file.delete.delay.ms`.
     pub delete_delay_ms: u64,
-    /// `log.linger.us`: how long a journal frame may wait for company.
+    /// `log.linger.us`: how long a journal write may wait for more batches.
     pub linger_us: u64,
-    /// `log.stall.limit.ms`: a disk that hangs for longer makes its shard refuse new records; 0 is never.
+    /// `log.stall.limit.ms`: a shard whose disk stalls for longer refuses new records; 0 disables this.
     pub stall_limit_ms: u64,
     /// `leader.epoch.checkpoint.max.entries`.
     pub epoch_entries: usize,
@@ -350,7 +351,7 @@ impl Config {
     }
 }
 
-/// Settings while layers are being applied: as [`Config`], with what has no default still open.
+/// An incomplete [`Config`], while layers are being applied.
 #[derive(Debug, Clone)]
 pub struct Draft {
     data_dir: Option<PathBuf>,
@@ -359,7 +360,7 @@ pub struct Draft {
     history: layering::History,
     /// For the address in `metadata.store`.
     etcd_user: EtcdUser,
-    /// Files of `etcd.ssl.*`: authorities, own certificate, its key.
+    /// The files of `etcd.ssl.*`: CA, client certificate, key.
     etcd_tls: [Option<PathBuf>; 3],
 }
 
@@ -436,7 +437,7 @@ impl Default for Draft {
 }
 
 impl Draft {
-    /// False for a setting of Kafka that has no effect here.
+    /// Applies one setting. Returns false for a Kafka setting that has no effect here.
     fn apply(&mut self, name: &str, value: &str, from: Source) -> Result<bool, ConfigError> {
         let (stored, base) = match security::split_override(name) {
             // One spelling, so that a later layer replaces an earlier one.
@@ -530,15 +531,15 @@ impl Draft {
     }
 }
 
-/// Whether an address, as HOST:PORT, leads to whatever host it is dialed on.
+/// Whether the host of a HOST:PORT address is loopback.
 pub(crate) fn is_loopback(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');
     host.eq_ignore_ascii_case("localhost") || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
-/// Refuses a broker of a cluster over several hosts that would tell the others to dial their own loopback addresses: *broker 2 asks itself for
-/// the records of broker 1*. Who names an address to advertise is believed, since all brokers may be on one host.
+/// Refuses to advertise a loopback address in a cluster that spans hosts. Otherwise broker 2 would fetch broker 1's
+/// records from itself. An explicit advertised address is trusted, since all brokers may be on one host.
 fn check_addresses(config: &Config) -> Result<(), ConfigError> {
     let MetadataChoice::Etcd(etcd) = &config.metadata else {
         return Ok(());
@@ -570,7 +571,7 @@ fn check_addresses(config: &Config) -> Result<(), ConfigError> {
     }
 }
 
-/// How to speak to etcd in secret, if at all.
+/// The TLS settings for etcd, if any.
 fn tls([ca, certificate, key]: [Option<PathBuf>; 3]) -> Result<Option<EtcdTls>, ConfigError> {
     let contradiction = |text: &str| Err(ConfigError::Contradiction(text.to_owned()));
     let identity = match (certificate, key) {

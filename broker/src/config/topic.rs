@@ -1,7 +1,7 @@
 //! Settings of a topic under Kafka's names, and the grammar of topic names.
 //!
-//! A topic record keeps only what was set for it ([`TopicConfig`]); the node's defaults fill the rest, so that a
-//! changed default reaches topics that never chose.
+//! A topic record stores only its overrides ([`TopicConfig`]). The node's defaults fill in the rest, so a changed
+//! default applies to every topic that does not override it.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -19,7 +19,7 @@ use super::keys::put;
 /// Longest topic name, as in Kafka.
 pub(super) const MAX_TOPIC_NAME: usize = 249;
 
-/// Kafka's own topics: whoever made one now would be in the way of it.
+/// Kafka's internal topics, which users must not create.
 const RESERVED: [&str; 2] = ["__consumer_offsets", "__transaction_state"];
 
 const COMPRESSION_TYPE: &str = "compression.type";
@@ -94,9 +94,9 @@ pub struct TopicSettings {
     pub timestamp_bounds: (i64, i64),
     /// `durability`.
     pub durability: Durability,
-    /// `deletion.protection`: nobody may delete the topic while this is set.
+    /// `deletion.protection`: the topic cannot be deleted while this is set.
     pub protected: bool,
-    /// `unclean.leader.election.enable`: whether a replica that lacks records may lead when none that has all of them comes back.
+    /// `unclean.leader.election.enable`: whether a replica that lacks committed records may become leader.
     pub unclean: bool,
 }
 
@@ -172,7 +172,7 @@ const TOPIC_KEYS: &[TopicKey] = &[
     TopicKey {
         name: "segment.bytes",
         doc: "Size at which a segment rolls.",
-        // Kafka takes a block more than a segment can have here.
+        // Kafka's maximum is one block above ours, so the value is clamped.
         set: |s, v| {
             let bytes = within(v, BLOCK as u64, i32::MAX as u64)?;
             put(&mut s.segment_bytes, bytes.min(MAX_SEGMENT_BYTES))
@@ -302,7 +302,7 @@ pub enum TopicConfigError {
     Twice(String),
 }
 
-/// What was set for one topic; keys and values as text, already validated.
+/// A topic's overrides, as validated text.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct TopicConfig {
@@ -372,13 +372,13 @@ impl TopicConfig {
         }
     }
 
-    /// Writes down a `min.insync.replicas` that nobody chose.
+    /// Stores a derived `min.insync.replicas`, which does not count as the user's choice.
     pub(crate) fn derive_min_isr(&mut self, replicas: u32) {
         self.overrides
             .insert(super::goal::MIN_ISR.to_owned(), replicas.to_string());
     }
 
-    /// What was set for this topic.
+    /// The settings that this topic overrides.
     pub fn overrides(&self) -> impl Iterator<Item = (&str, &str)> {
         self.overrides.iter().map(|(k, v)| (k.as_str(), v.as_str()))
     }
@@ -407,7 +407,7 @@ impl TopicConfig {
         settings
     }
 
-    /// Every setting in force, as text, with those that were set though they change nothing. `settings` are these over the defaults.
+    /// Every effective setting as text, plus overrides that have no effect. `settings` is the result of [`Self::over`].
     #[must_use]
     pub fn describe(&self, settings: &TopicSettings) -> BTreeMap<&str, String> {
         let mut all: BTreeMap<&str, String> = settings.describe();

@@ -1,9 +1,8 @@
-//! The data directory: one process at a time, the right node, the right cluster, the right format.
+//! The data directory: its lock, and the checks of node id, cluster id and format version.
 //!
-//! The lock is an flock of the file `lock`, so it ends with the process however it ends. `node.meta` says whose
-//! directory this is; another node's data is refused, never adopted, and other files are left alone.
-//! The file `reserve` keeps
-//! room that nobody else takes, so that a node also starts on a full disk.
+//! The lock is an flock on the file `lock`, so any process exit releases it. `node.meta` names the node that owns the
+//! directory; another node's data is refused, and unrelated files are left alone. The file `reserve` holds allocated
+//! space so that a node can start on a full disk.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
@@ -19,7 +18,7 @@ use thiserror::Error;
 
 use super::layout;
 
-/// A process that was just killed holds its lock until the kernel is done with it.
+/// A process that was just killed holds its lock until the kernel has cleaned it up.
 const LOCK_TRIES: u32 = 20;
 const LOCK_PAUSE: Duration = Duration::from_millis(100);
 
@@ -28,11 +27,11 @@ pub(super) const NODE_META: &str = "node.meta";
 pub(super) const METADATA: &str = "metadata.redb";
 const RESERVE: &str = "reserve";
 
-/// What a start writes before anybody can be refused anything: the probe's files, a new journal set, the metadata's
-/// counter, with what a file system wants to have free for its own transactions.
+/// Covers the writes of startup (the probe's files, a new journal set, the boot counter) and the free space that the
+/// file system needs for its own transactions.
 const RESERVE_BYTES: u64 = 4 << 20;
 
-/// Less than this is of no use.
+/// A smaller reserve is useless.
 const LEAST_RESERVE: u64 = 64 << 10;
 
 /// Why a data directory cannot be used.
@@ -76,7 +75,7 @@ fn hint(error: &io::Error) -> &'static str {
     }
 }
 
-/// A data directory that this process holds.
+/// A data directory that this process has locked.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
@@ -85,10 +84,10 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Makes the directory where it is missing and takes its lock.
+    /// Creates the directory if it is missing, and locks it.
     ///
     /// # Errors
-    /// When another process holds it, or it cannot be made or written.
+    /// When another process holds the lock, or the directory cannot be created or written.
     pub fn open(path: &Path) -> Result<DataDir, DataDirError> {
         make_dirs(path)?;
         let path = path.canonicalize().map_err(io_error("cannot resolve", path))?;
@@ -107,7 +106,7 @@ impl DataDir {
         Ok(data)
     }
 
-    /// On a full disk, gives the reserve to the start that follows.
+    /// Frees the reserve for startup if the disk is full.
     fn release_reserve(&self) {
         let free = statvfs(&self.path).map_or(0, |stat| stat.f_bavail.saturating_mul(stat.f_frsize));
         let Ok(file) = File::options().write(true).open(self.path.join(RESERVE)) else {
@@ -116,7 +115,7 @@ impl DataDir {
         if free >= RESERVE_BYTES || !self.has_identity() {
             return;
         }
-        // Cut, not removed: XFS frees the blocks of a removed file some time later.
+        // Truncate rather than remove: XFS frees the blocks of a removed file only later.
         match file.set_len(0).and_then(|()| file.sync_all()) {
             Ok(()) => {
                 tracing::warn!(free, "the disk is full; using the reserved space to start");
@@ -127,7 +126,7 @@ impl DataDir {
         }
     }
 
-    /// Takes space for the next start on a full disk; as much as there is of it.
+    /// Reserves space for the next start on a full disk, as far as space is available.
     pub fn keep_reserve(&self) {
         let keep = || -> io::Result<u64> {
             let file = File::options()
@@ -160,7 +159,7 @@ impl DataDir {
         }
     }
 
-    /// The directory, absolute.
+    /// The absolute path of the directory.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
@@ -172,10 +171,11 @@ impl DataDir {
         self.path.join(METADATA)
     }
 
-    /// Whose directory this is; `None` for a new one. A damaged copy of it is written again.
+    /// Returns the directory's identity, or `None` for a new directory. Rewrites a damaged copy of the identity.
     ///
     /// # Errors
-    /// When it is another node's or another format's, damaged, or holds data of no one.
+    /// When the directory belongs to another node, has another format version, is damaged, or holds data but no
+    /// identity.
     pub fn identity(&self, node: u32) -> Result<Option<NodeMeta>, DataDirError> {
         let Some(meta) = self.read(NODE_META, NodeMeta::decode)? else {
             return match self.path.join(JOURNAL_SET).exists() || layout::holds_records(&self.path) {
@@ -204,7 +204,8 @@ impl DataDir {
         self.path.join(NODE_META).exists()
     }
 
-    /// The reserve is made after the identity, so in a new directory a file of that name and another size is somebody else's.
+    /// The reserve is created after the identity, so in a new directory a file of that name and another size is not
+    /// ours.
     fn check_unused(&self) -> Result<(), DataDirError> {
         if self
             .path
@@ -232,7 +233,7 @@ impl DataDir {
         replace(&self.path, NODE_META, &meta.encode())
     }
 
-    /// The metadata file does not match the directory.
+    /// The error for a metadata file of another cluster.
     #[must_use]
     pub fn foreign_metadata(&self) -> DataDirError {
         DataDirError::OtherCluster {
@@ -240,7 +241,7 @@ impl DataDir {
         }
     }
 
-    /// The metadata file is gone although the directory is in use.
+    /// The error for a directory that has an identity but no metadata.
     #[must_use]
     pub fn lost_metadata(&self) -> DataDirError {
         DataDirError::Missing {
@@ -270,7 +271,7 @@ impl DataDir {
     }
 }
 
-/// Temp, fsync, rename, fsync of the directory.
+/// Replaces a file atomically: write a temporary file, fsync, rename, fsync the directory.
 pub(super) fn replace(dir: &Path, name: &str, bytes: &[u8]) -> Result<(), DataDirError> {
     let path = dir.join(name);
     let temp = dir.join(format!("{name}.tmp"));
@@ -301,7 +302,7 @@ pub(super) fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error
     move |source| DataDirError::Io { what, path, source }
 }
 
-/// Makes `path` and its missing parents; each new name is synced in its parent.
+/// Creates `path` and its missing parents, and syncs the parent of each.
 pub(super) fn make_dirs(path: &Path) -> Result<(), DataDirError> {
     if path.is_dir() {
         return Ok(());

@@ -43,27 +43,27 @@ pub(super) use server::serve;
 pub(super) use site::Site;
 
 const TEXT: &str = "text/plain; charset=utf-8";
-/// A shard that has not looked at its clock for this long is stuck.
+/// A shard whose event loop has not run for this long is stuck.
 const STUCK: Duration = Duration::from_secs(10);
 
-/// What is told of the controller on this node.
+/// State and metrics of the controller on this node.
 #[derive(Debug, Default)]
 pub(super) struct Seated {
-    /// Its counts, while it is in office.
+    /// `Some` while this node is the active controller.
     figures: Mutex<Option<controller::Figures>>,
-    /// Events that wait for it.
+    /// Length of the controller's event queue.
     pub(super) queue: Figure,
-    /// What it takes for an event.
+    /// Processing time per event.
     pub(super) event_time: Histogram,
-    /// How long it was in office before it decided anything.
+    /// Time from the controller election to the first decision.
     pub(super) take_over_ms: Figure,
-    /// Brokers that it has not heard since the metadata was restored.
+    /// Brokers that the controller has not heard from since the metadata was restored.
     pub(super) unreconciled: Figure,
     shards: Vec<Arc<ShardStats>>,
 }
 
 impl Seated {
-    /// Files the controller's decisions with the shards that report on their partitions.
+    /// Adds each controller decision to the event history of the shard that owns its partition.
     pub(super) fn record(&self, time_ms: i64, decisions: Vec<(PartitionId, Change)>) {
         for (partition, change) in decisions {
             if let Some(stats) = self
@@ -78,24 +78,24 @@ impl Seated {
         }
     }
 
-    /// Whether this node is the controller and has loaded the records.
+    /// Whether this node is the controller and has loaded the metadata.
     pub(super) fn is_active(&self) -> bool {
         self.figures.lock().is_ok_and(|figures| figures.is_some())
     }
 
-    /// The controller counts this now; nothing when this node is it no more.
+    /// Publishes the controller's metrics; `None` when this node is no longer the controller.
     pub(super) fn publish(&self, figures: Option<controller::Figures>) {
         if figures.is_none() {
             self.queue.set(0);
             self.take_over_ms.set(0);
             self.unreconciled.set(0);
         }
-        // A reader that panicked leaves whole figures behind.
+        // A panicking reader cannot leave the metrics inconsistent.
         *self.figures.lock().unwrap_or_else(PoisonError::into_inner) = figures;
     }
 }
 
-/// What the pages tell.
+/// The state behind `/livez`, `/readyz` and `/metrics`.
 #[derive(Debug)]
 pub(super) struct Health {
     /// Why the node is not ready; empty when it is.
@@ -104,13 +104,12 @@ pub(super) struct Health {
     space: Arc<DiskSpace>,
     registry: Registry,
     group_lags: GroupLags,
-    /// Of the controller, while this node is it.
     pub(super) controller: Arc<Seated>,
     pub(super) metadata: MetadataHealth,
 }
 
 impl Health {
-    /// Not ready yet.
+    /// The node starts as not ready.
     pub(super) fn new(stats: Vec<Arc<ShardStats>>, space: Arc<DiskSpace>) -> Health {
         let mut registry = Registry::with_prefix("ringfence");
         registry.register(
@@ -142,17 +141,15 @@ impl Health {
         }
     }
 
-    /// The node serves.
     pub(super) fn ready(&self) {
         self.not_ready.borrow_mut().clear();
     }
 
-    /// The node does not serve, or not as it should.
     pub(super) fn not_ready(&self, why: impl Into<String>) {
         *self.not_ready.borrow_mut() = why.into();
     }
 
-    /// A shard's loop that does not turn.
+    /// Returns a shard whose event loop is stuck.
     fn stuck(&self) -> Option<usize> {
         let now = ringfence_engine::io::uring::now().mono;
         let limit = STUCK.as_nanos() as u64;
@@ -161,7 +158,7 @@ impl Health {
             .position(|stats| now.saturating_sub(stats.turned_at.get()) > limit && stats.turned_at.get() > 0)
     }
 
-    /// Shards whose disks hang beyond the limit, and those that lack a resource, as a heartbeat lists them.
+    /// The shards that a heartbeat reports as impaired: their disk is stalled, or they lack a resource.
     pub(super) fn impaired_shards(&self) -> impl Iterator<Item = ShardId> {
         let shards = (0u16..).zip(&self.stats);
         let stalled = shards.filter(|(_, stats)| stats.stalled_since.get() > 0);
@@ -169,7 +166,7 @@ impl Health {
         stalled.map(|(shard, _)| ShardId(shard)).chain(exhausted)
     }
 
-    /// What shards say whose disks hang, a line each.
+    /// A line for each shard whose disk is stalled.
     fn stalled(&self) -> String {
         let now = ringfence_engine::io::uring::now().mono;
         let line = |(shard, stats): (usize, &Arc<ShardStats>)| {
@@ -183,7 +180,8 @@ impl Health {
         self.stats.iter().enumerate().filter_map(line).collect()
     }
 
-    /// A line for each shard that lacks a resource. It stays ready: it serves readers, and those who delete to make room.
+    /// A line for each shard that lacks a resource. The node stays ready: it still serves reads, and deletions that
+    /// free space.
     fn shortages(&self) -> String {
         let line = |(shard, stats): (usize, &Arc<ShardStats>)| {
             let shortage = stats.shortage()?;
@@ -252,7 +250,7 @@ impl Health {
     }
 }
 
-/// The shards' figures, summed over the shards, or for each of them.
+/// Exports the shards' metrics, summed or per shard.
 #[derive(Debug)]
 struct Figures(Vec<Arc<ShardStats>>);
 
@@ -261,7 +259,7 @@ impl Figures {
         self.0.iter().map(|stats| get(stats)).sum()
     }
 
-    /// A counter for each value of a label, which stands for one item of a group.
+    /// Encodes a counter per label value. The n-th value labels the n-th item of `group`.
     fn by_label(
         &self,
         encoder: &mut DescriptorEncoder<'_>,
@@ -290,7 +288,7 @@ impl Figures {
         Ok(())
     }
 
-    /// What other nodes lack, over all shards.
+    /// Encodes the lag of each follower broker, over all shards.
     fn followers(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let mut nodes: BTreeMap<u32, FollowerLag> = BTreeMap::new();
         for lag in self.0.iter().flat_map(|stats| stats.followers.get().to_vec()) {
@@ -306,7 +304,7 @@ impl Figures {
         Ok(())
     }
 
-    /// One figure: a number, or one for each shard.
+    /// Encodes one metric, as a total or per shard.
     fn figure(&self, encoder: &mut DescriptorEncoder<'_>, metric: &Metric) -> fmt::Result {
         let kind = match metric.kind {
             Kind::Counter => MetricType::Counter,
@@ -394,12 +392,12 @@ impl Collector for Figures {
 /// The name of a metric that `ringfence cluster` shows too.
 pub(super) const UNRECONCILED: &str = "metadata_unreconciled_brokers";
 
-/// What the controller counts; one gauge tells whether it is here.
+/// Exports the controller's metrics. `controller_active` shows whether this node is the controller.
 #[derive(Debug)]
 struct ControllerFigures(Arc<Seated>);
 
 impl ControllerFigures {
-    /// Name, meaning, kind and value of what is one number.
+    /// Name, help text, kind and value of each metric without labels.
     fn rows(&self, figures: Option<controller::Figures>) -> [(&'static str, &'static str, Kind, u64); 10] {
         let active = u64::from(figures.is_some());
         let counts = figures.unwrap_or_default();
@@ -468,7 +466,7 @@ impl ControllerFigures {
     }
 }
 
-/// Space under the data directory.
+/// Exports the total and free space of the data directory's file systems.
 #[derive(Debug)]
 struct SpaceFigures(Arc<DiskSpace>);
 
@@ -681,7 +679,7 @@ mod tests {
         assert_eq!(health.page("/livez").0, 200);
         stats[1].stalled_since.set(0);
         assert_eq!(health.page("/readyz").2, "ok\n");
-        // It serves readers, but whoever looks shall know.
+        // The node stays ready for readers, but the page shows the shortage.
         stats[0].set_shortage(Some(Shortage::Space));
         let (status, _, why) = health.page("/readyz");
         assert_eq!(status, 200);

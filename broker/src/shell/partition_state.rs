@@ -1,4 +1,4 @@
-//! What a partition is doing, in one word and its reason; the worst comes first.
+//! A partition's health as one state with its reason. The most severe condition wins.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -7,27 +7,25 @@ use crate::native::{NodeId, PartitionStanding};
 
 use super::cli::joined;
 
-/// How a partition stands.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum State {
-    /// Nobody leads. These have everything that was acknowledged, and lead when they come.
+    /// There is no leader. The listed replicas have all acknowledged records, and one will lead when it returns.
     Offline { wait_for: Vec<NodeId> },
-    /// Its leader does not answer, and still is it: nobody may elect another one, or not yet.
+    /// The leader does not respond, and no other leader has been elected yet.
     Silent(NodeId),
-    /// The leader takes no writes.
+    /// The leader refuses writes.
     Fenced(String),
-    /// These replicas are not in sync.
+    /// These replicas are not in the ISR.
     Short { without: Vec<NodeId> },
-    /// It goes to other brokers.
+    /// A reassignment is in progress.
     Moving { to: Vec<NodeId>, from: Vec<NodeId> },
-    /// Its leader was elected although others may have had more records.
+    /// The leader was elected although other replicas may have had more records.
     Unclean,
-    /// All is well.
     Whole,
 }
 
 impl State {
-    /// From what needs a look to what does not.
+    /// Sort key, most severe first.
     pub(super) fn rank(&self) -> u8 {
         match self {
             State::Offline { .. } => 0,
@@ -41,13 +39,13 @@ impl State {
     }
 }
 
-/// How a partition stands where these brokers do not answer.
+/// Like [`state`], but also reports a leader that is among the `silent` brokers.
 pub(super) fn seen(standing: &PartitionStanding, silent: &BTreeSet<NodeId>) -> State {
     let leader = standing.leader.filter(|leader| silent.contains(leader));
     leader.map_or_else(|| state(standing), State::Silent)
 }
 
-/// How a partition stands.
+/// The state according to the partition's metadata and its leader's report.
 pub(super) fn state(standing: &PartitionStanding) -> State {
     if standing.leader.is_none() {
         let mut wait_for = [standing.isr.as_slice(), &standing.eligible].concat();
@@ -70,18 +68,18 @@ pub(super) fn state(standing: &PartitionStanding) -> State {
     }
 }
 
-/// Replicas that should be in sync and are not; those that are only coming are not meant.
+/// Replicas outside the ISR, except those that a reassignment is adding.
 fn out_of_sync(standing: &PartitionStanding) -> Vec<NodeId> {
     let there = |node: &&NodeId| !standing.isr.contains(node) && !standing.adding.contains(node);
     standing.replicas.iter().filter(there).copied().collect()
 }
 
-/// Whether copies are missing, whatever else is wrong.
+/// Whether the partition is under-replicated, regardless of more severe conditions.
 pub(super) fn is_under_replicated(standing: &PartitionStanding) -> bool {
     !out_of_sync(standing).is_empty()
 }
 
-/// Whether it goes to other brokers, whatever else is wrong.
+/// Whether a reassignment is in progress, regardless of more severe conditions.
 pub(super) fn is_moving(standing: &PartitionStanding) -> bool {
     !standing.adding.is_empty() || !standing.removing.is_empty()
 }

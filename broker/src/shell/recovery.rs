@@ -1,7 +1,7 @@
-//! `serve --recover-metadata`: makes an empty etcd the home of this directory's cluster again.
+//! `serve --recover-metadata`: rebuilds the metadata of this directory's cluster in an empty etcd.
 //!
-//! The controller then merges the brokers' [copies](crate::metadata::copy), as after a restore. A directory that has none gets one here: from
-//! its own topics if it is a single node's, or else from its logs.
+//! The controller merges the brokers' [copies](crate::metadata::copy), as after a restore. If the directory has no
+//! copy, this module builds one: from the local topics of a single node, or else from the logs.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -32,7 +32,7 @@ use crate::native::ClusterId;
 /// Refuses to serve a member's directory as a single node, which would look empty and acknowledge records that the cluster never gets.
 pub(super) fn refuse_member(data: &Path, store: &Embedded) -> Result<(), ServeError> {
     let is_member = store.read(FOLLOWED)?.is_some() || MetadataCopy::load(store)?.exists();
-    // Earlier releases allowed it, and the topics made that way must stay within reach.
+    // Earlier releases allowed this, and topics created that way must stay accessible.
     if is_member && store.list(TOPICS)?.is_empty() {
         return Err(ServeError::Cluster(format!(
             "{} belongs to a cluster whose metadata is in etcd: start it with --metadata etcd://HOST:PORT, and add \
@@ -43,7 +43,7 @@ pub(super) fn refuse_member(data: &Path, store: &Embedded) -> Result<(), ServeEr
     Ok(())
 }
 
-/// Claims etcd for this directory's cluster, and sees to it that the directory has a copy to offer.
+/// Claims etcd for this directory's cluster, and ensures that the directory has a metadata copy.
 pub(super) fn prepare(
     data: &Path,
     etcd: &EtcdConfig,

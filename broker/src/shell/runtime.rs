@@ -1,9 +1,9 @@
-//! `serve`: from settings to running shards, and back to a clean stop.
+//! `serve`: starts the threads of a node and supervises them until shutdown.
 //!
-//! Order of a start: lock, host, layout, sizes, identity, metadata, boot counter, term; then shards recover, each on its own pinned
-//! thread; then they take their topics over, and only when every new leader epoch is durable they listen. Whatever
-//! fails before that ends the start with a message; whatever breaks a shard later ends the whole process with its
-//! own exit status: never half alive.
+//! Startup order: lock, host checks, layout, sizes, identity, metadata, boot counter, journal term. Then each shard
+//! recovers on its own pinned thread and loads its topics. Shards listen only once every new leader epoch is durable. A
+//! failure before that aborts startup with a message. A later failure of a shard ends the whole process with a distinct
+//! exit status, so a broker is never half alive.
 
 mod driver;
 
@@ -57,35 +57,36 @@ use crate::security::state::ListenersRecord;
 use crate::shard::NodeInfo;
 use crate::stats::ShardStats;
 
-/// How often an address in use is tried again.
+/// Retries of a bind to an address in use.
 const BIND_TRIES: u32 = 20;
 const BIND_PAUSE: Duration = Duration::from_millis(100);
 
-/// Nice value of the control thread: it gets nine times the share of a shard when both want a core.
+/// Nice value of the control thread: it gets nine times a shard's CPU share when they compete for a core.
 const CONTROL_NICE: i32 = -10;
 
 /// Messages that fit into the mailbox of each directed pair; more wait at the sender.
 const MAILBOX: usize = 1024;
 
-/// Descriptors beside connections: segments, indexes, journals, rings.
+/// File descriptors needed besides connections: segments, indexes, journals, rings.
 const OTHER_DESCRIPTORS: u64 = 4096;
 
-/// Least number of descriptors that segments leave to others.
+/// Minimum number of file descriptors kept for uses other than segments.
 const LEAST_OTHERS: u64 = 256;
 
 /// Journal files are a multiple of this many bytes: the largest frame grain.
 const JOURNAL_STEP: u64 = 64 << 10;
 
-/// Fewest files of a journal that the engine takes.
+/// The engine's minimum number of files per journal.
 const FEWEST_JOURNAL_FILES: u64 = 5;
-/// A journal that has so many files with room for batches that topics may choose, 10 MiB being a usual choice, has no smaller ones.
+/// If this many journal files can each take batches of [`USUAL_LARGEST_BATCH`], the files are not made smaller. Topics
+/// often raise `max.message.bytes` to 10 MiB.
 const ENOUGH_JOURNAL_FILES: u64 = 8;
 const USUAL_LARGEST_BATCH: u64 = 11 << 20;
 
-/// Nanoseconds until mail that found a full mailbox is tried again.
+/// Nanoseconds before a send to a full mailbox is retried.
 const RETRY: u64 = 1_000_000;
 
-/// Why the node does not serve, or does no longer.
+/// Why the node failed to start or stopped.
 #[derive(Debug, Error)]
 pub enum ServeError {
     #[error(transparent)]
@@ -120,7 +121,7 @@ pub enum ServeError {
 }
 
 impl ServeError {
-    /// Exit status of the process: 1 for a start that was refused, 70 and above for a process that broke or has no place.
+    /// Exit status of the process: 1 for a refused start, 70 and above for a fatal error or a rejection by the cluster.
     #[must_use]
     pub fn exit_status(&self) -> u8 {
         match self {
@@ -144,16 +145,16 @@ fn list(findings: &[Finding]) -> String {
         .collect()
 }
 
-/// What travels between the threads: mail of the machines, and what only their drivers need.
+/// A message between threads, for a state machine or for its driver.
 #[derive(Debug)]
 pub(super) enum Post {
-    /// For the machine.
+    /// For the state machine.
     Mail(Mail),
-    /// The same, between shards.
+    /// For the state machine, from another shard.
     Envelope(crate::shard::Envelope),
-    /// To a shard: listen there.
+    /// To a shard: listen on this address.
     Listen(SocketAddr),
-    /// To control: what came of it.
+    /// To control: the result of `Listen`.
     Listening {
         address: SocketAddr,
         result: io::Result<()>,
@@ -162,17 +163,18 @@ pub(super) enum Post {
     Security(Box<AdminCall>),
     /// To a shard: a connection from this process itself.
     Local(ringfence_engine::io::Socket),
-    /// To a shard: accept nothing more.
+    /// To a shard: stop accepting connections.
     StopListening,
-    /// To a shard's driver: change the disk's faults.
+    /// To a shard's driver: change the injected disk faults.
     Fault { token: u64, order: FaultOrder },
-    /// To control: the order is carried out; what the rules have counted.
+    /// To control: the fault command was applied; carries the counts per rule.
     FaultCounts { token: u64, counts: Vec<RuleCount> },
-    /// To control: the sender's thread ends.
+    /// To control: the sender's thread is exiting.
     Ended,
 }
 
-/// Mail that found its mailbox full, by receiver, in order. Bounded by what the machines let be in work at once.
+/// Messages waiting for a full mailbox, in order per receiver. Bounded by the state machines' limits on requests in
+/// flight.
 pub(super) struct Outgoing(Vec<VecDeque<Post>>);
 
 impl Outgoing {
@@ -188,7 +190,7 @@ impl Outgoing {
         }
     }
 
-    /// Tries again.
+    /// Retries the waiting messages.
     pub(super) fn flush(&mut self, endpoint: &mut Endpoint<Post>) {
         for (to, queue) in self.0.iter_mut().enumerate() {
             while let Some(post) = queue.pop_front() {
@@ -205,17 +207,17 @@ impl Outgoing {
     }
 }
 
-/// What the threads tell the one that started them.
+/// A thread's report to the main thread.
 enum ThreadNews {
     Recovered(ShardId, RecoveryReport),
     Ended(String, Result<(), ServeError>),
 }
 
-/// Runs a node until SIGTERM or SIGINT. With `faults` it takes a fault plan at run time too, and damages its own data as
-/// the plan says; the plan holds from the recovery of the shards on.
+/// Runs a node until SIGTERM or SIGINT. `faults` enables fault injection: the node damages its own data according to
+/// the plan, from shard recovery on, and accepts changes to the plan at run time.
 ///
 /// # Errors
-/// Why it did not start, or what broke it; see [`ServeError::exit_status`].
+/// When startup fails or a fatal error occurs; see [`ServeError::exit_status`].
 pub fn serve(config: &Config, faults: Option<Plan>) -> Result<(), ServeError> {
     serve_with(config, faults, false)
 }
@@ -323,7 +325,7 @@ pub(super) fn serve_with(config: &Config, faults: Option<Plan>, recovers: bool) 
     supervise(&news, shards, recovered, &data)
 }
 
-/// Waits for the end of every thread; the first that breaks ends the node.
+/// Waits for all threads to exit. The first failure stops the node.
 fn supervise(
     news: &Receiver<ThreadNews>,
     shards: u16,
@@ -342,7 +344,7 @@ fn supervise(
                 {
                     // Before the node serves, so that no client's records take the space.
                     data.keep_reserve();
-                    // Control is gone only when it broke, which its own news will say.
+                    // The send fails only if the control thread failed, which that thread reports itself.
                     let _ = sender.send(());
                 }
             }
@@ -388,10 +390,11 @@ fn bad_layout(error: LayoutError) -> ServeError {
     }
 }
 
-/// Checks and locks the linked and mounted parts of the data directory, and moves the journal where it is wanted.
+/// Checks and locks the linked and mounted parts of the data directory, and moves the journal to its configured
+/// directory.
 fn open_layout(data: &DataDir, config: &Config) -> Result<Ownership, ServeError> {
     if data.has_identity() {
-        // Nothing moves in another node's directory.
+        // Refuse another node's directory before anything is moved.
         data.identity(config.node_id)?;
     }
     let ownership = layout::open(data, config.journal_dir()).map_err(bad_layout)?;
@@ -442,7 +445,7 @@ fn check_host(data: &DataDir, config: &Config, shards: u16) -> Result<(), ServeE
     }
 }
 
-/// Producers send batches of the usual size without being told of another one.
+/// Warns if the journal cannot take batches of `max.message.bytes`, because producers do not learn of the lower limit.
 fn warn_of_small_journals(config: &Config) {
     let (most, usual) = (
         topic_limits(config).message_bytes,
@@ -457,7 +460,7 @@ fn warn_of_small_journals(config: &Config) {
     }
 }
 
-/// Files that a shard may have open where the process may have `descriptors`: an eighth of them is left to connections and whatever else there is.
+/// Open files allowed per shard. An eighth of the process's `descriptors` is kept for connections and other uses.
 fn open_files(descriptors: u64, shards: u16) -> usize {
     let others = (descriptors / 8).max(LEAST_OTHERS).min(descriptors / 2);
     usize::try_from((descriptors - others) / u64::from(shards)).unwrap_or(usize::MAX)
@@ -490,19 +493,21 @@ fn pick_cores(wanted: &Cores, machine: Machine) -> Result<Vec<Vec<usize>>, Serve
     Ok(picked.into_iter().map(|core| vec![core]).collect())
 }
 
-/// Addresses of shards, known to be free, and the admin listener.
+/// The shards' listen addresses, known to be free, and the admin listener.
 struct Bound {
     native: SocketAddr,
     kafka: Vec<KafkaListener>,
     admin: TcpListener,
 }
 
-/// Shards share their ports (SO_REUSEPORT), which would let a second broker share them too: so each is bound once without.
+/// Binds each port once without SO_REUSEPORT. The shards use that option, which would let a second broker share their
+/// ports.
 ///
-/// A process that was just killed keeps its listeners until the kernel has ended its ring, which waits for a slow disk.
+/// Binds are retried: a killed process keeps its listeners until the kernel has torn down its ring, which waits for the
+/// disk.
 fn bind(config: &Config) -> Result<Bound, ServeError> {
     let admin = listen(config.admin)?;
-    // All are held until each has a port, so that no two get the same one.
+    // Hold all sockets until each has a port, so that no two get the same one.
     let (mut native, mut kafka, mut held) = (config.native, config.kafka_listeners(), Vec::new());
     for address in std::iter::once(&mut native).chain(kafka.iter_mut().map(|listener| &mut listener.address))
     {
@@ -531,7 +536,7 @@ fn random(what: &'static str) -> Result<[u8; 16], ServeError> {
     random_id().map_err(|source| ServeError::Io { what, source })
 }
 
-/// Opens the metadata, checks that they and the directory belong together, and counts this start.
+/// Opens the metadata store, checks that it belongs to the directory, and increments the boot counter.
 fn open_metadata(
     data: &DataDir,
     config: &Config,
@@ -566,7 +571,7 @@ fn open_metadata(
     let machine = std::fs::read_to_string(MACHINE).unwrap_or_default();
     let start = Start {
         fresh_id,
-        // Whole in every reader of JSON.
+        // 48 bits, so that every JSON parser reads the id exactly.
         life: crate::features::incarnation_id(u64::from_be_bytes([0, 0, a, b, c, d, e, f])),
         machine: machine.trim(),
         now_ms: now().wall_ms,
@@ -594,10 +599,10 @@ fn open_metadata(
     Ok((catalog, boot, DiskId(identity.disk_id)))
 }
 
-/// Where Linux names the machine's present run (`random(4)`).
+/// The id of the machine's current boot (`random(4)`).
 const MACHINE: &str = "/proc/sys/kernel/random/boot_id";
 
-/// The cluster that the node belongs to.
+/// The node's cluster membership; `None` for a single node.
 fn membership(
     data: &DataDir,
     config: &Config,
@@ -642,7 +647,7 @@ fn membership(
     }))
 }
 
-/// Where others reach a listener.
+/// The advertised address of a listener.
 fn advertised(told: Option<&HostPort>, own: SocketAddr) -> HostPort {
     told.cloned().unwrap_or_else(|| HostPort {
         host: own_host(own),
@@ -650,8 +655,8 @@ fn advertised(told: Option<&HostPort>, own: SocketAddr) -> HostPort {
     })
 }
 
-/// Raises the term of the journals, durably, before any of them is used; with another number of shards than at the
-/// last start everything moves to new journals first.
+/// Durably raises the journal term before any journal is used. If the number of shards has changed since the last
+/// start, everything moves to new journals first.
 fn open_journals(
     data: &DataDir,
     config: &Config,
@@ -704,7 +709,7 @@ fn node_info(
     }
 }
 
-/// What clients dial when nothing is advertised: the listener's address, or this host's name for all addresses.
+/// The default advertised host: the listener's address, or the host name for a wildcard address.
 fn own_host(native: SocketAddr) -> String {
     if !native.ip().is_unspecified() {
         return native.ip().to_string();
@@ -743,7 +748,7 @@ fn store_config(config: &Config, shard: ShardId) -> StoreConfig {
     let bytes = config
         .journal_bytes
         .unwrap_or_else(|| journal_for(config.memory_bytes));
-    // A file holds eight batches of the largest size; few large files rather than many that are too small for one.
+    // Size files for eight batches of the maximum size, even if that means fewer files.
     let files = |batch: u64| bytes / (8 * (batch + JOURNAL_STEP));
     let most = match files(USUAL_LARGEST_BATCH) {
         enough if enough >= ENOUGH_JOURNAL_FILES => enough.min(store.journal_files as u64),
@@ -759,15 +764,15 @@ fn store_config(config: &Config, shard: ShardId) -> StoreConfig {
         store.memory_bytes = bytes;
         store.dirty_bytes = bytes / 8 * 3;
     }
-    // More than that the journal takes no better than segments do.
+    // Beyond this, the journal absorbs a burst no better than direct writes to segments.
     let burst = (store.dirty_bytes / 4 * 3).min(store.journal_capacity(JOURNAL_STEP as usize) / 2);
     store.burst_bytes = config.burst_bytes.unwrap_or(burst);
     store.extent_bytes = config.extent_bytes;
     store
 }
 
-/// The control thread has little to do, and the cluster waits for it: while shards keep it from the cores, this node is taken for gone, or a
-/// controller for dead. Needs CAP_SYS_NICE or a limit that allows it (`LimitNICE=` of systemd).
+/// Raises the control thread's priority. It has little work, but if shards starve it, this broker's session or its
+/// controller's lease expires. Needs CAP_SYS_NICE or a limit that allows it (systemd's `LimitNICE=`).
 fn prefer_this_thread() {
     // On Linux "this process" is the calling thread (setpriority(2), differences to POSIX).
     if let Err(error) = rustix::process::setpriority_process(None, CONTROL_NICE) {
@@ -784,7 +789,7 @@ fn spawn(
         let name = thread::current().name().unwrap_or_default().to_owned();
         let result = catch_unwind(AssertUnwindSafe(body))
             .unwrap_or_else(|panic| Err(Fatal::Panic(format!("{name}: {}", panic_text(&*panic))).into()));
-        // Nobody listens only when the process is ending already.
+        // The receiver is gone only when the process is already exiting.
         let _ = news.send(ThreadNews::Ended(name, result));
     };
     thread::Builder::new()

@@ -17,7 +17,7 @@ pub(super) fn check_file(path: &Path, secret: &str) {
     }
 }
 
-/// The same for the file that a layer was read from, if it has a password.
+/// Runs [`check_file`] on a configuration file that contains a password.
 pub(super) fn check_configuration(path: &Path, layer: &Layer) {
     if let Some((key, _)) = layer.entries.iter().find(|(key, _)| key.ends_with(".password")) {
         check_file(path, key);

@@ -1,17 +1,16 @@
-//! One partition's batches on their way: a plain state machine, driven by `producer/mod.rs`.
+//! A lane is the queue of one partition's unacknowledged batches: a state machine, driven by `producer/mod.rs`.
 //!
 //! Invariants:
-//! - Batches are sent in the order they were filled; from the oldest that is not acknowledged on at most `in_flight` of
-//!   them, so that the broker still knows it when it comes again.
-//! - After any failure nothing is sent until every unanswered batch has been answered; then all that are not
-//!   acknowledged are sent again, in order, with the bytes and sequences of the first time. So the broker can tell a
-//!   repetition from a new batch, and no batch overtakes another.
-//! - When a batch fails for good, every later one of the lane fails too, and the next gets a fresh producer id: what is
-//!   stored is always a prefix of what was handed in, and no sequence number is used for two contents.
-//! - An acknowledgement proves the batches before it, since the broker takes a producer's sequences without a gap. One of
-//!   those whose own answer was none is sent again for its offset only, and cannot fail any more: nobody is told of a
-//!   success behind a failure.
-//! - A batch that failed is not stored, or the error says that it may be ([`ClientError::InDoubt`]).
+//! - Batches are sent in the order they were filled, within a window of `in_flight` from the oldest unacknowledged one,
+//!   so that the broker still recognizes a retry of that batch.
+//! - After a failure nothing is sent until every batch in flight has a result. Then all unacknowledged batches are
+//!   resent in order, with their original bytes and sequences, so the broker detects duplicates and nothing is
+//!   reordered.
+//! - When a batch fails permanently, all later ones fail too, and the next gets a new producer id. The stored batches
+//!   are thus a prefix of the submitted ones, and no sequence number is reused for other records.
+//! - An acknowledgement proves that all earlier batches are stored, because the broker accepts no sequence gap. Such a
+//!   batch is resent only to learn its offset and can no longer fail, so a success is never reported after a failure.
+//! - A failed batch is not stored, unless its error is [`ClientError::InDoubt`].
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -23,10 +22,9 @@ use ringfence_engine::types::Offset;
 use super::receipt::Receipt;
 use crate::client::{Bytes, ClientError, backoff};
 
-/// Bounds of a lane.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LaneConfig {
-    /// Unanswered batches at most.
+    /// Maximum batches in flight.
     pub(super) in_flight: usize,
     /// A batch is closed before it grows beyond this.
     pub(super) batch_bytes: usize,
@@ -45,43 +43,43 @@ pub(super) struct Identity {
     pub(super) epoch: i16,
 }
 
-/// Names a batch in flight.
+/// Identifies a batch in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Ticket(u64);
 
-/// How a batch fared.
+/// The result of one attempt to send a batch.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Outcome {
-    /// Acknowledged; the base offset, where the broker told it.
+    /// Acknowledged, with the base offset if the broker returned it.
     Stored(Option<Offset>),
-    /// Not acknowledged, but may be when it is sent again.
+    /// Not acknowledged, but a retry may succeed.
     Again(ClientError),
-    /// The broker misses an earlier sequence: the fault of an earlier batch that failed, unless this is the first.
+    /// The broker found a sequence gap. An earlier batch's failure caused it, unless this batch is the oldest.
     Gap(ClientError),
-    /// Refused for good; it is not stored.
+    /// Refused with a non-retriable error.
     Refused(ClientError),
 }
 
-/// What the driver has to do next.
+/// The driver's next action.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Step {
     /// Send these bytes; report with [`Lane::answered`].
     Send { ticket: Ticket, batch: Bytes },
     /// Get a producer id; report with [`Lane::identify`].
     Identify,
-    /// Ask where the leader is, then [`Lane::resume`]; on failure [`Lane::postpone`].
+    /// Refresh the leader, then call [`Lane::resume`], or [`Lane::postpone`] on failure.
     Recover,
-    /// Nothing until something is reported, or until this moment.
+    /// Wait for a result, or until this time.
     Wait(Option<Instant>),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// Sends as batches come.
+    /// Sends batches as they become ready.
     Flowing,
-    /// A batch failed; waits for the answers of the others in flight. From `Flowing`.
+    /// A batch failed; waits for the responses to the others in flight. Entered from `Flowing`.
     Draining,
-    /// Pauses before the next try. From `Draining`, or from itself when recovering failed.
+    /// Backs off before the next attempt. Entered from `Draining`.
     Pausing { until: Instant },
 }
 
@@ -94,19 +92,18 @@ struct Pending {
     place: Place,
 }
 
-/// What is known of where a batch is that was not acknowledged itself.
+/// Whether an unacknowledged batch is in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Place {
-    /// Nowhere: it was not sent, or each try was refused.
+    /// It was not sent, or every attempt was refused.
     NotStored,
-    /// A try may have stored it.
+    /// An attempt may have stored it.
     Unknown,
     /// In the log: a later batch was acknowledged.
     Stored,
 }
 
 impl Pending {
-    /// Whether it may be in the log.
     fn may_be_stored(&self) -> bool {
         self.in_flight || self.place != Place::NotStored
     }
@@ -158,8 +155,8 @@ impl Lane {
         self.flushing = self.open.is_some();
     }
 
-    /// Adds a record; `receipt` makes the receipt of a new batch. Returns the batch's receipt and the record's number
-    /// in it.
+    /// Adds a record; `receipt` creates the receipt if a new batch is opened. Returns the batch's receipt and the
+    /// record's index in the batch.
     pub(super) fn push(
         &mut self,
         now: Instant,
@@ -214,7 +211,7 @@ impl Lane {
         });
     }
 
-    /// What to do now.
+    /// Returns the driver's next action.
     pub(super) fn step(&mut self, now: Instant) -> Step {
         self.expire(now);
         if self.state == State::Draining && self.in_flight() == 0 {
@@ -247,7 +244,7 @@ impl Lane {
         let batch = match &self.queue[at].batch {
             Batch::Sealed(bytes) => bytes.clone(),
             Batch::Closed(_) if self.config.idempotent && self.identity.is_none() => {
-                // Batches of the old identity go first: with another one the broker could not order them.
+                // Batches with the old producer id go first: the broker cannot order batches across ids.
                 return if at == 0 { Step::Identify } else { wait };
             }
             Batch::Closed(_) => self.seal(at),
@@ -261,20 +258,20 @@ impl Lane {
         }
     }
 
-    /// Whether the broker will still know the oldest batch behind the one of this ticket.
+    /// Whether this batch is within the in-flight window, so that the broker still remembers the oldest batch after it.
     fn may_go(&self, ticket: Ticket) -> bool {
         let oldest = self.queue.front().map_or(ticket, |pending| pending.ticket);
         ticket.0 - oldest.0 < self.config.in_flight as u64
     }
 
-    /// Closes the open batch when its linger is over (or it is flushed) and it may be sent; else returns the moment when
-    /// its linger is over.
+    /// Closes the open batch if its linger has expired (or it is flushed) and it can be sent. Returns the end of the
+    /// linger if that is still ahead.
     fn close_when_due(&mut self, now: Instant) -> Option<Instant> {
         let due = self.open.as_ref()?.opened + self.config.linger;
         if !self.flushing && due > now {
             return Some(due);
         }
-        // While there is no room, the batch may as well go on filling.
+        // While the batch cannot be sent, let it keep filling.
         let waiting = self.queue.iter().any(|pending| !pending.in_flight);
         if self.may_go(Ticket(self.next_ticket)) && !waiting {
             self.close();
@@ -282,7 +279,7 @@ impl Lane {
         None
     }
 
-    /// Fixes the bytes of a batch: identity, sequence, checksum.
+    /// Finalizes a batch: producer id, sequence, checksum.
     fn seal(&mut self, at: usize) -> Bytes {
         let batch = std::mem::replace(&mut self.queue[at].batch, Batch::Sealed(Bytes::default()));
         let mut builder = match batch {
@@ -303,9 +300,9 @@ impl Lane {
         )
     }
 
-    /// A batch was answered, or its connection was lost.
+    /// Handles the response to a batch, or the loss of its connection.
     pub(super) fn answered(&mut self, ticket: Ticket, outcome: Outcome) {
-        // Batches that failed together with an earlier one are gone; their late answers say nothing new.
+        // Ignore late responses to batches that already failed along with an earlier one.
         let Some(at) = self.queue.iter().position(|pending| pending.ticket == ticket) else {
             return;
         };
@@ -321,7 +318,7 @@ impl Lane {
             Outcome::Stored(base) => self.stored(at, base),
             Outcome::Again(error) => self.drain(error),
             Outcome::Gap(error) if at > 0 => self.drain(error),
-            // All that was missing is its offset.
+            // The batch is known to be stored; the retry was only for its offset.
             Outcome::Gap(_) | Outcome::Refused(_) if self.queue[at].place == Place::Stored => {
                 self.stored(at, None);
             }
@@ -329,12 +326,12 @@ impl Lane {
         }
     }
 
-    /// The batch at `at` is acknowledged, and so is every one before it.
+    /// Completes the batch at `at`. Its acknowledgement proves that all earlier batches are stored.
     fn stored(&mut self, at: usize, base: Option<Offset>) {
         if let Some(done) = self.queue.remove(at) {
             done.receipt.settle(Ok(base));
         }
-        // Without sequences nothing is sent again.
+        // Without idempotence nothing is resent.
         if self.config.idempotent {
             let before = self.queue.iter_mut().take(at);
             before.for_each(|pending| pending.place = Place::Stored);
@@ -348,30 +345,30 @@ impl Lane {
         self.set_state(State::Draining);
     }
 
-    /// Why the oldest batch is not acknowledged since `before`, when it was refused or could not be sent.
+    /// The last error, if the oldest unacknowledged batch was opened before `before`.
     pub(super) fn obstacle(&self, before: Instant) -> Option<&ClientError> {
         let oldest = self.queue.front()?;
         let since = oldest.deadline.checked_sub(self.config.delivery_timeout)?;
         self.last_error.as_ref().filter(|_| since < before)
     }
 
-    /// A producer id for the batches that follow.
+    /// Sets the producer id for the following batches.
     pub(super) fn identify(&mut self, identity: Identity) {
         self.identity = Some(identity);
         self.next_sequence = 0;
     }
 
-    /// The leader is known again.
+    /// Resumes sending once the leader is known again.
     pub(super) fn resume(&mut self) {
         self.set_state(State::Flowing);
     }
 
-    /// Recovering, or getting an id, failed.
+    /// Backs off after a failure to find the leader or to get a producer id.
     pub(super) fn postpone(&mut self, error: ClientError) {
         self.drain(error);
     }
 
-    /// Nobody will drive this lane any more.
+    /// Fails all batches, because the producer was dropped.
     pub(super) fn abandon(&mut self) {
         if let Some(open) = self.open.take() {
             open.receipt.settle(Err(ClientError::Closed));
@@ -391,11 +388,12 @@ impl Lane {
         self.fail_from(at, last.gave_up(self.config.delivery_timeout));
     }
 
-    /// Fails the batch at `at` and all after it, so that none is stored behind a gap; but for those that are stored.
+    /// Fails the batch at `at` and all later ones, so that none is stored after a gap. Batches known to be stored
+    /// succeed.
     fn fail_from(&mut self, at: usize, error: ClientError) {
         let mut failed = self.queue.split_off(at);
         settle_stored(&mut failed, |_| true);
-        // Behind one that is not stored the broker takes nothing.
+        // If the first batch is not stored, the broker accepts none of the later ones.
         let in_doubt = failed.front().is_some_and(Pending::may_be_stored);
         let mut error = error;
         for pending in failed {
@@ -419,7 +417,7 @@ impl Lane {
         self.queue.iter().filter(|pending| pending.in_flight).count()
     }
 
-    /// Deadlines rise along the queue: a batch is enqueued after the ones before it were opened.
+    /// The earliest deadline. Deadlines rise along the queue, because batches are opened in order.
     fn next_deadline(&self) -> Option<Instant> {
         self.queue.front().map(|pending| pending.deadline)
     }
@@ -435,7 +433,7 @@ impl Lane {
     }
 }
 
-/// Gives up the offsets of the first batches, as far as they are stored and `is_over`.
+/// Completes, without an offset, the leading batches that are known to be stored and satisfy `is_over`.
 fn settle_stored(queue: &mut VecDeque<Pending>, is_over: impl Fn(&Pending) -> bool) {
     while let Some(first) = queue.front()
         && first.place == Place::Stored
@@ -461,7 +459,7 @@ mod tests {
 
     type Fate = Result<Option<Offset>, ClientError>;
 
-    /// A lane that is driven by hand, one batch of one record after the other.
+    /// A lane driven by the test, with one record per batch.
     struct Rig {
         lane: Lane,
         budget: Rc<Budget>,
@@ -470,7 +468,7 @@ mod tests {
     }
 
     impl Rig {
-        /// With so many batches handed in.
+        /// Starts with this many batches queued.
         fn new(batches: usize) -> Rig {
             let config = LaneConfig {
                 in_flight: 5,
@@ -497,7 +495,7 @@ mod tests {
             self.lane.push_batch(self.now, builder, receipt);
         }
 
-        /// What is sent until the lane waits; pauses are over at once.
+        /// Returns the batches sent until the lane waits. Backoffs are skipped.
         fn send(&mut self) -> Vec<u64> {
             let mut sent = Vec::new();
             loop {
@@ -548,7 +546,7 @@ mod tests {
                 true => rig.answer(0, Outcome::Refused(refusal(WireError::MessageTooLarge))),
                 false => rig.now += too_late,
             }
-            // The producer goes on as it is: there is no gap in its sequences.
+            // The producer keeps its id: there is no gap in its sequences.
             rig.push();
             assert_eq!(rig.send(), [2]);
             assert_eq!((rig.fate(0), rig.fate(1)), (Ok(None), Ok(Some(Offset(7)))));
@@ -572,7 +570,7 @@ mod tests {
     #[test]
     fn an_error_tells_whether_the_batch_may_be_stored() {
         let too_large = || refusal(WireError::MessageTooLarge);
-        // The first batch is answered so, then refused for good; the second is under way, the third was never sent.
+        // The first batch gets `first`, then a permanent refusal. The second is in flight; the third was never sent.
         let check = |first: Option<Outcome>, in_doubt: bool| {
             let mut rig = Rig::new(2);
             rig.send();

@@ -1,6 +1,6 @@
-//! The producer: fills batches, sends them to the owning shards, retries without doubling or reordering.
+//! The producer: fills batches, sends them to the owning shards, and retries without duplicates or reordering.
 //!
-//! One lane per partition holds the rules ([`lane`]); a task per lane executes its steps. Lanes of one shard share a
+//! Each partition has a [`lane`] with the retry rules, and a task that executes its steps. Lanes of one shard share a
 //! connection, so their requests are pipelined.
 
 mod lane;
@@ -27,15 +27,15 @@ use crate::native::{Acks, LeaderNow, ProduceBatch, ProduceRequest, Request, Resp
 pub struct ProducerConfig {
     /// When a batch counts as acknowledged. With [`Acks::None`] nothing is retried, and "stored" means "sent".
     pub acks: Acks,
-    /// A batch is closed before it grows beyond this many bytes; a single record may.
+    /// A batch is closed before it exceeds this many bytes. A single record may be larger.
     pub batch_bytes: usize,
     /// How long a batch that is not full waits for more records.
     pub linger: Duration,
     /// A batch not acknowledged this long after its first record has failed.
     pub delivery_timeout: Duration,
-    /// How long the broker may wait for the acknowledgement before it answers with `RequestTimedOut`.
+    /// How long the broker may wait for replication before it responds with `RequestTimedOut`.
     pub request_timeout: Duration,
-    /// Unanswered batches per partition; at most 5, which is what brokers remember to recognise repetitions.
+    /// Batches in flight per partition; at most 5, the number that brokers remember to detect duplicates.
     pub in_flight: usize,
     /// Bytes not yet acknowledged before [`Producer::send`] waits.
     pub buffer_bytes: usize,
@@ -69,19 +69,19 @@ pub struct OutgoingRecord<'a> {
     pub value: Option<&'a [u8]>,
 }
 
-/// Where a record or batch ended up.
+/// Where a record or batch was stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Delivered {
     /// Its partition.
     pub partition: PartitionId,
-    /// Its offset (of a batch: that of its first record); `None` with [`Acks::None`], and where only the acknowledgement
-    /// of a later batch told that it is stored.
+    /// Its offset (for a batch, the base offset). `None` with [`Acks::None`], or if only the acknowledgement of a later
+    /// batch proved that it is stored.
     pub offset: Option<Offset>,
     /// When the acknowledgement arrived.
     pub at: Instant,
 }
 
-/// A record or batch on its way.
+/// The pending result of a record or batch.
 #[derive(Debug, Clone)]
 pub struct Delivery {
     partition: PartitionId,
@@ -93,8 +93,8 @@ impl Delivery {
     /// Waits for the acknowledgement.
     ///
     /// # Errors
-    /// The record is not stored; with [`ClientError::InDoubt`] it may be. Then no later record of its partition that was
-    /// handed in before this was known succeeds.
+    /// The record is not stored, although with [`ClientError::InDoubt`] it may be. All later records of its partition
+    /// that were submitted before the failure fail too.
     pub async fn wait(&self) -> Result<Delivered, ClientError> {
         let (result, at) = self.receipt.wait().await;
         let base = result?;
@@ -106,7 +106,7 @@ impl Delivery {
     }
 }
 
-/// Sends records. Dropping it abandons what is not acknowledged; call [`Producer::flush`] before.
+/// Sends records. Dropping it abandons unacknowledged records; call [`Producer::flush`] first.
 pub struct Producer {
     shared: Rc<Shared>,
     lanes: RefCell<HashMap<PartitionId, Rc<LaneHandle>>>,
@@ -125,12 +125,12 @@ struct LaneHandle {
     partition: PartitionId,
     lane: RefCell<Lane>,
     wake: Notify,
-    /// What brokers said that do not lead it.
+    /// Leader hints from brokers that no longer lead the partition.
     leaders: RefCell<Vec<LeaderNow>>,
 }
 
 impl Producer {
-    /// A producer with an identity of its own.
+    /// Creates a producer with its own producer id.
     pub async fn new(client: &Client, config: ProducerConfig) -> Result<Producer, ClientError> {
         let idempotent = config.acks != Acks::None;
         let identity = match idempotent {
@@ -166,7 +166,7 @@ impl Producer {
     ) -> Result<Delivery, ClientError> {
         self.shared.budget.room().await;
         let handle = self.lane(partition);
-        // What a record takes beside key and value is at most about 30 bytes.
+        // A record's overhead besides key and value is at most about 30 bytes.
         let size = record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len) + 32;
         let new = NewRecord {
             timestamp: record.timestamp,
@@ -208,14 +208,14 @@ impl Producer {
         })
     }
 
-    /// What has become of the records so far.
+    /// Counts of submitted, acknowledged and failed records.
     #[must_use]
     pub fn totals(&self) -> Totals {
         self.shared.budget.totals()
     }
 
-    /// Why records that were handed in longer than `patience` ago are still not acknowledged, when there is a reason: they
-    /// are tried again until their delivery timeout.
+    /// The last error of a partition whose records have been unacknowledged for longer than `patience`. They are still
+    /// retried until their delivery timeout.
     #[must_use]
     pub fn obstacle(&self, patience: Duration) -> Option<ClientError> {
         let before = Instant::now().checked_sub(patience)?;
@@ -295,15 +295,15 @@ async fn drive(shared: Rc<Shared>, handle: Rc<LaneHandle>) {
 async fn wait(wake: &Notify, until: Option<Instant>) {
     match until {
         None => wake.notified().await,
-        // Either way the lane is asked again.
+        // After a wakeup or a timeout alike, the lane is stepped again.
         Some(until) => drop(tokio::time::timeout_at(until.into(), wake.notified()).await),
     }
 }
 
-/// Finds the leader again and makes sure that it can be reached. If it cannot, the next try asks anew who leads: *the first answer came before
-/// the election, and still named the broker that is gone*.
+/// Finds the leader and connects to it. Advances `seen`, so that the next attempt refreshes the metadata again: this
+/// response may predate the election and still name the dead broker.
 async fn recover(shared: &Shared, handle: &LaneHandle, seen: &mut u64) -> Result<(), ClientError> {
-    // Who was told by the broker that sent it away need not ask.
+    // A newer leader hint makes the metadata request unnecessary.
     shared.client.learn_leaders(handle.leaders.take());
     shared.client.refresh_topology(*seen, &[]).await?;
     *seen = shared.client.topology().version();
@@ -350,7 +350,7 @@ async fn send(shared: &Shared, handle: &Rc<LaneHandle>, ticket: Ticket, batch: B
     );
 }
 
-/// Reads the answer to a request of one batch.
+/// Interprets the response to a produce request with one batch.
 fn outcome(partition: PartitionId, answer: Result<Response<Bytes>, ClientError>) -> Outcome {
     let produced = match answer {
         Ok(Response::Produce(answer)) => answer.partitions,

@@ -1,4 +1,4 @@
-//! What became of a batch, for everyone who waits for it; and the memory it takes until then.
+//! The shared result of a batch, and the memory budget that the batch uses until it completes.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 
 use crate::client::ClientError;
 
-/// Bytes that all batches of a producer may take.
+/// The memory budget for all batches of a producer.
 #[derive(Debug)]
 pub(super) struct Budget {
     limit: usize,
@@ -19,16 +19,16 @@ pub(super) struct Budget {
     changed: Notify,
 }
 
-/// What a producer has done so far.
+/// A producer's record counts.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Totals {
-    /// Records handed in.
+    /// Records submitted.
     pub records: u64,
     /// Records acknowledged (with acks 0: sent).
     pub acknowledged: u64,
     /// Records that failed.
     pub failed: u64,
-    /// Why the first of them failed.
+    /// The error of the first failed record.
     pub first_error: Option<ClientError>,
 }
 
@@ -68,7 +68,7 @@ impl Budget {
     }
 }
 
-/// The fate of one batch.
+/// The result of one batch.
 #[derive(Debug)]
 pub(super) struct Receipt {
     budget: Rc<Budget>,
@@ -92,7 +92,7 @@ impl Receipt {
         })
     }
 
-    /// The batch takes `records` and `bytes` more.
+    /// Accounts for `records` and `bytes` added to the batch.
     pub(super) fn grow(&self, records: u32, bytes: usize) {
         self.records.set(self.records.get() + records);
         self.budget.totals.borrow_mut().records += u64::from(records);
@@ -100,7 +100,7 @@ impl Receipt {
         self.budget.used.set(self.budget.used.get() + bytes);
     }
 
-    /// The fate is known; only the first one counts.
+    /// Sets the result. Later calls are ignored.
     pub(super) fn settle(&self, result: Result<Option<Offset>, ClientError>) {
         if self.result.borrow().is_some() {
             return;
@@ -127,7 +127,7 @@ impl Receipt {
         }
     }
 
-    /// Waits for the fate: the base offset, and when it was known.
+    /// Waits for the result: the base offset, and the time of completion.
     pub(super) async fn wait(&self) -> (Result<Option<Offset>, ClientError>, Instant) {
         loop {
             let settled = self.settled.notified();

@@ -1,6 +1,6 @@
-//! A broker of one process thread per connection, with a log in memory and a script of faults.
+//! A fake broker with a thread per connection, an in-memory log and a script of faults.
 //!
-//! Several make a cluster that has elected them one after the other, in the order of their numbers: node N leads everything in epoch N + 1.
+//! Several form a cluster whose leaders were elected in node order: node N leads all partitions in epoch N + 1.
 
 use std::collections::{HashMap, VecDeque};
 use std::io::{Read, Write};
@@ -20,18 +20,18 @@ pub(super) const TOPIC: TopicId = TopicId(*b"topic-identity-1");
 pub(super) const SHARDS: u16 = 2;
 const MAX: usize = 16 << 20;
 
-/// What happens to the next Produce instead of the usual.
+/// The fault to inject into the next Produce.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
     /// Nothing.
     None,
-    /// Not stored; this error is answered.
+    /// Not stored; responds with this error.
     Refuse(WireError),
-    /// Stored; this error is answered all the same.
+    /// Stored, but responds with this error.
     StoreAndRefuse(WireError),
     /// Not stored; the connection is closed.
     Close,
-    /// Stored; the connection is closed before the answer.
+    /// Stored; the connection is closed before the response.
     StoreAndClose,
 }
 
@@ -45,21 +45,21 @@ pub(super) struct Model {
     producers: HashMap<(u32, i64), Sequences>,
     next_producer: i64,
     pub(super) partitions: u32,
-    /// Answers fetches with a flipped bit.
+    /// Flips a bit in fetch responses.
     pub(super) rot: bool,
     pub(super) connections: u32,
-    /// Its number, and who else there is.
+    /// This broker's id, and the other brokers.
     pub(super) node: u32,
     pub(super) others: Vec<(u32, SocketAddr)>,
-    /// Who leads, as far as it knows.
+    /// The leader, as far as this broker knows.
     pub(super) leader: u32,
-    /// It is deposed, and takes itself for the leader still: who writes is refused, who reads gets nothing new.
+    /// Deposed without knowing it: produces are refused, and fetches return nothing new.
     pub(super) deposed: bool,
-    /// So many more times it tells that the first node leads.
+    /// Number of further metadata responses that name the first node as the leader.
     pub(super) late: u32,
-    /// A partition that it names no leader for.
+    /// A partition that is reported without a leader.
     pub(super) leaderless: Option<u32>,
-    /// How often it was asked for topics.
+    /// Number of metadata requests for topics.
     pub(super) questions: u32,
 }
 
@@ -143,7 +143,7 @@ impl FakeBroker {
         FakeBroker::listen("127.0.0.1:0".parse().unwrap(), Arc::new(Mutex::new(model)))
     }
 
-    /// Starts on an address with the state of an earlier life.
+    /// Starts on an address with the state of an earlier incarnation.
     pub(super) fn listen(address: SocketAddr, model: Arc<Mutex<Model>>) -> FakeBroker {
         let listener = TcpListener::bind(address).unwrap();
         let address = listener.local_addr().unwrap();
@@ -193,7 +193,7 @@ fn accept(listener: &TcpListener, address: SocketAddr, shared: &Arc<Shared>, mod
         serving.push(std::thread::spawn(move || serve(stream, address, &model)));
     }
     for stream in shared.open.lock().unwrap().drain(..) {
-        // Closed by the client already, perhaps.
+        // The client may have closed it already.
         let _ = stream.shutdown(Shutdown::Both);
     }
     for thread in serving {
@@ -226,7 +226,7 @@ fn read_frame(stream: &mut TcpStream) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// The answer, or `None` to close the connection.
+/// Returns the response, or `None` to close the connection.
 fn answer(request: Request<BufSlice>, address: SocketAddr, model: &mut Model) -> Option<Response<BufSlice>> {
     Some(match request {
         Request::Hello(hello) => Response::Hello(HelloAnswer {
@@ -327,7 +327,7 @@ fn store(batch: &ProduceBatch<BufSlice>, model: &mut Model) -> Option<ProducedPa
         Fault::StoreAndRefuse(error) => model.append(index, &batch.records).and(Err(error)),
         Fault::Close => return None,
         Fault::StoreAndClose => {
-            // Stored or not, nobody is told.
+            // The client gets no response, whether or not the append succeeds.
             let _ = model.append(index, &batch.records);
             return None;
         }

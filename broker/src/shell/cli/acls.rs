@@ -1,4 +1,4 @@
-//! `ringfence acls`: who may do what.
+//! `ringfence acls`: add, list and remove ACLs.
 
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 

@@ -139,7 +139,7 @@ impl Printer<'_> {
                 self.plain(&record)?;
             }
         }
-        // A follower of the output shall see what there is.
+        // Flush, so that a reader of the output sees records as they arrive.
         self.out.flush()?;
         Ok(next)
     }
@@ -155,7 +155,7 @@ impl Printer<'_> {
     }
 }
 
-/// A record as JSON. Bytes that are no UTF-8 go into `key_hex` or `value_hex` instead.
+/// A record as JSON. Bytes that are not UTF-8 go into `key_hex` or `value_hex` instead.
 fn record_object(partition: u32, record: &Record<'_>) -> Value {
     let mut object = Map::new();
     object.insert("partition".to_owned(), json!(partition));

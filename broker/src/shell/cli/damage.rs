@@ -1,4 +1,4 @@
-//! How damage is asked for and shown: for `cluster`, `topics describe`, `scrub` and `repair`.
+//! Queries and prints damaged ranges, for `cluster`, `topics describe`, `scrub` and `repair`.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -10,9 +10,10 @@ use crate::client::{Client, ClientError};
 use crate::error::WireError;
 use crate::native::{Inspected, Inspection, Loss};
 
-/// Partitions asked about at once.
+/// Partitions per request.
 const AT_ONCE: usize = 5000;
-/// The last second of the year 9999, in milliseconds since 1970: clients send times that are none.
+/// The last second of the year 9999, in milliseconds since 1970. Clients may send later timestamps, which cannot be
+/// formatted.
 const LAST_MS: u64 = 253_402_300_799_000;
 
 /// A partition and the name of its topic.
@@ -30,7 +31,7 @@ pub(super) fn partitions(topic: &str, id: TopicId, count: u32) -> impl Iterator<
     })
 }
 
-/// Asks how the bytes of partitions stand; those that were deleted meanwhile are left out.
+/// Inspects partitions for damage. Partitions that were deleted meanwhile are left out.
 pub(super) async fn inspect(
     client: &Client,
     inspection: Inspection,
@@ -52,13 +53,13 @@ pub(super) async fn inspect(
     Ok(found)
 }
 
-/// Ranges that are damaged and not given up.
+/// The number of damaged ranges that were not given up.
 pub(super) fn damaged(found: &[(Named, Inspected)]) -> usize {
     let losses = found.iter().flat_map(|(_, answer)| &answer.losses);
     losses.filter(|loss| !loss.given_up).count()
 }
 
-/// A moment for people; a dash for none.
+/// Formats a timestamp; a dash if there is none.
 pub(super) fn time(ms: i64) -> String {
     match u64::try_from(ms) {
         Ok(ms) if ms <= LAST_MS => {
@@ -69,7 +70,7 @@ pub(super) fn time(ms: i64) -> String {
     }
 }
 
-/// A table of what is not served as it was written; nothing when all is.
+/// A table of the damaged and skipped ranges; empty if there are none.
 pub(super) fn text(found: &[(Named, Inspected)]) -> String {
     let mut table = Table::new(&["DAMAGE IN", "PARTITION", "FROM", "TO", "SINCE", "WHY"]);
     for (named, answer) in found {

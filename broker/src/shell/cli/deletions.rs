@@ -1,6 +1,6 @@
 //! Topics that are being deleted, as `ringfence topics` shows them.
 //!
-//! Their names are free at once, so a name may stand for a topic and for several that are on their way out.
+//! A name can be reused at once, so it may belong to a live topic and to several pending deletions.
 
 use serde_json::{Value, json};
 
@@ -9,7 +9,8 @@ use super::output::{Table, joined};
 use crate::client::Client;
 use crate::native::{NodeId, TopicDeletion};
 
-/// All of them. The controller alone knows them; where none answers, standard error says so and nothing else fails.
+/// All pending deletions. Only the controller knows them; if it does not respond, this warns on stderr and returns
+/// none.
 pub(super) async fn all(client: &Client) -> Vec<TopicDeletion> {
     let why = match tokio::time::timeout(PATIENCE, client.deletions()).await {
         Ok(Ok(deletions)) => return deletions,
@@ -28,7 +29,7 @@ pub(super) fn state(deletion: &TopicDeletion) -> String {
     format!("is being deleted, waits for {}", joined(&brokers))
 }
 
-/// A table of them, or nothing.
+/// A table of the deletions; empty if there are none.
 pub(super) fn table(deletions: &[TopicDeletion]) -> String {
     if deletions.is_empty() {
         return String::new();
@@ -45,7 +46,7 @@ pub(super) fn table(deletions: &[TopicDeletion]) -> String {
     table.text()
 }
 
-/// The same as JSON, beside topics that are there: those have `null` for `deleting`.
+/// A deletion as JSON. It is listed with the live topics, whose `deleting` is `null`.
 pub(super) fn object(deletion: &TopicDeletion) -> Value {
     let nodes = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect::<Vec<_>>();
     json!({

@@ -1,4 +1,4 @@
-//! `ringfence elect`: preferred leaders get their partitions back, or somebody leads who may have less than was acknowledged.
+//! `ringfence elect`: preferred and unclean leader elections.
 
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
@@ -65,7 +65,7 @@ impl Elect {
         self.elect(&client, &before).await
     }
 
-    /// The partitions that are meant, as they stand.
+    /// The current state of the selected partitions.
     fn chosen<'a>(&self, look: &'a Look, topic: &Topic) -> Vec<&'a PartitionStanding> {
         let all = look.info.partitions.iter();
         let mut chosen: Vec<&PartitionStanding> = all
@@ -127,7 +127,7 @@ impl Elect {
         }
     }
 
-    /// What an unclean election may cost. Nothing is changed.
+    /// Reports what an unclean election may lose, without changing anything.
     fn tell(&self, look: &Look, chosen: &[&PartitionStanding]) -> Result<(), CliError> {
         let offline = || chosen.iter().filter(|standing| standing.leader.is_none());
         if self.remote.json {
@@ -180,10 +180,10 @@ impl Elect {
     }
 }
 
-/// A replica of a partition that nobody leads.
+/// A replica of an offline partition.
 struct Replica {
     lives: bool,
-    /// It was in sync, or left when there were too few for more to be acknowledged.
+    /// Has all acknowledged records: it is in the ISR, or left it when the ISR was too small to acknowledge more.
     whole: bool,
     end: Option<u64>,
 }
@@ -215,7 +215,7 @@ fn cost_object(look: &Look, standing: &PartitionStanding) -> Value {
     })
 }
 
-/// What came of one election.
+/// The result of one election.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Outcome {
     Elected,

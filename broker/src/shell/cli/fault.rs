@@ -173,7 +173,7 @@ impl Add {
         })
     }
 
-    /// What the paths of the topic's files, or of the partition's, have in common.
+    /// The path prefix of the files of the topic or partition.
     async fn directory(&self, client: &Client, topic: &str) -> Result<String, CliError> {
         let topic = client.describe_topic(topic).await?;
         Ok(match self.partition {

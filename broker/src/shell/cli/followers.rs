@@ -1,4 +1,4 @@
-//! What nodes lack of the partitions that others lead: in the reports of these, figures named `name/node`.
+//! Follower lag, from the leaders' metrics named `name/node`.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +7,10 @@ use serde_json::{Map, Value, json};
 use super::output::Table;
 use crate::native::ShardStanding;
 
-/// Figures by node and name, over all shards.
+/// Metrics by follower and name, over all shards.
 type Lags<'a> = BTreeMap<u32, BTreeMap<&'a str, u64>>;
 
-/// Whether a figure is told by node.
+/// Whether a metric is reported per follower.
 pub(super) fn is_by_node(name: &str) -> bool {
     name.contains('/')
 }
@@ -60,7 +60,7 @@ pub(super) fn text(shards: &[ShardStanding]) -> String {
     table.text()
 }
 
-/// The same for programs.
+/// The same as JSON.
 pub(super) fn objects(shards: &[ShardStanding]) -> Vec<Value> {
     let object = |(node, figures): (u32, BTreeMap<&str, u64>)| {
         let mut object = Map::from_iter([("node".to_owned(), json!(node))]);

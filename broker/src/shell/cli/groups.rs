@@ -106,7 +106,7 @@ pub(super) fn connect(client: &Client) -> GroupClient {
     GroupClient::new(client.topology().addresses(), client.transport())
 }
 
-/// Clients choose these names: they must not drive the terminal.
+/// Escapes control characters, because clients choose these names.
 pub(super) fn printable(text: &str) -> String {
     text.chars()
         .map(|c| {

@@ -162,7 +162,7 @@ pub fn main() -> ExitCode {
 
 /// Prints help or the usage error.
 fn wrong_usage(error: &clap::Error) -> ExitCode {
-    // Nobody left to tell when this fails.
+    // A failure to print cannot be reported.
     let _ = error.print();
     match error.exit_code() {
         0 => ExitCode::SUCCESS,

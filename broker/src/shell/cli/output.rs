@@ -16,7 +16,7 @@ pub(super) enum CliError {
     Usage(String),
     /// Exit status 1.
     Failed(String),
-    /// The broker could not start or broke: its exit status and cause.
+    /// The broker failed to start or hit a fatal error.
     Broke { status: u8, message: String },
 }
 
@@ -52,7 +52,7 @@ impl From<io::Error> for CliError {
     }
 }
 
-/// Prints text that ends its own lines.
+/// Prints text without adding a newline.
 pub(super) fn print(text: &str) -> Result<(), CliError> {
     io::stdout().lock().write_all(text.as_bytes())?;
     Ok(())

@@ -80,10 +80,10 @@ fn batch_bytes(text: &str) -> Result<usize, String> {
     }
 }
 
-/// How long records are tried again before the user hears why.
+/// How long records are retried before the error is shown.
 const TELL_AFTER: Duration = Duration::from_secs(5);
 
-/// What a record takes at least beside its key and value.
+/// The minimum overhead of a record besides its key and value.
 const LEAST_RECORD: usize = 7;
 
 /// Bytes read from stdin at once.
@@ -123,7 +123,7 @@ impl Produce {
         let began = Instant::now();
         let work = async {
             let sent = job.send_all().await;
-            // What was handed in before an error is still delivered, so that the summary tells the truth.
+            // Flush even after an error, so that the summary is accurate.
             producer.flush().await;
             sent
         };
@@ -140,7 +140,7 @@ impl Produce {
         }
     }
 
-    /// Says what keeps records from being written while they are tried again; each reason once.
+    /// Prints the errors that are being retried, whenever the error changes.
     async fn tell_obstacles(&self, producer: &Producer) -> Infallible {
         let mut told = String::new();
         loop {
@@ -343,7 +343,7 @@ fn read_stdin() -> mpsc::Receiver<Result<Vec<u8>, CliError>> {
     receiver
 }
 
-/// Cuts a stream into pieces of whole lines.
+/// Splits a stream into chunks of whole lines.
 #[derive(Default)]
 struct Lines {
     partial: Vec<u8>,

@@ -1,4 +1,4 @@
-//! `ringfence repair`: what is lost in a partition, and the decision to go on without it.
+//! `ringfence repair`: reports a partition's lost records, and gives them up on confirmation.
 
 use clap::{ArgGroup, Args};
 use ringfence_engine::types::Offset;
@@ -122,7 +122,7 @@ impl Repair {
     }
 }
 
-/// What is known of a loss behind the end of the log.
+/// Describes a possible loss after the log end.
 fn behind_the_end(answer: &Repaired) -> String {
     let end = answer.log_end;
     let bytes = match answer.unnamed_bytes {
@@ -188,7 +188,7 @@ fn neighbour(batch: &Neighbour) -> String {
     )
 }
 
-/// Where one producer wrote on both sides, its sequences tell what it lost.
+/// If one producer wrote the batches on both sides, the gap in its sequences shows which records it lost.
 fn sequences(report: &LossReport) -> Option<String> {
     let (before, behind) = (report.before.first()?, report.behind.first()?);
     let same = before.producer_id >= 0 && before.producer_id == behind.producer_id;

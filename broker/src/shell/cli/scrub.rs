@@ -1,4 +1,4 @@
-//! `ringfence scrub`: has segments read again now, and reports damage.
+//! `ringfence scrub`: verifies segments now and reports damage.
 
 use std::io::IsTerminal;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use super::output::{self, CliError, line};
 use crate::client::{Client, ClientError};
 use crate::native::{Inspected, Inspection};
 
-/// Pause between two looks: short at first, for small topics.
+/// Poll intervals: short at first, for small topics.
 const PAUSES: [Duration; 4] = [
     Duration::from_millis(20),
     Duration::from_millis(50),
@@ -54,7 +54,7 @@ impl Scrub {
                 false => line(&format!("asked for a scrub of {} partition(s)", found.len())),
             };
         }
-        // Each shard tells its own time. A later one would make the others scrub twice.
+        // Each shard returns its own start time. Use the earliest, or some shards would scrub twice.
         let since = found.iter().map(|(_, answer)| answer.since_ms).min().unwrap_or(0);
         let bar = progress();
         let mut pauses = PAUSES.into_iter();

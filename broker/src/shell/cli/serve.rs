@@ -1,4 +1,4 @@
-//! `ringfence serve`: settings from file, environment and flags, then the node until it is told to stop.
+//! `ringfence serve`: reads settings from file, environment and flags, then runs the node.
 
 use std::path::{Path, PathBuf};
 
@@ -118,8 +118,8 @@ impl Serve {
         })
     }
 
-    /// The fault plan of the start; `None` when faults are not to be had. A flag and no setting, so that no file or
-    /// variable left from a test can switch it on.
+    /// The startup fault plan; `None` if fault injection is off. Only a flag enables it, so that a file or variable
+    /// left over from a test cannot.
     fn faults(&self) -> Result<Option<Plan>, CliError> {
         match (self.enable_fault_injection, &self.fault_plan) {
             (true, Some(path)) => read_plan(path).map(Some),

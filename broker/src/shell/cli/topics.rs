@@ -235,7 +235,7 @@ impl Describe {
             }
             None => describe_all(&client).await?,
         };
-        // Who is missing, and what moves, is more than a description has.
+        // A topic description lacks offline brokers and reassignments.
         let look = cluster::look_if_allowed(&client).await?;
         let mut described = Vec::with_capacity(topics.len());
         for topic in topics {
@@ -256,7 +256,7 @@ impl Describe {
         }
         if self.remote.json {
             let mut objects: Vec<Value> = described.iter().map(topic_object).collect();
-            // One topic asked for is one object, whatever had its name before.
+            // A named topic yields one object, even if earlier topics of that name are being deleted.
             if self.name.is_some() && !objects.is_empty() {
                 return output::json(&objects[0]);
             }
@@ -287,11 +287,11 @@ async fn describe_one(client: &Client, wanted: &str) -> Result<Option<TopicDescr
     }
 }
 
-/// What there is to tell of a topic.
+/// The data shown for one topic.
 struct Described {
     topic: TopicDescription,
     found: Vec<(Named, Inspected)>,
-    /// Its partitions as the cluster has them, by number.
+    /// The state of its partitions, by index.
     standings: BTreeMap<u32, PartitionStanding>,
 }
 
@@ -307,7 +307,7 @@ async fn describe_all(client: &Client) -> Result<Vec<TopicDescription>, CliError
     for topic in client.list_topics().await? {
         match client.describe_topic(&topic.name).await {
             Ok(description) => topics.push(description),
-            // Deleted between the two questions.
+            // Deleted between the two requests.
             Err(ClientError::UnknownTopic(_)) => {}
             Err(error) => return Err(error.into()),
         }

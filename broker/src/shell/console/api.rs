@@ -21,7 +21,7 @@ pub(in crate::shell) struct ApiRequest {
     pub(in crate::shell) access: Access,
     /// Authenticated, or on loopback while no data listener authenticates.
     pub(in crate::shell) may_view_records: bool,
-    /// What only this broker knows: why it is not ready, and why the cluster cannot fail over.
+    /// Local state: why this broker is not ready, and why the cluster cannot fail over.
     pub(in crate::shell) not_ready: Option<String>,
     pub(in crate::shell) failover_blockers: String,
 }

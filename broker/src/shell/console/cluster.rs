@@ -20,9 +20,9 @@ pub(super) const PATIENCE: Duration = Duration::from_millis(1500);
 const MIN_AGE: Duration = Duration::from_secs(1);
 /// Shards spend a few microseconds per partition on a snapshot; this keeps that below 1 % of their time.
 const AGE_PER_PARTITION: Duration = Duration::from_micros(1000);
-/// Per group, likewise.
+/// The same for consumer groups.
 const AGE_PER_GROUP: Duration = Duration::from_millis(10);
-/// Counters that are older than this make no live rate.
+/// No rate is computed from counters older than this.
 const MAX_RATE_INTERVAL: Duration = Duration::from_secs(120);
 
 type Shards = BTreeMap<(NodeId, ShardId), ShardStanding>;
@@ -34,7 +34,7 @@ pub(super) struct Snapshot {
     taken: Instant,
     names: HashMap<TopicId, String>,
     settings: RefCell<HashMap<String, Rc<[TopicSetting]>>>,
-    /// The shards of the snapshot before, and the seconds since.
+    /// The shards of the previous snapshot, and its age in seconds.
     earlier: Option<(Shards, f64)>,
 }
 
@@ -75,7 +75,7 @@ impl Snapshot {
         }
     }
 
-    /// With the names of their topics.
+    /// All partitions, with their topic names.
     pub(super) fn partitions(&self) -> impl Iterator<Item = (&str, &PartitionStanding)> {
         let partitions = self.look.info.partitions.iter();
         partitions
@@ -102,7 +102,7 @@ impl Snapshot {
         shards.filter_map(move |shard| Some((shard, metric(shard, name).filter(|value| *value > 0)?)))
     }
 
-    /// Per second; `None` at first, and after a restart.
+    /// A counter's rate per second; `None` for the first snapshot and after a broker restart.
     pub(super) fn rate(&self, shard: &ShardStanding, counter: &str) -> Option<f64> {
         let (shards, seconds) = self.earlier.as_ref()?;
         let before = metric(shards.get(&(shard.node, shard.shard))?, counter)?;
@@ -133,7 +133,7 @@ impl Snapshot {
     }
 }
 
-/// A value that is loaded by one caller at a time, and kept for as long as its loader says.
+/// A value that one caller at a time loads. The loader also returns its time to live.
 struct Cached<T>(Mutex<Option<(Instant, Rc<T>)>>);
 
 impl<T> Cached<T> {

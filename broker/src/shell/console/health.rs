@@ -1,4 +1,4 @@
-//! What is wrong with the cluster, why, and what to do next.
+//! The cluster's problems, each with its cause and remedy.
 
 use std::collections::BTreeMap;
 
@@ -56,7 +56,7 @@ fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
-/// Also responds when the cluster does not.
+/// Responds even when the cluster is unreachable.
 pub(super) async fn get(cluster: &Cluster, request: &ApiRequest) -> Value {
     let (node, snapshot) = (cluster.own_node(), cluster.snapshot().await);
     let not_ready = request.not_ready.iter().map(|why| {
@@ -143,7 +143,7 @@ fn of_partitions(snapshot: &Snapshot, access: &Access) -> Vec<Problem> {
     let mut unhealthy: Vec<_> = states
         .filter(|(state, ..)| Severity::of(state) != Severity::Ok)
         .collect();
-    // So that the examples come from as many topics as possible, the users' first.
+    // Take the examples from as many topics as possible, user topics first.
     unhealthy.sort_by_key(|(state, topic, index)| (state.rank(), *index, topic.starts_with("__"), *topic));
     let kinds = unhealthy.chunk_by(|a, b| a.0.rank() == b.0.rank()).map(|kind| {
         let (what, detail) = explain(&kind[0].0);

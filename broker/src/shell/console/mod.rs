@@ -33,7 +33,7 @@ pub(super) const API_PREFIX: &str = "/api/v1/";
 /// Less than the admin port allows for a whole exchange.
 const TIMEOUT: Duration = Duration::from_secs(4);
 const MAX_WAITING: usize = 64;
-/// Shards go first, but a saturated host still shows its console.
+/// Shards have priority, but a saturated host still serves its console.
 const NICE: i32 = 10;
 
 type Job = (ApiRequest, oneshot::Sender<Result<String, ApiError>>);

@@ -16,7 +16,7 @@ use crate::shell::partition_state::is_moving;
 const MAX_ITEMS: usize = 1000;
 const INSPECTED_AT_ONCE: usize = 5000;
 
-/// A list whose parts may fail one by one.
+/// Collects items from each broker. A broker that fails adds to `errors` instead.
 async fn gather(
     what: &str,
     nodes: BTreeSet<NodeId>,

@@ -26,7 +26,7 @@ pub(super) fn ids(nodes: &[NodeId]) -> Vec<u32> {
     nodes.iter().map(|node| node.0).collect()
 }
 
-/// On the leader.
+/// The size of the leader's replica.
 fn bytes(snapshot: &Snapshot, standing: &PartitionStanding) -> u64 {
     let leader = standing
         .leader

@@ -1,6 +1,6 @@
 //! The lag of the groups that this broker coordinates, for `/metrics`.
 //!
-//! Log ends are with other brokers, so a thread measures as a client would, and a scrape shows its last result.
+//! Other brokers hold the log end offsets, so a thread queries them as a client. A scrape shows its last result.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -47,7 +47,7 @@ impl GroupLags {
 }
 
 fn measure(mut client: GroupClient) -> io::Result<Vec<GroupLag>> {
-    // The thread inherits the control thread's priority, with which it would hold up a shard.
+    // The thread inherits the control thread's raised priority, which would delay a shard.
     let _ = rustix::process::setpriority_process(None, 0);
     executor::run(async move { client.lags().await })?.map_err(io::Error::other)
 }

@@ -61,7 +61,7 @@ impl Guard {
         self.gateway.accept(&self.policy, socket, peer, USE_HTTPS).await
     }
 
-    /// Whether a request that got its [`Access`] has proven who sent it.
+    /// Whether a request that was granted its [`Access`] is authenticated.
     pub(super) fn authenticates(&self, identity: &Identity) -> bool {
         self.policy.needs_login(identity.is_encrypted) || identity.subject.is_some()
     }
@@ -71,7 +71,8 @@ impl Guard {
         !self.records_need_login
     }
 
-    /// A page that has pointed its name at this broker has no login, and fails the check of our certificate.
+    /// Blocks DNS rebinding. Such a page has no login and fails the certificate check, so only anonymous plaintext
+    /// needs the host list.
     pub(super) fn serves_host(&self, identity: &Identity, headers: &HeaderMap) -> bool {
         identity.is_encrypted || self.authenticates(identity) || self.hosts.allow(headers)
     }

@@ -1,4 +1,4 @@
-//! The names under which the console's API answers anonymous plaintext requests.
+//! The host names under which the console's API serves anonymous plaintext requests.
 //!
 //! A web page can point its own name at this broker (DNS rebinding), and then read whatever is served under that name.
 
@@ -41,7 +41,7 @@ impl KnownHosts {
             // Browsers always send one.
             return !headers.contains_key(HOST);
         };
-        // Nobody can register an address, or a name without a dot.
+        // An IP address or a name without a dot cannot be registered in public DNS.
         host.parse::<IpAddr>().is_ok()
             || !host.contains('.')
             || self.0.iter().any(|known| *known == host || known == "*")

@@ -1,7 +1,7 @@
-//! What `/readyz` and `/metrics` say about the metadata stores and about the cluster's ability to fail over.
+//! Health of the metadata stores and the cluster's ability to fail over, for `/readyz` and `/metrics`.
 //!
-//! A cluster that cannot fail over still serves its clients, and all its brokers see the same cause. So that is shown
-//! but leaves them ready.
+//! A cluster that cannot fail over still serves its clients, and all its brokers see the same cause. They therefore
+//! report the cause but stay ready.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -48,7 +48,7 @@ impl Blocker {
         }
     }
 
-    /// Its name among the metrics that a broker reports to `ringfence cluster`.
+    /// The blocker's name among the metrics that a broker reports to `ringfence cluster`.
     fn metric(self) -> String {
         format!("failover_blocked_{}", self.label())
     }

@@ -40,7 +40,7 @@ pub(in crate::shell) async fn serve(listener: TcpListener, site: Site) {
     loop {
         let (stream, peer) = match listener.accept().await {
             Ok((stream, peer)) if kept.is_none() => {
-                // One at a time: there is only the one descriptor.
+                // Serve inline: only the spare descriptor is available.
                 connection(stream, peer, &site).await;
                 kept = spare();
                 continue;

@@ -13,7 +13,7 @@ use crate::security::{Access, AclOperation, Identity};
 use crate::shell::console::{API_PREFIX, ApiRequest, Console, asset};
 
 const JSON: &str = "application/json";
-/// Nothing from elsewhere, and no inline script: a record that became markup could not run.
+/// Forbids external resources and inline scripts, so that markup injected through a record cannot run.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; \
                       connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 

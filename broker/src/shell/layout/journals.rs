@@ -1,4 +1,4 @@
-//! What the journal directory holds before the engine starts. Damage is left for recovery to report.
+//! Inspects the journal directory before the engine starts. Damage is left for recovery to report.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -14,14 +14,14 @@ use ringfence_engine::snapshot::SNAPSHOT_FILES;
 
 use super::{LayoutError, names_in};
 
-/// The journals that a start finds.
+/// The journals found at startup.
 #[derive(Debug, Default)]
 pub(in crate::shell) struct Journals {
     /// Number of shards and bytes per shard, if all shards have a journal.
     pub(in crate::shell) complete: Option<(u16, u64)>,
-    /// The grain that they were written with.
+    /// The frame grain that the journals were written with.
     pub(in crate::shell) grain: Option<usize>,
-    /// Bytes of unfinished journals, which the start deletes or reuses.
+    /// Bytes of unfinished journals, which startup deletes or reuses.
     pub(in crate::shell) reclaimable: u64,
 }
 

@@ -1,7 +1,7 @@
-//! A data directory whose parts are elsewhere: behind links, on mounts, or in `log.journal.dir`.
+//! Parts of a data directory that are elsewhere: behind links, on mounts, or in `log.journal.dir`.
 //!
-//! The engine follows links and syncs whatever file system it reaches. This module makes sure, before the engine starts,
-//! that what it will reach is there, belongs to this data directory, and is not used by another process.
+//! The engine follows links and syncs whatever file system it reaches. Before it starts, this module checks that each
+//! part exists, belongs to this data directory, and is not used by another process.
 
 mod journals;
 mod ownership;
@@ -67,8 +67,8 @@ struct Part {
     is_external: bool,
 }
 
-/// Checks and locks the parts of `data`, and moves the journal to `journal_dir` unless it is there. The locks last as long as
-/// the result.
+/// Checks and locks the parts of `data`, and moves the journal to `journal_dir` if needed. Dropping the result releases
+/// the locks.
 pub(super) fn open(data: &DataDir, journal_dir: Option<&Path>) -> Result<Ownership, LayoutError> {
     let data = data.path();
     let mut ownership = Ownership::read(data)?;
@@ -118,7 +118,7 @@ pub(super) fn device(path: &Path) -> Option<u64> {
     path.metadata().ok().map(|metadata| metadata.dev())
 }
 
-/// The directory `name` of `data`, or `data` itself while that is still to be made.
+/// The subdirectory `name` of `data`, or `data` itself if that does not exist yet.
 pub(super) fn home_of(data: &Path, name: &str) -> PathBuf {
     Some(data.join(name))
         .filter(|path| path.exists())
@@ -179,7 +179,7 @@ fn part(data: &Path, path: String) -> Result<Option<Part>, LayoutError> {
     Ok(Some(Part { path, is_external }))
 }
 
-/// A link in the place of our data that leads nowhere usually means that a disk is not mounted.
+/// Refuses a dangling link, which usually means that a disk is not mounted.
 pub(super) fn refuse_dangling(path: &Path) -> Result<(), LayoutError> {
     match fs::read_link(path) {
         Ok(target)

@@ -20,7 +20,7 @@ use crate::shell::datadir;
 
 /// Name of the marker in a linked or mounted directory.
 pub(in crate::shell) const MARKER: &str = "ringfence.owner";
-/// Name of the record. A data directory that has always been in one piece has none.
+/// Name of the record. A data directory that never had an external part has none.
 const RECORD: &str = "layout.json";
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -82,7 +82,8 @@ impl Ownership {
         self.is_marked(dir).map(drop)
     }
 
-    /// An empty marker is the operator's consent, or its creation was interrupted. Another owner's is an error.
+    /// Whether `dir` has a valid marker; another owner's is an error. An empty marker is valid: the operator consented,
+    /// or its creation was interrupted.
     fn is_marked(&self, dir: &Path) -> Result<bool, LayoutError> {
         let Some(marker) = read_if_present(&dir.join(MARKER))? else {
             return Ok(false);
@@ -94,7 +95,7 @@ impl Ownership {
         }
     }
 
-    /// A copy of the data directory has its own lock file, but the same links.
+    /// Locks the external parts: a copy of the data directory has its own lock file, but the same links.
     pub(super) fn lock_all(&mut self, parts: &[Part]) -> Result<(), LayoutError> {
         parts
             .iter()
@@ -162,7 +163,7 @@ impl Ownership {
         };
         let before = std::mem::replace(&mut self.record, renewed);
         self.save()?;
-        // A lock on the journal's former place would keep its disk from being unmounted.
+        // A lock on the journal's former directory would keep its disk from being unmounted.
         let in_use: BTreeSet<PathBuf> = self
             .external()
             .filter_map(|path| path.canonicalize().ok())

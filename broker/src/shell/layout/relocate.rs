@@ -30,7 +30,7 @@ pub(super) fn adopt(data: &Path, target: &Path, ownership: &Ownership) -> Result
     link(data, JOURNAL, target)
 }
 
-/// Moves the journal unless it is at `target`; whether it did.
+/// Moves the journal unless it is at `target`. Returns whether it moved.
 pub(super) fn move_journal(
     data: &Path,
     target: &Path,

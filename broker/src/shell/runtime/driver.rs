@@ -25,7 +25,7 @@ pub(super) struct ShardSetup {
     pub(super) device: DeviceQueue,
     pub(super) gateway: Arc<Gateway>,
     pub(super) id: ShardId,
-    /// Where its thread may run.
+    /// The CPU affinity of the shard's thread.
     pub(super) cores: Vec<usize>,
     pub(super) ring: RingConfig,
     pub(super) store: StoreConfig,
@@ -36,7 +36,7 @@ pub(super) struct ShardSetup {
     pub(super) faults: Option<Plan>,
 }
 
-/// The injector of a shard with the rules of the start.
+/// Creates a shard's fault injector with the startup rules.
 fn injector(shard: ShardId, plan: &Plan) -> Injector {
     let mut injector = Injector::new(shard.0, plan.seed);
     let order = FaultOrder::Add {
@@ -94,18 +94,18 @@ pub(super) fn run_shard(setup: ShardSetup, news: &Sender<ThreadNews>) -> Result<
     result.map_err(|error| Fatal::Ring(format!("shard {id}: {error}")).into())
 }
 
-/// Drives one shard: its ring, its mailbox, its machine.
+/// Connects a shard's state machine to its ring and mailbox.
 struct Driver {
     tls: TlsLayer,
     shard: Shard,
     id: ShardId,
     stats: Arc<ShardStats>,
-    /// Faults that had fired when the figures were last published.
+    /// Number of injected faults when the metrics were last published.
     faults_told: u64,
     reactor: Reactor,
     endpoint: Endpoint<Post>,
     outgoing: Outgoing,
-    /// The control thread's corner of the mesh.
+    /// The control thread's index in the mesh.
     control: usize,
     out: Outbox,
 }
@@ -156,7 +156,7 @@ impl Driver {
         Ok(())
     }
 
-    /// Publishes what faults have done.
+    /// Publishes the fault injection metrics.
     fn tell_faults(&mut self) {
         if let Some(injector) = self.reactor.injector() {
             self.faults_told = injector.total();
@@ -164,7 +164,7 @@ impl Driver {
         }
     }
 
-    /// Carries an order of the fault desk out. Without an injector there is nothing to do; the desk sends none then.
+    /// Applies a command of the fault service, which sends none unless fault injection is enabled.
     fn change_faults(&mut self, token: u64, order: &FaultOrder) {
         let id = self.id;
         let counts = self
@@ -200,7 +200,7 @@ impl Driver {
         }
     }
 
-    /// Hands everything the machine decided to the ring and the mailboxes.
+    /// Submits the state machine's output to the ring and the mailboxes.
     fn flush(&mut self) {
         for (op, disk_op) in self.out.disk.ops.drain(..) {
             self.reactor.submit_disk(op, disk_op);
@@ -245,14 +245,14 @@ impl Driver {
         }
     }
 
-    /// Tells control that this thread ends, after everything else.
+    /// Notifies the control thread of this thread's exit, after all other messages.
     fn endpoint_send_end(&mut self) {
         self.outgoing.send(&mut self.endpoint, self.control, Post::Ended);
         while self.outgoing.is_waiting() {
             thread::yield_now();
             self.outgoing.flush(&mut self.endpoint);
         }
-        // The wake rides on the ring's next submission.
+        // The wakeup is sent with the ring's next submission.
         let _ = self.reactor.turn(Some(0), &mut |_| {});
     }
 }

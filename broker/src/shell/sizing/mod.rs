@@ -11,9 +11,9 @@ use super::layout::{self, Journals};
 use crate::config::Config;
 pub(super) use machine::{Machine, cgroup_directories};
 
-/// The buffers of a shard with the engine's defaults, in bursts.
+/// Peak buffer memory of a shard with the engine's defaults.
 const FULL_MEMORY: u64 = 1280 << 20;
-/// A machine gets no more shards than it can give this much.
+/// Minimum memory per shard, which limits the default number of shards.
 const LEAST_MEMORY: u64 = 128 << 20;
 const FULL_JOURNAL: u64 = 1 << 30;
 /// The smallest default journal: it takes batches of the usual size.
@@ -58,13 +58,14 @@ impl JournalDisk {
         }
     }
 
-    /// The most that a default journal takes. Even on a disk of their own, journals need room for a second generation.
+    /// The maximum size of a default journal. Even on a dedicated disk, journals need room for a second generation.
     fn share(&self, shards: u16) -> u64 {
         let parts = if self.holds_segments { 4 } else { 2 };
         round_down(self.free / parts / u64::from(shards)).max(LEAST_JOURNAL)
     }
 
-    /// Journals of the same number need no check: the old ones stay in use if new ones do not fit.
+    /// Checks that the journals fit. Skipped if the shard count is unchanged: the old journals stay in use if new ones
+    /// do not fit.
     fn check(&self, shards: u16, each: u64) -> Result<(), NoSpace> {
         let needed = u64::from(shards) * (each + SNAPSHOT_BYTES);
         if needed <= self.free || self.existing.is_some_and(|(count, _)| count == shards) {
@@ -80,7 +81,7 @@ impl JournalDisk {
     }
 }
 
-/// What each shard gets.
+/// Sizes per shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Sizes {
     /// `None` for the engine's defaults.
@@ -103,7 +104,7 @@ impl Sizes {
         let existing = disk.existing.map(|(_, bytes)| bytes);
         let journal = match (config.journal_bytes, existing) {
             (Some(bytes), _) => bytes,
-            // Its size bounds max.message.bytes, so it never shrinks unasked.
+            // The journal size bounds max.message.bytes, so it shrinks only when configured to.
             (None, Some(bytes)) if journal_for(config.memory_bytes) == FULL_JOURNAL => bytes,
             (None, _) => journal_for(memory).min(disk.share(shards).max(existing.unwrap_or(0))),
         };
@@ -127,19 +128,19 @@ pub(super) fn memory_for_shards(cpus: usize) -> u64 {
     2 * LEAST_MEMORY * cpus as u64
 }
 
-/// A start holds in memory what the journal has and segments lack: up to three quarters of it.
+/// The default journal size. Recovery holds in memory what is not in segments yet: up to three quarters of the journal.
 pub(super) fn journal_for(memory: Option<u64>) -> u64 {
     memory.map_or(FULL_JOURNAL, |bytes| {
         (bytes / 2).clamp(LEAST_JOURNAL, FULL_JOURNAL)
     })
 }
 
-/// The other half is for requests, indexes, metadata and the kernel.
+/// Half of the memory; the rest is for requests, indexes, metadata and the kernel.
 fn buffer_budget(machine: Machine) -> u64 {
     machine.memory / 2
 }
 
-/// To a power of two, so that similar machines get equal sizes.
+/// Rounds to a power of two, so that similar machines get equal sizes.
 fn round_down(bytes: u64) -> u64 {
     bytes.checked_ilog2().map_or(0, |log| 1 << log)
 }

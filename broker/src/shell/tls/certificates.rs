@@ -19,14 +19,14 @@ use crate::tls::{self, BrokerNames, Deadline, Material, RELOAD_EVERY, TlsError};
 
 /// What a set of files is for.
 enum Purpose {
-    /// With the broker that its certificate must prove, if other brokers connect to it.
+    /// With the broker identity that the certificate must prove, if other brokers connect to this listener.
     Listener(Policy, Option<(BrokerNames, u32)>),
     /// The client of etcd reloads the files itself; here they are checked and reported on.
     Etcd(EtcdTls),
 }
 
 impl Purpose {
-    /// Listeners have their names in upper case.
+    /// Listener names are upper case, so they cannot collide with `etcd`.
     fn name(&self) -> &str {
         match self {
             Purpose::Listener(policy, _) => &policy.name,
@@ -150,7 +150,7 @@ impl Certificates {
         Ok(certificates)
     }
 
-    /// What has expired by now.
+    /// A warning for each deadline that has passed.
     pub(in crate::shell) fn warnings(&self) -> BTreeSet<String> {
         let mut warnings = BTreeSet::new();
         for loaded in self.entries.iter().map(Entry::loaded) {
@@ -160,7 +160,7 @@ impl Certificates {
         warnings
     }
 
-    /// Logs each warning when it first holds.
+    /// Logs each warning once, when it first applies.
     fn warn(&self) {
         let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
         let warnings = self.warnings();
@@ -191,7 +191,7 @@ impl Certificates {
             .any(|entry| entry.loaded().material.is_expired())
     }
 
-    /// Compares contents, not times: files are often swapped by way of links.
+    /// Reloads changed files. Compares contents, not modification times, because files are often swapped through links.
     pub(in crate::shell) async fn keep_fresh(self: Arc<Self>) {
         while !self.entries.is_empty() {
             tokio::time::sleep(RELOAD_EVERY).await;

@@ -1,4 +1,4 @@
-//! Between a shard's reactor and its core: turns events into plaintext, and operations into ciphertext.
+//! The TLS layer between a shard's reactor and its core: decrypts received data and encrypts sends.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -21,12 +21,12 @@ use crate::security::Identity;
 use crate::stats::ShardStats;
 use crate::tls;
 
-/// Bytes that a turn encrypts.
+/// Maximum bytes encrypted per loop turn.
 const TURN_BYTES: usize = 512 << 10;
-/// Beyond this, a connection is not read from until the worker is done with it.
+/// With more buffered than this, reading pauses until the worker returns the session.
 const HANDSHAKE_BUFFER: usize = 16 << 10;
 
-/// For the core.
+/// An event for the core.
 pub(in crate::shell) enum Input<'a> {
     Net(NetEvent<'a>),
     Security(SecurityEvent),
@@ -36,7 +36,7 @@ type Deliver<'d> = dyn FnMut(Input<'_>) + 'd;
 
 #[derive(Debug)]
 enum State {
-    /// Its first bytes will tell what it speaks.
+    /// The first bytes will show whether the peer uses TLS.
     New,
     Plaintext,
     /// Without a session while the worker has it.
@@ -50,7 +50,7 @@ enum Origin {
     Listener(u16),
     /// A follower's connection to a leader.
     Dialed,
-    /// Another thread of this process. The first shard takes it as accepted; a later one as handed over.
+    /// Another thread of this process. The first shard sees it as accepted, a later one as handed over.
     Local {
         is_accepted: bool,
     },
@@ -61,7 +61,7 @@ pub(super) struct Link {
     peer: SocketAddr,
     origin: Origin,
     state: State,
-    /// What happened before the handshake was complete.
+    /// Data and events from before the handshake completed.
     early: Early,
     /// A close or release that waits until everything is encrypted.
     last_op: Option<NetOp>,
@@ -112,7 +112,7 @@ impl Link {
                     listener,
                     match gateway.brokers.identify(session.tls()) {
                         Ok(identity) => identity,
-                        // Without an identity the core takes no request.
+                        // Without an identity the core accepts no request.
                         Err(error) => return gateway.report(self.peer, &error),
                     },
                 )
@@ -129,7 +129,7 @@ impl Link {
     }
 }
 
-/// From the worker threads.
+/// A result from a worker thread.
 enum Finished {
     Handshake(ConnId, Box<Session>, io::Result<Vec<u8>>),
     Other(SecurityEvent),
@@ -267,7 +267,7 @@ impl TlsLayer {
         self.close_on_error(conn, result);
     }
 
-    /// Decides what a new connection speaks.
+    /// Detects whether a new connection uses TLS or plaintext.
     fn detect(&mut self, conn: ConnId, deliver: &mut Deliver<'_>) -> io::Result<()> {
         let Some(link) = self.links.get_mut(&conn) else {
             return Ok(());
@@ -302,7 +302,7 @@ impl TlsLayer {
                 return Ok(());
             }
             (false, _) => (&tls::NOT_TLS_ALERT[..], tls::PLAINTEXT_ON_TLS),
-            // TLS libraries report this as plaintext, but a mere close as nothing in particular.
+            // TLS libraries report this text as a plaintext response; a bare close would give the client no hint.
             (true, None) => (tls::TLS_ON_PLAINTEXT.as_bytes(), tls::TLS_ON_PLAINTEXT),
         };
         self.stats.malformed.add(1);
@@ -361,7 +361,7 @@ impl TlsLayer {
         self.close_on_error(conn, result);
     }
 
-    /// Takes what the workers have finished.
+    /// Processes the workers' results.
     pub(in crate::shell) fn poll(&mut self, deliver: &mut Deliver<'_>) {
         while let Ok(finished) = self.finished.1.try_recv() {
             match finished {
@@ -443,7 +443,7 @@ impl TlsLayer {
         deliver(Input::Net(NetEvent::Sent { conn, bytes }));
     }
 
-    /// Gives a connection a turn, if it has something to do.
+    /// Queues a connection for [`Self::flush`] if it has work.
     fn list(&mut self, conn: ConnId) {
         if let Some(Link {
             state: State::Encrypted(session),
@@ -485,7 +485,7 @@ impl TlsLayer {
         self.list(conn);
     }
 
-    /// Encrypts a turn's share; returns the operations for the reactor.
+    /// Encrypts up to [`TURN_BYTES`]; returns the operations for the reactor.
     pub(in crate::shell) fn flush(&mut self) -> std::vec::Drain<'_, NetOp> {
         let mut bytes = 0;
         while bytes < TURN_BYTES

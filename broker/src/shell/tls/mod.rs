@@ -35,14 +35,14 @@ pub(super) struct Gateway {
     brokers: BrokerNames,
     pub(super) certificates: Arc<Certificates>,
     connections: PerAddress,
-    /// Connections of one address: by address, of any if that is set, and of other hosts if it is not.
+    /// Connection limits per address: the overrides, `max.connections.per.ip` if set, and the default for remote hosts.
     limits: (BTreeMap<IpAddr, usize>, Option<usize>, usize),
     handshakes: Worker,
     /// Spaces out the handshakes of the control thread, which also sends the heartbeats.
     turnstile: Worker,
     pub(super) passwords: Worker,
-    /// The state of sockets on their way to a shard; the messages that carry them are public and cannot take it. Whoever
-    /// sends a socket replaces the entry of its descriptor, so a stale one is never used.
+    /// The state of sockets being handed over to a shard. The handover messages are public types and cannot carry it.
+    /// The sender always replaces the entry of its descriptor, so a stale entry is never used.
     in_transit: Mutex<HashMap<RawFd, layer::Link>>,
     log: LogBudget,
 }
@@ -106,7 +106,7 @@ impl Gateway {
         self.in_transit.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What this broker connects with to `node`, or to any broker.
+    /// This broker's credentials for connections to `node`, or to any broker.
     pub(super) fn credentials(&self, node: Option<u32>) -> Credentials {
         Credentials::of_broker(self.certificates.client(), self.brokers.clone(), node)
     }
@@ -140,7 +140,8 @@ impl Gateway {
         Ok(socket.into())
     }
 
-    /// The handshake on the control thread's ports. `refusal` goes to a client that sends plaintext where it must not.
+    /// Runs the handshake on the control thread's ports. `refusal` is sent to a client that uses plaintext where TLS is
+    /// required.
     pub(super) async fn accept(
         &self,
         policy: &Policy,

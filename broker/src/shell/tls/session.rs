@@ -6,7 +6,7 @@ use std::io::{self, BufRead, IoSlice, Write};
 use ringfence_engine::io::buf::{AppendBuf, BufSlice};
 use ringfence_engine::io::{ConnId, NetEvent};
 
-/// Plaintext that is encrypted at a time; with its overhead it fits a buffer of 256 KiB.
+/// Plaintext bytes encrypted at a time; with TLS overhead they fit a 256 KiB buffer.
 const PIECE_BYTES: usize = 240 << 10;
 /// Beyond this much unsent ciphertext nothing is encrypted, so that a slow reader costs no second copy.
 const WINDOW_BYTES: usize = 256 << 10;
@@ -14,10 +14,10 @@ const WINDOW_BYTES: usize = 256 << 10;
 #[derive(Debug)]
 pub(super) struct Session {
     tls: rustls::Connection,
-    /// The buffer that the shard lent, and how much it lacks.
+    /// The buffer that the shard lent, and the number of bytes still missing.
     fill: Option<(AppendBuf, usize)>,
     unencrypted: VecDeque<BufSlice>,
-    /// Sends at the socket: ciphertext left, and the plaintext that it stands for.
+    /// For each send in flight: ciphertext bytes left, and the plaintext bytes that it carries.
     unsent: VecDeque<(usize, usize)>,
     unsent_bytes: usize,
 }
@@ -38,7 +38,7 @@ impl Session {
         &mut self.tls
     }
 
-    /// Takes some of `data`; false when that is used up, or the peer has said that no more comes.
+    /// Feeds part of `data` to TLS. Returns false when `data` is used up or the peer has closed the session.
     fn absorb(&mut self, data: &mut &[u8]) -> io::Result<bool> {
         if data.is_empty() || self.tls.read_tls(data)? == 0 {
             return Ok(false);
@@ -108,7 +108,7 @@ impl Session {
         !self.is_drained() && self.unsent_bytes < WINDOW_BYTES
     }
 
-    /// The next piece for the socket, with whatever TLS itself has to send.
+    /// Encrypts the next piece for the socket, along with pending TLS messages.
     pub(super) fn encrypt(&mut self) -> io::Result<Option<BufSlice>> {
         let (mut pieces, mut plain) = (Vec::new(), 0);
         while plain < PIECE_BYTES
@@ -133,7 +133,7 @@ impl Session {
         Ok(self.take_output(plain))
     }
 
-    /// What TLS has to send, which stands for `plain` bytes.
+    /// Takes the pending ciphertext, which carries `plain` bytes of plaintext.
     pub(super) fn take_output(&mut self, plain: usize) -> Option<BufSlice> {
         if !self.tls.wants_write() {
             return None;
@@ -152,7 +152,7 @@ impl Session {
         Some(buf.freeze())
     }
 
-    /// Converts ciphertext that was sent into the plaintext that it completes.
+    /// Accounts for sent ciphertext; returns the number of plaintext bytes that are now fully sent.
     pub(super) fn sent(&mut self, mut bytes: usize) -> usize {
         self.unsent_bytes = self.unsent_bytes.saturating_sub(bytes);
         let mut completed = 0;

@@ -1,4 +1,4 @@
-//! A thread for work that would hold a shard up. Client addresses take turns.
+//! A thread for work that would stall a shard. Client addresses are served round-robin.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
@@ -35,9 +35,9 @@ impl Queues {
 pub(in crate::shell) struct Worker {
     name: &'static str,
     max_per_address: usize,
-    /// Those of the process: the thread that starts it may be pinned to a shard's.
+    /// The process's cores. The affinity is not inherited, because the spawning thread may be pinned to a shard's core.
     cores: Vec<usize>,
-    /// Of those, the ones without a shard, if any.
+    /// The cores without a shard, if any.
     spare_cores: std::sync::OnceLock<Vec<usize>>,
     shared: Arc<(Mutex<Queues>, Condvar)>,
 }
@@ -97,7 +97,7 @@ impl Worker {
 }
 
 fn run((queues, added): &(Mutex<Queues>, Condvar), cores: &[usize]) {
-    // Both only keep it out of the shards' way.
+    // Best effort: both only keep the worker from delaying shards.
     let _ = (
         affinity::set_thread_affinity(cores),
         rustix::process::setpriority_process(None, 5),
@@ -111,7 +111,7 @@ fn run((queues, added): &(Mutex<Queues>, Condvar), cores: &[usize]) {
         locked.is_running = job.is_some();
         drop(locked);
         let Some(job) = job else { return };
-        // A panic is logged, and costs one connection its deadline.
+        // A panic is logged, and only its connection times out.
         let _ = std::panic::catch_unwind(std::panic::AssertUnwindSafe(job));
     }
 }

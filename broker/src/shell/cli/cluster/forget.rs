@@ -1,4 +1,4 @@
-//! `ringfence cluster forget`: a broker that is gone for good leaves the records.
+//! `ringfence cluster forget`: removes a permanently stopped broker from the metadata.
 
 use clap::Args;
 use serde_json::json;

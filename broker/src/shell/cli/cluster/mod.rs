@@ -1,4 +1,4 @@
-//! `ringfence cluster`: how brokers and partitions stand, once or again and again.
+//! `ringfence cluster`: the state of brokers and partitions, once or continuously.
 
 mod forget;
 mod text;
@@ -17,7 +17,7 @@ use super::output::{self, CliError};
 use crate::client::{Client, Look};
 use crate::native::{ClusterInfo, Inspected, Inspection, PartitionStanding};
 
-/// A broker that takes longer to answer is shown as silent.
+/// A broker that takes longer to respond is shown as unresponsive.
 pub(super) const PATIENCE: Duration = Duration::from_secs(2);
 
 /// Show brokers, partitions, leaders, ISRs and problems
@@ -75,14 +75,14 @@ impl Cluster {
             tokio::time::sleep(Duration::from_secs(self.interval)).await;
             shown = match self.look(&client).await {
                 Ok(shown) => shown,
-                // It may come back; who watches wants to see that.
+                // Keep watching: the cluster may come back.
                 Err(CliError::Failed(why)) if !self.remote.json => format!("{why}\n"),
                 Err(error) => return Err(error),
             };
         }
     }
 
-    /// What is printed.
+    /// Queries the cluster and renders the output.
     async fn look(&self, client: &Client) -> Result<String, CliError> {
         let mut look = client.look(PATIENCE).await?;
         self.keep_topic(&mut look.info)?;
@@ -110,7 +110,7 @@ impl Cluster {
     }
 }
 
-/// Draws over what is there, without a moment of emptiness, and no more than there is room for.
+/// Redraws the screen without flicker, clipped to the terminal's size.
 fn redraw(text: &str) -> Result<(), CliError> {
     let (rows, columns) = match rustix::termios::tcgetwinsize(std::io::stdout()) {
         Ok(size) if size.ws_row > 1 && size.ws_col > 0 => (size.ws_row as usize, size.ws_col as usize),
@@ -119,10 +119,10 @@ fn redraw(text: &str) -> Result<(), CliError> {
     let mut screen = "\x1b[H".to_owned();
     for line in fit(text, rows - 1) {
         screen.extend(line.chars().take(columns));
-        // The rest of the line goes.
+        // Erase to the end of the line.
         screen += "\x1b[K\n";
     }
-    // So does what is below.
+    // Erase to the end of the screen.
     screen += "\x1b[J";
     let mut out = std::io::stdout().lock();
     out.write_all(screen.as_bytes())?;
@@ -141,7 +141,7 @@ fn fit(text: &str, rows: usize) -> Vec<String> {
     lines
 }
 
-/// What partitions do not serve as it was written; they are asked only when some shard knows of any.
+/// Collects the damaged and skipped ranges. Partitions are inspected only if some shard's metrics show any.
 async fn find_damage(client: &Client, info: &ClusterInfo) -> Result<Vec<(Named, Inspected)>, CliError> {
     let figures = ["damaged_ranges", "given_up_offsets"].map(|name| figure(info, name).unwrap_or(0));
     if figures == [0, 0] {
@@ -165,7 +165,7 @@ fn names(info: &ClusterInfo) -> HashMap<TopicId, &str> {
     names.collect()
 }
 
-/// A figure, summed over the shards; `None` when no shard tells it.
+/// A metric summed over the shards; `None` if no shard reports it.
 fn figure(info: &ClusterInfo, name: &str) -> Option<u64> {
     let figures = info.shards.iter().flat_map(|shard| &shard.figures);
     let values = figures
@@ -174,10 +174,10 @@ fn figure(info: &ClusterInfo, name: &str) -> Option<u64> {
     values.reduce(u64::saturating_add)
 }
 
-/// What a partition is doing, for the other commands.
+/// Re-exported for the other commands.
 pub(super) use crate::shell::partition_state::{is_moving, state};
 
-/// A look for commands that need one and no more.
+/// A single snapshot of the cluster, for other commands.
 pub(super) async fn look(client: &Client) -> Result<Look, CliError> {
     Ok(client.look(PATIENCE).await?)
 }

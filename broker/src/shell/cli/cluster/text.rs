@@ -1,4 +1,4 @@
-//! The cluster for people.
+//! The text output of `ringfence cluster`.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,6 @@ use crate::native::{ClusterInfo, NodeId, PartitionStanding, ShardStanding};
 use crate::shell::http::{Blocker, UNRECONCILED};
 use crate::shell::partition_state::{State, is_moving, is_under_replicated, seen};
 
-/// All of it.
 pub(super) fn cluster(look: &Look, figures: bool) -> String {
     let info = &look.info;
     let count =
@@ -56,7 +55,7 @@ pub(super) fn cluster(look: &Look, figures: bool) -> String {
     text + &partitions(look)
 }
 
-/// What keeps the controller from doing its work.
+/// Lines about failover blockers, an etcd restore and offline partitions.
 fn metadata_problems(info: &ClusterInfo) -> String {
     let mut text = Blocker::describe(|metric| figure(info, metric).is_some());
     let figures = info.shards.iter().flat_map(|shard| &shard.figures);
@@ -74,7 +73,7 @@ fn metadata_problems(info: &ClusterInfo) -> String {
     text
 }
 
-/// Brokers that live, and those that only partitions know of.
+/// The table of live brokers, and of offline brokers that have replicas.
 fn brokers(look: &Look) -> String {
     let info = &look.info;
     let mut table = Table::new(&[
@@ -129,7 +128,7 @@ fn brokers(look: &Look) -> String {
     table.text()
 }
 
-/// One row per figure, one column per shard: there are more figures than a line has room for.
+/// One row per metric and one column per shard, because the metrics would not fit on a line.
 fn shards(shards: &[ShardStanding]) -> String {
     if shards.is_empty() {
         return String::new();
@@ -159,7 +158,7 @@ fn shards(shards: &[ShardStanding]) -> String {
     table.text()
 }
 
-/// Those that need a look first, the others by topic and number.
+/// The table of partitions: unhealthy ones first, then by topic and index.
 fn partitions(look: &Look) -> String {
     let info = &look.info;
     let names = names(info);

@@ -1,4 +1,4 @@
-//! The cluster for programs. Fields are only ever added.
+//! The JSON output of `ringfence cluster`. Fields are only ever added.
 
 use serde_json::{Map, Value, json};
 
@@ -9,7 +9,6 @@ use crate::client::Look;
 use crate::native::{BrokerInfo, Inspected, NodeId, PartitionStanding, ShardStanding};
 use crate::shell::partition_state::{is_moving, is_under_replicated};
 
-/// All of it.
 pub(super) fn cluster(look: &Look, found: &[(Named, Inspected)]) -> Value {
     let info = &look.info;
     let names = names(info);

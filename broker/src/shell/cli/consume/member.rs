@@ -18,7 +18,7 @@ use crate::shell::cli::groups;
 use crate::shell::cli::output::CliError;
 
 const REBALANCE_TIMEOUT_MS: i32 = 300_000;
-/// Without `--follow`, other members get so many heartbeats to release its partitions.
+/// Without `--follow`, the member waits this many heartbeats for others to release its partitions.
 const SETTLE_HEARTBEATS: u32 = 2;
 const LEAVE: i32 = -1;
 
@@ -58,7 +58,7 @@ impl<'a> Member<'a> {
         })
     }
 
-    /// However it ends, it commits and leaves, so that the others need not wait for its session to expire.
+    /// Consumes, then always commits and leaves, so that the other members need not wait for the session to expire.
     pub(super) async fn run(
         mut self,
         printer: &mut Printer<'_>,
@@ -153,7 +153,7 @@ impl<'a> Member<'a> {
         Ok(())
     }
 
-    /// Commits first, so that it can give up any partition at once. Whether its assignment changed.
+    /// Commits first, so that any partition can be revoked at once. Returns whether the assignment changed.
     async fn heartbeat(&mut self) -> Result<bool, GroupClientError> {
         let fenced = [
             GroupError::UNKNOWN_MEMBER,

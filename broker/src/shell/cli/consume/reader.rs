@@ -1,4 +1,4 @@
-//! Reads several partitions, each as soon as its leader has told where it begins and ends.
+//! Reads several partitions, each as soon as its start and end offsets are known.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,10 +10,10 @@ use super::position::Position;
 use crate::client::{Client, ClientError, Consumer, ConsumerConfig, Fetched, Lookups, StartAt};
 use crate::shell::cli::output::{self, CliError};
 
-/// Reading starts when no lookup has finished for so long. In a healthy cluster all have by then, so a wrong `--from` is
-/// refused before anything is printed.
+/// Reading starts once no lookup has finished for this long. In a healthy cluster all are done by then, so a wrong
+/// `--from` is refused before anything is printed.
 const GRACE: Duration = Duration::from_millis(250);
-/// After this time the user is told which partitions are missing.
+/// After this time, the partitions that are still pending are reported on stderr.
 const NOTICE_AFTER: Duration = Duration::from_secs(3);
 
 /// What to read of a partition.

@@ -1,4 +1,5 @@
-//! Offsets that the broker no longer serves, deleted or given up: what their bytes hold is not damage.
+//! Offsets that the broker no longer serves, because they were deleted or given up. Bad bytes there do not count as
+//! damage.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -44,7 +45,7 @@ impl Discarded {
         }
     }
 
-    /// A file that cannot be read excuses nothing; its own check reports it.
+    /// An unreadable file contributes no ranges; its own check reports it.
     fn load(&mut self, data_dir: &Path) {
         self.data_dir = data_dir.to_owned();
         self.ranges.clear();
@@ -93,7 +94,7 @@ fn apply(ranges: &mut Vec<Range<u64>>, record: &Record) {
             ranges.clear();
             ranges.push(0..offset.0);
         }
-        // From here on the log is written again.
+        // The log is rewritten from this offset on.
         Record::Truncate { offset, .. } | Record::EpochStart { start: offset, .. } => {
             ranges
                 .iter_mut()

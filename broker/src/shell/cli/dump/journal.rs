@@ -1,4 +1,4 @@
-//! Journal files: header, then frames until the first that does not belong to this life of the file.
+//! Journal files: the header, then frames up to the first that is not of the file's current incarnation.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -104,12 +104,12 @@ struct Frames<'a> {
 }
 
 impl Frames<'_> {
-    /// Address of the frame at a byte of the file.
+    /// The LSN of a file position.
     fn lsn(&self, at: u64) -> Lsn {
         self.header.first_lsn.plus(at - u64::from(self.header.grain))
     }
 
-    /// The header of a frame of this life at `at`.
+    /// The frame header at `at`, if it belongs to the current incarnation.
     fn header_at(&self, at: u64, term: Term) -> std::io::Result<Option<FrameHeader>> {
         if at + FRAME_HEADER_BYTES as u64 > self.len {
             return Ok(None);
@@ -173,7 +173,7 @@ fn frames(report: &mut Report, frames: &Frames<'_>) -> Result<(), Trouble> {
     Ok(())
 }
 
-/// The next frame of this life behind `at`, and the highest durable end that any later one promises.
+/// The position of the next valid frame after `at`, and the highest durable LSN that any later frame declares.
 fn promised_later(frames: &Frames<'_>, at: u64, term: Term) -> std::io::Result<Option<(u64, Lsn)>> {
     let grain = u64::from(frames.header.grain);
     let mut found: Option<(u64, Lsn)> = None;
@@ -248,7 +248,7 @@ fn describe(record: &Record) -> (&'static str, Vec<(&'static str, Value)>) {
         Record::LogStart { offset, .. } => ("log start", vec![("offset", json!(offset.0))]),
         Record::StartAt { offset, .. } => ("start at", vec![("offset", json!(offset.0))]),
         Record::Drop { .. } => ("drop", vec![]),
-        // With an empty range it tells how far compaction has come.
+        // An empty range records the compaction horizon.
         Record::GiveUp { from, to, .. } if from >= to => (
             "horizon",
             vec![("removed_below", json!(from.0)), ("purged_below", json!(to.0))],

@@ -1,4 +1,4 @@
-//! Files that are not there: what the others say of them.
+//! Detects missing files from the files that refer to them.
 
 use std::fs;
 use std::io;
@@ -12,7 +12,7 @@ use ringfence_engine::types::Offset;
 
 use super::{Report, Trouble};
 
-/// The segments in a directory; those that are set aside for removal count as there.
+/// The segments in a directory, including those renamed for deletion.
 struct Segments(Vec<SegmentName>);
 
 impl Segments {
@@ -40,7 +40,7 @@ impl Segments {
     }
 }
 
-/// A sealed segment says where the next one begins.
+/// Checks that a segment exists at the offset where a sealed segment ends.
 pub(super) fn behind_segment(report: &mut Report, path: &Path, seal: Seal) -> Result<(), Trouble> {
     let Some(dir) = path.parent() else { return Ok(()) };
     let found = Segments::list(dir)?;
@@ -55,7 +55,7 @@ pub(super) fn behind_segment(report: &mut Report, path: &Path, seal: Seal) -> Re
     }
 }
 
-/// A snapshot knows which segments have something in their files.
+/// Checks that every segment with data on disk according to a snapshot exists.
 pub(super) fn of_snapshot(report: &mut Report, path: &Path, entries: &[Entry]) -> Result<(), Trouble> {
     // <data>/journal/<generation>/<shard>/checkpoint-a
     let Some(logs) = path.ancestors().nth(4).map(|data| data.join("logs")) else {
@@ -99,7 +99,7 @@ pub(super) fn of_snapshot(report: &mut Report, path: &Path, entries: &[Entry]) -
     Ok(())
 }
 
-/// Whether the directory waits for its removal under another name.
+/// Whether the directory was renamed for deletion.
 fn is_set_aside(logs: &Path, dir: &str) -> io::Result<bool> {
     for entry in fs::read_dir(logs)? {
         let name = entry?.file_name();

@@ -1,8 +1,8 @@
-//! `ringfence dump`: the content of files of a data directory, and whether it is damaged.
+//! `ringfence dump`: prints the files of a data directory and checks them for damage.
 //!
-//! Each file is judged by itself and by its neighbours in the same directory, with the broker's own decoders. What only the
-//! journal can tell (where an active segment ends) is not guessed: bytes that may simply not be written yet are
-//! reported as an open end, not as damage.
+//! Each file is checked with the broker's own decoders, alone and against its neighbours in the directory. Only the
+//! journal knows where an active segment ends, so bytes that may not be written yet are reported as an open end, not as
+//! damage.
 
 mod discarded;
 mod journal;
@@ -59,7 +59,7 @@ pub(super) struct Dump {
     json: bool,
 }
 
-/// What a file is, by its name and place.
+/// A file's type, derived from its name and location.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     NodeMeta,
@@ -120,7 +120,7 @@ impl Kind {
     }
 }
 
-/// Why a file could not be looked at.
+/// Why a file could not be examined.
 #[derive(Debug)]
 enum Trouble {
     /// The file cannot be read.
@@ -208,7 +208,7 @@ struct Report {
     json: bool,
     verify: bool,
     records: bool,
-    /// The file that is looked at.
+    /// The current file.
     path: PathBuf,
     problems: u64,
     files: u64,
@@ -242,7 +242,8 @@ impl Report {
         self.write("file", vec![("verdict", json!(verdict))])
     }
 
-    /// Damage stays, a write in progress does not. `None` when a running broker keeps changing the file, or removed it.
+    /// Returns the problems that persist on a recheck, unlike a write in progress. `None` if a running broker keeps
+    /// changing the file, or removed it.
     fn lasting_problems(&mut self, path: &Path, kind: Kind) -> Result<Option<Vec<String>>, CliError> {
         let mut found = self.check(path, kind)?;
         if found.is_empty() || !is_served(path) {
@@ -290,7 +291,7 @@ impl Report {
         Ok(std::mem::take(&mut self.findings))
     }
 
-    /// One thing in the file; not shown with --verify.
+    /// Prints one item of the file, except with --verify.
     fn item(&mut self, what: &str, fields: Vec<(&'static str, Value)>) -> Result<(), CliError> {
         if self.verify {
             return Ok(());
@@ -298,7 +299,7 @@ impl Report {
         self.write(what, fields)
     }
 
-    /// The same for one of many that are alike: as text it is its values only.
+    /// Like `item`, for one of many similar rows: text output has only the values.
     fn row(&mut self, what: &str, fields: Vec<(&'static str, Value)>) -> Result<(), CliError> {
         if self.verify || self.json {
             return self.item(what, fields);
@@ -308,7 +309,7 @@ impl Report {
         Ok(())
     }
 
-    /// Damage.
+    /// Reports damage.
     fn problem(&mut self, cause: impl ToString) -> Result<(), CliError> {
         if !self.verify {
             return self.damage(&cause.to_string());

@@ -1,4 +1,4 @@
-//! Segments: batch after batch, from position 0 to the first that is not one.
+//! Segments: walks the batches from position 0 up to the first invalid one.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -13,7 +13,7 @@ use serde_json::json;
 
 use super::{Report, Trouble, bytes_value, missing, partition_of};
 
-/// No producer makes more of one batch.
+/// Limit on a decompressed batch; no producer builds a larger one.
 const MOST_PLAIN: usize = 1 << 30;
 
 pub(super) fn dump(report: &mut Report, path: &Path, base: Offset) -> Result<(), Trouble> {
@@ -91,7 +91,7 @@ impl Walk<'_> {
         Ok(None)
     }
 
-    /// Where a batch with this base offset begins, behind what was walked.
+    /// The position of the batch with this base offset, after the part already walked.
     fn find_batch(&self, base: Offset) -> std::io::Result<Option<Pos>> {
         const CHUNK: usize = 1 << 20;
         let is_header = |head: &[u8]| head.starts_with(&base.0.to_be_bytes()) && batch::peek(head).is_some();
@@ -104,7 +104,7 @@ impl Walk<'_> {
         Ok(None)
     }
 
-    /// Walks to the end of the file; returns why it stopped before.
+    /// Walks to the end of the file. Returns the reason if it stops earlier.
     fn run(&mut self, report: &mut Report) -> Result<Option<String>, Trouble> {
         while self.builder.end().0 < self.len {
             let pos = self.builder.end().0;
@@ -197,7 +197,7 @@ fn show(report: &mut Report, pos: u64, bytes: &[u8]) -> Result<(), Trouble> {
     Ok(())
 }
 
-/// Decides whether bytes that are no batch are damage or a segment that is not written to its end yet.
+/// Decides whether invalid bytes are damage or the unwritten end of an active segment.
 fn judge(report: &mut Report, walk: &Walk<'_>, sealed: Option<Seal>, fault: &str) -> Result<(), Trouble> {
     let end = walk.builder.end();
     match sealed {
@@ -211,7 +211,7 @@ fn judge(report: &mut Report, walk: &Walk<'_>, sealed: Option<Seal>, fault: &str
         Some(_) => return Ok(report.item("unused", vec![("from", json!(end.0))])?),
         None => {}
     }
-    // An active segment is written in whole blocks: its last batch may be cut at a block, with nothing written behind.
+    // An active segment is written in whole blocks, so its last batch may stop at a block boundary, followed by zeros.
     let block = BLOCK as u64;
     let head = walk.read(end.0, HEADER_BYTES)?;
     let size = batch::peek(&head).map_or(1, |header| header.size as u64);
@@ -229,7 +229,7 @@ fn judge(report: &mut Report, walk: &Walk<'_>, sealed: Option<Seal>, fault: &str
     Ok(())
 }
 
-/// A cleaned segment is complete or absent, and its name tells its end even without its index.
+/// Checks a cleaned segment against the end offset in its name. Such a segment is either complete or absent.
 fn compare_name(report: &mut Report, path: &Path, reached: Offset) -> Result<(), Trouble> {
     let name = path
         .file_name()

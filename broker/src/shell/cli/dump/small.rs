@@ -19,7 +19,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Of a file that holds everything twice.
+/// For files that store two copies of their content.
 const DAMAGED_COPY: &str = "one of its two copies is damaged; the next start writes it again";
 
 pub(super) fn node_meta(report: &mut Report, path: &Path) -> Result<(), Trouble> {
@@ -128,7 +128,7 @@ pub(super) fn producers(report: &mut Report, path: &Path) -> Result<(), Trouble>
     Ok(())
 }
 
-/// Without whole blocks of zeros at the end: the process died between making room for them and writing them.
+/// Strips trailing zero blocks, which remain if the process died between allocating and writing them.
 fn written(bytes: &[u8]) -> &[u8] {
     let blocks = bytes.chunks(BLOCK).rev();
     let empty = blocks.take_while(|block| block.iter().all(|byte| *byte == 0));
@@ -175,7 +175,7 @@ pub(super) fn index(report: &mut Report, path: &Path, base: Offset) -> Result<()
     Ok(())
 }
 
-/// Of the snapshots of a shard one may be half written; damage is when no other can be used either.
+/// One snapshot of a shard may be half written. That is damage only if no other snapshot is usable.
 pub(super) fn snapshot(report: &mut Report, path: &Path) -> Result<(), Trouble> {
     match read_snapshot(path)? {
         Snapshot::Unused => report.item("unused", vec![])?,

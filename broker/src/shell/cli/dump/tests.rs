@@ -208,7 +208,7 @@ fn an_active_segment_may_end_inside_a_batch_at_a_block() {
     let mut written = whole[..2 * BLOCK].to_vec();
     written.resize(8 * BLOCK, 0);
     check(LOG, &written, [300 * 8, BLOCK * 8].into_iter());
-    // All written, and allocated space behind.
+    // Fully written, followed by allocated space.
     let mut written = whole.clone();
     written.resize(16 * BLOCK, 0);
     check(LOG, &written, [(whole.len() - 20) * 8].into_iter());
@@ -224,7 +224,7 @@ fn a_cleaned_segment_must_reach_the_end_in_its_name() {
 #[test]
 fn journal_damage_is_told_from_a_torn_tail() {
     let (file, starts) = journal();
-    // The first two frames lie below what the third promises.
+    // The first two frames are below the durable LSN that the third declares.
     check(
         "000",
         &file,

@@ -24,7 +24,7 @@ pub(super) fn collect(path: &Path) -> io::Result<Vec<(PathBuf, Kind)>> {
     Ok(walk.found)
 }
 
-/// Marks what compaction is replacing, or a crash has left of that, among the files of one directory.
+/// Marks the unfinished and superseded files of compaction among the files of one directory.
 fn mark_leftovers(files: &mut [(PathBuf, Kind)]) {
     let named = |path: &Path, extension| SegmentName::parse(path.file_name()?.to_str()?, extension);
     let segments = files.iter().filter_map(|(path, _)| named(path, "log"));
@@ -48,7 +48,8 @@ struct Walk {
 }
 
 impl Walk {
-    /// Outside of a data directory any subdirectory may hold one; `is_inside`, only our own names count.
+    /// Outside a data directory every subdirectory is searched. With `is_inside`, only those with Ringfence's names
+    /// are.
     fn enter(&mut self, dir: &Path, is_inside: bool) -> io::Result<()> {
         if !self.visited.insert(dir.canonicalize()?) {
             return Ok(());

@@ -22,9 +22,9 @@ use plan::{Place, Plan};
 use progress::{Progress, progress};
 use spread::{Present, Racks, spread};
 
-/// Between two looks while moves are waited for.
+/// Poll interval while waiting for reassignments.
 const PAUSE: Duration = Duration::from_millis(500);
-/// A move that was begun is known everywhere after this; one that is not then was taken back, or another one came.
+/// A started reassignment is visible on all brokers after this time. Otherwise it was cancelled or replaced.
 const KNOWN_AFTER: Duration = Duration::from_secs(10);
 
 /// Move partitions to other brokers
@@ -93,7 +93,7 @@ pub(super) struct Reassign {
 
 impl Reassign {
     pub(super) async fn run(self) -> Result<(), CliError> {
-        // Before anybody is asked: a wrong plan needs no cluster.
+        // Validate the plan before connecting.
         let plan = self.plan.as_deref().map(Plan::read).transpose()?;
         let client = self.remote.connect().await?;
         match (plan, self.throttle) {
@@ -192,7 +192,7 @@ impl Reassign {
         let there = |place: &&Place| progress(&look, place) == Progress::Complete;
         let begun = plan.partitions.len() - plan.partitions.iter().filter(there).count();
         if let Some(throttle) = self.throttle.filter(|_| begun > 0) {
-            // First, so that no copy begins without it.
+            // Set the throttle first, so that no copy starts without it.
             client.throttle(throttle).await?;
         }
         if let Err((begun, error)) = begin(client, plan).await {
@@ -308,7 +308,7 @@ impl Reassign {
     }
 }
 
-/// Begins the moves of a plan. When one is refused: how many have begun, and why.
+/// Starts the reassignments of a plan. On a refusal, returns how many had started, and the error.
 async fn begin(client: &Client, plan: &Plan) -> Result<(), (usize, CliError)> {
     let mut begun = 0;
     for (topic, places) in plan.by_topic() {
@@ -330,7 +330,8 @@ async fn begin(client: &Client, plan: &Plan) -> Result<(), (usize, CliError)> {
     Ok(())
 }
 
-/// A look at the cluster when nothing of the plan moves any more; a copy that others need may take longer than this waits.
+/// Waits until no partition of the plan is being reassigned, for at most [`KNOWN_AFTER`], and returns the cluster's
+/// state.
 async fn settled(client: &Client, plan: &Plan) -> Result<Look, CliError> {
     let begun = Instant::now();
     loop {
@@ -347,7 +348,7 @@ async fn settled(client: &Client, plan: &Plan) -> Result<Look, CliError> {
     }
 }
 
-/// What a throttle means.
+/// The message that describes a throttle.
 fn throttled(bytes_per_second: u64) -> String {
     format!(
         "Each broker sends at most {bytes_per_second} bytes per second to replicas outside the ISR, until \
@@ -355,7 +356,7 @@ fn throttled(bytes_per_second: u64) -> String {
     )
 }
 
-/// Takes the throttle away, unless something else still moves.
+/// Removes the throttle, unless another reassignment is in progress.
 async fn end_throttle(client: &Client, look: &Look) -> Result<(), CliError> {
     if look.info.throttle == 0 {
         return Ok(());
@@ -383,7 +384,7 @@ fn of_topic<'a>(look: &'a Look, name: &str) -> Result<Vec<&'a PartitionStanding>
     Ok(standings)
 }
 
-/// Where a partition is, or is going.
+/// A partition's replicas once any reassignment in progress completes.
 fn target(standing: &PartitionStanding) -> Vec<u32> {
     let stays = standing
         .replicas
@@ -392,7 +393,7 @@ fn target(standing: &PartitionStanding) -> Vec<u32> {
     stays.map(|node| node.0).collect()
 }
 
-/// The plan that leads back from `plan`.
+/// The rollback plan for `plan`.
 fn before(look: &Look, plan: &Plan) -> Result<Plan, CliError> {
     let mut places = Vec::new();
     for (topic, wanted) in plan.by_topic() {
@@ -408,7 +409,7 @@ fn before(look: &Look, plan: &Plan) -> Result<Plan, CliError> {
                     place.partition
                 ))
             })?;
-            // In the middle of a move: what was there before it.
+            // During a reassignment, use the replicas from before it.
             let there = standing.replicas.iter();
             let there = there.filter(|node| !standing.adding.contains(node));
             places.push(Place {
@@ -420,7 +421,7 @@ fn before(look: &Look, plan: &Plan) -> Result<Plan, CliError> {
     Ok(Plan::new(places))
 }
 
-/// Until every move is complete; shows how many are, on a terminal.
+/// Waits until every reassignment is complete, with a progress bar on a terminal.
 async fn wait(client: &Client, plan: &Plan) -> Result<(), CliError> {
     let bar = match std::io::stderr().is_terminal() {
         true => ProgressBar::new(plan.partitions.len() as u64),

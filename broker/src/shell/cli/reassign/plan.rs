@@ -1,4 +1,4 @@
-//! Where partitions shall be, in the format of Kafka's `kafka-reassign-partitions`.
+//! Reassignment plans, in the format of Kafka's `kafka-reassign-partitions`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
@@ -11,14 +11,14 @@ use super::super::output::CliError;
 /// The only version there is.
 const VERSION: u32 = 1;
 
-/// A plan. What Kafka's tool writes beyond this (`log_dirs`) has no meaning here and is passed over.
+/// A plan. Other fields that Kafka's tool writes (`log_dirs`) are ignored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Plan {
     pub(super) version: u32,
     pub(super) partitions: Vec<Place>,
 }
 
-/// Where one partition shall be.
+/// The target replicas of one partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Place {
     pub(super) topic: String,
@@ -72,7 +72,7 @@ impl Plan {
         Ok(plan)
     }
 
-    /// The places of each topic: a request is about one.
+    /// The assignments grouped by topic, because a request covers one topic.
     pub(super) fn by_topic(&self) -> BTreeMap<&str, Vec<&Place>> {
         let mut topics: BTreeMap<&str, Vec<&Place>> = BTreeMap::new();
         for place in &self.partitions {

@@ -1,4 +1,4 @@
-//! How far the move of a partition is.
+//! The progress of a partition's reassignment.
 
 use std::fmt;
 
@@ -11,20 +11,19 @@ use super::target;
 use crate::client::Look;
 use crate::native::{NodeId, PartitionStanding};
 
-/// How far a move is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Progress {
-    /// The partition is where the plan wants it, and nowhere else.
+    /// The partition has exactly the planned replicas.
     Complete,
-    /// It is on its way; these new replicas are not in sync yet.
+    /// In progress; these new replicas are not in the ISR yet.
     Moving { waits_for: Vec<Copying> },
-    /// It is somewhere else, and goes there or stays.
+    /// The partition has, or is moving to, other replicas than planned.
     Elsewhere { replicas: Vec<u32>, moving: bool },
     /// There is no such partition.
     Unknown,
 }
 
-/// A replica that is being made.
+/// A new replica that is catching up.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Copying {
     node: u32,
@@ -33,7 +32,7 @@ pub(super) struct Copying {
     ends: Option<(u64, u64)>,
 }
 
-/// How far the move to `place` is.
+/// The progress towards a planned assignment.
 pub(super) fn progress(look: &Look, place: &Place) -> Progress {
     let info = &look.info;
     let topic = info.topics.iter().find(|topic| topic.name == place.topic);

@@ -1,27 +1,28 @@
-//! Spreads replicas and leaders evenly over brokers, and moves little.
+//! Balances replicas and leaders over brokers, with few moves.
 //!
-//! As with new topics, the replicas of a partition are spread evenly over the racks, before anything else. Replicas that are on the wanted
-//! brokers stay where they are as far as racks and evenness allow; only what is copied costs anything. Who leads is a matter of order
-//! within a partition and free, so that is evened out last.
+//! As with new topics, spreading a partition's replicas over racks has priority. Replicas on the chosen brokers stay
+//! there as far as racks and balance allow, because only copying costs anything. Preferred leaders are balanced last,
+//! by reordering replicas, which is free.
 
 use std::collections::{BTreeMap, VecDeque};
 
 /// Brokers with their racks.
 pub(super) type Racks = BTreeMap<u32, String>;
 
-/// How many of something each broker has.
+/// Replicas or leaders per broker.
 type Load = BTreeMap<u32, usize>;
 
-/// A partition that is to be moved.
+/// A partition to reassign.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Present {
-    /// Where it is, preferred leader first.
+    /// The current replicas, preferred leader first.
     pub(super) replicas: Vec<u32>,
-    /// How many replicas it shall have.
+    /// The target replication factor.
     pub(super) factor: usize,
 }
 
-/// The new replicas of partitions, preferred leader first, all on these brokers. No factor is greater than their number.
+/// Returns each partition's new replicas on these brokers, preferred leader first. No factor may exceed the number of
+/// brokers.
 pub(super) fn spread(present: &[Present], racks: &Racks) -> Vec<Vec<u32>> {
     let stays = |partition: &Present| {
         let replicas = partition.replicas.iter().copied();
@@ -75,7 +76,7 @@ fn without(place: &[u32], position: usize) -> impl Iterator<Item = &u32> {
     place[..position].iter().chain(&place[position + 1..])
 }
 
-/// Removes replicas where there are most, or adds some where there are fewest; on racks with others first, or without.
+/// Reaches `factor` by removing replicas from the most crowded rack and broker, or adding them to the least crowded.
 fn resize(place: &mut Vec<u32>, factor: usize, load: &mut Load, racks: &Racks) {
     while place.len() > factor {
         let weight = |position: &usize| {
@@ -117,7 +118,7 @@ fn use_all_racks(place: &mut [u32], load: &mut Load, racks: &Racks) {
     }
 }
 
-/// The broker with least that can have a replica of a partition in the place of one of its own, on no more crowded a rack.
+/// The least loaded broker that can take over the replica at `position` without a more crowded rack.
 fn lightest_instead(load: &Load, place: &[u32], position: usize, racks: &Racks) -> Option<u32> {
     let crowd = |node: u32| on_rack(without(place, position), node, racks);
     let free = load
@@ -126,8 +127,8 @@ fn lightest_instead(load: &Load, place: &[u32], position: usize, racks: &Racks) 
     free.min_by_key(|(_, count)| **count).map(|(node, _)| *node)
 }
 
-/// Moves replicas from brokers with more than their share to those with less: first where both gain by it, so that no move is in
-/// vain; the last round finds what that left.
+/// Moves replicas from brokers above their share to those below. The first rounds make only moves that help both
+/// brokers, so that none is wasted; the last round handles the rest.
 fn even_out(places: &mut [Vec<u32>], load: &mut Load, racks: &Racks) {
     let (total, brokers) = (load.values().sum::<usize>(), load.len().max(1));
     let (least, most) = (total / brokers, total.div_ceil(brokers));
@@ -160,8 +161,8 @@ fn even_out(places: &mut [Vec<u32>], load: &mut Load, racks: &Racks) {
     }
 }
 
-/// Partitions and their next leaders, so that a broker that leads most leads one less, somebody who leads at least two less leads
-/// one more, and those between stay as they are; `None` when leaders are even.
+/// Finds a chain of (partition, new leader) changes that shifts one leadership from a broker with the most to one with
+/// at least two fewer, and leaves the other counts unchanged. `None` if there is no such chain.
 fn path_down(places: &[Vec<u32>], leads: &Load) -> Option<Vec<(usize, u32)>> {
     let most = leads.values().max()?;
     let first = leads
@@ -172,7 +173,7 @@ fn path_down(places: &[Vec<u32>], leads: &Load) -> Option<Vec<(usize, u32)>> {
     for (partition, place) in places.iter().enumerate() {
         led.entry(*place.first()?).or_default().push(partition);
     }
-    // How each broker was reached: from whom, by which partition.
+    // Breadth-first search: each reached broker maps to its predecessor and the partition that links them.
     let mut reached: BTreeMap<u32, Option<(u32, usize)>> = first.map(|node| (node, None)).collect();
     let mut open: VecDeque<u32> = reached.keys().copied().collect();
     while let Some(node) = open.pop_front() {
