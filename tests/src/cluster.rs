@@ -54,7 +54,7 @@ pub use plan::{Plan, Summary};
 pub use scenarios::Scenario;
 
 use clients::Clients;
-use control::{Asker, Carried, Control, Member, Past};
+use control::{HeartbeatId, ControllerOutput, Control, BrokerSession, PersistedState};
 use environment::Environment;
 use judge::Judge;
 use network::Network;
@@ -71,28 +71,28 @@ const SECOND: u64 = 1_000 * MS;
 /// Wall clock at simulated time 0, milliseconds since 1970.
 const EPOCH_MS: i64 = 1_700_000_000_000;
 /// The tick interval of the controller and the control threads.
-const LOOK_NS: u64 = 20 * MS;
+const TICK_NS: u64 = 20 * MS;
 /// The controller expires a broker's session after this long without a heartbeat.
 const SESSION_MS: u64 = 1_000;
 const KAFKA_PORT: u16 = 9092;
 /// The clients' first topic.
 const TOPIC: TopicId = TopicId([7; 16]);
 /// The maximum number of messages per second between all nodes of an idle cluster.
-const QUIET: u64 = 150;
+const MAX_IDLE_MESSAGES: u64 = 150;
 /// How often the judge reads the disks of the ISR members.
 const INSPECTION_NS: u64 = 3 * SECOND;
 /// The time that a healed cluster has to converge. Replicas that only a restart repairs are restarted after half of it,
 /// and a replica that left the ISR often must then keep up for 30 s.
-const PATIENCE_NS: u64 = 90 * SECOND;
+const CONVERGENCE_NS: u64 = 90 * SECOND;
 
 /// `retention.bytes` in runs with retention.
-const KEPT: &str = "130000";
+const RETENTION_BYTES: &str = "130000";
 
 /// A simulated machine, which outlives its broker processes.
 struct Host {
     generation: u64,
     /// `None` while the process is down.
-    life: Option<Process>,
+    process: Option<Process>,
     /// The settings of the last start.
     settings: NodeSettings,
     disk: Option<SimDisk>,
@@ -102,13 +102,13 @@ struct Host {
     skew_ms: i64,
     /// The offset of the monotonic clock from simulated time. A reboot restarts that clock at 0.
     clock: i64,
-    past: Past,
+    persisted: PersistedState,
     /// The state of the control thread; `None` until the shards have recovered.
-    member: Option<Member>,
+    session: Option<BrokerSession>,
 }
 
 /// A scheduled event: a timer, or a message within a node or between a node and the controller.
-enum Post {
+enum SimEvent {
     /// A message between the threads of a process, which is never lost.
     Mail {
         node: u32,
@@ -124,12 +124,12 @@ enum Post {
         envelope: Envelope,
     },
     Session {
-        question: u64,
+        sequence: u64,
         request: Box<SessionRequest>,
     },
-    Answer {
-        to: Asker,
-        answer: Box<SessionAnswer>,
+    Response {
+        to: HeartbeatId,
+        response: Box<SessionAnswer>,
     },
     Commit {
         term: u64,
@@ -155,7 +155,7 @@ enum Post {
     Up {
         node: u32,
     },
-    Look,
+    Tick,
 }
 
 struct Cluster {
@@ -174,19 +174,19 @@ struct Cluster {
     wanted: CreateTopic,
     /// The topic's current id, whether it existed at the last tick, and the number of its first record.
     topic: TopicId,
-    made: bool,
+    topic_exists: bool,
     first: u64,
     /// Replica deletions in progress, by the command's token.
     drops: BTreeMap<u64, PendingDrop>,
     /// When the judge next checks the partition records, and when it next reads the disks.
-    look_at: u64,
+    check_at: u64,
     inspect_at: u64,
     /// Nodes that lost durable records (a wiped, restored or lying disk) while the metadata still counts on them.
-    bare: BTreeSet<u32>,
+    data_lost: BTreeSet<u32>,
     /// Nodes that are partitioned from the controller.
-    deaf: BTreeSet<u32>,
-    posts: BTreeMap<(u64, u64), Post>,
-    posted: u64,
+    isolated: BTreeSet<u32>,
+    queue: BTreeMap<(u64, u64), SimEvent>,
+    scheduled: u64,
     tokens: u64,
     clients: Clients,
     group_arrivals: Vec<network::Arrival>,
@@ -223,13 +223,13 @@ pub fn run(plan: Plan) -> Result<Summary, Violation> {
 impl Cluster {
     fn run_replication(&mut self) -> Result<(), Violation> {
         match self.plan.scenario {
-            Some(scenario) => self.tell(scenario)?,
-            None => self.break_often(self.plan.faults)?,
+            Some(scenario) => self.run_scenario(scenario)?,
+            None => self.run_random_faults(self.plan.faults)?,
         }
         self.heal();
-        self.come_together()?;
+        self.converge()?;
         if let Some(node) = self.rotting {
-            self.become_whole(node)?;
+            self.await_repair(node)?;
         }
         self.compare_logs()
     }
@@ -247,7 +247,7 @@ impl Cluster {
         let hosts = nodes.iter().map(|node| {
             let host = Host {
                 generation: 0,
-                life: None,
+                process: None,
                 settings: variety.settings(),
                 disk: Some(SimDisk::new(rng.bits(), SimConfig::default())),
                 disk_id: u64::from(*node),
@@ -256,8 +256,8 @@ impl Cluster {
                     .and_then(|scenario| scenario.skew(*node))
                     .unwrap_or(rng.between(0, 20_000) as i64 - 10_000),
                 clock: u64::from(*node) as i64 * 7_000_000_001,
-                past: Past::default(),
-                member: None,
+                persisted: PersistedState::default(),
+                session: None,
             };
             (*node, host)
         });
@@ -278,16 +278,16 @@ impl Cluster {
             store_operator: StoreOperator::new(plan),
             wanted,
             topic: TOPIC,
-            made: false,
+            topic_exists: false,
             first: 0,
             drops: BTreeMap::new(),
-            look_at: 0,
+            check_at: 0,
             // Scenarios may lose synced data on purpose, so their disks are not inspected.
             inspect_at: plan.scenario.map_or(SECOND, |_| u64::MAX),
-            bare: BTreeSet::new(),
-            deaf: BTreeSet::new(),
-            posts: BTreeMap::new(),
-            posted: 0,
+            data_lost: BTreeSet::new(),
+            isolated: BTreeSet::new(),
+            queue: BTreeMap::new(),
+            scheduled: 0,
             tokens: 0,
             clients: Clients::new(rng.fork(), &partitions, 0, plan),
             group_arrivals: Vec::new(),
@@ -300,8 +300,8 @@ impl Cluster {
             rng,
         };
         nodes.iter().for_each(|node| cluster.start(*node));
-        cluster.post(0, Post::TakeOver);
-        cluster.post(LOOK_NS, Post::Look);
+        cluster.schedule(0, SimEvent::TakeOver);
+        cluster.schedule(TICK_NS, SimEvent::Tick);
         cluster
     }
 
@@ -319,9 +319,9 @@ impl Cluster {
         at.saturating_add_signed(clock)
     }
 
-    fn post(&mut self, after: u64, post: Post) {
-        self.posted += 1;
-        self.posts.insert((self.now + after, self.posted), post);
+    fn schedule(&mut self, after: u64, event: SimEvent) {
+        self.scheduled += 1;
+        self.queue.insert((self.now + after, self.scheduled), event);
     }
 
     // Processes.
@@ -341,7 +341,7 @@ impl Cluster {
         self.variety.reconfigure(&mut host.settings);
         let resize_journal = self.environment.limits.apply(node, &mut host.settings);
         host.generation += 1;
-        host.past.begin(host.generation);
+        host.persisted.begin(host.generation);
         let config = StoreConfig {
             journal_file_bytes: host.settings.journal_file_bytes,
             journal_files: 8,
@@ -362,7 +362,7 @@ impl Cluster {
         };
         let mut stores = match process::recover(&mut disk, &config, host.settings.shards, now) {
             // Too much durable data is lost, so the operator gives the node an empty directory.
-            Err(RecoverError::Damaged { .. }) if self.bare.contains(&node) => {
+            Err(RecoverError::Damaged { .. }) if self.data_lost.contains(&node) => {
                 self.wipe(node);
                 return self.start(node);
             }
@@ -388,8 +388,8 @@ impl Cluster {
             ..NodeInfo::default()
         };
         let ready = disk.now().saturating_sub(self.now);
-        host.life = Some(Process::new(disk, stores, &info, &host.settings.config.limits));
-        self.post(ready, Post::Up { node });
+        host.process = Some(Process::new(disk, stores, &info, &host.settings.config.limits));
+        self.schedule(ready, SimEvent::Up { node });
     }
 
     fn crash(&mut self, node: u32, kind: Crash) {
@@ -398,34 +398,34 @@ impl Cluster {
         let Some(host) = self.hosts.get_mut(&node) else {
             return;
         };
-        host.member = None;
-        if let Some(life) = host.life.take() {
-            self.summary.cuts += life.total(|stats| stats.cuts[CutCause::Diverged as usize].get());
+        host.session = None;
+        if let Some(process) = host.process.take() {
+            self.summary.cuts += process.total(|stats| stats.cuts[CutCause::Diverged as usize].get());
             if self.plan.compaction.is_some() {
-                compaction::add_totals(&mut self.summary, &life);
+                compaction::add_totals(&mut self.summary, &process);
             }
             if kind == Crash::Power {
-                host.past.machine += 1;
+                host.persisted.machine += 1;
                 host.clock = -(self.now as i64);
             }
-            host.past.stopped_cleanly = life.is_stopped();
-            let (closes, generation) = (kind == Crash::Kill || life.is_stopped(), host.generation);
-            host.disk = Some(life.disk.crash(kind, seed));
+            host.persisted.stopped_cleanly = process.is_stopped();
+            let (closes, generation) = (kind == Crash::Kill || process.is_stopped(), host.generation);
+            host.disk = Some(process.disk.crash(kind, seed));
             self.network.host_died(self.now, node);
             // Sometimes the controller learns of the crash only from the session timeout. That is always so while a
             // wiped node is in the ISR, which must not shrink to that node alone.
-            if closes && self.bare.is_empty() && !seed.is_multiple_of(3) {
-                self.post(10 * MS, Post::Hung { node, generation });
+            if closes && self.data_lost.is_empty() && !seed.is_multiple_of(3) {
+                self.schedule(10 * MS, SimEvent::Hung { node, generation });
             }
         }
     }
 
     fn is_up(&self, node: u32) -> bool {
-        self.hosts.get(&node).is_some_and(|host| host.life.is_some())
+        self.hosts.get(&node).is_some_and(|host| host.process.is_some())
     }
 
     fn process(&mut self, node: u32) -> Option<&mut Process> {
-        self.hosts.get_mut(&node)?.life.as_mut()
+        self.hosts.get_mut(&node)?.process.as_mut()
     }
 
     fn shards(&self, node: u32) -> impl ExactSizeIterator<Item = ShardId> + use<> {
@@ -463,33 +463,33 @@ impl Cluster {
     }
 
     /// Ticks the controller and the control threads of the nodes.
-    fn look(&mut self) {
+    fn tick(&mut self) {
         self.vary_environment();
         let now = self.now_at(0);
         self.control.step(now, ControlEvent::Tick);
-        if self.now % (500 * MS) < LOOK_NS {
+        if self.now % (500 * MS) < TICK_NS {
             self.control.check_store(now);
         }
-        if !self.judge.distrusts {
-            self.keep_topic(now);
+        if !self.judge.is_suspended {
+            self.ensure_topic(now);
         }
         let nodes: Vec<u32> = self.hosts.keys().copied().collect();
         for node in nodes {
-            self.speak(node);
-            self.let_go(node);
+            self.send_heartbeat(node);
+            self.finish_shutdown(node);
         }
-        self.carry();
+        self.flush_controller();
     }
 
     /// Creates the clients' topic, and recreates it after a deletion.
-    fn keep_topic(&mut self, now: Now) {
+    fn ensure_topic(&mut self, now: Now) {
         let (topic, index) = (self.topic, 0);
         let is_there = self.record(PartitionId { topic, index }).is_some();
         // The topic may have been created and deleted between two ticks, and its id must not be reused.
-        if (self.made && !is_there) || self.control.is_deleted(topic) {
-            self.begin_again();
+        if (self.topic_exists && !is_there) || self.control.is_deleted(topic) {
+            self.switch_topic();
         }
-        self.made = is_there;
+        self.topic_exists = is_there;
         if !is_there {
             let request = Request::CreateTopic(self.wanted.clone());
             self.control.administer(now, request, self.topic);
@@ -497,18 +497,18 @@ impl Cluster {
     }
 
     /// Sends a node's heartbeat if one is due.
-    fn speak(&mut self, node: u32) {
+    fn send_heartbeat(&mut self, node: u32) {
         let (info, now) = (self.info(node), self.now);
         let Some(host) = self.hosts.get_mut(&node) else {
             return;
         };
         let disk = host.disk_id;
-        let asked = host
-            .member
+        let heartbeat = host
+            .session
             .as_mut()
-            .and_then(|member| member.ask(now, info, disk, &mut host.past));
-        if let Some((question, mut request)) = asked
-            && !self.deaf.contains(&node)
+            .and_then(|session| session.next_heartbeat(now, info, disk, &mut host.persisted));
+        if let Some((sequence, mut request)) = heartbeat
+            && !self.isolated.contains(&node)
             && !self.is_lost(20)
         {
             let delay = self.rng.between(50_000, 10 * MS);
@@ -516,128 +516,128 @@ impl Cluster {
                 .ends
                 .extend_from_slice(&self.hosts[&node].settings.profile);
             request.fenced.extend(self.exhausted_shards(node));
-            self.post(delay, Post::Session { question, request });
+            self.schedule(delay, SimEvent::Session { sequence, request });
         }
     }
 
     /// Schedules the delivery of the controller's outgoing messages.
-    fn carry(&mut self) {
-        for carried in std::mem::take(&mut self.control.out) {
+    fn flush_controller(&mut self) {
+        for output in std::mem::take(&mut self.control.out) {
             let delay = self.rng.between(50_000, 20 * MS);
-            match carried {
-                Carried::Answer { to, answer } => {
+            match output {
+                ControllerOutput::Response { to, response } => {
                     if !self.is_lost(20) {
-                        self.post(delay, Post::Answer { to, answer });
+                        self.schedule(delay, SimEvent::Response { to, response });
                     }
                 }
-                Carried::CopyWanted { node } => {
-                    if let Some(member) = self.hosts.get_mut(&node).and_then(|host| host.member.as_mut()) {
-                        member.is_copy_wanted = true;
+                ControllerOutput::CopyWanted { node } => {
+                    if let Some(session) = self.hosts.get_mut(&node).and_then(|host| host.session.as_mut()) {
+                        session.is_copy_wanted = true;
                     }
                 }
-                Carried::Commit {
+                ControllerOutput::Commit {
                     term,
                     write,
                     transaction,
-                } => self.post(
+                } => self.schedule(
                     delay,
-                    Post::Commit {
+                    SimEvent::Commit {
                         term,
                         write,
                         transaction,
                     },
                 ),
-                Carried::Probe { broker } => {
+                ControllerOutput::Probe { broker } => {
                     let (node, generation) = (broker.node.0, broker.generation);
                     // A host without power does not refuse connections, so some probes get no result.
-                    if !self.lives(node, generation) && self.rng.odds(2, 3) {
-                        self.post(delay, Post::Refused { node, generation });
+                    if !self.is_running(node, generation) && self.rng.odds(2, 3) {
+                        self.schedule(delay, SimEvent::Refused { node, generation });
                     }
                 }
             }
         }
-        if !self.control.is_there() && !self.posts.values().any(|post| matches!(post, Post::TakeOver)) {
+        if !self.control.is_there() && !self.queue.values().any(|event| matches!(event, SimEvent::TakeOver)) {
             let delay = self.rng.between(20, 800) * MS;
-            self.post(delay, Post::TakeOver);
+            self.schedule(delay, SimEvent::TakeOver);
         }
     }
 
-    fn lives(&self, node: u32, generation: u64) -> bool {
+    fn is_running(&self, node: u32, generation: u64) -> bool {
         let host = self.hosts.get(&node);
-        host.is_some_and(|host| host.generation == generation && host.life.is_some())
+        host.is_some_and(|host| host.generation == generation && host.process.is_some())
     }
 
     fn tell_controller(&mut self, event: ControlEvent) {
         self.control.step(self.now_at(0), event);
-        self.carry();
+        self.flush_controller();
     }
 
-    fn on_post(&mut self, post: Post) {
-        match post {
-            Post::Up { node } => {
-                let host = self.hosts.get_mut(&node).filter(|host| host.life.is_some());
+    fn on_event(&mut self, event: SimEvent) {
+        match event {
+            SimEvent::Up { node } => {
+                let host = self.hosts.get_mut(&node).filter(|host| host.process.is_some());
                 if let Some(host) = host {
-                    let mut member = Member::default();
-                    member.copy = MetadataCopy::load(&host.past.store).expect("it wrote the copy itself");
-                    let damaged = host.life.iter().flat_map(Process::suspects);
-                    damaged.for_each(|at| member.suspects.found(at, 0));
-                    host.member = Some(member);
-                    self.speak(node);
+                    let mut session = BrokerSession::default();
+                    session.copy = MetadataCopy::load(&host.persisted.store).expect("it wrote the copy itself");
+                    let damaged = host.process.iter().flat_map(Process::suspects);
+                    damaged.for_each(|at| session.suspects.found(at, 0));
+                    host.session = Some(session);
+                    self.send_heartbeat(node);
                 }
             }
-            Post::Look => {
-                self.look();
-                self.post(LOOK_NS, Post::Look);
+            SimEvent::Tick => {
+                self.tick();
+                self.schedule(TICK_NS, SimEvent::Tick);
             }
-            Post::Envelope {
+            SimEvent::Envelope {
                 node,
                 generation,
                 to,
                 envelope,
             } => self.deliver_envelope(node, generation, to, envelope),
-            Post::TakeOver => {
+            SimEvent::TakeOver => {
                 let now = self.now_at(0);
                 self.control.take_over(now);
-                self.carry();
+                self.flush_controller();
             }
-            Post::Session { question, request } => {
+            SimEvent::Session { sequence, request } => {
                 let now = self.now_at(0);
-                if !self.deaf.contains(&request.broker.node.0) {
-                    self.control.hear(now, question, request);
-                    self.carry();
+                if !self.isolated.contains(&request.broker.node.0) {
+                    self.control.on_heartbeat(now, sequence, request);
+                    self.flush_controller();
                 }
             }
-            Post::Answer { to, answer } => {
-                if !self.deaf.contains(&to.node) && self.lives(to.node, to.generation) {
-                    self.hear(to, *answer);
+            SimEvent::Response { to, response } => {
+                if !self.isolated.contains(&to.node) && self.is_running(to.node, to.generation) {
+                    self.on_heartbeat_response(to, *response);
                 }
             }
-            Post::Commit {
+            SimEvent::Commit {
                 term,
                 write,
                 transaction,
             } => {
                 let now = self.now_at(0);
-                let shaky = (!self.healed).then_some(&mut self.rng);
-                self.control.commit(now, term, write, transaction, shaky);
-                self.carry();
+                let loss_rng = (!self.healed).then_some(&mut self.rng);
+                self.control.commit(now, term, write, transaction, loss_rng);
+                self.flush_controller();
             }
-            Post::Hung { node, generation } => self.tell_controller(ControlEvent::Hung { node, generation }),
-            Post::Refused { node, generation } => {
+            SimEvent::Hung { node, generation } => self.tell_controller(ControlEvent::Hung { node, generation }),
+            SimEvent::Refused { node, generation } => {
                 self.tell_controller(ControlEvent::Refused { node, generation });
             }
-            Post::Mail {
+            SimEvent::Mail {
                 node,
                 generation,
                 from,
                 to,
                 mail,
             } => {
-                if self.lives(node, generation) {
+                if self.is_running(node, generation) {
                     self.step(node, to, Event::Mail { from, mail });
                 }
             }
-            Post::News {
+            SimEvent::News {
                 from,
                 shard,
                 generation,
@@ -647,7 +647,7 @@ impl Cluster {
     }
 
     fn on_news(&mut self, from: u32, sender: ShardId, generation: u64, news: News) {
-        if !self.lives(from, generation) {
+        if !self.is_running(from, generation) {
             return;
         }
         match news {
@@ -677,34 +677,34 @@ impl Cluster {
                         })
                         .collect(),
                 };
-                if let Some(member) = self.hosts.get_mut(&from).and_then(|host| host.member.as_mut()) {
-                    member.wanted.push(wanted);
-                    self.speak(from);
+                if let Some(session) = self.hosts.get_mut(&from).and_then(|host| host.session.as_mut()) {
+                    session.wanted.push(wanted);
+                    self.send_heartbeat(from);
                 }
             }
             News::Ordered { token, failed } => self.on_ordered(from, token, failed.is_empty()),
             News::ProducerIdsWanted => self.grant_producer_ids(from, sender),
             News::Fenced(_) => {
-                if let Some(member) = self.hosts.get_mut(&from).and_then(|host| host.member.as_mut()) {
-                    member.fenced.insert(sender);
-                    self.speak(from);
+                if let Some(session) = self.hosts.get_mut(&from).and_then(|host| host.session.as_mut()) {
+                    session.fenced.insert(sender);
+                    self.send_heartbeat(from);
                 }
             }
             News::Suspect(copies) => {
-                if let Some(member) = self.hosts.get_mut(&from).and_then(|host| host.member.as_mut()) {
+                if let Some(session) = self.hosts.get_mut(&from).and_then(|host| host.session.as_mut()) {
                     for at in copies {
-                        let topic = member.records.topic(at.topic);
+                        let topic = session.records.topic(at.topic);
                         let record = topic.and_then(|topic| topic.partitions.get(at.index as usize));
                         let epoch = record.map_or(0, |record| record.leader_epoch);
-                        member.suspects.found(at, epoch);
+                        session.suspects.found(at, epoch);
                     }
-                    self.speak(from);
+                    self.send_heartbeat(from);
                 }
             }
             News::Ends(ends) => {
-                if let Some(member) = self.hosts.get_mut(&from).and_then(|host| host.member.as_mut()) {
-                    member.ends.extend(ends);
-                    self.speak(from);
+                if let Some(session) = self.hosts.get_mut(&from).and_then(|host| host.session.as_mut()) {
+                    session.ends.extend(ends);
+                    self.send_heartbeat(from);
                 }
             }
             _ => {}
@@ -762,9 +762,9 @@ impl Cluster {
             .map_or_else(Vec::new, |process| process.take_envelopes(shard))
         {
             let (delay, generation) = (self.mail_delay(node, to), self.hosts[&node].generation);
-            self.post(
+            self.schedule(
                 delay,
-                Post::Envelope {
+                SimEvent::Envelope {
                     node,
                     generation,
                     to,
@@ -776,7 +776,7 @@ impl Cluster {
 
     fn deliver_envelope(&mut self, node: u32, generation: u64, to: ShardId, envelope: Envelope) {
         let now = self.now_at(node);
-        if self.lives(node, generation)
+        if self.is_running(node, generation)
             && let Some(process) = self.process(node)
         {
             process.deliver(to, now, envelope);
@@ -796,9 +796,9 @@ impl Cluster {
         match (to, mail) {
             (Peer::Control, Mail::News(news)) => {
                 let delay = self.rng.between(50_000, 10 * MS);
-                self.post(
+                self.schedule(
                     delay,
-                    Post::News {
+                    SimEvent::News {
                         from: node,
                         shard,
                         generation,
@@ -810,9 +810,9 @@ impl Cluster {
             (Peer::Shard(to), mail) if to == shard => self.step(node, to, Event::Mail { from, mail }),
             (Peer::Shard(to), mail) => {
                 let delay = self.mail_delay(node, to);
-                self.post(
+                self.schedule(
                     delay,
-                    Post::Mail {
+                    SimEvent::Mail {
                         node,
                         generation,
                         from,
@@ -835,24 +835,24 @@ impl Cluster {
     }
 
     fn next_at(&self) -> u64 {
-        let lives = self
+        let running = self
             .hosts
             .values()
-            .filter_map(|host| Some((host.clock, host.life.as_ref()?)));
-        let lives = lives.flat_map(|(clock, life)| {
-            let wake = life.next_wake();
+            .filter_map(|host| Some((host.clock, host.process.as_ref()?)));
+        let running = running.flat_map(|(clock, process)| {
+            let wake = process.next_wake();
             [
-                life.disk.next_at(),
+                process.disk.next_at(),
                 wake.map(|at| at.saturating_add_signed(-clock)),
             ]
         });
-        let posts = self.posts.keys().next().map(|(at, _)| *at);
+        let queue = self.queue.keys().next().map(|(at, _)| *at);
         let others = [
-            posts,
+            queue,
             self.network.next_at(),
             self.clients.next_at().filter(|_| !self.plan.groups),
         ];
-        lives.chain(others).flatten().min().unwrap_or(u64::MAX)
+        running.chain(others).flatten().min().unwrap_or(u64::MAX)
     }
 
     /// Processes all events that are due now.
@@ -861,11 +861,11 @@ impl Cluster {
         for node in &nodes {
             loop {
                 let now = self.now;
-                let life = self.hosts.get_mut(node).and_then(|host| host.life.as_mut());
-                let Some(life) = life.filter(|life| life.disk.now() <= now) else {
+                let process = self.hosts.get_mut(node).and_then(|host| host.process.as_mut());
+                let Some(process) = process.filter(|process| process.disk.now() <= now) else {
                     break;
                 };
-                let Some(completion) = life.disk.step(now) else {
+                let Some(completion) = process.disk.step(now) else {
                     break;
                 };
                 let (shard, completion) = shared_disk::route(completion);
@@ -882,13 +882,13 @@ impl Cluster {
             }
         }
         while let Some((key, _)) = self
-            .posts
+            .queue
             .first_key_value()
             .filter(|((at, _), _)| *at <= self.now)
         {
             let key = *key;
-            if let Some(post) = self.posts.remove(&key) {
-                self.on_post(post);
+            if let Some(event) = self.queue.remove(&key) {
+                self.on_event(event);
             }
         }
         self.note_watermarks();
@@ -897,8 +897,8 @@ impl Cluster {
         if !self.plan.groups {
             self.drive_clients()?;
         }
-        if !self.plan.groups && !self.judge.distrusts && self.look_at <= self.now {
-            self.look_at = self.now + LOOK_NS;
+        if !self.plan.groups && !self.judge.is_suspended && self.check_at <= self.now {
+            self.check_at = self.now + TICK_NS;
             self.check_records()?;
             if self.inspect_at <= self.now {
                 self.inspect_at = self.now + INSPECTION_NS;
@@ -918,18 +918,18 @@ impl Cluster {
                     self.flush(node, shard);
                 }
             }
-            self.look_whether_stopped(node);
+            self.reap_if_stopped(node);
         }
         Ok(())
     }
 
     /// Checks that an idle cluster sends only the followers' periodic fetches.
-    fn stay_quiet(&mut self) -> Result<(), Violation> {
+    fn check_idle_traffic(&mut self) -> Result<(), Violation> {
         self.run_for(SECOND)?;
         let before = self.network.between_nodes;
         self.run_for(SECOND)?;
         match self.network.between_nodes - before {
-            0..=QUIET => Ok(()),
+            0..=MAX_IDLE_MESSAGES => Ok(()),
             many => Err(Violation(format!(
                 "the nodes of an idle cluster send each other {many} messages in a second"
             ))),
@@ -937,45 +937,45 @@ impl Cluster {
     }
 
     /// Waits until every partition has a leader and a full ISR, and the clients have no pending requests.
-    fn come_together(&mut self) -> Result<(), Violation> {
-        let end = self.now + PATIENCE_NS;
-        let mut helped = false;
+    fn converge(&mut self) -> Result<(), Violation> {
+        let end = self.now + CONVERGENCE_NS;
+        let mut has_restarted = false;
         self.clients.finish();
         loop {
             self.run_for(100 * MS)?;
-            if !helped && self.now > end - PATIENCE_NS / 2 {
-                helped = true;
+            if !has_restarted && self.now > end - CONVERGENCE_NS / 2 {
+                has_restarted = true;
                 self.restart_damaged();
             }
-            let apart = self.topics().iter().find_map(|topic| {
-                let apart = topic.partitions.iter().position(|record| {
+            let problem = self.topics().iter().find_map(|topic| {
+                let problem = topic.partitions.iter().position(|record| {
                     record.leader.is_none()
                         || record.isr.len() < record.replicas.len()
                         || record.adding.len() + record.removing.len() + record.dropping.len() > 0
                 })?;
-                Some(format!("partition {apart}: {:?}", topic.partitions[apart]))
+                Some(format!("partition {problem}: {:?}", topic.partitions[problem]))
             });
-            let apart = apart.or_else(|| self.topics().is_empty().then(|| "there is no topic".to_owned()));
+            let problem = problem.or_else(|| self.topics().is_empty().then(|| "there is no topic".to_owned()));
             // The partition records look healthy until the controller learns of a restart.
             let absent = self
                 .hosts
                 .keys()
                 .find(|node| !self.control.is_live(&self.info(**node)));
-            let apart = apart.or_else(|| absent.map(|node| format!("node {node} is not in session")));
-            let apart = apart.or_else(|| match self.control.deletions() {
+            let problem = problem.or_else(|| absent.map(|node| format!("node {node} is not in session")));
+            let problem = problem.or_else(|| match self.control.deletions() {
                 0 => None,
                 count => Some(format!("{count} deletions are not over")),
             });
-            match apart.or_else(|| self.clients.unfinished()) {
+            match problem.or_else(|| self.clients.unfinished()) {
                 None if self.control.illegal() > 0 => {
                     return Err(Violation(
                         "the controller wanted an illegal transition".to_owned(),
                     ));
                 }
-                None => return self.stay_quiet(),
-                Some(apart) if self.now > end => {
+                None => return self.check_idle_traffic(),
+                Some(problem) if self.now > end => {
                     return Err(Violation(format!(
-                        "the healed cluster does not come together: {apart}"
+                        "the healed cluster does not come together: {problem}"
                     )));
                 }
                 Some(_) => {}

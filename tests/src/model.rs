@@ -12,7 +12,7 @@
 //!
 //! A fetch, its response and the following append are one step, because neither side does anything in between that the
 //! other could observe. Where it could (the follower learns of a new leader, restarts or reconnects), the request,
-//! response or acknowledgement is a [`Word`] that stays in flight for any length of time. A response carries at most
+//! response or acknowledgement is a [`Message`] that stays in flight for any length of time. A response carries at most
 //! one record.
 //!
 //! Elections do not compare logs here ([`election`] covers that), and messages of one epoch do not affect another.
@@ -33,7 +33,7 @@ use ringfence_engine::types::{LeaderEpoch, Offset};
 use stateright::{Model, Path, Property};
 
 use controller::Controller;
-use replica::{Answer, Question, Replica, Role};
+use replica::{FetchResponse, FetchRequest, Replica, Role};
 
 /// The time at which leaders review their ISR, in nanoseconds. Everything else happens at 0, so every backoff has
 /// expired.
@@ -98,30 +98,30 @@ pub struct Replication {
     /// Steps that are applied before the search begins.
     before: Vec<Action>,
     /// Whether, in some state, a follower truncated its log, and an ISR of one replica expanded.
-    cut: AtomicBool,
+    truncated: AtomicBool,
     grown: AtomicBool,
 }
 
 /// A message in flight, which arrives late or never.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Word {
+pub enum Message {
     /// A follower's fetch request to a node.
-    Question(Asker, u32, Question),
+    FetchRequest(Asker, u32, FetchRequest),
     /// A node's response to a fetch at this offset.
-    Answer(Asker, u32, Offset, Answer),
+    FetchResponse(Asker, u32, Offset, FetchResponse),
     /// A follower in this epoch reports its durable end to a node.
     Ack(Asker, u32, LeaderEpoch, Offset),
 }
 
-impl Hash for Word {
+impl Hash for Message {
     fn hash<H: Hasher>(&self, state: &mut H) {
         match self {
-            Word::Question(asker, to, question) => (0, asker, to, question).hash(state),
-            Word::Ack(asker, to, epoch, durable) => (1, asker, to, epoch, durable).hash(state),
-            Word::Answer(asker, from, at, answer) => {
-                (2, asker, from, at, answer.error, answer.epoch).hash(state);
-                (answer.diverging_epoch, answer.diverging_end).hash(state);
-                (answer.high_watermark, answer.log_end, &answer.records).hash(state);
+            Message::FetchRequest(identity, to, request) => (0, identity, to, request).hash(state),
+            Message::Ack(identity, to, epoch, durable) => (1, identity, to, epoch, durable).hash(state),
+            Message::FetchResponse(identity, from, at, response) => {
+                (2, identity, from, at, response.error, response.epoch).hash(state);
+                (response.diverging_epoch, response.diverging_end).hash(state);
+                (response.high_watermark, response.log_end, &response.records).hash(state);
             }
         }
     }
@@ -135,7 +135,7 @@ pub struct State {
     /// The partition's record.
     pub controller: Arc<Controller>,
     /// The messages in flight.
-    pub words: Vec<Word>,
+    pub messages: Vec<Message>,
     /// The epochs of all records that were ever below a leader's high watermark, and so visible to consumers and
     /// acknowledged.
     pub committed: Vec<LeaderEpoch>,
@@ -190,7 +190,7 @@ impl Replication {
             flaw,
             settings: replica::settings(bounds.min_insync, flaw),
             before: Vec::new(),
-            cut: AtomicBool::new(false),
+            truncated: AtomicBool::new(false),
             grown: AtomicBool::new(false),
         }
     }
@@ -205,67 +205,67 @@ impl Replication {
     fn sync(&self, state: &mut State, node: u32, pace: Pace) {
         let replica = state.replica_mut(node);
         replica.sync();
-        let asker = replica.asker;
+        let identity = replica.identity;
         let durable = replica.log.durable_end();
-        let told = replica
+        let target = replica
             .follower()
             .and_then(|own| Some((own.leader()?, own.epoch())));
-        let Some((to, epoch)) = told else { return };
-        let word = Word::Ack(asker, to, epoch, durable);
+        let Some((to, epoch)) = target else { return };
+        let message = Message::Ack(identity, to, epoch, durable);
         match pace {
-            Pace::Prompt => self.deliver(state, word),
-            Pace::Late => state.words.push(word),
+            Pace::Prompt => self.deliver(state, message),
+            Pace::Late => state.messages.push(message),
         }
     }
 
     fn fetch(&self, state: &mut State, node: u32, pace: Pace) {
         let replica = state.replica_mut(node);
-        let asker = replica.asker;
-        let Some((to, question)) = replica.ask() else {
+        let identity = replica.identity;
+        let Some((to, request)) = replica.begin_fetch() else {
             return;
         };
-        let at = question.offset;
+        let at = request.offset;
         if pace == Pace::Late {
-            state.words.push(Word::Question(asker, to, question));
+            state.messages.push(Message::FetchRequest(identity, to, request));
             return;
         }
-        let answer = state.replica_mut(to).answer(asker, &question, self.flaw);
-        self.take(state, node, to, answer, at);
+        let response = state.replica_mut(to).handle_fetch(identity, &request, self.flaw);
+        self.handle_response(state, node, to, response, at);
     }
 
-    fn take(&self, state: &mut State, node: u32, from: u32, answer: Answer, at: Offset) {
+    fn handle_response(&self, state: &mut State, node: u32, from: u32, response: FetchResponse, at: Offset) {
         let replica = state.replica_mut(node);
-        if replica.take(from, answer, at, self.flaw) {
-            self.cut.store(true, Ordering::Relaxed);
+        if replica.handle_response(from, response, at, self.flaw) {
+            self.truncated.store(true, Ordering::Relaxed);
         }
         if self.bounds.quick_disks && replica.log.durable_end() < replica.log.end() {
             self.sync(state, node, Pace::Prompt);
         }
     }
 
-    fn deliver(&self, state: &mut State, word: Word) {
-        match word {
-            Word::Question(asker, to, question) => {
-                let answer = state.replica_mut(to).answer(asker, &question, self.flaw);
+    fn deliver(&self, state: &mut State, message: Message) {
+        match message {
+            Message::FetchRequest(identity, to, request) => {
+                let response = state.replica_mut(to).handle_fetch(identity, &request, self.flaw);
                 // No response is sent on a closed connection.
-                if state.replica(asker.node).asker == asker {
-                    let answer = Word::Answer(asker, to, question.offset, answer);
-                    state.words.push(answer);
+                if state.replica(identity.node).identity == identity {
+                    let response = Message::FetchResponse(identity, to, request.offset, response);
+                    state.messages.push(response);
                 }
             }
-            Word::Answer(asker, from, at, answer) => {
-                if state.replica(asker.node).asker == asker {
-                    self.take(state, asker.node, from, answer, at);
+            Message::FetchResponse(identity, from, at, response) => {
+                if state.replica(identity.node).identity == identity {
+                    self.handle_response(state, identity.node, from, response, at);
                 }
             }
-            Word::Ack(asker, to, epoch, durable) => {
+            Message::Ack(identity, to, epoch, durable) => {
                 let Role::Leading(leader) = &mut state.replica_mut(to).role else {
                     return;
                 };
                 if self.flaw == Some(Flaw::UnmatchedAck) {
-                    leader.fetched(0, asker, durable, durable);
+                    leader.fetched(0, identity, durable, durable);
                 }
-                leader.acked(0, asker, epoch, durable);
+                leader.acked(0, identity, epoch, durable);
             }
         }
     }
@@ -282,11 +282,11 @@ impl Replication {
             _ => leader.review_without(LATER, late),
         };
         if let Some(isr) = wanted {
-            Arc::make_mut(controller).ask(node, leader.epoch(), leader.partition_epoch(), isr);
+            Arc::make_mut(controller).propose(node, leader.epoch(), leader.partition_epoch(), isr);
         }
     }
 
-    fn obey(&self, state: &mut State, node: u32) {
+    fn apply_record(&self, state: &mut State, node: u32) {
         let record = state.controller.record.clone();
         let epoch = LeaderEpoch(record.leader_epoch);
         let leads = state
@@ -296,11 +296,11 @@ impl Replication {
         if record.leader == Some(node) && !leads {
             state.epoch_twice |= state.replicas.iter().any(|replica| replica.log.has(epoch));
         }
-        state.replica_mut(node).obey(&record, &self.settings, self.flaw);
+        state.replica_mut(node).apply_record(&record, &self.settings, self.flaw);
     }
 
     fn apply(&self, state: &mut State, action: &Action) {
-        let least = self.bounds.min_insync;
+        let min_isr = self.bounds.min_insync;
         match action {
             Action::Write(node) => {
                 let replica = state.replica_mut(*node);
@@ -312,26 +312,26 @@ impl Replication {
             Action::Sync(node, pace) => self.sync(state, *node, *pace),
             Action::Fetch(node, pace) => self.fetch(state, *node, *pace),
             Action::Deliver(at) => {
-                let word = state.words.remove(*at);
-                self.deliver(state, word);
+                let message = state.messages.remove(*at);
+                self.deliver(state, message);
             }
-            Action::Drop(at) => drop(state.words.remove(*at)),
+            Action::Drop(at) => drop(state.messages.remove(*at)),
             Action::Reconnect(node) => state.replica_mut(*node).reconnect(),
-            Action::Obey(node) => self.obey(state, *node),
+            Action::Obey(node) => self.apply_record(state, *node),
             Action::Review(node, late) => self.review(state, *node, late),
             Action::Grant(at) => {
                 let before = state.controller.record.isr.len();
-                state.controller_mut().grant(*at, least);
+                state.controller_mut().grant(*at, min_isr);
                 if before == 1 && state.controller.record.isr.len() > 1 {
                     self.grown.store(true, Ordering::Relaxed);
                 }
             }
             Action::Restart(node, next) => {
-                state.controller_mut().register(*node, *next, least);
+                state.controller_mut().register(*node, *next, min_isr);
                 state.replica_mut(*node).restart();
             }
-            Action::Elect(next) => state.controller_mut().prefer(*next, least),
-            Action::Expire(node, next) => state.controller_mut().lose(*node, *next, least),
+            Action::Elect(next) => state.controller_mut().prefer(*next, min_isr),
+            Action::Expire(node, next) => state.controller_mut().expire(*node, *next, min_isr),
         }
     }
 
@@ -339,12 +339,12 @@ impl Replication {
         let restarts: u64 = state
             .replicas
             .iter()
-            .map(|replica| replica.asker.generation - 1)
+            .map(|replica| replica.identity.generation - 1)
             .sum();
         let lost: u64 = state
             .replicas
             .iter()
-            .map(|replica| replica.asker.session - 1)
+            .map(|replica| replica.identity.session - 1)
             .sum();
         actions.extend(
             state
@@ -357,11 +357,11 @@ impl Replication {
         for node in NODES {
             let record = &state.controller.record;
             let is_over = record.leader.is_none_or(|leader| leader == node);
-            let heirs = match is_over {
-                true => state.controller.heirs(),
+            let candidates = match is_over {
+                true => state.controller.candidates(),
                 false => vec![node],
             };
-            for next in heirs {
+            for next in candidates {
                 if restarts < self.bounds.restarts {
                     actions.push(Action::Restart(node, next));
                 }
@@ -377,21 +377,21 @@ impl Replication {
     }
 
     fn of_replica(&self, state: &State, replica: &Replica, actions: &mut Vec<Action>) {
-        let node = replica.asker.node;
+        let node = replica.identity.node;
         let record = &state.controller.record;
-        if replica.held < record.partition_epoch {
+        if replica.applied_version < record.partition_epoch {
             actions.push(Action::Obey(node));
         }
         let epoch = replica.epoch();
         if epoch < LeaderEpoch(record.leader_epoch) {
             // A replica of an old epoch only matters if it fetches from another epoch; see the module documentation.
-            let asked = replica.follower().and_then(|own| own.leader());
-            if asked.is_some_and(|leader| state.replica(leader).epoch() != epoch) {
+            let followed = replica.follower().and_then(|own| own.leader());
+            if followed.is_some_and(|leader| state.replica(leader).epoch() != epoch) {
                 actions.push(Action::Fetch(node, Pace::Prompt));
             }
             return;
         }
-        let paces: &[Pace] = match state.words.len() < self.bounds.words {
+        let paces: &[Pace] = match state.messages.len() < self.bounds.words {
             true => &[Pace::Prompt, Pace::Late],
             false => &[Pace::Prompt],
         };
@@ -404,7 +404,7 @@ impl Replication {
                 // An ISR change based on an older record is rejected, and until then only holds back the high
                 // watermark.
                 if leader.partition_epoch() == state.controller.record.partition_epoch
-                    && state.controller.asked.len() < self.bounds.wishes
+                    && state.controller.proposals.len() < self.bounds.wishes
                 {
                     let [one, other] = others(node);
                     let late = [vec![], vec![one], vec![other], vec![one, other]];
@@ -430,12 +430,12 @@ impl Model for Replication {
         let mut state = State {
             replicas: NODES.map(|node| Arc::new(Replica::new(node))),
             controller: Arc::new(Controller::new()),
-            words: Vec::new(),
+            messages: Vec::new(),
             committed: Vec::new(),
             epoch_twice: false,
         };
         for node in NODES {
-            self.obey(&mut state, node);
+            self.apply_record(&mut state, node);
         }
         for action in &self.before {
             self.apply(&mut state, action);
@@ -448,12 +448,12 @@ impl Model for Replication {
         for replica in &state.replicas {
             self.of_replica(state, replica, actions);
         }
-        for at in 0..state.words.len() {
+        for at in 0..state.messages.len() {
             actions.extend([Action::Deliver(at), Action::Drop(at)]);
         }
-        actions.extend((0..state.controller.asked.len()).map(Action::Grant));
+        actions.extend((0..state.controller.proposals.len()).map(Action::Grant));
         self.faults(state, actions);
-        if state.is_even() {
+        if state.is_symmetric() {
             actions.retain(|action| !action.prefers_last());
         }
     }
@@ -502,10 +502,10 @@ impl State {
 
     /// Returns whether nodes 2 and 3 are still interchangeable because neither has acted. The search then lets node 2
     /// act first.
-    fn is_even(&self) -> bool {
+    fn is_symmetric(&self) -> bool {
         let fresh = |node: u32| {
             let replica = self.replica(node);
-            replica.asker == Replica::new(node).asker
+            replica.identity == Replica::new(node).identity
                 && replica.log.records().is_empty()
                 && replica
                     .follower()
@@ -516,7 +516,7 @@ impl State {
             .leader()
             .is_some_and(|leader| leader.generation(2) + leader.generation(3) == 0);
         let record = &self.controller.record;
-        record.partition_epoch == 1 && self.controller.asked.is_empty() && unheard && fresh(2) && fresh(3)
+        record.partition_epoch == 1 && self.controller.proposals.is_empty() && unheard && fresh(2) && fresh(3)
     }
 
     fn controller_mut(&mut self) -> &mut Controller {
@@ -524,7 +524,7 @@ impl State {
     }
 
     /// Records the newly committed records, and discards state that can no longer matter.
-    fn settle(&mut self, speaks: bool) {
+    fn settle(&mut self, keeps_role: bool) {
         for replica in &self.replicas {
             if let Some(leader) = replica.leader() {
                 let visible = leader.high_watermark().0 as usize;
@@ -535,19 +535,19 @@ impl State {
         let record = &self.controller.record;
         for replica in &mut self.replicas {
             let epoch = replica.epoch();
-            if epoch < LeaderEpoch(record.leader_epoch) && replica.held > 0 {
-                Arc::make_mut(replica).retire(speaks);
-            } else if replica.follower().is_some() && replica.held < record.partition_epoch {
-                Arc::make_mut(replica).hear(record);
+            if epoch < LeaderEpoch(record.leader_epoch) && replica.applied_version > 0 {
+                Arc::make_mut(replica).retire(keeps_role);
+            } else if replica.follower().is_some() && replica.applied_version < record.partition_epoch {
+                Arc::make_mut(replica).update_follower(record);
             }
         }
         for node in NODES {
             let known =
                 |replica: &Arc<Replica>| replica.leader().is_some_and(|leader| leader.generation(node) > 0);
-            let asker = Replica::new(node).asker;
-            if self.replica(node).asker != asker && self.words.is_empty() && !self.replicas.iter().any(known)
+            let identity = Replica::new(node).identity;
+            if self.replica(node).identity != identity && self.messages.is_empty() && !self.replicas.iter().any(known)
             {
-                self.replica_mut(node).asker = asker;
+                self.replica_mut(node).identity = identity;
             }
         }
     }
@@ -571,14 +571,14 @@ impl fmt::Display for State {
 /// Formats a path for reading. A log is shown as the epochs of its records; those after `|` are not synced.
 #[must_use]
 pub fn tell(path: Path<State, Action>) -> String {
-    let mut told = String::new();
+    let mut text = String::new();
     for (step, (state, action)) in path.into_vec().into_iter().enumerate() {
-        told += &format!("{state}");
+        text += &format!("{state}");
         if let Some(action) = action {
-            told += &format!("{:>3}. {action:?}\n", step + 1);
+            text += &format!("{:>3}. {action:?}\n", step + 1);
         }
     }
-    told
+    text
 }
 
 fn index(node: u32) -> usize {

@@ -110,7 +110,7 @@ fn main() -> ExitCode {
                     if is_single {
                         println!("{summary:?}");
                     }
-                    let figures = [
+                    let counters = [
                         ("records acknowledged", summary.acknowledged),
                         ("records consumed", summary.consumed),
                         ("logs cut", summary.cuts),
@@ -121,7 +121,7 @@ fn main() -> ExitCode {
                         ("simulated seconds", summary.simulated_ns / 1_000_000_000),
                     ];
                     let faults = summary.faults.into_iter().chain(summary.cleaning);
-                    for (name, count) in figures.into_iter().chain(faults) {
+                    for (name, count) in counters.into_iter().chain(faults) {
                         *totals.1.entry(name.to_owned()).or_default() += count;
                     }
                 }

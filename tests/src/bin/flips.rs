@@ -142,7 +142,7 @@ impl Whole {
 struct Tally {
     rows: BTreeMap<&'static str, Row>,
     /// Counts the failed starts by kind of file and error message.
-    told: BTreeMap<(&'static str, String), u64>,
+    start_errors: BTreeMap<(&'static str, String), u64>,
 }
 
 impl Tally {
@@ -151,7 +151,7 @@ impl Tally {
         row.add(outcome);
         let place = format!("{} --at {pos} --bit {bit}", file.path);
         if let Some(error) = &outcome.not_started {
-            let count = self.told.entry((file.kind, error.clone())).or_default();
+            let count = self.start_errors.entry((file.kind, error.clone())).or_default();
             *count += 1;
             if row.not_started <= args.show {
                 println!("not started: --path {place}: {error}");
@@ -201,7 +201,7 @@ impl Tally {
                 row.ready_ns as f64 / 1e6
             );
         }
-        for ((kind, error), count) in &self.told {
+        for ((kind, error), count) in &self.start_errors {
             println!("{count:>8} flips of {kind} kept the node from starting: {error}");
         }
     }
@@ -264,7 +264,7 @@ fn main() -> ExitCode {
     }
     let mut tally = Tally {
         rows: BTreeMap::new(),
-        told: BTreeMap::new(),
+        start_errors: BTreeMap::new(),
     };
     let mut places = Vec::new();
     for file in files {

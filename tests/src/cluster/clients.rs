@@ -130,7 +130,7 @@ impl Clients {
     }
 
     /// Resumes writing after `finish` or `only_delete`.
-    pub(super) fn go_on(&mut self) {
+    pub(super) fn resume(&mut self) {
         self.finishing = false;
     }
 
@@ -143,14 +143,14 @@ impl Clients {
 impl Cluster {
     /// Moves the clients to a new topic of the same name after theirs was deleted. The new topic uses a different range
     /// of record numbers, and the old one is no longer checked.
-    pub(super) fn begin_again(&mut self) {
+    pub(super) fn switch_topic(&mut self) {
         for at in 0..self.clients.all.len() {
             let client = &self.clients.all[at];
             // Drop requests in flight: one that addresses its topic by name would reach the new topic.
             if let Some(connection) = client.connection.as_ref().filter(|_| client.speaks_kafka) {
                 self.network.lose_from_client(connection.wire);
             }
-            self.hang_up(at);
+            self.disconnect(at);
         }
         self.topic.0[0] += 1;
         self.first += RECORDS;
@@ -172,7 +172,7 @@ impl Cluster {
             }
             let is_misrouted = |connection: &Connection| connection.route != client.role.route();
             match client.is_waiting || client.connection.as_ref().is_some_and(is_misrouted) {
-                true => self.hang_up(at),
+                true => self.disconnect(at),
                 false => self.send_next(at),
             }
         }
@@ -180,7 +180,7 @@ impl Cluster {
     }
 
     /// Closes a client's connection. The client retries its request on a new one.
-    fn hang_up(&mut self, at: usize) {
+    fn disconnect(&mut self, at: usize) {
         let pause = self.clients.rng.between(5, 60) * MS;
         let client = &mut self.clients.all[at];
         (client.is_waiting, client.next_at) = (false, self.now + pause);
@@ -191,7 +191,7 @@ impl Cluster {
 
     /// Returns a partition's record as clients see it. A record with an older leader epoch than they have seen, as
     /// after a restore of the store, is ignored.
-    fn told(&mut self, partition: PartitionId) -> Option<PartitionRecord> {
+    fn visible_record(&mut self, partition: PartitionId) -> Option<PartitionRecord> {
         let record = self.record(partition)?;
         let latest = self.clients.epochs.entry(partition).or_default();
         *latest = record.leader_epoch.max(*latest);
@@ -199,8 +199,8 @@ impl Cluster {
     }
 
     /// Returns the node that a native client takes for the leader, which is sometimes a random one.
-    fn believed(&mut self, partition: PartitionId) -> Option<u32> {
-        let known = self.told(partition).and_then(|record| record.leader);
+    fn guess_leader(&mut self, partition: PartitionId) -> Option<u32> {
+        let known = self.visible_record(partition).and_then(|record| record.leader);
         let nodes: Vec<u32> = self.hosts.keys().copied().collect();
         let node = match self.clients.rng.odds(1, 12) {
             true => *self.clients.rng.pick(&nodes),
@@ -215,7 +215,7 @@ impl Cluster {
         let (route, speaks_kafka) = (client.role.route(), client.speaks_kafka);
         let node = match (client.redirect.take(), route) {
             (Some(leader), _) => leader,
-            (None, Route::LeaderOf(partition)) if !speaks_kafka => self.believed(partition)?,
+            (None, Route::LeaderOf(partition)) if !speaks_kafka => self.guess_leader(partition)?,
             (None, _) => *self.clients.rng.pick(&nodes),
         };
         if !self.is_up(node) {
@@ -251,7 +251,7 @@ impl Cluster {
         let epoch = match self.clients.all[at].role.route() {
             Route::AnyNode => None,
             Route::LeaderOf(partition) => {
-                self.told(partition);
+                self.visible_record(partition);
                 self.clients.epochs.get(&partition).copied()
             }
         };
@@ -302,7 +302,7 @@ impl Cluster {
             return Ok(());
         };
         let Some(bytes) = bytes else {
-            self.hang_up(at);
+            self.disconnect(at);
             return Ok(());
         };
         connection.inbox.extend(bytes);
@@ -323,7 +323,7 @@ impl Cluster {
         match next {
             Next::Continue => client.next_at = self.now + pause,
             Next::Sleep(nanos) => client.next_at = self.now + nanos,
-            Next::Reconnect => self.hang_up(at),
+            Next::Reconnect => self.disconnect(at),
         }
         Ok(())
     }

@@ -20,7 +20,7 @@ pub(super) use profile::Profile;
 pub(super) use scan::{Reading, Scan};
 pub use scenarios::Compaction;
 
-use super::{Cluster, MS, PATIENCE_NS, Plan, Process, SECOND, Summary, TOPIC};
+use super::{Cluster, MS, CONVERGENCE_NS, Plan, Process, SECOND, Summary, TOPIC};
 use crate::sim::Violation;
 
 /// Keys of [`Summary::cleaning`] that must be nonzero over a large sample of runs. Otherwise the sample proves nothing.
@@ -111,10 +111,10 @@ impl Cluster {
             self.crash(node, Crash::Kill);
             self.start(node);
         }
-        self.come_together()?;
+        self.converge()?;
         self.settle()?;
         if let Some(node) = self.rotting {
-            self.become_whole(node)?;
+            self.await_repair(node)?;
         }
         self.await_scans()?;
         self.compare_tables()
@@ -140,7 +140,7 @@ impl Cluster {
         });
         self.control
             .administer(self.now_at(0), request, TopicId::default());
-        self.carry();
+        self.flush_controller();
     }
 
     /// Enables compaction on the existing topic, once all records without a key are acknowledged.
@@ -155,7 +155,7 @@ impl Cluster {
 
     /// With the producers stopped, waits until every replica has removed all that it may.
     fn settle(&mut self) -> Result<(), Violation> {
-        let deadline = self.now + PATIENCE_NS;
+        let deadline = self.now + CONVERGENCE_NS;
         let keyed = self.keyed();
         let profile = keyed.profile.eager();
         (keyed.is_compacted, keyed.retention_ns) = (true, profile.retention_ms * MS);
@@ -186,8 +186,8 @@ impl Cluster {
     }
 
     /// Waits for a condition; a timeout is a violation.
-    pub(super) fn expect(&mut self, what: &str, is_so: impl Fn(&Cluster) -> bool) -> Result<(), Violation> {
-        match self.wait(PATIENCE_NS, is_so)? {
+    pub(super) fn expect(&mut self, what: &str, condition: impl Fn(&Cluster) -> bool) -> Result<(), Violation> {
+        match self.wait(CONVERGENCE_NS, condition)? {
             true => Ok(()),
             false => Err(Violation(format!("timed out waiting until {what}"))),
         }

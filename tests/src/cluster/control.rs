@@ -31,32 +31,32 @@ use ringfence_engine::types::{Now, PartitionId, ShardId, TopicId};
 use super::{MS, SESSION_MS};
 
 /// A node sends another heartbeat after this long without a response.
-const SILENCE_NS: u64 = 150 * MS;
+const HEARTBEAT_RETRY_NS: u64 = 150 * MS;
 
 /// Identifies a heartbeat by its sender's incarnation and its sequence number.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Asker {
+pub(super) struct HeartbeatId {
     pub(super) node: u32,
     pub(super) generation: u64,
-    question: u64,
+    sequence: u64,
 }
 
 /// The state of a node's control thread in the current incarnation.
 #[derive(Default)]
-pub(super) struct Member {
+pub(super) struct BrokerSession {
     pub(super) records: Records,
     pub(super) copy: MetadataCopy,
     pub(super) is_copy_wanted: bool,
     /// The store's revision and its number of restores, as of the last update that the node applied.
-    pub(super) obeyed: (u64, u32),
+    pub(super) applied: (u64, u32),
     epoch: ControllerEpoch,
     seen: u64,
     known: u64,
-    asked_at: Option<u64>,
+    sent_at: Option<u64>,
     /// The send time of each heartbeat without a response.
-    open: BTreeMap<u64, u64>,
+    in_flight: BTreeMap<u64, u64>,
     pub(super) wanted: Vec<IsrWanted>,
-    questions: u64,
+    last_sequence: u64,
     /// Completed replica deletions, each with the first heartbeat that reported it, or 0 if none has yet.
     dropped: Vec<(u64, PartitionsDropped)>,
     /// The log ends that the controller requested.
@@ -66,12 +66,12 @@ pub(super) struct Member {
     /// Replicas that refuse appends.
     pub(super) suspects: Suspects,
     /// The deadline of a controlled shutdown in progress.
-    pub(super) leaves_at: Option<u64>,
+    pub(super) shutdown_deadline: Option<u64>,
 }
 
 /// The node's persistent state outside its logs, which survives restarts.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Past {
+pub(super) struct PersistedState {
     /// The latest controller that the node followed.
     pub(super) followed: FollowedRecord,
     /// Holds the node's copy of the metadata.
@@ -86,39 +86,39 @@ pub(super) struct Past {
     pub(super) producer_blocks: i64,
 }
 
-impl Past {
-    pub(super) fn begin(&mut self, life: u64) {
-        let life = ringfence_broker::features::incarnation_id(life);
+impl PersistedState {
+    pub(super) fn begin(&mut self, incarnation: u64) {
+        let incarnation = ringfence_broker::features::incarnation_id(incarnation);
         let was_clean = std::mem::take(&mut self.stopped_cleanly);
-        self.boot.restart(life, &self.machine.to_string(), was_clean);
+        self.boot.restart(incarnation, &self.machine.to_string(), was_clean);
         self.began = self.boot.clone();
     }
 }
 
-impl Member {
+impl BrokerSession {
     /// Returns the next heartbeat and its sequence number, if one is due.
-    pub(super) fn ask(
+    pub(super) fn next_heartbeat(
         &mut self,
         now: u64,
         broker: BrokerInfo,
         disk: u64,
-        past: &mut Past,
+        persisted: &mut PersistedState,
     ) -> Option<(u64, Box<SessionRequest>)> {
-        let followed = &mut past.followed;
+        let followed = &mut persisted.followed;
         // The controller's epoch is persisted before the node acts on it.
         if self.epoch.0 >= followed.epoch && self.epoch.0 > 0 {
             (followed.epoch, followed.seen) = (self.epoch.0, self.seen);
         }
-        let patient = self.asked_at.is_some_and(|at| now < at + SILENCE_NS);
-        let said = self.dropped.iter().all(|(question, _)| *question > 0);
-        if patient && self.wanted.is_empty() && said && self.ends.is_empty() {
+        let is_waiting = self.sent_at.is_some_and(|at| now < at + HEARTBEAT_RETRY_NS);
+        let all_reported = self.dropped.iter().all(|(sequence, _)| *sequence > 0);
+        if is_waiting && self.wanted.is_empty() && all_reported && self.ends.is_empty() {
             return None;
         }
-        self.questions += 1;
-        let unsaid = self.dropped.iter_mut().filter(|(question, _)| *question == 0);
-        unsaid.for_each(|(question, _)| *question = self.questions);
-        self.asked_at = Some(now);
-        self.open.insert(self.questions, now);
+        self.last_sequence += 1;
+        let unreported = self.dropped.iter_mut().filter(|(sequence, _)| *sequence == 0);
+        unreported.for_each(|(sequence, _)| *sequence = self.last_sequence);
+        self.sent_at = Some(now);
+        self.in_flight.insert(self.last_sequence, now);
         let mut id = [0; 16];
         id[..8].copy_from_slice(&disk.to_be_bytes());
         let mut request = Box::new(SessionRequest {
@@ -129,11 +129,11 @@ impl Member {
             controller_epoch: self.epoch,
             known: self.known,
             max_wait_ms: 80,
-            leaving: self.leaves_at.is_some(),
+            leaving: self.shutdown_deadline.is_some(),
             fenced: self.fenced.iter().copied().collect(),
             suspect: self.suspects.told(),
-            rebooted: past.boot.rebooted,
-            lives: past.began.lives.clone(),
+            rebooted: persisted.boot.rebooted,
+            lives: persisted.began.lives.clone(),
             wanted: std::mem::take(&mut self.wanted),
             // Repeated in every heartbeat until one gets a response.
             dropped: self.dropped.iter().map(|(_, dropped)| dropped.clone()).collect(),
@@ -141,7 +141,7 @@ impl Member {
         });
         self.copy
             .attach(&mut request, std::mem::take(&mut self.is_copy_wanted));
-        Some((self.questions, request))
+        Some((self.last_sequence, request))
     }
 
     /// Records that the files of these partitions are durably deleted.
@@ -150,36 +150,36 @@ impl Member {
     }
 
     /// Returns the time until which the session is valid, given that the controller received this heartbeat.
-    pub(super) fn in_session(&mut self, to: Asker) -> Option<u64> {
-        let asked = self.open.remove(&to.question)?;
-        self.open = self.open.split_off(&to.question);
-        Some(asked + SESSION_MS * MS)
+    pub(super) fn in_session(&mut self, to: HeartbeatId) -> Option<u64> {
+        let sent = self.in_flight.remove(&to.sequence)?;
+        self.in_flight = self.in_flight.split_off(&to.sequence);
+        Some(sent + SESSION_MS * MS)
     }
 
     /// Handles a heartbeat response. Returns whether the metadata changed.
-    pub(super) fn hear(&mut self, to: Asker, answer: &SessionAnswer) -> bool {
+    pub(super) fn on_response(&mut self, to: HeartbeatId, response: &SessionAnswer) -> bool {
         self.dropped
-            .retain(|(question, _)| *question == 0 || *question > to.question);
-        if answer.controller_epoch < self.epoch || answer.controller_epoch == ControllerEpoch(0) {
-            self.asked_at = None;
+            .retain(|(sequence, _)| *sequence == 0 || *sequence > to.sequence);
+        if response.controller_epoch < self.epoch || response.controller_epoch == ControllerEpoch(0) {
+            self.sent_at = None;
             return false;
         }
-        if answer.controller_epoch > self.epoch || answer.store > self.seen {
-            self.seen = answer.store;
+        if response.controller_epoch > self.epoch || response.store > self.seen {
+            self.seen = response.store;
         }
-        let old = answer.controller_epoch == self.epoch && answer.revision < self.known;
-        self.asked_at = None;
+        let old = response.controller_epoch == self.epoch && response.revision < self.known;
+        self.sent_at = None;
         if !old {
-            (self.epoch, self.known) = (answer.controller_epoch, answer.revision);
+            (self.epoch, self.known) = (response.controller_epoch, response.revision);
         }
-        !old && (answer.anew || answer.complete)
+        !old && (response.anew || response.complete)
     }
 }
 
 /// A message from the controller that the simulation must deliver.
-pub(super) enum Carried {
+pub(super) enum ControllerOutput {
     /// A heartbeat response to a node.
-    Answer { to: Asker, answer: Box<SessionAnswer> },
+    Response { to: HeartbeatId, response: Box<SessionAnswer> },
     /// The controller asks a node for its copy of the metadata.
     CopyWanted { node: u32 },
     /// A transaction for the store.
@@ -202,9 +202,9 @@ pub(super) struct Control {
     /// The revision of the term's last write; `u64::MAX` once the store has lost that write.
     latest: Version,
     controller: Option<Controller>,
-    calls: BTreeMap<u64, Asker>,
+    calls: BTreeMap<u64, HeartbeatId>,
     next_call: u64,
-    pub(super) out: Vec<Carried>,
+    pub(super) out: Vec<ControllerOutput>,
 }
 
 fn settings() -> Settings {
@@ -309,7 +309,7 @@ impl Control {
     }
 
     /// Kills the controller.
-    pub(super) fn die(&mut self) {
+    pub(super) fn kill(&mut self) {
         self.controller = None;
     }
 
@@ -321,49 +321,49 @@ impl Control {
         self.execute(out);
     }
 
-    fn ask(&mut self, now: Now, request: Request<BufSlice>, fresh: TopicId) {
+    fn send_request(&mut self, now: Now, request: Request<BufSlice>, fresh: TopicId) {
         let (call, request) = (self.next_call, Box::new(request));
         self.step(now, Event::Request { call, request, fresh });
     }
 
     /// Passes a broker's heartbeat to the controller.
-    pub(super) fn hear(&mut self, now: Now, question: u64, request: Box<SessionRequest>) {
+    pub(super) fn on_heartbeat(&mut self, now: Now, sequence: u64, request: Box<SessionRequest>) {
         self.next_call += 1;
         let (node, generation) = (request.broker.node.0, request.broker.generation);
-        let asker = Asker {
+        let heartbeat = HeartbeatId {
             node,
             generation,
-            question,
+            sequence,
         };
-        self.calls.insert(self.next_call, asker);
-        self.ask(now, Request::Session(request), TopicId::default());
+        self.calls.insert(self.next_call, heartbeat);
+        self.send_request(now, Request::Session(request), TopicId::default());
     }
 
     /// Sends an admin request and ignores the response.
     pub(super) fn administer(&mut self, now: Now, request: Request<BufSlice>, fresh: TopicId) {
         self.next_call += 1;
-        self.ask(now, request, fresh);
+        self.send_request(now, request, fresh);
     }
 
     fn execute(&mut self, out: Vec<Effect>) {
         for effect in out {
             match effect {
                 Effect::Answer { call, response } => match (self.calls.remove(&call), *response) {
-                    (Some(to), Response::Session(answer)) => {
-                        let answer = Box::new(answer);
-                        self.out.push(Carried::Answer { to, answer });
+                    (Some(to), Response::Session(response)) => {
+                        let response = Box::new(response);
+                        self.out.push(ControllerOutput::Response { to, response });
                     }
                     (Some(to), Response::Refused(refusal)) if refusal.error == Some(MetadataCopy::WANTED) => {
-                        self.out.push(Carried::CopyWanted { node: to.node });
+                        self.out.push(ControllerOutput::CopyWanted { node: to.node });
                     }
                     _ => {}
                 },
-                Effect::Commit { write, transaction } => self.out.push(Carried::Commit {
+                Effect::Commit { write, transaction } => self.out.push(ControllerOutput::Commit {
                     term: self.term,
                     write,
                     transaction,
                 }),
-                Effect::Probe { broker } => self.out.push(Carried::Probe { broker }),
+                Effect::Probe { broker } => self.out.push(ControllerOutput::Probe { broker }),
                 Effect::Resign { why } | Effect::StandBack { why } => {
                     tracing::debug!(why, "the controller resigns");
                     self.controller = None;
@@ -372,14 +372,14 @@ impl Control {
         }
     }
 
-    /// Commits a transaction to the store. With `shaky`, the transaction or its response may be lost.
+    /// Commits a transaction to the store. With `loss_rng`, the transaction or its response may be lost.
     pub(super) fn commit(
         &mut self,
         now: Now,
         term: u64,
         write: u64,
         transaction: Transaction,
-        shaky: Option<&mut Rng>,
+        loss_rng: Option<&mut Rng>,
     ) {
         // The election fences writes: a late transaction of an earlier controller changes nothing.
         let is_marked = transaction.writes.iter().any(|(key, _)| key == LAST_WRITE);
@@ -387,7 +387,7 @@ impl Control {
             return;
         }
         self.stored.take();
-        let fate = shaky.map_or(0, |rng| rng.below(60));
+        let fate = loss_rng.map_or(0, |rng| rng.below(60));
         let lost = MetadataError::Storage("no answer".to_owned());
         let result = match fate {
             1 => Err(lost),

@@ -11,7 +11,7 @@ use ringfence_broker::native::CreateTopic;
 use ringfence_engine::io::rng::Rng;
 use ringfence_engine::types::PartitionId;
 
-use super::{Cluster, MS, PATIENCE_NS, Plan, TOPIC};
+use super::{Cluster, MS, CONVERGENCE_NS, Plan, TOPIC};
 use crate::sim::Violation;
 use clocks::Clocks;
 use limits::Limits;
@@ -24,9 +24,9 @@ pub(super) trait Workload {
     /// Advances the simulation by a few milliseconds.
     fn step(&mut self) -> Result<(), Violation>;
 
-    fn expect(&mut self, what: &str, is_so: impl Fn(&Cluster) -> bool) -> Result<(), Violation> {
-        let deadline = self.cluster().now + PATIENCE_NS;
-        while !is_so(self.cluster()) {
+    fn expect(&mut self, what: &str, condition: impl Fn(&Cluster) -> bool) -> Result<(), Violation> {
+        let deadline = self.cluster().now + CONVERGENCE_NS;
+        while !condition(self.cluster()) {
             if self.cluster().now > deadline {
                 return Err(Violation(format!("timed out waiting until {what}")));
             }
@@ -131,7 +131,7 @@ impl Cluster {
         let now = if self.healed { u64::MAX } else { self.now };
         self.environment.clocks.correct(now);
         // While a wiped node is in the ISR, the others must stay there.
-        self.replenish(if self.bare.is_empty() { now } else { u64::MAX });
+        self.replenish(if self.data_lost.is_empty() { now } else { u64::MAX });
         if self.healed || self.now < self.environment.next_fault_at {
             return;
         }
@@ -141,7 +141,7 @@ impl Cluster {
         match rng.below(8) {
             0..3 => self.step_clock(node, until),
             3 => self.step_clock(0, until),
-            _ if !self.bare.is_empty() => {}
+            _ if !self.data_lost.is_empty() => {}
             4 => nodes.into_iter().for_each(|node| self.exhaust(node, until)),
             _ => self.exhaust(node, until),
         }
@@ -159,6 +159,6 @@ impl Cluster {
 
     /// Returns the leader's view of the partition.
     pub(super) fn leader_view(&self, at: PartitionId) -> Option<ringfence_engine::store::PartitionView> {
-        self.hosts[&self.leader_of(at)?].life.as_ref()?.view(at)
+        self.hosts[&self.leader_of(at)?].process.as_ref()?.view(at)
     }
 }

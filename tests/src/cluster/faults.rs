@@ -6,7 +6,7 @@ use ringfence_engine::io::sim::{Crash, SimConfig, SimDisk};
 use ringfence_engine::io::{DiskError, FileClass};
 use ringfence_engine::types::TopicId;
 
-use super::control::Past;
+use super::control::PersistedState;
 use super::{Cluster, MS, Process, SESSION_MS};
 
 impl Cluster {
@@ -15,7 +15,7 @@ impl Cluster {
         *self.summary.faults.entry(fault).or_default() += 1;
     }
 
-    pub(super) fn break_something(&mut self) {
+    pub(super) fn inject_random_fault(&mut self) {
         let nodes: Vec<u32> = self.hosts.keys().copied().collect();
         let node = *self.rng.pick(&nodes);
         let other = *self.rng.pick(&nodes);
@@ -24,7 +24,7 @@ impl Cluster {
                 let kind = match *self.rng.pick(&[Crash::Kill, Crash::Power]) {
                     // A wiped node stays in the ISR until its first heartbeat. A replica that lost power meanwhile
                     // would be removed in favour of the wiped one, leaving no complete replica in the ISR.
-                    Crash::Power if !self.bare.is_empty() => Crash::Kill,
+                    Crash::Power if !self.data_lost.is_empty() => Crash::Kill,
                     kind => kind,
                 };
                 self.count(if kind == Crash::Kill { "kill" } else { "power cut" });
@@ -34,35 +34,35 @@ impl Cluster {
                 }
             }
             0..60 if !self.is_up(node) => {
-                let down = self.hosts.values().filter(|host| host.life.is_none()).count();
+                let down = self.hosts.values().filter(|host| host.process.is_none()).count();
                 // One replica of three may be wiped, but never the last complete one.
                 if down == 1 && self.rotting.is_none() && self.may_wipe(node) && self.rng.odds(1, 4) {
                     self.count("wiped disk");
                     self.wipe(node);
                     // Otherwise the complete replica could fail before the wiped node's first heartbeat, and the wiped
                     // node would lead.
-                    let lives = self.hosts.values_mut().filter_map(|host| host.life.as_mut());
-                    lives.for_each(|life| life.disk.clear_faults());
+                    let running = self.hosts.values_mut().filter_map(|host| host.process.as_mut());
+                    running.for_each(|process| process.disk.clear_faults());
                 }
                 self.start(node);
             }
             0..70 if node != other => {
                 self.count("one way cut");
-                self.network.cut(node, other);
+                self.network.fail_link(node, other);
             }
             0..78 if node != other => {
                 self.count("link cut");
-                self.network.cut(node, other);
-                self.network.cut(other, node);
+                self.network.fail_link(node, other);
+                self.network.fail_link(other, node);
             }
             0..90 => {
                 self.count("links healed");
                 self.network.heal(self.now);
-                self.deaf.clear();
+                self.isolated.clear();
             }
             90..94 => {
                 self.count("controller killed");
-                self.control.die();
+                self.control.kill();
             }
             94..96 => {
                 self.count("partition moved");
@@ -74,7 +74,7 @@ impl Cluster {
             }
             97..100 => {
                 self.count("controller cut");
-                self.deaf.insert(node);
+                self.isolated.insert(node);
             }
             100..105 if node != other => {
                 self.count("slow link");
@@ -84,7 +84,7 @@ impl Cluster {
             kind @ 105..118 => self.break_disk(node, kind),
             118..125 if self.is_up(node) => {
                 self.count("polite stop");
-                self.leave(node);
+                self.begin_shutdown(node);
             }
             125.. => {
                 self.count("topic deleted");
@@ -101,18 +101,18 @@ impl Cluster {
                 self.count("hanging disk");
                 let stall = FaultKind::Stall(self.rng.between(50, 1_500) * MS);
                 let times = self.rng.between(1, 5);
-                self.strike(node, Fault::new(stall, When::From(0)).at_most(times));
+                self.inject_journal_fault(node, Fault::new(stall, When::From(0)).at_most(times));
             }
-            110..115 if self.rotting.is_none() && self.bare.is_empty() => {
+            110..115 if self.rotting.is_none() && self.data_lost.is_empty() => {
                 self.count("failed journal write");
                 let error = FaultKind::Error(DiskError::Io(5));
-                self.strike(node, Fault::new(error, When::From(0)).at_most(1));
+                self.inject_journal_fault(node, Fault::new(error, When::From(0)).at_most(1));
             }
-            115.. if self.rotting.is_none() && self.bare.is_empty() => {
+            115.. if self.rotting.is_none() && self.data_lost.is_empty() => {
                 self.count("failed segment write");
                 let error = FaultKind::Error(DiskError::Io(5));
                 let fault = Fault::new(error, When::From(0)).at_most(1);
-                self.strike_at(node, fault.class(FileClass::Segment).kind(OpKind::Write));
+                self.inject_fault(node, fault.class(FileClass::Segment).kind(OpKind::Write));
             }
             _ => {}
         }
@@ -121,23 +121,23 @@ impl Cluster {
     /// Replaces the disk of a node that is down with an empty one.
     pub(super) fn wipe(&mut self, node: u32) {
         let seed = self.rng.bits();
-        self.bare.insert(node);
+        self.data_lost.insert(node);
         if let Some(host) = self.hosts.get_mut(&node) {
             let mut disk = SimDisk::new(seed, SimConfig::default());
             disk.pass_time(self.now);
             (host.disk, host.disk_id) = (Some(disk), seed | 1 << 40);
-            host.past = Past::default();
+            host.persisted = PersistedState::default();
         }
     }
 
     /// Injects a fault into a node's journal writes.
-    pub(super) fn strike(&mut self, node: u32, fault: Fault) {
-        self.strike_at(node, fault.class(FileClass::Journal).kind(OpKind::Write));
+    pub(super) fn inject_journal_fault(&mut self, node: u32, fault: Fault) {
+        self.inject_fault(node, fault.class(FileClass::Journal).kind(OpKind::Write));
     }
 
-    fn strike_at(&mut self, node: u32, fault: Fault) {
-        if let Some(life) = self.hosts.get_mut(&node).and_then(|host| host.life.as_mut()) {
-            life.disk.add_fault(fault);
+    fn inject_fault(&mut self, node: u32, fault: Fault) {
+        if let Some(process) = self.hosts.get_mut(&node).and_then(|host| host.process.as_mut()) {
+            process.disk.add_fault(fault);
         }
     }
 
@@ -157,7 +157,7 @@ impl Cluster {
         });
         let now = self.now_at(0);
         self.control.administer(now, request, TopicId::default());
-        self.carry();
+        self.flush_controller();
     }
 
     /// Requests the deletion of the clients' topic.
@@ -168,28 +168,28 @@ impl Cluster {
         });
         let now = self.now_at(0);
         self.control.administer(now, request, TopicId::default());
-        self.carry();
+        self.flush_controller();
     }
 
     /// Sets a random `min.insync.replicas`.
     fn change_minimum(&mut self) {
-        let most = u64::from(self.wanted.replication_factor.min(2));
-        let least = self.rng.between(1, most);
-        self.set_minimum(least);
+        let highest = u64::from(self.wanted.replication_factor.min(2));
+        let min_isr = self.rng.between(1, highest);
+        self.set_minimum(min_isr);
     }
 
-    pub(super) fn set_minimum(&mut self, least: u64) {
+    pub(super) fn set_minimum(&mut self, min_isr: u64) {
         let request = Request::AlterTopic(AlterTopic {
             name: self.wanted.name.clone(),
             set: vec![Setting {
                 key: "min.insync.replicas".to_owned(),
-                value: least.to_string(),
+                value: min_isr.to_string(),
             }],
             unset: Vec::new(),
         });
         let now = self.now_at(0);
         self.control.administer(now, request, TopicId::default());
-        self.carry();
+        self.flush_controller();
     }
 
     /// Returns whether a node's disk can be wiped without loss: each of its partitions has enough other ISR members.
@@ -199,12 +199,12 @@ impl Cluster {
     fn may_wipe(&self, node: u32) -> bool {
         let just_booted = |other: &u32| self.clock_of(*other, self.now) < 2 * SESSION_MS * MS;
         !self.hosts.keys().any(just_booted)
-            && self.deaf.is_empty()
+            && self.isolated.is_empty()
             && self.topics().iter().all(|topic| {
                 topic.partitions.iter().all(|record| {
                     let others = record.isr.iter().filter(|other| **other != node).count();
-                    let least = topic.settings.min_insync_replicas as usize;
-                    !record.replicas.contains(&node) || others >= least.max(1)
+                    let min_isr = topic.settings.min_insync_replicas as usize;
+                    !record.replicas.contains(&node) || others >= min_isr.max(1)
                 })
             })
     }
@@ -213,8 +213,8 @@ impl Cluster {
     /// resyncs only after an operator's restart.
     pub(super) fn restart_damaged(&mut self) {
         let damaged = self.hosts.iter().filter(|(_, host)| {
-            let mut lives = host.life.iter();
-            lives.any(|life| !life.suspects().is_empty())
+            let mut running = host.process.iter();
+            running.any(|process| !process.suspects().is_empty())
         });
         for node in damaged.map(|(node, _)| *node).collect::<Vec<_>>() {
             self.crash(node, Crash::Kill);
@@ -224,16 +224,16 @@ impl Cluster {
 
     pub(super) fn heal(&mut self) {
         self.healed = true;
-        self.deaf.clear();
+        self.isolated.clear();
         self.network.heal(self.now);
         for node in self.hosts.keys().copied().collect::<Vec<_>>() {
             let host = self.hosts.get_mut(&node).expect("it was just listed");
-            if let Some(life) = &mut host.life {
-                life.disk.clear_faults();
+            if let Some(process) = &mut host.process {
+                process.disk.clear_faults();
             }
             // A fenced shard accepts writes again only after a restart.
-            let fenced = |life: &Process| life.total(|stats| stats.shard_fenced.get()) > 0;
-            if host.life.as_ref().is_some_and(fenced) {
+            let fenced = |process: &Process| process.total(|stats| stats.shard_fenced.get()) > 0;
+            if host.process.as_ref().is_some_and(fenced) {
                 self.crash(node, Crash::Kill);
             }
         }

@@ -9,7 +9,7 @@ use ringfence_engine::io::fault::{Fault, FaultKind, When};
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::{PartitionId, TopicId};
 
-use super::{Cluster, MS, PATIENCE_NS, SECOND};
+use super::{Cluster, MS, CONVERGENCE_NS, SECOND};
 use crate::sim::Violation;
 use members::{Member, Next, Owners};
 
@@ -67,7 +67,7 @@ impl GroupRun<'_> {
                 run.step()?;
             }
             super::store::act(&mut run)?;
-            run.break_something();
+            run.inject_random_fault();
         }
         run.cluster.heal();
         let healed = run.cluster.now;
@@ -76,7 +76,7 @@ impl GroupRun<'_> {
             .iter()
             .find(|client| client.succeeded_at < healed + SECOND)
         {
-            if run.cluster.now > healed + PATIENCE_NS {
+            if run.cluster.now > healed + CONVERGENCE_NS {
                 return Err(Violation(format!(
                     "the healed cluster does not serve {:?}",
                     stuck.member
@@ -100,7 +100,7 @@ impl GroupRun<'_> {
             validate_only: false,
         };
         while self.cluster.record(OFFSETS).is_none() {
-            if self.cluster.now > PATIENCE_NS {
+            if self.cluster.now > CONVERGENCE_NS {
                 return Err(Violation("the offsets topic is not created".to_owned()));
             }
             self.cluster.control.administer(
@@ -120,7 +120,7 @@ impl GroupRun<'_> {
             .filter(|node| self.cluster.is_up(*node))
     }
 
-    fn break_something(&mut self) {
+    fn inject_random_fault(&mut self) {
         let (coordinator, cluster) = (self.coordinator(), &mut *self.cluster);
         let nodes: Vec<u32> = cluster.hosts.keys().copied().collect();
         let other = *cluster.rng.pick(&nodes);
@@ -133,16 +133,16 @@ impl GroupRun<'_> {
             }
             (Some(node), 3) => {
                 cluster.count("coordinator isolated");
-                nodes.iter().for_each(|other| cluster.network.cut(node, *other));
-                cluster.deaf.insert(node);
+                nodes.iter().for_each(|other| cluster.network.fail_link(node, *other));
+                cluster.isolated.insert(node);
             }
             (Some(node), 4) => {
                 cluster.count("coordinator stopped");
-                cluster.leave(node);
+                cluster.begin_shutdown(node);
             }
             (Some(_), 5) => {
                 cluster.count("hanging disk");
-                cluster.strike(
+                cluster.inject_journal_fault(
                     other,
                     Fault::new(FaultKind::Stall(1_500 * MS), When::From(0)).at_most(1),
                 );
@@ -155,7 +155,7 @@ impl GroupRun<'_> {
             _ => {
                 cluster.count("links healed");
                 cluster.network.heal(cluster.now);
-                cluster.deaf.clear();
+                cluster.isolated.clear();
                 nodes.iter().for_each(|node| cluster.start(*node));
             }
         }

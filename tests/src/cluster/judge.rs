@@ -12,7 +12,7 @@ use ringfence_engine::types::PartitionId;
 use super::clients::number;
 use super::compaction::Keyed;
 use super::recovered::{Log, Recovered};
-use super::{Cluster, KEPT, LOOK_NS, Post, SECOND};
+use super::{Cluster, RETENTION_BYTES, TICK_NS, SimEvent, SECOND};
 use crate::batch::{self, Record};
 use crate::sim::Violation;
 use deletions::Deletions;
@@ -23,7 +23,7 @@ pub(super) struct Judge {
     /// Record numbers by offset.
     promised: BTreeMap<PartitionId, BTreeMap<u64, u64>>,
     /// The leader of each epoch, and the highest high watermark that it reported.
-    reigns: BTreeMap<(PartitionId, u32), (u32, u64)>,
+    leaderships: BTreeMap<(PartitionId, u32), (u32, u64)>,
     /// The latest leader epoch, partition epoch and leader of each partition.
     epochs: BTreeMap<PartitionId, (u32, u32, Option<u32>)>,
     pub(super) deletions: Deletions,
@@ -32,9 +32,9 @@ pub(super) struct Judge {
     producer_ids: BTreeSet<i64>,
     /// Nodes that lost records and are in no ISR, but may still join one through the progress of their previous
     /// incarnation.
-    may_join_bare: BTreeSet<u32>,
+    may_join_after_loss: BTreeSet<u32>,
     /// The store was restored, and the controller has not yet acted on that.
-    pub(super) distrusts: bool,
+    pub(super) is_suspended: bool,
     /// A restore may have lost a pending replica deletion.
     expects_strays: bool,
     /// The leader epoch and ISR of each partition at the last check.
@@ -94,14 +94,14 @@ impl Judge {
 
     /// Returns the highest high watermark that any leader has reported.
     pub(super) fn committed(&self, partition: PartitionId) -> u64 {
-        let reigns = self.reigns.iter().filter(|((id, _), _)| *id == partition);
-        reigns.map(|(_, (_, watermark))| *watermark).max().unwrap_or(0)
+        let leaderships = self.leaderships.iter().filter(|((id, _), _)| *id == partition);
+        leaderships.map(|(_, (_, watermark))| *watermark).max().unwrap_or(0)
     }
 
     /// Suspends the checks of epochs and ISRs after a restore of the store.
-    pub(super) fn distrust(&mut self) {
+    pub(super) fn suspend(&mut self) {
         self.epochs.clear();
-        (self.distrusts, self.expects_strays) = (true, true);
+        (self.is_suspended, self.expects_strays) = (true, true);
     }
 
     /// Checks that a partition's epochs never decrease, and that each leader epoch has one leader.
@@ -131,14 +131,14 @@ impl Judge {
         node: u32,
         watermark: u64,
     ) -> Result<(), Violation> {
-        let reign = self.reigns.entry((id, epoch)).or_insert((node, 0));
-        if reign.0 != node {
+        let leadership = self.leaderships.entry((id, epoch)).or_insert((node, 0));
+        if leadership.0 != node {
             return Err(Violation(format!(
                 "{id}: nodes {} and {node} both lead epoch {epoch}",
-                reign.0
+                leadership.0
             )));
         }
-        reign.1 = reign.1.max(watermark);
+        leadership.1 = leadership.1.max(watermark);
         Ok(())
     }
 
@@ -154,11 +154,11 @@ impl Judge {
 impl Cluster {
     /// Checks the invariants that always hold: epochs increase, and every ISR member has synced all committed records.
     pub(super) fn check_records(&mut self) -> Result<(), Violation> {
-        let stopped = |life: &super::Process| life.total(|stats| stats.replicas_stopped.get()) > 0;
+        let stopped = |process: &super::Process| process.total(|stats| stats.replicas_stopped.get()) > 0;
         let stopped = self
             .hosts
             .iter()
-            .find(|(_, host)| host.life.as_ref().is_some_and(stopped));
+            .find(|(_, host)| host.process.as_ref().is_some_and(stopped));
         if let Some((node, _)) = stopped.filter(|_| !self.judge.expects_losses) {
             return Err(Violation(format!(
                 "a leader lacks committed records that node {node} has, which stopped following it"
@@ -175,17 +175,17 @@ impl Cluster {
             let Some(record) = self.record(at) else { continue };
             self.judge.recorded(at, &record)?;
             self.check_joined(at, &record)?;
-            if self.now % (5 * SECOND) < LOOK_NS {
+            if self.now % (5 * SECOND) < TICK_NS {
                 self.log_replicas(at, &record);
             }
             let committed = self.judge.committed(at);
             for node in &record.isr {
                 let host = &self.hosts[node];
-                let life = host
-                    .life
+                let process = host
+                    .process
                     .as_ref()
-                    .filter(|_| host.member.is_some() && !self.bare.contains(node));
-                let view = life.and_then(|life| life.view(at));
+                    .filter(|_| host.session.is_some() && !self.data_lost.contains(node));
+                let view = process.and_then(|process| process.view(at));
                 if let Some(view) = &view {
                     self.check_start(at, *node, view.log_start.0)?;
                 }
@@ -200,7 +200,7 @@ impl Cluster {
                 }
             }
         }
-        self.release_bare();
+        self.release_data_lost();
         Ok(())
     }
 
@@ -211,29 +211,29 @@ impl Cluster {
         records.flat_map(|record| record.isr).collect()
     }
 
-    /// An ISR expansion may be in flight when the node's disk is wiped. Once it is granted, the node returns to `bare`.
+    /// An ISR expansion may be in flight when the node's disk is wiped. Once it is granted, the node returns to `data_lost`.
     fn note_late_joins(&mut self) {
-        if !self.judge.may_join_bare.is_empty() {
+        if !self.judge.may_join_after_loss.is_empty() {
             let in_sync = self.in_any_isr();
-            self.bare.extend(self.judge.may_join_bare.intersection(&in_sync));
-            self.judge.may_join_bare.retain(|node| !in_sync.contains(node));
+            self.data_lost.extend(self.judge.may_join_after_loss.intersection(&in_sync));
+            self.judge.may_join_after_loss.retain(|node| !in_sync.contains(node));
         }
     }
 
-    /// Ends the exemption of `bare` nodes that are in no ISR. The controller's decisions are checked again once it
+    /// Ends the exemption of `data_lost` nodes that are in no ISR. The controller's decisions are checked again once it
     /// knows their new incarnation.
-    fn release_bare(&mut self) {
-        let (in_sync, mut waiting) = (self.in_any_isr(), std::mem::take(&mut self.judge.may_join_bare));
+    fn release_data_lost(&mut self) {
+        let (in_sync, mut waiting) = (self.in_any_isr(), std::mem::take(&mut self.judge.may_join_after_loss));
         // While there is no controller, the ISRs may be unknown.
         if !in_sync.is_empty() {
-            waiting.extend(self.bare.difference(&in_sync));
-            self.bare.retain(|node| in_sync.contains(node));
+            waiting.extend(self.data_lost.difference(&in_sync));
+            self.data_lost.retain(|node| in_sync.contains(node));
         }
-        let is_commit = |post: &Post| matches!(post, Post::Commit { .. });
+        let is_commit = |event: &SimEvent| matches!(event, SimEvent::Commit { .. });
         // A node that is down still has the generation of its previous incarnation.
         let is_known = |node: u32| self.is_up(node) && self.control.is_live(&self.info(node));
-        waiting.retain(|node| !is_known(*node) || self.posts.values().any(is_commit));
-        self.judge.may_join_bare = waiting;
+        waiting.retain(|node| !is_known(*node) || self.queue.values().any(is_commit));
+        self.judge.may_join_after_loss = waiting;
     }
 
     /// Checks that a replica that joins the ISR has accepted the leader's epoch, unless it has no records.
@@ -248,14 +248,14 @@ impl Cluster {
         for node in record
             .isr
             .iter()
-            .filter(|node| !before.contains(node) && !self.bare.contains(node))
+            .filter(|node| !before.contains(node) && !self.data_lost.contains(node))
         {
             let host = &self.hosts[node];
             let view = host
-                .member
+                .session
                 .as_ref()
-                .and(host.life.as_ref())
-                .and_then(|life| life.view(at));
+                .and(host.process.as_ref())
+                .and_then(|process| process.view(at));
             if view.is_some_and(|view| view.log_end > view.log_start && view.epoch.0 < epoch) {
                 return Err(Violation(format!(
                     "{at}: node {node} joins the ISR without having accepted epoch {epoch}"
@@ -268,7 +268,7 @@ impl Cluster {
     /// Logs the state of each replica, to help debug a run that gets stuck.
     fn log_replicas(&self, at: PartitionId, record: &PartitionRecord) {
         for node in &record.replicas {
-            let view = self.hosts[node].life.as_ref().and_then(|life| life.view(at));
+            let view = self.hosts[node].process.as_ref().and_then(|process| process.view(at));
             tracing::debug!(us = self.now / 1000, at.index, node, record.leader, ?record.isr, ?view, "replica");
         }
     }
@@ -282,7 +282,7 @@ impl Cluster {
     /// hold every record that was acknowledged or read.
     pub(super) fn inspect(&mut self) -> Result<(), Violation> {
         let is_fit =
-            |cluster: &Cluster, node: &u32| !cluster.bare.contains(node) && cluster.rotting != Some(*node);
+            |cluster: &Cluster, node: &u32| !cluster.data_lost.contains(node) && cluster.rotting != Some(*node);
         for index in 0..self.wanted.partitions {
             let id = PartitionId {
                 topic: self.topic,
@@ -294,10 +294,10 @@ impl Cluster {
             for node in in_sync.into_iter().filter(|node| is_fit(self, node)) {
                 let host = &self.hosts[&node];
                 let disk = host
-                    .life
+                    .process
                     .as_ref()
-                    .filter(|_| host.member.is_some())
-                    .map(|life| &life.disk);
+                    .filter(|_| host.session.is_some())
+                    .map(|process| &process.disk);
                 let Some(disk) = disk else { continue };
                 let mut disk = disk.clone().crash(Crash::Power, self.now);
                 disk.clear_faults();
@@ -373,7 +373,7 @@ impl Cluster {
                 "{id}: the logs of nodes {first} and {other} differ"
             )));
         }
-        let kept: u64 = KEPT.parse().expect("a number");
+        let kept: u64 = RETENTION_BYTES.parse().expect("a number");
         if start > self.judge.deletions.get(id).requested() && (log.len() as u64) < kept && end == u64::MAX {
             let left = log.len();
             return Err(Violation(format!(

@@ -23,7 +23,7 @@ enum Owner {
     Shard(ConnId),
     /// A descriptor that no shard has adopted yet.
     Waiting,
-    Nobody,
+    Closed,
 }
 
 #[derive(Debug)]
@@ -56,7 +56,7 @@ pub(super) struct Network {
     by_conn: HashMap<(u32, ConnId), (u64, usize)>,
     by_socket: HashMap<i32, (u64, usize)>,
     /// Failed links, as (from, to).
-    cuts: BTreeSet<(u32, u32)>,
+    failed_links: BTreeSet<(u32, u32)>,
     /// The extra delay of slow links.
     slow: BTreeMap<(u32, u32), u64>,
     /// Counts the packets delivered between nodes.
@@ -74,18 +74,18 @@ impl Network {
             next: 0,
             by_conn: HashMap::new(),
             by_socket: HashMap::new(),
-            cuts: BTreeSet::new(),
+            failed_links: BTreeSet::new(),
             slow: BTreeMap::new(),
             between_nodes: 0,
         }
     }
 
     pub(super) fn reaches(&self, from: u32, to: u32) -> bool {
-        !self.cuts.contains(&(from, to))
+        !self.failed_links.contains(&(from, to))
     }
 
-    pub(super) fn cut(&mut self, from: u32, to: u32) {
-        self.cuts.insert((from, to));
+    pub(super) fn fail_link(&mut self, from: u32, to: u32) {
+        self.failed_links.insert((from, to));
     }
 
     /// Adds a delay to one direction of a link.
@@ -95,7 +95,7 @@ impl Network {
 
     /// Restores all links. Each connection with held packets either resumes or is reset.
     pub(super) fn heal(&mut self, now: u64) {
-        self.cuts.clear();
+        self.failed_links.clear();
         self.slow.clear();
         let held = |end: &End| end.packets.iter().any(|(at, _)| *at == u64::MAX);
         for wire in self.wires.values_mut().filter(|wire| wire.ends.iter().any(held)) {
@@ -171,11 +171,11 @@ impl Network {
             return;
         };
         let direction = (wire.ends[from].node, wire.ends[1 - from].node);
-        let is_cut = self.cuts.contains(&direction);
+        let is_down = self.failed_links.contains(&direction);
         let delay = delay + self.slow.get(&direction).copied().unwrap_or(0);
         let packets = &mut wire.ends[1 - from].packets;
         let last = packets.back().map_or(0, |(at, _)| *at);
-        let at = if is_cut { u64::MAX } else { (now + delay).max(last) };
+        let at = if is_down { u64::MAX } else { (now + delay).max(last) };
         packets.push_back((at, packet));
     }
 
@@ -217,9 +217,9 @@ impl Network {
         if let Owner::Shard(conn) = end.owner {
             self.by_conn.remove(&(end.node, conn));
         }
-        end.owner = Owner::Nobody;
+        end.owner = Owner::Closed;
         end.packets.clear();
-        if wire.ends.iter().all(|end| end.owner == Owner::Nobody) {
+        if wire.ends.iter().all(|end| end.owner == Owner::Closed) {
             self.wires.remove(&id);
         }
     }
@@ -257,7 +257,7 @@ impl Cluster {
                     self.network.forget(id, side);
                     self.on_arrival((id, None))?;
                 }
-                (Owner::Nobody | Owner::Waiting, _) => {}
+                (Owner::Closed | Owner::Waiting, _) => {}
             }
         }
         Ok(())

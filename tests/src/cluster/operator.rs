@@ -11,8 +11,8 @@ use ringfence_engine::io::rng::Rng;
 use ringfence_engine::io::sim::{Crash, SimDisk};
 use ringfence_engine::types::{PartitionId, TopicId};
 
-use super::control::{Member, Past};
-use super::{Cluster, MS, PATIENCE_NS};
+use super::control::{BrokerSession, PersistedState};
+use super::{Cluster, MS, CONVERGENCE_NS};
 use crate::sim::Violation;
 
 /// A copy of a data directory: a snapshot if its broker was running.
@@ -20,7 +20,7 @@ use crate::sim::Violation;
 pub(super) struct Backup {
     disk: SimDisk,
     disk_id: u64,
-    past: Past,
+    persisted: PersistedState,
     /// The partitions that the copy may contain.
     partitions: Vec<PartitionId>,
 }
@@ -79,12 +79,12 @@ impl Operator {
             nodes.iter().for_each(|node| cluster.crash(*node, Crash::Kill));
         }
         if self.rng.odds(1, 2) {
-            cluster.control.die();
+            cluster.control.kill();
         }
         cluster.put_back(node, backup);
-        cluster.deaf.clear();
+        cluster.isolated.clear();
         cluster.network.heal(cluster.now);
-        let running = cluster.hosts.values_mut().filter_map(|host| host.life.as_mut());
+        let running = cluster.hosts.values_mut().filter_map(|host| host.process.as_mut());
         running.for_each(|process| process.disk.clear_faults());
         while !nodes.is_empty() {
             cluster.start(nodes.swap_remove(self.rng.index(nodes.len())));
@@ -98,7 +98,7 @@ impl Cluster {
     /// Copies a node's directory. A running node's directory is copied as `crash` would leave it.
     pub(super) fn snapshot(&mut self, node: u32, crash: Crash) -> Option<Backup> {
         let host = &self.hosts[&node];
-        let (disk, kind) = match &host.life {
+        let (disk, kind) = match &host.process {
             Some(process) => (process.disk.clone().crash(crash, self.now), "hot snapshot"),
             None => (host.disk.clone()?, "cold backup"),
         };
@@ -107,7 +107,7 @@ impl Cluster {
         let backup = Backup {
             disk,
             disk_id: host.disk_id,
-            past: host.past.clone(),
+            persisted: host.persisted.clone(),
             partitions: hosted.map(|(at, _)| at).collect(),
         };
         self.count(kind);
@@ -118,11 +118,11 @@ impl Cluster {
     pub(super) fn put_back(&mut self, node: u32, backup: Backup) {
         let host = self.hosts.get_mut(&node).expect("it has a backup");
         (host.disk, host.disk_id) = (Some(backup.disk), backup.disk_id);
-        host.past = Past {
-            machine: host.past.machine,
-            ..backup.past
+        host.persisted = PersistedState {
+            machine: host.persisted.machine,
+            ..backup.persisted
         };
-        self.bare.insert(node);
+        self.data_lost.insert(node);
     }
 }
 
@@ -139,8 +139,8 @@ fn may_restore(cluster: &Cluster, node: u32, backup: &Backup) -> bool {
             .record(*at)
             .is_some_and(|record| record.replicas.contains(&node))
     };
-    let mut running = cluster.hosts.values().filter_map(|host| host.life.as_ref());
-    cluster.bare.is_empty()
+    let mut running = cluster.hosts.values().filter_map(|host| host.process.as_ref());
+    cluster.data_lost.is_empty()
         && backup.partitions.iter().all(is_hosted)
         && running.all(|process| {
             process.suspects().is_empty() && process.total(|stats| stats.shard_fenced.get()) == 0
@@ -157,7 +157,7 @@ fn may_restore(cluster: &Cluster, node: u32, backup: &Backup) -> bool {
 /// Waits until every partition has a leader and none lists the restored node as eligible.
 fn await_recovery(cluster: &mut Cluster, node: u32) -> Result<(), Violation> {
     let nodes: Vec<u32> = cluster.hosts.keys().copied().collect();
-    let deadline = cluster.now + PATIENCE_NS;
+    let deadline = cluster.now + CONVERGENCE_NS;
     while cluster.now < deadline {
         // A controlled shutdown may have been under way.
         nodes.iter().for_each(|node| cluster.start(*node));
@@ -169,7 +169,7 @@ fn await_recovery(cluster: &mut Cluster, node: u32) -> Result<(), Violation> {
             continue;
         }
         if records(cluster).all(|(_, record)| record.leader.is_some() && !record.eligible.contains(&node)) {
-            cluster.bare.remove(&node);
+            cluster.data_lost.remove(&node);
             return Ok(());
         }
         elect_abandoned(cluster);
@@ -194,7 +194,7 @@ fn elect_abandoned(cluster: &mut Cluster) {
         cluster
             .control
             .administer(cluster.now_at(0), request, TopicId::default());
-        cluster.carry();
+        cluster.flush_controller();
     }
 }
 
@@ -208,16 +208,16 @@ fn start_clone(cluster: &mut Cluster, node: u32) -> Result<(), Violation> {
     }
     cluster.count("clone started");
     let host = &cluster.hosts[&node];
-    let mut past = host.past.clone();
-    past.begin(u64::MAX);
+    let mut persisted = host.persisted.clone();
+    persisted.begin(u64::MAX);
     let clone = BrokerInfo {
         generation: original.generation + 1,
         host: format!("clone-{node}"),
         ..original.clone()
     };
-    let heartbeat = Member::default().ask(cluster.now, clone, host.disk_id, &mut past);
+    let heartbeat = BrokerSession::default().next_heartbeat(cluster.now, clone, host.disk_id, &mut persisted);
     let (number, request) = heartbeat.expect("the first heartbeat is due at once");
-    cluster.control.hear(now, number, request);
+    cluster.control.on_heartbeat(now, number, request);
     match cluster.control.is_live(&original) {
         true => Ok(()),
         false => Err(Violation(format!("a clone displaced node {node}"))),

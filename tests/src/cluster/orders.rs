@@ -11,28 +11,28 @@ use ringfence_engine::io::rng::Rng;
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::{LeaderEpoch, ShardId};
 
-use super::control::Asker;
-use super::{Cluster, Post, Process, SECOND};
+use super::control::HeartbeatId;
+use super::{Cluster, SimEvent, Process, SECOND};
 
 /// How long a controlled shutdown waits for other replicas to take over leadership.
-const LEAVE_NS: u64 = 2 * SECOND;
+const SHUTDOWN_TIMEOUT_NS: u64 = 2 * SECOND;
 
 /// A replica deletion that not all shards of a node have finished.
 pub(super) struct PendingDrop {
-    said: PartitionsDropped,
+    report: PartitionsDropped,
     shards_left: usize,
 }
 
 impl Cluster {
     pub(super) fn order_shard(&mut self, delay: u64, node: u32, to: ShardId, order: Order) {
-        let post = Post::Mail {
+        let event = SimEvent::Mail {
             node,
             generation: self.hosts[&node].generation,
             from: Peer::Control,
             to,
             mail: Mail::Order(order),
         };
-        self.post(delay, post);
+        self.schedule(delay, event);
     }
 
     /// Sends a command to every shard of a node.
@@ -66,44 +66,44 @@ impl Cluster {
         // The host's generation is not restored with its directory.
         let random = Rng::new(host.generation << 8 | u64::from(node)).bits();
         // Disks count from different numbers, so that only a restore exposes the canary.
-        let block = i64::from(host.disk_id as u32) << 16 | host.past.producer_blocks;
-        host.past.producer_blocks += 1;
+        let block = i64::from(host.disk_id as u32) << 16 | host.persisted.producer_blocks;
+        host.persisted.producer_blocks += 1;
         let ids = ProducerIds::new(random).block(block * PRODUCER_BLOCK);
         self.order_shard(10_000, node, shard, Order::ProducerIds(ids));
     }
 
     /// Applies a heartbeat response to a node and its shards.
-    pub(super) fn hear(&mut self, to: Asker, answer: SessionAnswer) {
+    pub(super) fn on_heartbeat_response(&mut self, to: HeartbeatId, response: SessionAnswer) {
         let node = to.node;
-        if !answer.asked.is_empty() {
-            self.order(node, || Order::Ends(answer.asked.clone()));
+        if !response.asked.is_empty() {
+            self.order(node, || Order::Ends(response.asked.clone()));
         }
-        let member = self.hosts.get_mut(&node).and_then(|host| host.member.as_mut());
-        if let Some(until) = member.and_then(|member| member.in_session(to)) {
+        let session = self.hosts.get_mut(&node).and_then(|host| host.session.as_mut());
+        if let Some(until) = session.and_then(|session| session.in_session(to)) {
             let until = self.clock_of(node, until);
             self.order(node, || Order::InSession { until });
         }
         let Some(host) = self.hosts.get_mut(&node) else {
             return;
         };
-        let Some(member) = host.member.as_mut() else {
+        let Some(session) = host.session.as_mut() else {
             return;
         };
-        if !member.hear(to, &answer) {
+        if !session.on_response(to, &response) {
             return;
         }
-        let revision = answer.store;
-        let Some(update) = member.records.take(answer, &host.settings.config.topic_defaults) else {
+        let revision = response.store;
+        let Some(update) = session.records.take(response, &host.settings.config.topic_defaults) else {
             return;
         };
-        let saved = member.copy.save(&mut host.past.store, &member.records, &update);
+        let saved = session.copy.save(&mut host.persisted.store, &session.records, &update);
         saved.expect("memory does not fail");
-        member.obeyed = (revision, self.store_operator.restores());
-        if member.records.vouch_for(node) {
-            host.past.boot.settle();
+        session.applied = (revision, self.store_operator.restores());
+        if session.records.vouch_for(node) {
+            host.persisted.boot.settle();
         }
-        let renewed = member.suspects.begin_anew(node, &update.topics);
-        let brokers = member.records.brokers().to_vec();
+        let renewed = session.suspects.begin_anew(node, &update.topics);
+        let brokers = session.records.brokers().to_vec();
         let controller = NodeId(0);
         self.order(node, || Order::Brokers {
             brokers: brokers.clone(),
@@ -128,17 +128,17 @@ impl Cluster {
         }
     }
 
-    /// Tells the shards to delete these partitions. `said` is reported to the controller when all have finished.
-    fn order_drop(&mut self, node: u32, said: PartitionsDropped, partitions: Vec<u32>) {
+    /// Tells the shards to delete these partitions. `report` goes to the controller when all have finished.
+    fn order_drop(&mut self, node: u32, report: PartitionsDropped, partitions: Vec<u32>) {
         self.tokens += 1;
         let (token, shards_left) = (self.tokens, self.shards(node).len());
         self.order(node, || Order::Drop {
             token,
-            topic: said.topic,
+            topic: report.topic,
             partitions: partitions.clone(),
-            forget: said.partitions.is_empty(),
+            forget: report.partitions.is_empty(),
         });
-        self.drops.insert(token, PendingDrop { said, shards_left });
+        self.drops.insert(token, PendingDrop { report, shards_left });
     }
 
     /// Handles a shard's completion of a command. A finished deletion is reported to the controller, and the topics are
@@ -152,33 +152,33 @@ impl Cluster {
             self.drops.insert(token, pending);
             return;
         }
-        let dropped = pending.said;
-        let Some(member) = self.hosts.get_mut(&node).and_then(|host| host.member.as_mut()) else {
+        let dropped = pending.report;
+        let Some(session) = self.hosts.get_mut(&node).and_then(|host| host.session.as_mut()) else {
             return;
         };
-        member.suspects.dropped(&dropped);
-        member.has_dropped(dropped);
-        let topics: Vec<_> = member.records.topics().cloned().collect();
+        session.suspects.dropped(&dropped);
+        session.has_dropped(dropped);
+        let topics: Vec<_> = session.records.topics().cloned().collect();
         self.order_topics(node, &topics);
     }
 
     /// Starts a node's controlled shutdown.
-    pub(super) fn leave(&mut self, node: u32) {
-        let until = self.now + LEAVE_NS;
-        if let Some(member) = self.hosts.get_mut(&node).and_then(|host| host.member.as_mut())
-            && member.leaves_at.is_none()
+    pub(super) fn begin_shutdown(&mut self, node: u32) {
+        let until = self.now + SHUTDOWN_TIMEOUT_NS;
+        if let Some(session) = self.hosts.get_mut(&node).and_then(|host| host.session.as_mut())
+            && session.shutdown_deadline.is_none()
         {
-            member.leaves_at = Some(until);
+            session.shutdown_deadline = Some(until);
             self.order_now(node, || Order::Leave);
         }
     }
 
     /// Stops a node in controlled shutdown once its leaderships have moved or the timeout has expired.
-    pub(super) fn let_go(&mut self, node: u32) {
-        let member = self.hosts.get(&node).and_then(|host| host.member.as_ref());
-        let goes = member.is_some_and(|member| {
-            let due = |until| self.now >= until || member.records.may_go(node);
-            member.leaves_at.is_some_and(due)
+    pub(super) fn finish_shutdown(&mut self, node: u32) {
+        let session = self.hosts.get(&node).and_then(|host| host.session.as_ref());
+        let goes = session.is_some_and(|session| {
+            let due = |until| self.now >= until || session.records.may_go(node);
+            session.shutdown_deadline.is_some_and(due)
         });
         if goes {
             self.order_now(node, || Order::Stop);
@@ -186,8 +186,8 @@ impl Cluster {
     }
 
     /// Cuts the power of a process that has stopped cleanly: everything that it accepted must be durable.
-    pub(super) fn look_whether_stopped(&mut self, node: u32) {
-        if self.hosts[&node].life.as_ref().is_some_and(Process::is_stopped) {
+    pub(super) fn reap_if_stopped(&mut self, node: u32) {
+        if self.hosts[&node].process.as_ref().is_some_and(Process::is_stopped) {
             self.crash(node, Crash::Power);
             if self.healed || self.rng.odds(1, 2) {
                 self.start(node);

@@ -11,11 +11,11 @@ use ringfence_engine::io::sim::{Crash, SimDisk};
 use ringfence_engine::types::PartitionId;
 
 use super::recovered::Recovered;
-use super::{Cluster, MS, PATIENCE_NS, SECOND};
+use super::{Cluster, MS, CONVERGENCE_NS, SECOND};
 use crate::sim::Violation;
 
 /// A batch in a segment file, and its position.
-struct Place {
+struct StoredBatch {
     path: String,
     pos: u64,
     bytes: Vec<u8>,
@@ -24,10 +24,10 @@ struct Place {
 /// A batch this many bytes before the end of a segment lies in a closed index interval, which the scrub covers. The
 /// scrub leaves the last intervals of a sealed segment to readers while they are in memory, so after a power cut the
 /// judge would be the first to see damage there.
-const CLOSED: u64 = 40_000;
+const CLOSED_INTERVAL_BYTES: u64 = 40_000;
 
 fn is_sealed(disk: &SimDisk, id: PartitionId, path: &str) -> bool {
-    batches_on(disk, id, 0).values().any(|place| *place.path > *path)
+    batches_on(disk, id, 0).values().any(|stored| *stored.path > *path)
 }
 
 /// Whether a file ends with the beginning of a batch, which [`batches_on`] does not see.
@@ -44,18 +44,18 @@ fn is_elsewhere(
     id: PartitionId,
     path: &str,
     committed: u64,
-    others: &BTreeMap<u64, Place>,
+    others: &BTreeMap<u64, StoredBatch>,
 ) -> bool {
     let own = batches_on(disk, id, 0);
-    let mut held = own.iter().filter(|(_, place)| place.path == path);
-    held.all(|(offset, place)| {
+    let mut held = own.iter().filter(|(_, stored)| stored.path == path);
+    held.all(|(offset, stored)| {
         let copy = others.get(offset);
-        *offset < committed && copy.is_some_and(|copy| copy.bytes == place.bytes)
+        *offset < committed && copy.is_some_and(|copy| copy.bytes == stored.bytes)
     })
 }
 
 /// Returns a partition's batches on disk by base offset, except those within `open` bytes of each file's last batch.
-fn batches_on(disk: &SimDisk, id: PartitionId, open: u64) -> BTreeMap<u64, Place> {
+fn batches_on(disk: &SimDisk, id: PartitionId, open: u64) -> BTreeMap<u64, StoredBatch> {
     let dir = format!("logs/{}", id.dir_name());
     let mut found = BTreeMap::new();
     for name in disk.names(&dir).unwrap_or_default() {
@@ -69,12 +69,12 @@ fn batches_on(disk: &SimDisk, id: PartitionId, open: u64) -> BTreeMap<u64, Place
         let mut pos = 0;
         for (header, batch) in batches() {
             if pos + open <= last {
-                let place = Place {
+                let stored = StoredBatch {
                     path: path.clone(),
                     pos,
                     bytes: batch.to_vec(),
                 };
-                found.insert(header.base_offset.0, place);
+                found.insert(header.base_offset.0, stored);
             }
             pos += batch.len() as u64;
         }
@@ -96,7 +96,7 @@ fn lose_indexes(disk: &mut SimDisk, partitions: &[PartitionId]) {
 impl Cluster {
     pub(super) fn disk_of(&mut self, node: u32) -> Option<&mut SimDisk> {
         let host = self.hosts.get_mut(&node)?;
-        let running = host.life.as_mut().map(|life| &mut life.disk);
+        let running = host.process.as_mut().map(|process| &mut process.disk);
         running.or(host.disk.as_mut())
     }
 
@@ -115,25 +115,25 @@ impl Cluster {
         let (mut elsewhere, mut everything) = (BTreeMap::new(), BTreeMap::new());
         for other in others {
             if let Some(disk) = self.disk_of(other) {
-                elsewhere.extend(batches_on(disk, id, CLOSED));
+                elsewhere.extend(batches_on(disk, id, CLOSED_INTERVAL_BYTES));
                 everything.extend(batches_on(disk, id, 0));
             }
         }
         let own = self
             .disk_of(node)
-            .map_or(BTreeMap::new(), |disk| batches_on(disk, id, CLOSED));
-        let is_safe = |(offset, place): &(u64, Place)| {
+            .map_or(BTreeMap::new(), |disk| batches_on(disk, id, CLOSED_INTERVAL_BYTES));
+        let is_safe = |(offset, stored): &(u64, StoredBatch)| {
             let copy = elsewhere.get(offset);
-            *offset < committed && copy.is_some_and(|copy: &Place| copy.bytes == place.bytes)
+            *offset < committed && copy.is_some_and(|copy: &StoredBatch| copy.bytes == stored.bytes)
         };
-        let safe: Vec<(u64, Place)> = own.into_iter().filter(is_safe).collect();
+        let safe: Vec<(u64, StoredBatch)> = own.into_iter().filter(is_safe).collect();
         if safe.is_empty() {
             return;
         }
         let from = self.rng.index(safe.len());
         let is_whole = |path: &str| {
             let host = self.hosts.get(&node);
-            let running = host.and_then(|host| host.life.as_ref()).map(|life| &life.disk);
+            let running = host.and_then(|host| host.process.as_ref()).map(|process| &process.disk);
             let disk = running.or(host.and_then(|host| host.disk.as_ref()));
             disk.is_some_and(|disk| {
                 is_elsewhere(disk, id, path, committed, &everything)
@@ -155,12 +155,12 @@ impl Cluster {
         }
         let count = self.rng.between(1, 6) as usize;
         self.count("rotten range");
-        for (offset, place) in safe.iter().skip(from).take(count) {
+        for (offset, stored) in safe.iter().skip(from).take(count) {
             tracing::debug!(us = self.now / 1000, node, %id, offset, "rots");
-            let at = place.pos + self.rng.below(place.bytes.len() as u64);
+            let at = stored.pos + self.rng.below(stored.bytes.len() as u64);
             let bit = self.rng.below(8) as u8;
             if let Some(disk) = self.disk_of(node) {
-                disk.flip_bit(&place.path, at, bit);
+                disk.flip_bit(&stored.path, at, bit);
             }
         }
     }
@@ -169,8 +169,8 @@ impl Cluster {
     pub(super) fn lose_newest_file(&mut self, node: u32, id: PartitionId) {
         let Some(disk) = self.disk_of(node) else { return };
         let newest = batches_on(disk, id, 0).into_values().next_back();
-        if let Some(place) = newest {
-            disk.lose_file(&place.path);
+        if let Some(stored) = newest {
+            disk.lose_file(&stored.path);
             self.count("lost file");
         }
     }
@@ -182,7 +182,7 @@ impl Cluster {
             index: 0,
         };
         let await_isr =
-            |cluster: &mut Cluster, count| match cluster.wait(PATIENCE_NS / 6, |it| it.has_in_sync(count))? {
+            |cluster: &mut Cluster, count| match cluster.wait(CONVERGENCE_NS / 6, |it| it.has_in_sync(count))? {
                 true => Ok(()),
                 false => Err(Violation(format!(
                     "there are never {count} in sync: {:?}",
@@ -198,13 +198,13 @@ impl Cluster {
         let checkpoints = |cluster: &Cluster| {
             let host = &cluster.hosts[&old];
             let shard = usize::from(at.shard(host.settings.shards).0);
-            Some(host.life.as_ref()?.stats().nth(shard)?.checkpoints.get())
+            Some(host.process.as_ref()?.stats().nth(shard)?.checkpoints.get())
         };
         self.run_for(SECOND)?;
         let before = checkpoints(self);
-        self.wait(PATIENCE_NS, |cluster| checkpoints(cluster) > before)?;
+        self.wait(CONVERGENCE_NS, |cluster| checkpoints(cluster) > before)?;
         let old = self.record(at).and_then(|record| record.leader).unwrap_or(old);
-        self.network.cut(old, 3 - old);
+        self.network.fail_link(old, 3 - old);
         self.run_for(200 * MS)?;
         self.crash(old, Crash::Kill);
         self.rotting = Some(old);
@@ -217,7 +217,7 @@ impl Cluster {
     }
 
     /// Waits until the node has repaired all that the judge will read.
-    pub(super) fn become_whole(&mut self, node: u32) -> Result<(), Violation> {
+    pub(super) fn await_repair(&mut self, node: u32) -> Result<(), Violation> {
         self.await_scrub(node)?;
         if self.hides_damage_in_deleted_records(node)? {
             self.count("bad sector in deleted records");
@@ -227,7 +227,7 @@ impl Cluster {
                 lose_indexes(disk, &partitions);
             }
             self.start(node);
-            self.come_together()?;
+            self.converge()?;
             self.await_scrub(node)?;
         }
         Ok(())
@@ -237,7 +237,7 @@ impl Cluster {
     /// They are read only to rebuild a lost index, and a running broker then repairs what it finds.
     fn hides_damage_in_deleted_records(&self, node: u32) -> Result<bool, Violation> {
         let host = &self.hosts[&node];
-        let process = host.life.as_ref().expect("everything is healed");
+        let process = host.process.as_ref().expect("everything is healed");
         let mut trimmed = self.partitions();
         trimmed.retain(|id| process.view(*id).is_some_and(|view| view.log_start.0 > 0));
         if trimmed.is_empty() {
@@ -251,27 +251,27 @@ impl Cluster {
 
     /// Waits until a scrub that began after healing leaves no damaged range.
     fn await_scrub(&mut self, node: u32) -> Result<(), Violation> {
-        let end = self.now + PATIENCE_NS;
-        let figures = |cluster: &Cluster| {
-            let life = cluster.hosts.get(&node).and_then(|host| host.life.as_ref());
-            let life = life.expect("everything is healed");
-            let rounds: Vec<u64> = life.stats().map(|stats| stats.scrub_rounds.get()).collect();
+        let end = self.now + CONVERGENCE_NS;
+        let metrics = |cluster: &Cluster| {
+            let process = cluster.hosts.get(&node).and_then(|host| host.process.as_ref());
+            let process = process.expect("everything is healed");
+            let rounds: Vec<u64> = process.stats().map(|stats| stats.scrub_rounds.get()).collect();
             (
                 rounds,
-                life.total(|stats| stats.damaged_ranges.get()),
-                life.total(|stats| stats.restored_ranges.get()),
+                process.total(|stats| stats.damaged_ranges.get()),
+                process.total(|stats| stats.restored_ranges.get()),
             )
         };
         loop {
-            let (before, ..) = figures(self);
+            let (before, ..) = metrics(self);
             let is_scrubbing =
                 |rounds: Vec<u64>| rounds.iter().zip(&before).any(|(now, before)| *now < before + 2);
-            while is_scrubbing(figures(self).0) && self.now < end {
+            while is_scrubbing(metrics(self).0) && self.now < end {
                 self.run_for(100 * MS)?;
             }
             // Metrics are published twice a second.
             self.run_for(SECOND)?;
-            match figures(self) {
+            match metrics(self) {
                 (_, 0, restored) => {
                     self.summary.restored += restored;
                     // Wait for a checkpoint to record the repair, because the judge cuts the power.

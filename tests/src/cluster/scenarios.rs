@@ -14,7 +14,7 @@ use super::clients::Clients;
 use super::judge::Judge;
 use super::operator::Operator;
 use super::recovered::Recovered;
-use super::{Cluster, MS, PATIENCE_NS, SECOND, SESSION_MS, environment, store};
+use super::{Cluster, MS, CONVERGENCE_NS, SECOND, SESSION_MS, environment, store};
 use crate::sim::Violation;
 
 /// What is told.
@@ -77,19 +77,19 @@ impl Scenario {
 /// How long a starved follower's disk stalls, and how long it works between stalls.
 const STARVED_NS: u64 = 1_500 * MS;
 /// How often the follower may leave the ISR in the scenario's two minutes: three times, and then once per 30 s.
-const MOST_LEAVES: u32 = 8;
+const MAX_ISR_EXITS: u32 = 8;
 
 impl Cluster {
     /// Runs the fault phase of a scenario.
-    pub(super) fn tell(&mut self, scenario: Scenario) -> Result<(), Violation> {
+    pub(super) fn run_scenario(&mut self, scenario: Scenario) -> Result<(), Violation> {
         self.run_for(600 * MS)?;
         match scenario {
             Scenario::Outage => (0..4).try_for_each(|_| self.lose_power()),
             Scenario::LostTail => self.lose_tail(),
             Scenario::LyingDisk => (0..4).try_for_each(|_| self.lose_promised()),
             Scenario::Starved => self.starve(),
-            Scenario::AheadOfItsLeader => (0..6).try_for_each(|_| self.keep_leader_in_the_dark()),
-            Scenario::WrongClocks => self.break_often(12),
+            Scenario::AheadOfItsLeader => (0..6).try_for_each(|_| self.delay_new_leader()),
+            Scenario::WrongClocks => self.run_random_faults(12),
             Scenario::Restored => self.restore_store(),
             Scenario::PastSession => self.outlive_session(),
             Scenario::LoweredMinimum => self.lower_minimum(),
@@ -111,7 +111,7 @@ impl Cluster {
         self.run_for(load)?;
         let mut nodes = self.nodes();
         nodes.iter().for_each(|node| self.crash(*node, Crash::Power));
-        self.control.die();
+        self.control.kill();
         while !nodes.is_empty() {
             let pause = self.rng.between(1, 900) * MS;
             self.run_for(pause)?;
@@ -126,13 +126,13 @@ impl Cluster {
         self.run_for(load)?;
         let mut nodes = self.nodes();
         let liar = *self.rng.pick(&nodes);
-        self.strike(liar, Fault::new(FaultKind::Lose, When::From(0)));
+        self.inject_journal_fault(liar, Fault::new(FaultKind::Lose, When::From(0)));
         let lies = self.rng.between(5, 60) * MS;
         self.run_for(lies)?;
         let before = self.leader_epochs();
         nodes.iter().for_each(|node| self.crash(*node, Crash::Power));
-        self.control.die();
-        self.bare.insert(liar);
+        self.control.kill();
+        self.data_lost.insert(liar);
         while !nodes.is_empty() {
             // Restart within a session timeout: the controller waits no longer for a replica that may have a longer
             // log.
@@ -142,18 +142,18 @@ impl Cluster {
             self.start(node);
             if self.rng.odds(1, 3) {
                 // A replica that was unverified before this second restart must remain so.
-                let life = self.rng.between(1, 100) * MS;
-                self.run_for(life)?;
+                let uptime = self.rng.between(1, 100) * MS;
+                self.run_for(uptime)?;
                 self.crash(node, Crash::Kill);
                 self.start(node);
             }
             if self.rng.odds(1, 6) {
-                self.control.die();
+                self.control.kill();
             }
         }
         // Until the ISR is full again, a second lying disk could hit the only complete replica.
         self.wait_for_all(&before)?;
-        self.bare.remove(&liar);
+        self.data_lost.remove(&liar);
         Ok(())
     }
 
@@ -165,7 +165,7 @@ impl Cluster {
 
     /// Waits until each partition has a leader in a later epoch than in `before`, and a full ISR.
     fn wait_for_all(&mut self, before: &[u32]) -> Result<(), Violation> {
-        let end = self.now + PATIENCE_NS;
+        let end = self.now + CONVERGENCE_NS;
         while self.now < end {
             self.run_for(50 * MS)?;
             let topics = self.topics();
@@ -184,17 +184,17 @@ impl Cluster {
 
     /// Returns the log ends of a partition's replicas on running nodes.
     fn ends(&self, at: PartitionId) -> BTreeMap<u32, u64> {
-        let lives = self
+        let running = self
             .hosts
             .iter()
-            .filter_map(|(node, host)| Some((*node, host.life.as_ref()?)));
-        let ends = lives.filter_map(|(node, life)| Some((node, life.view(at)?.log_end.0)));
+            .filter_map(|(node, host)| Some((*node, host.process.as_ref()?)));
+        let ends = running.filter_map(|(node, process)| Some((node, process.view(at)?.log_end.0)));
         ends.collect()
     }
 
     /// Returns the highest log end of each partition among the nodes that are down.
-    fn most_on_disks(&self) -> Result<BTreeMap<PartitionId, u64>, Violation> {
-        let mut most = BTreeMap::new();
+    fn longest_logs(&self) -> Result<BTreeMap<PartitionId, u64>, Violation> {
+        let mut max_end = BTreeMap::new();
         for (node, host) in &self.hosts {
             let Some(disk) = host.disk.clone() else {
                 continue;
@@ -206,11 +206,11 @@ impl Cluster {
                     index,
                 };
                 let end = found.open(at)?.log_end.0;
-                let longest = most.entry(at).or_insert(end);
+                let longest = max_end.entry(at).or_insert(end);
                 *longest = end.max(*longest);
             }
         }
-        Ok(most)
+        Ok(max_end)
     }
 
     fn lose_tail(&mut self) -> Result<(), Violation> {
@@ -221,16 +221,16 @@ impl Cluster {
         // Acknowledged records may be lost and producers could not continue, so drop the clients and reset the judge.
         self.clients = Clients::new(self.rng.fork(), &[], 0, self.plan);
         self.judge = Judge::default();
-        let most = self.most_on_disks()?;
+        let max_end = self.longest_logs()?;
         nodes.iter().for_each(|node| self.start(*node));
         self.heal();
-        self.come_together()?;
-        for (at, most) in most {
+        self.converge()?;
+        for (at, max_end) in max_end {
             let leader = self.record(at).and_then(|record| record.leader);
             let has = leader.and_then(|leader| self.ends(at).get(&leader).copied());
-            if has.is_none_or(|has| has < most) {
+            if has.is_none_or(|has| has < max_end) {
                 return Err(Violation(format!(
-                    "{at}: a replica had {most} records, the leader has {has:?}"
+                    "{at}: a replica had {max_end} records, the leader has {has:?}"
                 )));
             }
         }
@@ -246,7 +246,7 @@ impl Cluster {
             let record = cluster.record(at);
             record.is_some_and(|record| record.isr.contains(&node))
         };
-        let end = self.now + PATIENCE_NS;
+        let end = self.now + CONVERGENCE_NS;
         let starved = loop {
             self.run_for(100 * MS)?;
             let record = self.record(at).filter(|record| record.isr.len() == 3);
@@ -260,11 +260,11 @@ impl Cluster {
         let starved = starved.expect("one of three leads");
         let (mut leaves, mut was) = (0, true);
         for round in 0..80 {
-            if let Some(life) = self.hosts.get_mut(&starved).and_then(|host| host.life.as_mut()) {
-                life.disk.clear_faults();
+            if let Some(process) = self.hosts.get_mut(&starved).and_then(|host| host.process.as_mut()) {
+                process.disk.clear_faults();
                 if round % 2 == 0 {
                     let stall = Fault::new(FaultKind::Stall(STARVED_NS), When::From(0));
-                    life.disk
+                    process.disk
                         .add_fault(stall.class(FileClass::Journal).kind(OpKind::Write));
                 }
             }
@@ -275,7 +275,7 @@ impl Cluster {
                 was = is;
             }
         }
-        if leaves == 0 || leaves > MOST_LEAVES {
+        if leaves == 0 || leaves > MAX_ISR_EXITS {
             return Err(Violation(format!(
                 "the starved follower left the in-sync set {leaves} times in two minutes"
             )));
@@ -284,7 +284,7 @@ impl Cluster {
     }
 
     /// Kills the leader, and lets its successor learn of the election later than the followers.
-    fn keep_leader_in_the_dark(&mut self) -> Result<(), Violation> {
+    fn delay_new_leader(&mut self) -> Result<(), Violation> {
         let at = PartitionId {
             topic: self.topic,
             index: self.rng.below(2) as u32,
@@ -306,10 +306,10 @@ impl Cluster {
             }
         };
         self.count("leader in the dark");
-        self.deaf.insert(new);
+        self.isolated.insert(new);
         let pause = self.rng.between(100, 900) * MS;
         self.run_for(pause)?;
-        self.deaf.clear();
+        self.isolated.clear();
         self.start(old);
         self.run_for(2 * SECOND)
     }
@@ -321,7 +321,7 @@ impl Cluster {
         let mut backup = self.back_up_store();
         loop {
             let topic = self.topic;
-            self.break_often(8)?;
+            self.run_random_faults(8)?;
             if topic != self.topic {
                 backup = self.back_up_store();
             } else if self.may_restore_store(&backup) {
@@ -329,23 +329,23 @@ impl Cluster {
             }
         }
         store::restore(&mut environment::Clients(self), backup)?;
-        self.break_often(4)
+        self.run_random_faults(4)
     }
 
     fn outlive_session(&mut self) -> Result<(), Violation> {
         // Disable random message loss: the followers need the whole session time to catch up.
         self.healed = true;
-        let began = self.wait(PATIENCE_NS, |cluster| cluster.has_in_sync(3))?;
+        let began = self.wait(CONVERGENCE_NS, |cluster| cluster.has_in_sync(3))?;
         let mut others = self.nodes();
         let old = others.swap_remove(self.rng.index(others.len()));
         others.iter().for_each(|node| self.crash(*node, Crash::Kill));
-        let alone = self.wait(PATIENCE_NS, |cluster| cluster.has_in_sync(1))?;
+        let alone = self.wait(CONVERGENCE_NS, |cluster| cluster.has_in_sync(1))?;
         self.clients.finish();
-        if !began || !alone || !self.wait(PATIENCE_NS, |cluster| cluster.clients.unfinished().is_none())? {
+        if !began || !alone || !self.wait(CONVERGENCE_NS, |cluster| cluster.clients.unfinished().is_none())? {
             return Err(Violation(format!("node {old} does not lead alone")));
         }
         self.count("leader without controller");
-        self.deaf.insert(old);
+        self.isolated.insert(old);
         let over = self.now + SESSION_MS * MS;
         others.iter().for_each(|node| self.start(*node));
         let copied = self.wait(SESSION_MS * MS * 3 / 4, |cluster| {
@@ -360,16 +360,16 @@ impl Cluster {
             (0..cluster.wanted.partitions).all(equal)
         })?;
         if !copied {
-            self.deaf.clear();
+            self.isolated.clear();
             return Ok(());
         }
         for node in others {
-            self.network.cut(node, old);
-            self.network.cut(old, node);
+            self.network.fail_link(node, old);
+            self.network.fail_link(old, node);
         }
         let stall = (over + 20 * MS).saturating_sub(self.now);
-        self.strike(old, Fault::new(FaultKind::Stall(stall), When::From(0)));
-        self.clients.go_on();
+        self.inject_journal_fault(old, Fault::new(FaultKind::Stall(stall), When::From(0)));
+        self.clients.resume();
         self.run_for(4 * SECOND)
     }
 
@@ -384,7 +384,7 @@ impl Cluster {
         let mut others = self.nodes();
         let last = others.swap_remove(self.rng.index(others.len()));
         for (node, left) in others.iter().zip([2, 1]) {
-            if !self.wait(PATIENCE_NS, |cluster| cluster.has_in_sync(left + 1))? {
+            if !self.wait(CONVERGENCE_NS, |cluster| cluster.has_in_sync(left + 1))? {
                 return Err(Violation(format!("there are never {} in sync", left + 1)));
             }
             self.crash(*node, Crash::Kill);
@@ -392,10 +392,10 @@ impl Cluster {
             self.hosts
                 .get_mut(node)
                 .expect("it was listed")
-                .past
+                .persisted
                 .stopped_cleanly = true;
         }
-        if !self.wait(PATIENCE_NS, |cluster| cluster.has_in_sync(1))? {
+        if !self.wait(CONVERGENCE_NS, |cluster| cluster.has_in_sync(1))? {
             return Err(Violation(format!("node {last} does not lead alone")));
         }
         self.count("lowered minimum");
@@ -418,15 +418,15 @@ impl Cluster {
             topic: self.topic,
             index: self.rng.below(2) as u32,
         };
-        if !self.wait(PATIENCE_NS, |cluster| cluster.has_in_sync(3))? {
+        if !self.wait(CONVERGENCE_NS, |cluster| cluster.has_in_sync(3))? {
             return Err(Violation("there are never 3 in sync".to_owned()));
         }
         let Some(old) = self.record(at).and_then(|record| record.leader) else {
             return Ok(());
         };
         for node in self.nodes().into_iter().filter(|node| *node != old) {
-            self.network.cut(node, old);
-            self.network.cut(old, node);
+            self.network.fail_link(node, old);
+            self.network.fail_link(old, node);
         }
         let alone = self.rng.between(50, 2_500) * MS;
         self.run_for(alone)?;
@@ -438,7 +438,7 @@ impl Cluster {
             let leader = cluster.record(at).and_then(|record| record.leader);
             leader.is_some_and(|leader| leader != old)
         };
-        if !self.wait(PATIENCE_NS, is_led)? {
+        if !self.wait(CONVERGENCE_NS, is_led)? {
             return Err(Violation(format!("{at}: nobody succeeds node {old}")));
         }
         let pause = self.rng.between(1, 500) * MS;
@@ -451,7 +451,7 @@ impl Cluster {
         // Disable random message loss, because this scenario checks how long the failover takes.
         self.healed = true;
         let is_whole = |cluster: &Cluster| cluster.has_in_sync(3) && cluster.control.live() == 3;
-        if !self.wait(PATIENCE_NS, is_whole)? {
+        if !self.wait(CONVERGENCE_NS, is_whole)? {
             return Err(Violation("there are never 3 in sync".to_owned()));
         }
         // Let every broker send a fresh heartbeat.
@@ -460,21 +460,21 @@ impl Cluster {
         let host = others.swap_remove(self.rng.index(others.len()));
         self.count("controller alone");
         for node in &others {
-            self.network.cut(*node, host);
-            self.network.cut(host, *node);
+            self.network.fail_link(*node, host);
+            self.network.fail_link(host, *node);
         }
-        self.deaf.extend(&others);
+        self.isolated.extend(&others);
         // Unless the isolated controller resigns, no other is elected and the check below fails.
         self.wait(4 * SESSION_MS * MS, |cluster| !cluster.control.is_there())?;
         if !self.control.is_there() {
-            self.deaf = BTreeSet::from([host]);
+            self.isolated = BTreeSet::from([host]);
         }
-        let go_on = |cluster: &Cluster| {
+        let has_failed_over = |cluster: &Cluster| {
             let topics = cluster.topics();
             let mut records = topics.iter().flat_map(|topic| &topic.partitions);
             records.all(|record| record.isr.len() == 2 && record.leader.is_some_and(|leader| leader != host))
         };
-        if !self.wait(4 * SESSION_MS * MS, go_on)? {
+        if !self.wait(4 * SESSION_MS * MS, has_failed_over)? {
             return Err(Violation(format!(
                 "node {host} reaches no other broker, and they do not write without it"
             )));
@@ -482,10 +482,10 @@ impl Cluster {
         self.run_for(SECOND)
     }
 
-    /// Advances in short steps until the condition holds or `most` nanoseconds have passed. Returns whether it holds.
-    pub(super) fn wait(&mut self, most: u64, is_so: impl Fn(&Cluster) -> bool) -> Result<bool, Violation> {
-        let end = self.now + most;
-        while !is_so(self) {
+    /// Advances in short steps until the condition holds or `timeout` nanoseconds have passed. Returns whether it holds.
+    pub(super) fn wait(&mut self, timeout: u64, condition: impl Fn(&Cluster) -> bool) -> Result<bool, Violation> {
+        let end = self.now + timeout;
+        while !condition(self) {
             if self.now > end {
                 return Ok(false);
             }
@@ -495,7 +495,7 @@ impl Cluster {
     }
 
     /// Injects a sequence of random faults.
-    pub(super) fn break_often(&mut self, faults: u64) -> Result<(), Violation> {
+    pub(super) fn run_random_faults(&mut self, faults: u64) -> Result<(), Violation> {
         // Bit rot and scenarios rely on the other disks keeping their records.
         let restores = self.plan.scenario.is_none() && !self.plan.rots && !self.plan.plain;
         let mut operator = restores.then(|| Operator::new(self.plan.seed));
@@ -504,7 +504,7 @@ impl Cluster {
                 operator.act(self)?;
             }
             store::act(&mut environment::Clients(self))?;
-            self.break_something();
+            self.inject_random_fault();
             if let Some(node) = self.rotting.filter(|_| self.rng.odds(1, 2)) {
                 self.rot(node);
             }

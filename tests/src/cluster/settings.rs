@@ -10,11 +10,11 @@ use ringfence_engine::io::rng::Rng;
 use ringfence_engine::types::ShardId;
 
 use super::compaction::Profile;
-use super::{KEPT, Plan, Scenario};
+use super::{RETENTION_BYTES, Plan, Scenario};
 
 /// Unusual settings, each of which one broker in three has. None may lose a record or keep a replica out of the ISR:
 /// the controllers run with stock defaults, which take precedence.
-const ODD: &[&[(&str, &str)]] = &[
+const UNUSUAL: &[&[(&str, &str)]] = &[
     &[("num.replica.fetchers", "3")],
     &[("leader.replication.throttled.rate", "300000")],
     &[("fetch.max.bytes", "8192")],
@@ -73,7 +73,7 @@ impl Variety {
             shards = *self.rng.pick(&[1, 2, 2, 3]);
             journal_blocks = *self.rng.pick(&[65, 129]);
             flags.extend(
-                ODD.iter()
+                UNUSUAL.iter()
                     .filter(|_| self.rng.odds(1, 3))
                     .flat_map(|odd| odd.iter().copied()),
             );
@@ -112,19 +112,19 @@ impl Variety {
 
 /// The clients' topic.
 pub(super) fn topic(rng: &mut Rng, plan: Plan) -> CreateTopic {
-    let least = *rng.pick(&["1", "2", "2"]);
-    let copies = match (plan.seed % 7, least) {
+    let min_isr = *rng.pick(&["1", "2", "2"]);
+    let copies = match (plan.seed % 7, min_isr) {
         _ if plan.is_scripted() => 3,
         (0, "1") => 1,
         (0 | 3, _) => 2,
         _ => 3,
     };
     let own = plan.scenario.map_or(
-        [("min.insync.replicas", least), ("durability", "sync")],
+        [("min.insync.replicas", min_isr), ("durability", "sync")],
         Scenario::topic,
     );
     let kept = match plan.retains() {
-        true => KEPT,
+        true => RETENTION_BYTES,
         false => "-1",
     };
     let pairs = own.into_iter().chain([

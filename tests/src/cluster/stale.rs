@@ -36,16 +36,16 @@ impl Cluster {
 
     pub(super) fn restore_fork(&mut self) -> Result<(), Violation> {
         let (last, others) = self.await_leader()?;
-        self.deaf.insert(last);
+        self.isolated.insert(last);
         for node in &others {
-            self.network.cut(*node, last);
-            self.network.cut(last, *node);
+            self.network.fail_link(*node, last);
+            self.network.fail_link(last, *node);
         }
         self.run_for(200 * MS)?;
         let snapshot = self.snapshot(last, Crash::Kill);
         self.expect("the others go on", |cluster| cluster.has_in_sync(2))?;
         self.run_for(3 * SECOND)?;
-        self.deaf.clear();
+        self.isolated.clear();
         self.network.heal(self.now);
         self.restore_last(last, &others, snapshot)
     }
@@ -71,7 +71,7 @@ impl Cluster {
         self.count("restored directory");
         self.put_back(last, snapshot.expect("it was running"));
         self.start(last);
-        self.clients.go_on();
+        self.clients.resume();
         self.run_for(6 * SECOND)?;
         others.iter().for_each(|node| self.start(*node));
         self.run_for(3 * SECOND)

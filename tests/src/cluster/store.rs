@@ -90,8 +90,8 @@ pub(super) fn restore(workload: &mut impl Workload, backup: Backup) -> Result<()
     cluster
         .control
         .restore(backup.store, operator.rng.below(2) * 1_000);
-    cluster.judge.distrust();
-    cluster.deaf.clear();
+    cluster.judge.suspend();
+    cluster.isolated.clear();
     // No heartbeat is lost meanwhile.
     let healed = std::mem::replace(&mut cluster.healed, true);
     let at = PartitionId {
@@ -103,7 +103,7 @@ pub(super) fn restore(workload: &mut impl Workload, backup: Backup) -> Result<()
         stays && cluster.control.live() > 0 && cluster.partition_epochs().min() >= floor
     })?;
     let cluster = workload.cluster();
-    (cluster.healed, cluster.judge.distrusts) = (healed, false);
+    (cluster.healed, cluster.judge.is_suspended) = (healed, false);
     Ok(())
 }
 
@@ -119,22 +119,22 @@ impl Cluster {
     /// Whether a running broker has seen more than the backup has, and knows every topic as of the last recovery.
     pub(super) fn may_restore_store(&self, backup: &Backup) -> bool {
         let topics = self.topics();
-        let members = self.hosts.values().filter_map(|host| host.member.as_ref());
-        let witnesses = members.filter(|member| {
-            let (revision, restores) = member.obeyed;
+        let sessions = self.hosts.values().filter_map(|host| host.session.as_ref());
+        let witnesses = sessions.filter(|session| {
+            let (revision, restores) = session.applied;
             restores == self.store_operator.restores
                 && revision > backup.revision
-                && member.leaves_at.is_none()
+                && session.shutdown_deadline.is_none()
         });
         let recoveries = |topic: &Topic| topic.partitions[0].leader_epoch / EPOCH_STEP;
-        let is_known = |member: &super::Member| {
-            let known = |topic: &Topic| member.records.topic(topic.id).map(|known| recoveries(known));
+        let is_known = |session: &super::BrokerSession| {
+            let known = |topic: &Topic| session.records.topic(topic.id).map(|known| recoveries(known));
             topics.iter().all(|topic| known(topic) == Some(recoveries(topic)))
         };
         let witnesses: Vec<bool> = witnesses.map(is_known).collect();
         let is_settled =
-            self.made && topics.iter().any(|topic| topic.id == self.topic) && self.control.deletions() == 0;
-        is_settled && self.bare.is_empty() && !witnesses.is_empty() && !witnesses.contains(&false)
+            self.topic_exists && topics.iter().any(|topic| topic.id == self.topic) && self.control.deletions() == 0;
+        is_settled && self.data_lost.is_empty() && !witnesses.is_empty() && !witnesses.contains(&false)
     }
 
     fn partition_epochs(&self) -> impl Iterator<Item = u32> {

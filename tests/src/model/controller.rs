@@ -13,7 +13,7 @@ pub struct Controller {
     /// The current partition record.
     pub record: PartitionRecord,
     /// The ISRs that the leader proposed under the current version. Each request may still arrive.
-    pub asked: Vec<Vec<u32>>,
+    pub proposals: Vec<Vec<u32>>,
 }
 
 impl Controller {
@@ -28,67 +28,67 @@ impl Controller {
         };
         Controller {
             record,
-            asked: Vec::new(),
+            proposals: Vec::new(),
         }
     }
 
     /// Queues a leader's ISR change request if it is based on the current record.
-    pub fn ask(&mut self, from: u32, epoch: LeaderEpoch, partition_epoch: u32, isr: Vec<u32>) {
+    pub fn propose(&mut self, from: u32, epoch: LeaderEpoch, partition_epoch: u32, isr: Vec<u32>) {
         let record = &self.record;
         let is_current = record.leader == Some(from)
             && (record.leader_epoch, record.partition_epoch) == (epoch.0, partition_epoch);
-        if is_current && !self.asked.contains(&isr) {
-            self.asked.push(isr);
-            self.asked.sort();
+        if is_current && !self.proposals.contains(&isr) {
+            self.proposals.push(isr);
+            self.proposals.sort();
         }
     }
 
     /// Applies a pending ISR change.
-    pub fn grant(&mut self, at: usize, least: u32) {
-        let isr = self.asked[at].clone();
-        self.change(|record| set_isr(record, isr, least));
+    pub fn grant(&mut self, at: usize, min_isr: u32) {
+        let isr = self.proposals[at].clone();
+        self.change(|record| set_isr(record, isr, min_isr));
     }
 
     /// Expires a node's session, which removes it from the ISR and from leadership. Of the other nodes only `next`
     /// counts as alive.
-    pub fn lose(&mut self, node: u32, next: u32, least: u32) {
+    pub fn expire(&mut self, node: u32, next: u32, min_isr: u32) {
         self.change(|record| {
             if record.isr.contains(&node) {
                 let isr = record.isr.iter().copied().filter(|other| *other != node);
-                set_isr(record, isr.collect(), least);
+                set_isr(record, isr.collect(), min_isr);
             }
             if record.leader == Some(node) {
-                elect(record, |other| other == next && other != node, least);
+                elect(record, |other| other == next && other != node, min_isr);
             }
         });
     }
 
     /// Registers a new incarnation of a node with the same disk. If it was the leader, or there is none, `next` is
     /// elected if it may lead.
-    pub fn register(&mut self, node: u32, next: u32, least: u32) {
+    pub fn register(&mut self, node: u32, next: u32, min_isr: u32) {
         if self.record.leader.is_none_or(|leader| leader == node) {
-            self.change(|record| elect(record, |other| other == next, least));
+            self.change(|record| elect(record, |other| other == next, min_isr));
         }
     }
 
     /// Moves leadership to `next`, which is in the ISR.
-    pub fn prefer(&mut self, next: u32, least: u32) {
-        self.change(|record| elect(record, |other| other == next, least));
+    pub fn prefer(&mut self, next: u32, min_isr: u32) {
+        self.change(|record| elect(record, |other| other == next, min_isr));
     }
 
     /// Returns the nodes that may be elected now, or the nonexistent node 0 if there is none.
     #[must_use]
-    pub fn heirs(&self) -> Vec<u32> {
-        let heirs: Vec<u32> = self
+    pub fn candidates(&self) -> Vec<u32> {
+        let candidates: Vec<u32> = self
             .record
             .isr
             .iter()
             .chain(&self.record.eligible)
             .copied()
             .collect();
-        match heirs.is_empty() {
+        match candidates.is_empty() {
             true => vec![0],
-            false => heirs,
+            false => candidates,
         }
     }
 
@@ -99,7 +99,7 @@ impl Controller {
         self.record.eligible.sort_unstable();
         if self.record != before {
             self.record.partition_epoch += 1;
-            self.asked.clear();
+            self.proposals.clear();
         }
     }
 }

@@ -115,7 +115,7 @@ impl Log {
     }
 
     /// Durably truncates the log to `end`.
-    pub fn cut(&mut self, end: Offset) {
+    pub fn truncate(&mut self, end: Offset) {
         self.table.truncate_from_end(end);
         self.records.truncate(end.0 as usize);
         if end.0 as usize <= self.durable {

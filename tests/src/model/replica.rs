@@ -29,18 +29,18 @@ pub enum Role {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Replica {
     /// Identifies the process and its connection to the leader.
-    pub asker: Asker,
+    pub identity: Asker,
     /// The log on its disk.
     pub log: Log,
     /// The current role.
     pub role: Role,
     /// The version of the newest partition record that the replica applied.
-    pub held: u32,
+    pub applied_version: u32,
 }
 
 /// A follower's fetch request.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Question {
+pub struct FetchRequest {
     /// The follower's current leader epoch.
     pub epoch: LeaderEpoch,
     /// The follower's log end.
@@ -52,21 +52,21 @@ pub struct Question {
 }
 
 /// A leader's fetch response, with at most one record. A record is represented by its epoch.
-pub type Answer = FetchedPartition<LeaderEpoch>;
+pub type FetchResponse = FetchedPartition<LeaderEpoch>;
 
 impl Replica {
     /// A replica with an empty disk.
     #[must_use]
     pub fn new(node: u32) -> Replica {
         Replica {
-            asker: Asker {
+            identity: Asker {
                 node,
                 generation: 1,
                 session: 1,
             },
             log: Log::default(),
             role: Role::Idle(Offset(0)),
-            held: 0,
+            applied_version: 0,
         }
     }
 
@@ -110,27 +110,27 @@ impl Replica {
 
     /// Gives a follower a newer partition record of its epoch. That only affects whether it would stop, so it needs no
     /// step of its own.
-    pub fn hear(&mut self, record: &PartitionRecord) {
+    pub fn update_follower(&mut self, record: &PartitionRecord) {
         if let Role::Following(follower) = &mut self.role {
-            follower.update(self.asker.node, record);
-            self.held = record.partition_epoch;
+            follower.update(self.identity.node, record);
+            self.applied_version = record.partition_epoch;
         }
     }
 
     /// Reduces the state of a replica that has not yet learned of a newer epoch. Its further steps in the old epoch
-    /// could have happened earlier, so it keeps only its high watermark and, if `speaks` is set, its role and peers.
-    pub fn retire(&mut self, speaks: bool) {
+    /// could have happened earlier, so it keeps only its high watermark and, if `keeps_role` is set, its role and peers.
+    pub fn retire(&mut self, keeps_role: bool) {
         let known = self.high_watermark();
-        let me = self.asker.node;
+        let me = self.identity.node;
         let record = |leader: Option<u32>, epoch: LeaderEpoch, isr: &[u32]| PartitionRecord {
             leader,
             replicas: NODES.to_vec(),
             isr: isr.to_vec(),
             ..PartitionRecord::single(me, epoch)
         };
-        self.held = 0;
+        self.applied_version = 0;
         match &mut self.role {
-            role if !speaks => *role = Role::Idle(known),
+            role if !keeps_role => *role = Role::Idle(known),
             Role::Leading(leader) => {
                 let record = record(Some(me), leader.epoch(), leader.isr());
                 let (end, durable) = (self.log.end(), self.log.durable_end());
@@ -147,10 +147,10 @@ impl Replica {
     }
 
     /// Applies a partition record that is newer than the replica's.
-    pub fn obey(&mut self, record: &PartitionRecord, settings: &TopicSettings, flaw: Option<Flaw>) {
-        let me = self.asker.node;
+    pub fn apply_record(&mut self, record: &PartitionRecord, settings: &TopicSettings, flaw: Option<Flaw>) {
+        let me = self.identity.node;
         let epoch = LeaderEpoch(record.leader_epoch);
-        self.held = record.partition_epoch;
+        self.applied_version = record.partition_epoch;
         match &mut self.role {
             Role::Leading(leader) if leader.epoch() == epoch => {
                 leader.update(0, record);
@@ -167,7 +167,7 @@ impl Replica {
             true => Role::Leading(self.lead(record, known, settings, flaw)),
             false => {
                 if flaw == Some(Flaw::CutToWatermark) {
-                    self.log.cut(known);
+                    self.log.truncate(known);
                 }
                 Role::Following(Follower::new(me, record, known, false))
             }
@@ -189,7 +189,7 @@ impl Replica {
             Some(Flaw::JoinsBelowEpochStart) => known,
             _ => end,
         };
-        let mut leader = Leader::new(epoch, start, start, settings).among(0, self.asker.node, record, known);
+        let mut leader = Leader::new(epoch, start, start, settings).among(0, self.identity.node, record, known);
         leader.durable(end);
         leader
     }
@@ -214,14 +214,14 @@ impl Replica {
     /// Crashes and restarts the process. Only synced records survive.
     pub fn restart(&mut self) {
         self.log.power_cut();
-        self.asker.generation += 1;
+        self.identity.generation += 1;
         self.role = Role::Idle(Offset(0));
-        self.held = 0;
+        self.applied_version = 0;
     }
 
     /// Opens a new connection. Requests on the old one get no response.
     pub fn reconnect(&mut self) {
-        self.asker.session += 1;
+        self.identity.session += 1;
         if let Role::Following(follower) = &mut self.role
             && matches!(follower.stage(), Stage::Asking(_))
         {
@@ -230,7 +230,7 @@ impl Replica {
     }
 
     /// Starts a fetch from the log end if the follower is ready. Returns the leader and the request.
-    pub fn ask(&mut self) -> Option<(u32, Question)> {
+    pub fn begin_fetch(&mut self) -> Option<(u32, FetchRequest)> {
         let Role::Following(follower) = &mut self.role else {
             return None;
         };
@@ -239,39 +239,39 @@ impl Replica {
             return None;
         }
         follower.enter(Stage::Asking(self.log.end()));
-        let question = Question {
+        let request = FetchRequest {
             epoch: follower.epoch(),
             offset: self.log.end(),
             last: self.log.records().last().copied(),
             durable: self.log.durable_end(),
         };
-        Some((leader, question))
+        Some((leader, request))
     }
 
     /// Handles a follower's fetch. Checks role, epoch, divergence and range, in this order.
-    pub fn answer(&mut self, asker: Asker, asked: &Question, flaw: Option<Flaw>) -> Answer {
+    pub fn handle_fetch(&mut self, identity: Asker, request: &FetchRequest, flaw: Option<Flaw>) -> FetchResponse {
         let id = PartitionId::default();
         let Role::Leading(leader) = &mut self.role else {
-            return Answer::failed(id, WireError::NotLeaderOrFollower);
+            return FetchResponse::failed(id, WireError::NotLeaderOrFollower);
         };
         if flaw != Some(Flaw::UnfencedFetch)
-            && let Err(error) = leader.check_epoch(Some(asked.epoch))
+            && let Err(error) = leader.check_epoch(Some(request.epoch))
         {
-            return Answer::failed(id, error);
+            return FetchResponse::failed(id, error);
         }
-        let diverging = asked.last.and_then(|last| {
+        let diverging = request.last.and_then(|last| {
             let own = self.log.end_of(last).unwrap_or((last, Offset(0)));
-            divergence(last, asked.offset, own)
+            divergence(last, request.offset, own)
         });
         let error =
-            (diverging.is_none() && asked.offset > self.log.end()).then_some(WireError::OffsetOutOfRange);
+            (diverging.is_none() && request.offset > self.log.end()).then_some(WireError::OffsetOutOfRange);
         let agrees = diverging.is_none() && error.is_none();
         if agrees || flaw == Some(Flaw::UnmatchedAck) {
-            leader.fetched(0, asker, asked.offset, asked.durable);
+            leader.fetched(0, identity, request.offset, request.durable);
         }
-        let next = self.log.records().get(asked.offset.0 as usize).filter(|_| agrees);
+        let next = self.log.records().get(request.offset.0 as usize).filter(|_| agrees);
         if agrees {
-            leader.shipped(asker, Offset(asked.offset.0 + u64::from(next.is_some())));
+            leader.shipped(identity, Offset(request.offset.0 + u64::from(next.is_some())));
         }
         FetchedPartition {
             partition: id,
@@ -287,7 +287,7 @@ impl Replica {
     }
 
     /// Applies a fetch response as the follower decides. Returns whether it truncated the log.
-    pub fn take(&mut self, from: u32, mut answer: Answer, at: Offset, flaw: Option<Flaw>) -> bool {
+    pub fn handle_response(&mut self, from: u32, mut response: FetchResponse, at: Offset, flaw: Option<Flaw>) -> bool {
         let view = self.log.view();
         let Role::Following(follower) = &mut self.role else {
             return false;
@@ -295,19 +295,19 @@ impl Replica {
         if follower.leader() != Some(from) || !matches!(follower.stage(), Stage::Asking(_)) {
             return false;
         }
-        if flaw == Some(Flaw::UnfencedFetch) && answer.epoch.is_some() {
-            answer.epoch = Some(follower.epoch());
+        if flaw == Some(Flaw::UnfencedFetch) && response.epoch.is_some() {
+            response.epoch = Some(follower.epoch());
         }
-        let mut step = follower.judge(&answer, &view, |epoch| self.log.end_of(epoch));
-        let oldest = answer.records.first();
+        let mut step = follower.judge(&response, &view, |epoch| self.log.end_of(epoch));
+        let oldest = response.records.first();
         if step == Step::Take && oldest.is_some_and(|epoch| *epoch < view.epoch) {
             step = Step::Cut(view.log_end);
         }
         match step {
             Step::Take => {
-                follower.heard(answer.high_watermark.unwrap_or(Offset(0)), view.log_end);
+                follower.heard(response.high_watermark.unwrap_or(Offset(0)), view.log_end);
                 follower.enter(Stage::Busy);
-                if let Some(record) = answer.records.first()
+                if let Some(record) = response.records.first()
                     && at == self.log.end()
                     && self.log.append(*record)
                 {
@@ -316,7 +316,7 @@ impl Replica {
             }
             Step::Cut(end) | Step::StartAt(end) => {
                 follower.enter(Stage::Busy);
-                self.log.cut(end);
+                self.log.truncate(end);
             }
             Step::Again | Step::Rest => {}
             Step::Stop => {
@@ -334,7 +334,7 @@ impl fmt::Display for Replica {
         let epochs =
             |records: &[LeaderEpoch]| -> Vec<String> { records.iter().map(|e| e.0.to_string()).collect() };
         let (synced, all) = (self.log.synced().len(), self.log.records());
-        write!(f, "{}: [{}", self.asker.node, epochs(&all[..synced]).join(" "))?;
+        write!(f, "{}: [{}", self.identity.node, epochs(&all[..synced]).join(" "))?;
         if synced < all.len() {
             write!(f, " | {}", epochs(&all[synced..]).join(" "))?;
         }

@@ -80,7 +80,7 @@ pub fn all() -> Vec<Property<Replication>> {
         Property::sometimes(TWO_EPOCHS, |_, state: &State| {
             state.committed.first() != state.committed.last()
         }),
-        Property::sometimes(CUT, |model: &Replication, _| model.cut.load(Ordering::Relaxed)),
+        Property::sometimes(CUT, |model: &Replication, _| model.truncated.load(Ordering::Relaxed)),
         Property::sometimes(GROWN, |model: &Replication, _| {
             model.grown.load(Ordering::Relaxed)
         }),

@@ -22,7 +22,7 @@ use super::node::Node;
 use crate::batch::{self, Producer, at};
 
 /// The simulated time after which an operation counts as hung.
-const PATIENCE_NS: u64 = 60_000_000_000;
+const TIMEOUT_NS: u64 = 60_000_000_000;
 /// Long enough for the Mark window and a write or two.
 const QUIET_NS: u64 = 20_000_000;
 /// The leader epoch of the first start after a flip.
@@ -35,7 +35,7 @@ pub struct Image {
     config: StoreConfig,
     partitions: BTreeMap<PartitionId, LogSettings>,
     /// The results of two consecutive starts without a flip.
-    whole: Vec<Sight>,
+    intact: Vec<Sight>,
     files: Vec<ImageFile>,
 }
 
@@ -126,7 +126,7 @@ struct Session {
 
 impl Session {
     fn wait<T>(&mut self, what: &str, pick: impl Fn(&StoreEvent) -> Option<T>) -> Result<T, String> {
-        let limit = self.node.disk.now() + PATIENCE_NS;
+        let limit = self.node.disk.now() + TIMEOUT_NS;
         loop {
             let events = self.node.take_events();
             if let Some(found) = events.iter().find_map(&pick) {
@@ -145,13 +145,13 @@ impl Session {
     }
 
     fn begin_epoch(&mut self, id: PartitionId, epoch: u32) -> Result<(), String> {
-        let asked = self.token();
+        let expected = self.token();
         let epoch = LeaderEpoch(epoch);
         self.node.call(id, |store, now, out| {
-            store.begin_epoch(now, asked, id, epoch, out);
+            store.begin_epoch(now, expected, id, epoch, out);
         });
         let result = self.wait("an epoch", |event| match event {
-            StoreEvent::Done { token, result, .. } if *token == asked => Some(result.clone()),
+            StoreEvent::Done { token, result, .. } if *token == expected => Some(result.clone()),
             _ => None,
         })?;
         result.map_err(|error| error.to_string())
@@ -178,7 +178,7 @@ impl Session {
             _ => None,
         })?;
         let appended = result.map_err(|error| error.to_string())?;
-        let limit = self.node.disk.now() + PATIENCE_NS;
+        let limit = self.node.disk.now() + TIMEOUT_NS;
         while self
             .node
             .store_of(id)
@@ -194,7 +194,7 @@ impl Session {
     }
 
     /// Reads everything that the partition serves.
-    fn survey(&mut self, id: PartitionId) -> Result<View, String> {
+    fn read_all(&mut self, id: PartitionId) -> Result<View, String> {
         let view = self.node.store_of(id).view(id).ok_or("the partition is gone")?;
         let mut seen = View {
             start: view.log_start.0,
@@ -204,9 +204,9 @@ impl Session {
         };
         let mut next = seen.start;
         while next < seen.end {
-            let asked = self.token();
+            let expected = self.token();
             let request = ReadRequest {
-                token: asked,
+                token: expected,
                 partition: id,
                 offset: Offset(next),
                 limit: view.log_end,
@@ -215,7 +215,7 @@ impl Session {
             self.node
                 .call(id, |store, now, out| store.read(now, request, out));
             let result = self.wait("a read", |event| match event {
-                StoreEvent::Read { token, result, .. } if *token == asked => Some(result.clone()),
+                StoreEvent::Read { token, result, .. } if *token == expected => Some(result.clone()),
                 _ => None,
             })?;
             match result {
@@ -250,9 +250,9 @@ impl Session {
 /// Starts a node on `disk`, and returns the results of each start and the final disk. A second start follows if the
 /// first differed from the intact image, or if `twice` is set.
 fn observe(image: &Image, mut disk: SimDisk, twice: bool) -> Result<(Vec<Sight>, SimDisk), Outcome> {
-    let mut lives = Vec::new();
-    for life in 0..2 {
-        if life == 1 && !twice && lives.first() == image.whole.first() {
+    let mut observations = Vec::new();
+    for incarnation in 0..2 {
+        if incarnation == 1 && !twice && observations.first() == image.intact.first() {
             break;
         }
         let began = disk.now();
@@ -269,18 +269,18 @@ fn observe(image: &Image, mut disk: SimDisk, twice: bool) -> Result<(Vec<Sight>,
             node,
             token: 0,
         };
-        let sight = look(image, &mut session, EPOCH + life, began);
-        lives.push(sight.map_err(|what| Outcome {
-            broken: vec![format!("life {}: {what}", life + 1)],
+        let sight = inspect(image, &mut session, EPOCH + incarnation, began);
+        observations.push(sight.map_err(|what| Outcome {
+            broken: vec![format!("life {}: {what}", incarnation + 1)],
             ..Outcome::default()
         })?);
-        disk = session.node.crash(Crash::Kill, u64::from(life));
+        disk = session.node.crash(Crash::Kill, u64::from(incarnation));
     }
-    Ok((lives, disk))
+    Ok((observations, disk))
 }
 
 /// Reads every partition completely and appends a new record to each.
-fn look(image: &Image, session: &mut Session, epoch: u32, began: u64) -> Result<Sight, String> {
+fn inspect(image: &Image, session: &mut Session, epoch: u32, began: u64) -> Result<Sight, String> {
     let mut sight = Sight::default();
     for (id, settings) in &image.partitions {
         session
@@ -292,7 +292,7 @@ fn look(image: &Image, session: &mut Session, epoch: u32, began: u64) -> Result<
     }
     sight.ready_ns = session.node.disk.now() - began;
     for id in image.partitions.keys() {
-        let mut seen = session.survey(*id)?;
+        let mut seen = session.read_all(*id)?;
         let record = batch::build(&[b"after the flip"], 1_700_000_000_000, Producer::NONE);
         seen.writable = match session.append(*id, &record) {
             Ok(base) if base != seen.end => {
@@ -346,17 +346,17 @@ impl Image {
             disk: session.node.crash(Crash::Kill, 1),
             config,
             partitions,
-            whole: Vec::new(),
+            intact: Vec::new(),
             files: Vec::new(),
         };
         let mut disk = image.disk.clone();
         disk.watch_reads();
-        let (whole, after) = observe(&image, disk, true).unwrap_or_else(|out| panic!("{out:?}"));
+        let (intact, after) = observe(&image, disk, true).unwrap_or_else(|out| panic!("{out:?}"));
         let fine = |view: &View| view.writable && !view.fenced && view.refused.is_empty();
-        for sight in &whole {
+        for sight in &intact {
             assert!(!sight.noticed && sight.partitions.values().all(fine), "{sight:?}");
         }
-        image.whole = whole;
+        image.intact = intact;
         image.files = files(&image.disk);
         for file in &mut image.files {
             let blocks = (0..file.len).step_by(BLOCK);
@@ -375,7 +375,7 @@ impl Image {
     /// Simulated nanoseconds that a start takes without a flip.
     #[must_use]
     pub fn ready_ns(&self) -> u64 {
-        self.whole[0].ready_ns
+        self.intact[0].ready_ns
     }
 
     /// Flips one bit and checks the result. `twice` forces a second start, whatever the first one showed.
@@ -387,8 +387,8 @@ impl Image {
             "{} has no byte {pos}",
             file.path
         );
-        let lives = match observe(self, disk, twice) {
-            Ok((lives, _)) => lives,
+        let observations = match observe(self, disk, twice) {
+            Ok((observations, _)) => observations,
             Err(outcome) => return outcome,
         };
         let hit = file
@@ -397,27 +397,27 @@ impl Image {
             .find(|(from, to, ..)| (*from..*to).contains(&pos));
         let hit = hit.map(|(_, _, id, base)| (*id, *base));
         let mut outcome = Outcome {
-            noticed: lives.iter().any(|sight| sight.noticed),
-            ready_ns: lives[0].ready_ns,
+            noticed: observations.iter().any(|sight| sight.noticed),
+            ready_ns: observations[0].ready_ns,
             ..Outcome::default()
         };
-        for (life, sight) in (1..).zip(&lives) {
+        for (incarnation, sight) in (1..).zip(&observations) {
             for id in self.partitions.keys() {
                 // The second start's expected state depends on whether the first appended a record.
-                let wrote = life == 2 && lives[0].partitions.get(id).is_some_and(|seen| seen.writable);
-                let whole = &self.whole[usize::from(wrote)].partitions[id];
+                let wrote = incarnation == 2 && observations[0].partitions.get(id).is_some_and(|seen| seen.writable);
+                let intact = &self.intact[usize::from(wrote)].partitions[id];
                 let mut judge = Judge {
                     id: *id,
-                    life,
+                    incarnation,
                     hit: hit.filter(|(hit, _)| hit == id).map(|(_, base)| base),
                     outcome: Outcome::default(),
                 };
                 match sight.partitions.get(id) {
-                    Some(seen) => judge.compare(whole, seen),
+                    Some(seen) => judge.compare(intact, seen),
                     None => judge.broken("it is gone"),
                 }
                 outcome.broken.extend(judge.outcome.broken);
-                if life == 1 {
+                if incarnation == 1 {
                     outcome.refused += judge.outcome.refused;
                     outcome.beyond += judge.outcome.beyond;
                 }
@@ -430,7 +430,7 @@ impl Image {
 /// Compares one partition with the intact image.
 struct Judge {
     id: PartitionId,
-    life: u32,
+    incarnation: u32,
     /// First offset of the batch that was hit.
     hit: Option<u64>,
     outcome: Outcome,
@@ -438,24 +438,24 @@ struct Judge {
 
 impl Judge {
     fn broken(&mut self, what: impl fmt::Display) {
-        let Judge { id, life, .. } = self;
-        self.outcome.broken.push(format!("life {life}, {id}: {what}"));
+        let Judge { id, incarnation, .. } = self;
+        self.outcome.broken.push(format!("life {incarnation}, {id}: {what}"));
     }
 
-    fn compare(&mut self, whole: &View, seen: &View) {
-        if seen.start != whole.start {
+    fn compare(&mut self, intact: &View, seen: &View) {
+        if seen.start != intact.start {
             self.broken(format_args!(
                 "it begins at {} instead of {}",
-                seen.start, whole.start
+                seen.start, intact.start
             ));
         }
-        if !seen.fenced && seen.end < whole.end {
-            self.broken(format_args!("it ends at {} instead of {}", seen.end, whole.end));
+        if !seen.fenced && seen.end < intact.end {
+            self.broken(format_args!("it ends at {} instead of {}", seen.end, intact.end));
         }
         if !seen.fenced && !seen.writable {
             self.broken("it takes no records");
         }
-        for (base, (end, bytes)) in &whole.batches {
+        for (base, (end, bytes)) in &intact.batches {
             let refused = seen.refused.iter().any(|(from, to)| from <= base && end <= to);
             match seen.batches.get(base) {
                 Some((_, served)) if served == bytes => {}
@@ -470,7 +470,7 @@ impl Judge {
                 None => self.broken(format_args!("records {base}..{end} are gone without a word")),
             }
         }
-        let strange = |base: &&u64| !whole.batches.contains_key(*base) && **base < whole.end;
+        let strange = |base: &&u64| !intact.batches.contains_key(*base) && **base < intact.end;
         if let Some(base) = seen.batches.keys().find(strange) {
             self.broken(format_args!("there was never a batch at {base}"));
         }
@@ -499,10 +499,10 @@ fn fill(session: &mut Session) -> Result<BTreeMap<PartitionId, LogSettings>, Str
         timestamp_type: TimestampType::CreateTime,
         memory: false,
     };
-    let [rolled, cut, raised, late] = [1, 2, 3, 4].map(partition);
+    let [rolled, truncated, raised, late] = [1, 2, 3, 4].map(partition);
     let partitions = BTreeMap::from([
         (rolled, settings(16 << 10)),
-        (cut, settings(1 << 20)),
+        (truncated, settings(1 << 20)),
         (raised, settings(16 << 10)),
         (late, settings(1 << 20)),
     ]);
@@ -533,12 +533,12 @@ fn fill(session: &mut Session) -> Result<BTreeMap<PartitionId, LogSettings>, Str
     for round in 0..2 {
         for len in [300, 5_000, 2_500, 6_000] {
             append(session, rolled, len)?;
-            append(session, cut, len / 3)?;
+            append(session, truncated, len / 3)?;
             append(session, raised, len)?;
         }
-        session.truncate(cut, if round == 0 { 4 } else { 10 })?;
-        session.begin_epoch(cut, 2 + round)?;
-        append(session, cut, 700)?;
+        session.truncate(truncated, if round == 0 { 4 } else { 10 })?;
+        session.begin_epoch(truncated, 2 + round)?;
+        append(session, truncated, 700)?;
         session.raise_start(raised, 6)?;
         session.checkpoint()?;
     }
@@ -546,7 +546,7 @@ fn fill(session: &mut Session) -> Result<BTreeMap<PartitionId, LogSettings>, Str
     for len in [200, 900, 3_000] {
         append(session, rolled, len)?;
         append(session, late, len)?;
-        append(session, cut, len)?;
+        append(session, truncated, len)?;
     }
     session.pass(QUIET_NS);
     Ok(partitions)
@@ -560,9 +560,9 @@ impl Session {
         }
     }
 
-    fn done(&mut self, what: &str, asked: u64) -> Result<(), String> {
+    fn done(&mut self, what: &str, expected: u64) -> Result<(), String> {
         let result = self.wait(what, |event| match event {
-            StoreEvent::Done { token, result, .. } if *token == asked => Some(result.clone()),
+            StoreEvent::Done { token, result, .. } if *token == expected => Some(result.clone()),
             _ => None,
         })?;
         result.map_err(|error| format!("{what}: {error}"))
@@ -589,7 +589,7 @@ impl Session {
         let count = |session: &Session| session.node.stores()[0].stats().checkpoints;
         let before = count(self);
         self.node.call_all(|store, _, _| store.request_checkpoint());
-        let limit = self.node.disk.now() + PATIENCE_NS;
+        let limit = self.node.disk.now() + TIMEOUT_NS;
         while count(self) == before {
             if self.node.disk.now() >= limit {
                 return Err("a checkpoint does not end".to_owned());

@@ -92,7 +92,7 @@ impl State {
                 self.epochs.retain(|(_, start)| start < offset);
                 self.end = self.batches.last().map_or(*offset, |batch| batch.end);
                 self.truncated = true;
-                self.cut_gaps();
+                self.truncate_gaps();
             }
             Change::GiveUp { from, to } => self.gaps.push((*from, *to)),
             Change::AcceptLoss { end, epoch } => {
@@ -100,13 +100,13 @@ impl State {
                 self.epochs.retain(|(known, _)| known < epoch);
                 self.epochs.push((*epoch, *end));
                 self.end = *end;
-                self.cut_gaps();
+                self.truncate_gaps();
             }
             Change::Drop => self.dropped = true,
         }
     }
 
-    fn cut_gaps(&mut self) {
+    fn truncate_gaps(&mut self) {
         let end = self.end;
         self.gaps.iter_mut().for_each(|(_, to)| *to = end.min(*to));
         self.gaps.retain(|(from, to)| from < to);
@@ -189,11 +189,11 @@ pub(super) struct Partition {
     /// Highest log start that the store reported.
     pub start_known: u64,
     /// Highest log start that was asked for.
-    pub start_asked: u64,
+    pub start_requested: u64,
     /// Highest durable end since the last truncation.
     pub durable: u64,
     /// Batches truncated in this incarnation, which reads in flight may still return.
-    pub cut: Vec<Batch>,
+    pub truncated_batches: Vec<Batch>,
     /// The store reported a fence: the partition may refuse requests, but never return wrong bytes.
     pub fence_seen: bool,
     /// Damage may destroy timestamps. Such a segment expires together with the next one.
@@ -214,9 +214,9 @@ impl Partition {
             pending: Vec::new(),
             state: State::default(),
             start_known: 0,
-            start_asked: 0,
+            start_requested: 0,
             durable: 0,
-            cut: Vec::new(),
+            truncated_batches: Vec::new(),
             fence_seen: false,
             may_lose_times: false,
             damaged: false,
@@ -226,8 +226,8 @@ impl Partition {
     /// Records an accepted change; the completion of `token` will acknowledge it.
     pub(super) fn accept(&mut self, change: Change, token: Option<u64>) {
         if let Change::Truncate(offset) = change {
-            let cut = self.state.batches.iter().filter(|batch| batch.base >= offset);
-            self.cut.extend(cut.cloned());
+            let removed = self.state.batches.iter().filter(|batch| batch.base >= offset);
+            self.truncated_batches.extend(removed.cloned());
             // A truncation below the log start lowers the log start too.
             self.start_known = self.start_known.min(offset);
         }
@@ -255,19 +255,19 @@ impl Partition {
     pub(super) fn durable_to(&mut self, end: u64) -> Result<(), Violation> {
         if end < self.durable {
             let was = self.durable;
-            return self.wrong(format!("durable end moved back from {was} to {end}"));
+            return self.violation(format!("durable end moved back from {was} to {end}"));
         }
         // Until a truncation completes, batches above its offset may still become durable, and later appends cannot.
-        let is_cut = |p: &Pending| matches!(p.change, Change::Truncate(_));
-        let cut = self.pending.iter().position(is_cut);
-        let before = &self.pending[..cut.unwrap_or(self.pending.len())];
+        let is_truncation = |p: &Pending| matches!(p.change, Change::Truncate(_));
+        let truncation = self.pending.iter().position(is_truncation);
+        let before = &self.pending[..truncation.unwrap_or(self.pending.len())];
         let end_of = |p: &Pending| match &p.change {
             Change::Append(batch) => Some(batch.end),
             _ => None,
         };
         let known = before.iter().rev().find_map(end_of).unwrap_or(self.certain.end);
         if end > known.max(self.state.end) {
-            return self.wrong(format!("durable end {end} is beyond the log end {known}"));
+            return self.violation(format!("durable end {end} is beyond the log end {known}"));
         }
         self.durable = end;
         let covered = before.iter().rposition(|p| end_of(p).is_some_and(|e| e <= end));
@@ -305,7 +305,7 @@ impl Partition {
     /// there, the store cannot know what was below.
     #[must_use]
     pub(super) fn holds_last_batches_of(&self, id: i64) -> bool {
-        let start = self.start_known.max(self.start_asked);
+        let start = self.start_known.max(self.start_requested);
         let own = self.state.batches.iter().rev();
         let own = own.filter(|batch| batch.sequence.is_some_and(|s| s.id == id));
         let mut own = own.take(5).map(|batch| batch.base >= start).peekable();
@@ -356,7 +356,7 @@ impl Partition {
     pub(super) fn log_start_moved(&mut self, start: u64, wall_ms: i64) -> Result<(), Violation> {
         if start < self.start_known {
             let was = self.start_known;
-            return self.wrong(format!("log start moved back from {was} to {start}"));
+            return self.violation(format!("log start moved back from {was} to {start}"));
         }
         self.check_retention(start, wall_ms)?;
         self.start_known = start;
@@ -365,7 +365,7 @@ impl Partition {
 
     /// Checks that every record between the known log start and `start` was deleted by request or by retention.
     fn check_retention(&self, start: u64, wall_ms: i64) -> Result<(), Violation> {
-        let from = self.start_known.max(self.start_asked);
+        let from = self.start_known.max(self.start_requested);
         if start <= from {
             return Ok(());
         }
@@ -379,7 +379,7 @@ impl Partition {
             false => self.state.end,
         };
         if start > end {
-            return self.wrong(format!("log start {start} is beyond the log end {end}"));
+            return self.violation(format!("log start {start} is beyond the log end {end}"));
         }
         let (mut kept, mut old_behind) = (0, false);
         for batch in self.state.batches.iter().rev().take_while(|b| b.base >= from) {
@@ -393,7 +393,7 @@ impl Partition {
             let too_much = self.settings.retention_bytes.is_some_and(|limit| kept >= limit);
             if batch.base < start && !too_old && !too_much && !self.state.truncated {
                 let base = batch.base;
-                return self.wrong(format!(
+                return self.violation(format!(
                     "log start {start} ({from} was asked for): retention took offset {base} at age {age} ms with {kept} \
                      bytes behind it"
                 ));
@@ -416,7 +416,7 @@ impl Partition {
             }
         }
         let pending = self.pending.len();
-        self.wrong(format!(
+        self.violation(format!(
             "after reopening: start {} end {} epoch {}, explained by no prefix of {pending} unacknowledged changes; with \
              all of them: {}; with none: {}",
             seen.log_start,
@@ -431,22 +431,22 @@ impl Partition {
         let start = seen.first_start;
         let known = seen.known_start;
         if start < known.min(state.end) {
-            return self.wrong(format!("log start {start} after reopening, {known} was known"));
+            return self.violation(format!("log start {start} after reopening, {known} was known"));
         }
         self.damaged |= seen.fenced || !seen.refused.is_empty();
         self.certain = state.clone();
         self.state = state;
         self.pending.clear();
-        self.cut.clear();
+        self.truncated_batches.clear();
         self.check_retention(start, wall_ms)?;
         self.start_known = self.start_known.min(seen.log_start).max(start);
-        self.start_asked = seen.log_start;
+        self.start_requested = seen.log_start;
         self.durable = seen.log_end;
         Ok(())
     }
 
     /// Returns a violation that describes this partition.
-    pub(super) fn wrong<T>(&self, what: String) -> Result<T, Violation> {
+    pub(super) fn violation<T>(&self, what: String) -> Result<T, Violation> {
         let trail: Vec<String> = self.pending.iter().map(|p| short(&p.change)).collect();
         Err(Violation(format!(
             "{} ({}): {what} [certain end {}, epochs {:?}; pending {}]",
@@ -625,8 +625,8 @@ mod tests {
         assert!(p.clone().adopt(&observed(2, 1, &[(0, b'a')]), false, 0).is_ok());
         p.durable_to(3).unwrap();
         assert!(p.clone().adopt(&observed(2, 1, &[(0, b'a')]), false, 0).is_err());
-        let cut = observed(3, 1, &[(0, b'a'), (2, b'b')]);
-        assert!(p.adopt(&cut, false, 0).is_err(), "the cut batch must not be back");
+        let removed = observed(3, 1, &[(0, b'a'), (2, b'b')]);
+        assert!(p.adopt(&removed, false, 0).is_err(), "the cut batch must not be back");
     }
 
     #[test]
@@ -657,7 +657,7 @@ mod tests {
         by_size.settings.retention_bytes = Some(4);
         by_size.log_start_moved(2, 0).unwrap();
         let mut asked = p;
-        asked.start_asked = 2;
+        asked.start_requested = 2;
         asked.log_start_moved(2, 0).unwrap();
     }
 

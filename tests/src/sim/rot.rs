@@ -26,13 +26,13 @@ impl Rot {
             shards = shards.get(one).cloned().into_iter().collect();
         }
         for dir in shards {
-            let place = match self {
+            let range = match self {
                 Rot::NewestSnapshot => newest_snapshot(disk, &dir).map(|path| (path, 40, 60)),
                 Rot::LastFrame => last_data_frame(disk, &dir),
                 Rot::Segment => first_segment(disk, 4_000).map(|path| (path, 100, 4_000)),
                 Rot::Journal => pick(disk, &dir, rng),
             };
-            if let Some((path, from, to)) = place {
+            if let Some((path, from, to)) = range {
                 let hit = disk.flip_bit(&path, rng.between(from, to - 1), rng.below(8) as u8);
                 assert!(hit, "{path} has a byte between {from} and {to}");
             }
@@ -55,7 +55,7 @@ fn shards_of(disk: &SimDisk) -> Vec<String> {
 }
 
 /// Path, and the range of bytes to hit.
-type Place = (String, u64, u64);
+type ByteRange = (String, u64, u64);
 
 fn newest_snapshot(disk: &SimDisk, dir: &str) -> Option<String> {
     let numbered = names(disk, dir).into_iter().filter_map(|path| {
@@ -73,15 +73,15 @@ fn first_segment(disk: &SimDisk, least: usize) -> Option<String> {
 }
 
 /// Returns the file headers and frames of a journal by address, each with whether it holds a batch.
-fn journal_places(disk: &SimDisk, dir: &str) -> Vec<(u64, Place, bool)> {
-    let mut places = Vec::new();
+fn journal_ranges(disk: &SimDisk, dir: &str) -> Vec<(u64, ByteRange, bool)> {
+    let mut ranges = Vec::new();
     for path in names(disk, dir) {
         let bytes = disk.peek(&path).unwrap_or_default();
         let Ok(file) = FileHeader::decode(&bytes) else {
             continue;
         };
         let (grain, len) = (u64::from(file.grain), bytes.len() as u64);
-        places.push((file.first_lsn.0, (path.clone(), 0, 96), false));
+        ranges.push((file.first_lsn.0, (path.clone(), 0, 96), false));
         let mut pos = grain;
         while pos < len {
             let lsn = file.first_lsn.0 + pos - grain;
@@ -93,24 +93,24 @@ fn journal_places(disk: &SimDisk, dir: &str) -> Vec<(u64, Place, bool)> {
             let records = Frame::new(frame, &bytes[pos as usize..]).and_then(|frame| frame.directory());
             let batch = |record: &Record| matches!(record, Record::Append { .. } | Record::Extent { .. });
             let has_batch = records.is_ok_and(|records| records.iter().any(batch));
-            places.push((lsn, (path.clone(), pos, end), has_batch));
+            ranges.push((lsn, (path.clone(), pos, end), has_batch));
             pos = end;
         }
     }
-    places.sort_by_key(|(lsn, place, _)| (*lsn, place.1));
-    places
+    ranges.sort_by_key(|(lsn, range, _)| (*lsn, range.1));
+    ranges
 }
 
-fn last_data_frame(disk: &SimDisk, dir: &str) -> Option<Place> {
-    let frames = journal_places(disk, dir);
+fn last_data_frame(disk: &SimDisk, dir: &str) -> Option<ByteRange> {
+    let frames = journal_ranges(disk, dir);
     let last = frames.into_iter().rev().find(|(_, _, has_batch)| *has_batch);
-    last.map(|(_, place, _)| place)
+    last.map(|(_, range, _)| range)
 }
 
-fn pick(disk: &SimDisk, dir: &str, rng: &mut Rng) -> Option<Place> {
-    let places = journal_places(disk, dir);
-    let recent = places.len().saturating_sub(40);
+fn pick(disk: &SimDisk, dir: &str, rng: &mut Rng) -> Option<ByteRange> {
+    let ranges = journal_ranges(disk, dir);
+    let recent = ranges.len().saturating_sub(40);
     let from = if rng.odds(1, 2) { recent } else { 0 };
-    let places = &places[from..];
-    (!places.is_empty()).then(|| rng.pick(places).1.clone())
+    let ranges = &ranges[from..];
+    (!ranges.is_empty()).then(|| rng.pick(ranges).1.clone())
 }

@@ -22,7 +22,7 @@ use super::script::{self, Script};
 use super::{Profile, Summary, Violation};
 
 /// The simulated time after which a pending command counts as hung.
-const PATIENCE_NS: u64 = 120_000_000_000;
+const TIMEOUT_NS: u64 = 120_000_000_000;
 
 /// The time until a Mark confirms the last frame: the Mark window and a slow write or two.
 const QUIET_NS: u64 = 20_000_000;
@@ -155,13 +155,13 @@ pub(super) struct Runner {
     /// The corruption to inject at the next restart.
     rot: Option<Rot>,
     /// Segment allocations fail in the next incarnation.
-    no_place: bool,
+    no_space: bool,
     /// The journal is corrupted at most once per run, because one flip could hide another.
     has_rotted: bool,
     /// Truncated partitions, each with the token of the epoch requested since. In profiles that lose writes, appends
     /// wait for that epoch. Then no offset is written twice in one epoch, and stale data left by a lost write is
     /// recognised by its epoch.
-    cut: BTreeMap<PartitionId, Option<u64>>,
+    awaiting_epoch: BTreeMap<PartitionId, Option<u64>>,
     summary: Summary,
 }
 
@@ -219,9 +219,9 @@ impl Runner {
             shard_fenced: false,
             crash_again: None,
             rot: None,
-            no_place: false,
+            no_space: false,
             has_rotted: false,
-            cut: BTreeMap::new(),
+            awaiting_epoch: BTreeMap::new(),
         };
         runner.reopen(disk)?;
         Ok(runner)
@@ -319,20 +319,20 @@ impl Runner {
         let limit = node.disk.now() + 200_000;
         node.turn(limit);
         self.take_events()?;
-        self.watch()
+        self.crash_if_due()
     }
 
     /// Follows a store call: handles its events, may end the turn, and crashes if a planned crash is due.
-    fn called(&mut self) -> Result<(), Violation> {
+    fn after_call(&mut self) -> Result<(), Violation> {
         self.take_events()?;
         if self.rng.odds(1, 2) {
             self.node()?.end_turn();
             self.take_events()?;
         }
-        self.watch()
+        self.crash_if_due()
     }
 
-    fn watch(&mut self) -> Result<(), Violation> {
+    fn crash_if_due(&mut self) -> Result<(), Violation> {
         if self.node()?.disk.stopped() {
             let kind = self.crash_kind();
             self.restart(kind, false)?;
@@ -348,22 +348,22 @@ impl Runner {
     }
 
     /// Checks that appends and truncations succeed or fail promptly on a full disk, and never wait for space.
-    fn full_disk_answers(&mut self) -> Result<(), Violation> {
+    fn check_full_disk_responds(&mut self) -> Result<(), Violation> {
         const SOON_NS: u64 = 30_000_000_000;
         let start = self.node()?.disk.now();
         loop {
             self.node()?.end_turn();
             self.take_events()?;
-            let unanswered = self.waiting.values().find(|(_, waiting)| {
+            let pending = self.waiting.values().find(|(_, waiting)| {
                 matches!(
                     waiting,
                     Waiting::Append { .. } | Waiting::Command { what: "truncate" }
                 )
             });
-            let unanswered = unanswered.map(|(_, waiting)| format!("{waiting:.80?}"));
+            let pending = pending.map(|(_, waiting)| format!("{waiting:.80?}"));
             let node = self.node()?;
             let now = node.disk.now();
-            match unanswered {
+            match pending {
                 Some(_) if !node.disk.stopped() && now <= start + SOON_NS => node.turn(now + SOON_NS),
                 Some(waiting) if !node.disk.stopped() => {
                     return Err(Violation(format!("waits for space: {waiting}")));
@@ -379,7 +379,7 @@ impl Runner {
     }
 
     /// Checks that deleting a partition frees its space, however full the disk is.
-    fn a_drop_frees_its_space(&mut self) -> Result<(), Violation> {
+    fn check_drop_frees_space(&mut self) -> Result<(), Violation> {
         let soon = 60_000_000_000 + self.config.delete_delay_ms * 1_000_000;
         let victim = self.partitions.keys().next().copied();
         let Some(victim) = victim.filter(|id| !self.has_waiting_append(*id)) else {
@@ -421,8 +421,8 @@ impl Runner {
     /// Frees the disk, and waits until every command has completed and every change is durable.
     pub(super) fn drain(&mut self) -> Result<(), Violation> {
         if self.plan.profile == Profile::Enospc {
-            self.full_disk_answers()?;
-            self.a_drop_frees_its_space()?;
+            self.check_full_disk_responds()?;
+            self.check_drop_frees_space()?;
         }
         // Accepted batches may be waiting for space.
         self.node()?.disk.set_capacity(None);
@@ -431,7 +431,7 @@ impl Runner {
             self.node()?.end_turn();
             self.take_events()?;
             if self.node()?.disk.stopped() {
-                self.watch()?;
+                self.crash_if_due()?;
                 continue;
             }
             if self.is_at_rest() {
@@ -439,7 +439,7 @@ impl Runner {
             }
             let now = self.node()?.disk.now();
             let idle = self.node()?.next_at().is_none();
-            if idle || now > start + PATIENCE_NS {
+            if idle || now > start + TIMEOUT_NS {
                 let waiting: Vec<String> = self.waiting.values().map(|(_, w)| w.to_string()).collect();
                 let unsettled = self.partitions.values().filter(|p| !p.is_settled());
                 let unsettled: Vec<String> = unsettled.map(|p| p.id.to_string()).collect();
@@ -450,7 +450,7 @@ impl Runner {
                     unsettled.join(" ")
                 )));
             }
-            self.node()?.turn(start + PATIENCE_NS + 1);
+            self.node()?.turn(start + TIMEOUT_NS + 1);
         }
     }
 
@@ -467,13 +467,13 @@ impl Runner {
         let start = self.node()?.disk.now();
         while !self.node()?.stores().iter().all(|store| store.is_stopped()) {
             let node = self.node()?;
-            if node.disk.now() > start + PATIENCE_NS {
+            if node.disk.now() > start + TIMEOUT_NS {
                 return Err(Violation("a clean stop does not end".to_owned()));
             }
-            node.turn(start + PATIENCE_NS + 1);
+            node.turn(start + TIMEOUT_NS + 1);
             self.take_events()?;
             if self.node()?.disk.stopped() {
-                return self.watch();
+                return self.crash_if_due();
             }
         }
         self.summary.stops += 1;
@@ -505,8 +505,8 @@ impl Runner {
     }
 
     /// Cuts the power, and makes segment allocations fail in the next incarnation.
-    pub(in crate::sim) fn restart_without_place(&mut self) -> Result<(), Violation> {
-        self.no_place = true;
+    pub(in crate::sim) fn restart_without_space(&mut self) -> Result<(), Violation> {
+        self.no_space = true;
         self.restart(Crash::Power, false)
     }
 
@@ -530,7 +530,7 @@ impl Runner {
             *self.summary.faults.entry(format!("{rot:?}")).or_default() += 1;
         }
         disk.clear_faults();
-        if std::mem::take(&mut self.no_place) {
+        if std::mem::take(&mut self.no_space) {
             let full = Fault::new(FaultKind::Error(DiskError::NoSpace), When::From(0));
             disk.add_fault(full.kind(OpKind::Allocate).class(FileClass::Segment));
         }
@@ -550,7 +550,7 @@ impl Runner {
     fn reopen(&mut self, mut disk: SimDisk) -> Result<(), Violation> {
         // A command that did not complete may or may not have taken effect.
         self.waiting.clear();
-        self.cut.clear();
+        self.awaiting_epoch.clear();
         self.shard_fenced = false;
         self.partitions.values_mut().for_each(|p| p.fence_seen = false);
         for attempt in 0.. {

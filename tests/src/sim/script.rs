@@ -379,7 +379,7 @@ fn give_up(runner: &mut Runner) -> Result<(), Violation> {
     runner.checkpoint()?;
     runner.checkpoint()?;
     runner.rot_after_quiet(Rot::Segment)?;
-    runner.give_something_up(a)?;
+    runner.give_up_damage(a)?;
     runner.append_values(a, &[bytes(500, 4)], -1)?;
     runner.drain()?;
     runner.checkpoint()?;
@@ -428,7 +428,7 @@ fn no_place(runner: &mut Runner) -> Result<(), Violation> {
         runner.append_values(a, &[bytes(3_000, round)], -1)?;
     }
     runner.drain()?;
-    runner.restart_without_place()?;
+    runner.restart_without_space()?;
     runner.checkpoint()?;
     runner.checkpoint()?;
     runner.restart(Crash::Power, false)?;

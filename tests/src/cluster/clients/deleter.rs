@@ -68,13 +68,13 @@ impl Role for Deleter {
     }
 
     fn on_reply(&mut self, cx: &mut Context<'_>, reply: Reply) -> Result<Next, Violation> {
-        let least = match self.target {
+        let min_offset = match self.target {
             Some(Target::Offset(offset)) => offset,
             Some(Target::HighWatermark) => 0,
             _ => FAR,
         };
         match reply {
-            Reply::Deleted(low) if low >= least => {
+            Reply::Deleted(low) if low >= min_offset => {
                 tracing::debug!(from = cx.node, partition = %self.partition, low, "deleted");
                 cx.judge
                     .deletions
@@ -82,7 +82,7 @@ impl Role for Deleter {
                     .acknowledged(cx.epoch.unwrap_or(0), low);
                 *cx.summary.faults.entry("DeleteRecords").or_default() += 1;
             }
-            Reply::Failed(WireError::OffsetOutOfRange) if least == FAR => {}
+            Reply::Failed(WireError::OffsetOutOfRange) if min_offset == FAR => {}
             // A new leader's high watermark may lag.
             Reply::Failed(WireError::OffsetOutOfRange) => return Ok(Next::Reconnect),
             other => {

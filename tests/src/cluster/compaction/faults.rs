@@ -27,10 +27,10 @@ impl Cluster {
             let node = *self.rng.pick(&nodes);
             // While a wiped node is in the ISR, the others must stay able to lead.
             match self.rng.below(12) {
-                0 | 1 if self.bare.is_empty() => self.crash_in_swap(node)?,
-                2 if self.bare.is_empty() => self.fill_disk(node)?,
+                0 | 1 if self.data_lost.is_empty() => self.crash_in_swap(node)?,
+                2 if self.data_lost.is_empty() => self.fill_disk(node)?,
                 3 => self.fail_output(node),
-                _ => self.break_something(),
+                _ => self.inject_random_fault(),
             }
             if let Some(node) = self.rotting.filter(|_| self.rng.odds(1, 2)) {
                 self.rot_sealed(node);
@@ -42,7 +42,7 @@ impl Cluster {
     }
 
     pub(super) fn is_mid_swap(&self, node: u32) -> bool {
-        let process = self.hosts[&node].life.as_ref();
+        let process = self.hosts[&node].process.as_ref();
         let swaps = |id| process.is_some_and(|process| files::mid_swap(&process.disk, id).is_some());
         self.partitions().into_iter().any(swaps)
     }

@@ -19,7 +19,7 @@ impl Cluster {
             return;
         };
         for (node, host) in &self.hosts {
-            let Some(process) = host.life.as_ref().filter(|_| !keyed.stale.contains(node)) else {
+            let Some(process) = host.process.as_ref().filter(|_| !keyed.stale.contains(node)) else {
                 continue;
             };
             for (id, history) in &mut keyed.histories {
@@ -38,7 +38,7 @@ impl Cluster {
     pub(super) fn inspect_node(&mut self, node: u32) -> Result<Scans, Violation> {
         let is_stale = self.keyed().stale.contains(&node);
         let host = &self.hosts[&node];
-        let Some(process) = host.life.as_ref().filter(|_| host.member.is_some() && !is_stale) else {
+        let Some(process) = host.process.as_ref().filter(|_| host.session.is_some() && !is_stale) else {
             return Ok(Vec::new());
         };
         let disk = process.disk.clone().crash(Crash::Power, self.now);
@@ -76,7 +76,7 @@ impl Cluster {
             let mut scan = Scan::starting_at(log.start);
             scan.read(self.keyed(), id, &log.batches, reading)
                 .map_err(|what| Violation(format!("{id}: on node {node} {what}")))?;
-            if record.isr.contains(&node) && !self.bare.contains(&node) && !rots {
+            if record.isr.contains(&node) && !self.data_lost.contains(&node) && !rots {
                 self.check_start(id, node, log.start)?;
                 let committed = self.judge.committed(id);
                 if scan.next < committed {
@@ -105,7 +105,7 @@ impl Cluster {
     pub(super) fn uncleaned_on(&mut self, node: u32) -> Result<Option<String>, Violation> {
         let scans = self.inspect_node(node)?;
         let host = &self.hosts[&node];
-        let Some(process) = host.life.as_ref().filter(|_| host.member.is_some()) else {
+        let Some(process) = host.process.as_ref().filter(|_| host.session.is_some()) else {
             return Ok(Some("is not running".to_owned()));
         };
         let unfinished = scans.iter().find_map(|(id, scan)| match scan {

@@ -11,7 +11,7 @@ use ringfence_engine::types::{PartitionId, TopicId};
 use super::{REPAIRS, files, metric};
 use crate::cluster::clients::Clients;
 use crate::cluster::judge::Judge;
-use crate::cluster::{Cluster, MS, PATIENCE_NS, SECOND};
+use crate::cluster::{Cluster, MS, CONVERGENCE_NS, SECOND};
 use crate::sim::Violation;
 
 /// What happens to a cluster with a compacted topic.
@@ -86,7 +86,7 @@ impl Cluster {
     }
 
     fn view_on(&self, node: u32) -> Option<PartitionView> {
-        self.hosts[&node].life.as_ref()?.view(self.first_partition())
+        self.hosts[&node].process.as_ref()?.view(self.first_partition())
     }
 
     fn end_on(&self, node: u32) -> u64 {
@@ -94,19 +94,19 @@ impl Cluster {
     }
 
     fn metric_on(&self, node: u32, name: &str) -> u64 {
-        let process = self.hosts[&node].life.as_ref();
+        let process = self.hosts[&node].process.as_ref();
         process.map_or(0, |process| metric(process, name))
     }
 
     fn resyncs_on(&self, node: u32) -> u64 {
-        let process = self.hosts[&node].life.as_ref();
+        let process = self.hosts[&node].process.as_ref();
         process.map_or(0, |process| {
             process.total(|stats| stats.cuts[CutCause::BegunAnew as usize].get())
         })
     }
 
     fn cleaned_end_on(&self, node: u32, id: PartitionId) -> u64 {
-        let process = self.hosts[&node].life.as_ref();
+        let process = self.hosts[&node].process.as_ref();
         process.map_or(0, |process| files::cleaned_end(&process.disk, id))
     }
 
@@ -116,7 +116,7 @@ impl Cluster {
         self.expect("all writes are acknowledged", |cluster| {
             cluster.clients.unfinished().is_none()
         })?;
-        let deadline = self.now + PATIENCE_NS;
+        let deadline = self.now + CONVERGENCE_NS;
         for node in nodes {
             while let Some(what) = self.uncleaned_on(*node)? {
                 if self.now > deadline {
@@ -137,7 +137,7 @@ impl Cluster {
         let load = self.rng.between(1_000, 2_000) * MS;
         self.run_for(load)?;
         self.clean_completely(&self.others(node))?;
-        self.clients.go_on();
+        self.clients.resume();
         Ok(())
     }
 
@@ -199,7 +199,7 @@ impl Cluster {
 
     /// The offsets of the leader's empty batches.
     fn fillers(&self) -> Vec<Range<u64>> {
-        let Some(process) = self.leader().and_then(|leader| self.hosts[&leader].life.as_ref()) else {
+        let Some(process) = self.leader().and_then(|leader| self.hosts[&leader].process.as_ref()) else {
             return Vec::new();
         };
         let sealed = files::sealed(&process.disk, self.first_partition()).into_iter();
@@ -316,7 +316,7 @@ impl Cluster {
             });
             self.control
                 .administer(self.now_at(0), request, TopicId::default());
-            self.carry();
+            self.flush_controller();
             if self.wait(SECOND, |it| it.partitions().into_iter().all(|id| leads(it, id)))? {
                 self.count("unclean election");
                 return Ok(());
@@ -340,9 +340,9 @@ impl Cluster {
             it.record(healthy).is_some_and(|record| record.leader.is_none())
         })?;
         self.elect_uncleanly(node)?;
-        self.clients.go_on();
+        self.clients.resume();
         let is_blocked = |it: &Cluster| it.metric_on(node, "cleaner_blocked_partitions") == 1;
-        let is_reported = self.wait(PATIENCE_NS / 3, is_blocked)?;
+        let is_reported = self.wait(CONVERGENCE_NS / 3, is_blocked)?;
         self.inspect_node(node)?;
         if !is_reported {
             return Err(Violation(
@@ -394,7 +394,7 @@ impl Cluster {
             self.start(node);
             self.await_isr(3)?;
             self.clean_completely(&[node])?;
-            self.clients.go_on();
+            self.clients.resume();
             self.run_for(SECOND)?;
             // Without a repair, the journal still had the damaged records, so try again.
             if self.metric_on(node, REPAIRS) > 0 {
@@ -408,7 +408,7 @@ impl Cluster {
     fn swap_steps(&mut self, node: u32) -> Result<(), Violation> {
         let changes = |it: &Cluster| {
             it.hosts[&node]
-                .life
+                .process
                 .as_ref()
                 .map(|process| process.disk.boundaries())
         };

@@ -23,7 +23,7 @@ pub(super) struct Resources(BTreeMap<u32, u64>);
 impl Cluster {
     /// Returns the exhausted shards that a node reports in its heartbeat.
     pub(in crate::cluster) fn exhausted_shards(&self, node: u32) -> Vec<ShardId> {
-        let processes = self.hosts[&node].life.iter();
+        let processes = self.hosts[&node].process.iter();
         processes
             .flat_map(|process| exhaustion::report(process.stats()))
             .collect()
@@ -113,7 +113,7 @@ pub(super) fn drill(workload: &mut impl Workload, at: PartitionId) -> Result<(),
             .all(|node| cluster.exhausted_shards(*node).is_empty())
             && cluster.is_whole(at)
     })?;
-    workload.cluster().clients.go_on();
+    workload.cluster().clients.resume();
     Ok(())
 }
 

@@ -10,7 +10,7 @@ use ringfence_engine::types::TopicId;
 
 use super::{GroupRun, OFFSETS, STEP_NS};
 use crate::cluster::environment::{self, Drill, Workload};
-use crate::cluster::{Cluster, PATIENCE_NS, SECOND};
+use crate::cluster::{Cluster, CONVERGENCE_NS, SECOND};
 use crate::kafka::{self, text, topic_name};
 use crate::sim::Violation;
 
@@ -83,7 +83,7 @@ impl GroupRun<'_> {
             .with_group_id(text(group).into())
             .with_topics(vec![topic]);
         let frame = kafka::encode(0, 8, &request).expect("the version has these fields");
-        while self.cluster.now < PATIENCE_NS {
+        while self.cluster.now < CONVERGENCE_NS {
             let response = self.exchange(frame.clone())?;
             let response =
                 response.and_then(|frame| kafka::decode::<OffsetCommitRequest>(8, &frame[4..]).ok());

@@ -122,7 +122,7 @@ impl Runner {
             let truncated = partition.state.truncated;
             let found = (appended.base.0, appended.end.0);
             if !appended.duplicate || original != Some(found) {
-                return partition.wrong(format!(
+                return partition.violation(format!(
                     "retry of {original:?} (truncated before: {truncated}) was answered {appended:?}"
                 ));
             }
@@ -131,7 +131,7 @@ impl Runner {
         }
         if appended.base.0 != partition.state.end {
             let end = partition.state.end;
-            return partition.wrong(format!("append got base {}, the end is {end}", appended.base));
+            return partition.violation(format!("append got base {}, the end is {end}", appended.base));
         }
         let epoch = partition.state.epoch();
         let time = match settings.timestamp_type {
@@ -202,7 +202,7 @@ impl Runner {
         };
         match allowed {
             true => Ok(()),
-            false => partition.wrong(format!("append was refused: {error}")),
+            false => partition.violation(format!("append was refused: {error}")),
         }
     }
 
@@ -228,14 +228,14 @@ impl Runner {
                 // A truncation or a new log start may have overtaken the read.
                 match offset < log_start.0 || offset > log_end.0 {
                     true => Ok(()),
-                    false => partition.wrong(format!("read at {offset} refused by {log_start}..{log_end}")),
+                    false => partition.violation(format!("read at {offset} refused by {log_start}..{log_end}")),
                 }
             }
             Err(ReadError::UnknownPartition(_)) if partition.is_dropping() => Ok(()),
             Err(ReadError::Busy) => Ok(()),
             Err(ReadError::Disk(_)) if profile.may_fence() => Ok(()),
             Err(ReadError::Damaged { .. }) if profile.may_damage() => Ok(()),
-            Err(error) => partition.wrong(format!("read at {offset} below {limit}: {error}")),
+            Err(error) => partition.violation(format!("read at {offset} below {limit}: {error}")),
         }
     }
 
@@ -268,7 +268,7 @@ impl Runner {
             Err(ReadError::Busy) => return Ok(()),
             Err(ReadError::UnknownPartition(_)) if partition.is_dropping() => return Ok(()),
             Err(ReadError::OutOfRange { .. }) => return Ok(()),
-            Err(error) => return partition.wrong(format!("lookup of time {timestamp}: {error}")),
+            Err(error) => return partition.violation(format!("lookup of time {timestamp}: {error}")),
         };
         self.summary.time_lookups += 1;
         // The log start may have moved since the request, so accept a result that matches any known start.
@@ -282,13 +282,13 @@ impl Runner {
         let found = found.map(|(offset, time)| (offset.0, time));
         let view = self.node.as_ref().and_then(|node| node.store_of(id).view(id));
         let start = view.map_or(0, |view| view.log_start.0);
-        let was_cut = !partition.cut.is_empty();
-        let starts = [start, partition.start_known, partition.start_asked];
-        match starts.into_iter().any(|start| expect(start) == found) || was_cut {
+        let was_truncated = !partition.truncated_batches.is_empty();
+        let starts = [start, partition.start_known, partition.start_requested];
+        match starts.into_iter().any(|start| expect(start) == found) || was_truncated {
             true => Ok(()),
             false => {
                 let expect = expect(start);
-                partition.wrong(format!(
+                partition.violation(format!(
                     "first record at {timestamp} below {limit}: {found:?} instead of {expect:?}"
                 ))
             }
@@ -310,8 +310,8 @@ impl Runner {
         let (may_fence, may_damage) = (self.plan.profile.may_fence(), self.plan.profile.may_damage());
         let store = self.node.as_ref().map(|node| node.store_of(id));
         let shard_fenced = store.is_some_and(|store| store.fenced().is_some());
-        if result.is_ok() && self.cut.get(&id) == Some(&Some(token)) {
-            self.cut.remove(&id);
+        if result.is_ok() && self.awaiting_epoch.get(&id) == Some(&Some(token)) {
+            self.awaiting_epoch.remove(&id);
         }
         let is_gone = self.gone.contains(&id) && !self.partitions.contains_key(&id);
         if what == "drop" && result.is_ok() && is_gone {
@@ -363,7 +363,7 @@ impl Runner {
                 Ok(())
             }
             Err(CommandError::OutOfRange { .. }) if what == "set_log_start" => Ok(()),
-            Err(error) => partition.wrong(format!("{what} was refused: {error}")),
+            Err(error) => partition.violation(format!("{what} was refused: {error}")),
         }
     }
 }
@@ -387,7 +387,7 @@ fn check_served(partition: &Partition, offset: u64, limit: u64, bytes: &ReadByte
             let is_one = partition.gap_at(from).is_some_and(|(_, end)| to <= end);
             let goes_on = next.map_or(from <= offset && offset < to, |next| next == from);
             if !is_one || !goes_on || to > limit {
-                return partition.wrong(format!(
+                return partition.violation(format!(
                     "read at {offset} below {limit} served a gap {from}..{to}"
                 ));
             }
@@ -395,15 +395,15 @@ fn check_served(partition: &Partition, offset: u64, limit: u64, bytes: &ReadByte
             continue;
         }
         let current = partition.state.batch_at(base);
-        let mut candidates = current.into_iter().chain(&partition.cut);
+        let mut candidates = current.into_iter().chain(&partition.truncated_batches);
         let Some(expect) = candidates.find(|b| b.base == base && *b.bytes == *served) else {
-            return partition.wrong(format!(
+            return partition.violation(format!(
                 "read at {offset}: the batch served at {base} is not the one written"
             ));
         };
         let first_holds_offset = next.is_some() || (expect.base <= offset && offset < expect.end);
         if !first_holds_offset || next.is_some_and(|next| next != base) || base >= limit {
-            return partition.wrong(format!(
+            return partition.violation(format!(
                 "read at {offset} below {limit} served {}..{} after {next:?}",
                 expect.base, expect.end
             ));
@@ -411,7 +411,7 @@ fn check_served(partition: &Partition, offset: u64, limit: u64, bytes: &ReadByte
         next = Some(expect.end);
     }
     if bytes.next.0 != next.unwrap_or(offset) {
-        return partition.wrong(format!(
+        return partition.violation(format!(
             "read at {offset} says next {}, served up to {next:?}",
             bytes.next
         ));
@@ -420,8 +420,8 @@ fn check_served(partition: &Partition, offset: u64, limit: u64, bytes: &ReadByte
         Some((_, end)) => end <= limit,
         None => partition.state.batch_at(offset).is_some_and(|b| b.base < limit),
     };
-    if next.is_none() && reachable && offset < limit && partition.cut.is_empty() {
-        return partition.wrong(format!("read at {offset} below {limit} served nothing"));
+    if next.is_none() && reachable && offset < limit && partition.truncated_batches.is_empty() {
+        return partition.violation(format!("read at {offset} below {limit} served nothing"));
     }
     Ok(())
 }

@@ -32,7 +32,7 @@ impl Runner {
         self.node()?.call(id, |store, _, _| {
             store.scrub(id, since);
         });
-        self.called()
+        self.after_call()
     }
 
     /// Occasionally requests a scrub or gives up damage, if scrubbing is enabled.
@@ -42,13 +42,13 @@ impl Runner {
         }
         match (self.rng.below(24), self.some_partition()) {
             (0, Some(id)) => self.ask_for_scrub(id),
-            (1..4, Some(id)) if self.plan.profile.may_damage() => self.give_something_up(id),
+            (1..4, Some(id)) if self.plan.profile.may_damage() => self.give_up_damage(id),
             _ => Ok(()),
         }
     }
 
     /// Gives up one damaged range of a partition, or accepts a loss whose extent recovery could not determine.
-    pub(in crate::sim) fn give_something_up(&mut self, id: PartitionId) -> Result<(), Violation> {
+    pub(in crate::sim) fn give_up_damage(&mut self, id: PartitionId) -> Result<(), Violation> {
         let store = self.node()?.store_of(id);
         let Some(view) = store.view(id) else {
             return Ok(());
@@ -69,6 +69,6 @@ impl Runner {
             self.node()?
                 .call(id, |store, now, out| store.give_up(now, token, id, offsets, out));
         }
-        self.called()
+        self.after_call()
     }
 }

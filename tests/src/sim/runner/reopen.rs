@@ -8,7 +8,7 @@ use ringfence_engine::store::ReadBytes;
 use ringfence_engine::types::PartitionId;
 
 use super::events::join;
-use super::{PATIENCE_NS, Runner, Waiting};
+use super::{TIMEOUT_NS, Runner, Waiting};
 use crate::batch::{self, at};
 use crate::sim::Violation;
 use crate::sim::model::Observed;
@@ -96,11 +96,11 @@ impl Runner {
 
     fn check_partition(&mut self, id: PartitionId, starts: Starts) -> Result<(), Violation> {
         let Some(view) = self.node()?.store_of(id).view(id) else {
-            return self.partitions[&id].wrong("not known after reopening".to_owned());
+            return self.partitions[&id].violation("not known after reopening".to_owned());
         };
         let fenced = view.fenced.is_some();
         if fenced && !self.plan.profile.may_fence() {
-            return self.partitions[&id].wrong(format!("fenced after reopening: {:?}", view.fenced));
+            return self.partitions[&id].violation(format!("fenced after reopening: {:?}", view.fenced));
         }
         let mut seen = Observed {
             first_start: starts.first,
@@ -114,7 +114,7 @@ impl Runner {
         };
         if view.durable_end != view.log_end && !fenced {
             let (durable, end) = (view.durable_end, view.log_end);
-            return self.partitions[&id].wrong(format!("reopened with durable end {durable}, log end {end}"));
+            return self.partitions[&id].violation(format!("reopened with durable end {durable}, log end {end}"));
         }
         self.read_everything(id, &mut seen)?;
         let lenient = self.plan.profile.may_damage();
@@ -136,7 +136,7 @@ impl Runner {
             self.waiting.remove(&token);
             match self.await_read(token)? {
                 Ok(bytes) if bytes.batches.is_empty() => {
-                    return self.partitions[&id].wrong(format!("nothing served at {next} after reopening"));
+                    return self.partitions[&id].violation(format!("nothing served at {next} after reopening"));
                 }
                 Ok(bytes) => {
                     for batch in batch::split(&join(&bytes)) {
@@ -162,7 +162,7 @@ impl Runner {
                     next = log_start.0;
                 }
                 Err(error) => {
-                    return self.partitions[&id].wrong(format!("read at {next} after reopening: {error}"));
+                    return self.partitions[&id].violation(format!("read at {next} after reopening: {error}"));
                 }
             }
         }
@@ -178,10 +178,10 @@ impl Runner {
                 return Ok(result);
             }
             let node = self.node()?;
-            if node.disk.now() > start + PATIENCE_NS || node.next_at().is_none() {
+            if node.disk.now() > start + TIMEOUT_NS || node.next_at().is_none() {
                 return Err(Violation(format!("read {token} is never answered")));
             }
-            node.turn(start + PATIENCE_NS + 1);
+            node.turn(start + TIMEOUT_NS + 1);
         }
     }
 
@@ -198,7 +198,7 @@ impl Runner {
                 self.append_values(id, &[vec![7; 300]], -1)?;
                 self.drain()?;
                 if self.summary.appended == before {
-                    return self.partitions[&id].wrong("no append is taken on a healthy disk".to_owned());
+                    return self.partitions[&id].violation("no append is taken on a healthy disk".to_owned());
                 }
             }
         }

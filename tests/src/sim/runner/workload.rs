@@ -7,7 +7,7 @@ use ringfence_engine::io::{Disk, FileClass};
 use ringfence_engine::store::{AppendRequest, LogSettings, ReadRequest};
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 
-use super::{Node, PATIENCE_NS, Runner, Waiting};
+use super::{Node, TIMEOUT_NS, Runner, Waiting};
 use crate::batch::{self, Producer, at};
 use crate::sim::Violation;
 use crate::sim::model::{Batch, Change, Partition, Sequence};
@@ -90,14 +90,14 @@ impl Runner {
         let epoch = self.next_epoch;
         self.next_epoch += 1;
         let token = self.token(Waiting::Command { what })?;
-        if let Some(asked) = self.cut.get_mut(&id) {
+        if let Some(asked) = self.awaiting_epoch.get_mut(&id) {
             *asked = Some(token);
         }
         self.change(id, Change::Epoch(epoch), token);
         self.node()?.call(id, |store, now, out| {
             store.begin_epoch(now, token, id, LeaderEpoch(epoch), out);
         });
-        self.called()
+        self.after_call()
     }
 
     pub(super) fn change(&mut self, id: PartitionId, change: Change, token: u64) {
@@ -116,7 +116,7 @@ impl Runner {
             }
             self.append(id)?;
         }
-        self.called()
+        self.after_call()
     }
 
     pub(super) fn append(&mut self, id: PartitionId) -> Result<(), Violation> {
@@ -134,7 +134,7 @@ impl Runner {
         values: &[Vec<u8>],
         producer_id: i64,
     ) -> Result<(), Violation> {
-        if self.cut.contains_key(&id) {
+        if self.awaiting_epoch.contains_key(&id) {
             return self.begin_epoch(id);
         }
         let Some(partition) = self.partitions.get(&id) else {
@@ -331,7 +331,7 @@ impl Runner {
         batch::put(&mut bytes, at::MAX_TIMESTAMP, &time.to_be_bytes());
         batch::seal(&mut bytes);
         self.send(id, epoch, bytes, batch.time, batch.sequence, original)?;
-        self.called()
+        self.after_call()
     }
 
     pub(super) fn read(&mut self) -> Result<(), Violation> {
@@ -353,7 +353,7 @@ impl Runner {
         };
         let max_bytes = *self.rng.pick(&[1, 5_000, 70_000, 1 << 20]);
         self.issue_read(id, offset, limit, max_bytes)?;
-        self.called()
+        self.after_call()
     }
 
     pub(super) fn issue_read(
@@ -398,7 +398,7 @@ impl Runner {
         self.node()?.call(id, |store, now, out| {
             store.offset_for_time(now, token, id, timestamp, Offset(limit), out);
         });
-        self.called()
+        self.after_call()
     }
 
     pub(super) fn truncate(&mut self) -> Result<(), Violation> {
@@ -435,13 +435,13 @@ impl Runner {
     pub(in crate::sim) fn truncate_to(&mut self, id: PartitionId, offset: u64) -> Result<(), Violation> {
         let token = self.token(Waiting::Command { what: "truncate" })?;
         if self.plan.profile.may_damage() {
-            self.cut.insert(id, None);
+            self.awaiting_epoch.insert(id, None);
         }
         self.change(id, Change::Truncate(offset), token);
         self.node()?.call(id, |store, now, out| {
             store.truncate(now, token, id, Offset(offset), out);
         });
-        self.called()
+        self.after_call()
     }
 
     pub(super) fn set_log_start(&mut self) -> Result<(), Violation> {
@@ -462,12 +462,12 @@ impl Runner {
             what: "set_log_start",
         })?;
         if let Some(partition) = self.partitions.get_mut(&id) {
-            partition.start_asked = partition.start_asked.max(offset);
+            partition.start_requested = partition.start_requested.max(offset);
         }
         self.node()?.call(id, |store, now, out| {
             store.set_log_start(now, token, id, Offset(offset), out);
         });
-        self.called()
+        self.after_call()
     }
 
     pub(super) fn drop_one(&mut self) -> Result<(), Violation> {
@@ -482,7 +482,7 @@ impl Runner {
         self.change(id, Change::Drop, token);
         self.node()?
             .call(id, |store, now, out| store.drop_partition(now, token, id, out));
-        self.called()
+        self.after_call()
     }
 
     pub(super) fn let_time_pass(&mut self) -> Result<(), Violation> {
@@ -509,7 +509,7 @@ impl Runner {
         while self.node()?.disk.now() < until {
             self.node()?.turn(until);
             self.take_events()?;
-            self.watch()?;
+            self.crash_if_due()?;
         }
         Ok(())
     }
@@ -518,7 +518,7 @@ impl Runner {
     pub(in crate::sim) fn end_turn(&mut self) -> Result<(), Violation> {
         self.node()?.end_turn();
         self.take_events()?;
-        self.watch()
+        self.crash_if_due()
     }
 
     /// Runs until every store has completed a checkpoint that begins now.
@@ -528,7 +528,7 @@ impl Runner {
             |node: &Node| -> Vec<u64> { node.stores().iter().map(|s| s.stats().checkpoints).collect() };
         let before = completed(self.node()?);
         self.node()?.call_all(|store, _, _| store.request_checkpoint());
-        let until = self.node()?.disk.now() + PATIENCE_NS;
+        let until = self.node()?.disk.now() + TIMEOUT_NS;
         while self.summary.starts == starts {
             let node = self.node()?;
             if completed(node)
@@ -543,7 +543,7 @@ impl Runner {
             }
             node.turn(until);
             self.take_events()?;
-            self.watch()?;
+            self.crash_if_due()?;
         }
         Ok(())
     }
@@ -586,7 +586,7 @@ impl Runner {
         let disk = &mut self.node()?.disk;
         let at = disk.boundaries() + ahead;
         disk.stop_at(Some(at));
-        self.watch()
+        self.crash_if_due()
     }
 }
 
