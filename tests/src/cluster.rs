@@ -447,12 +447,10 @@ impl Cluster {
         }
     }
 
-    /// Returns all topics in the metadata store.
     fn topics(&self) -> Vec<Topic> {
         self.control.topics(self.now_at(0))
     }
 
-    /// Returns a partition's record in the metadata store.
     fn record(&self, partition: PartitionId) -> Option<PartitionRecord> {
         self.control.record(self.now_at(0), partition)
     }
@@ -462,7 +460,6 @@ impl Cluster {
         !self.healed && self.rng.odds(1, one_in)
     }
 
-    /// Ticks the controller and the control threads of the nodes.
     fn tick(&mut self) {
         self.vary_environment();
         let now = self.now_at(0);
@@ -496,7 +493,6 @@ impl Cluster {
         }
     }
 
-    /// Sends a node's heartbeat if one is due.
     fn send_heartbeat(&mut self, node: u32) {
         let (info, now) = (self.info(node), self.now);
         let Some(host) = self.hosts.get_mut(&node) else {
@@ -747,7 +743,6 @@ impl Cluster {
         self.step(node, process::shard_of(conn), Event::Net(event));
     }
 
-    /// Executes a shard's pending output.
     fn flush(&mut self, node: u32, shard: ShardId) {
         while let Some(out) = self.process(node).and_then(|process| process.flush(shard)) {
             for (to, mail) in out.mail {

@@ -10,7 +10,6 @@ use ringfence_engine::types::ShardId;
 const FILE_BITS: u32 = 24;
 const OP_BITS: u32 = 48;
 
-/// Submits a shard's operations.
 pub(crate) fn submit(disk: &mut SimDisk, shard: ShardId, ops: impl IntoIterator<Item = (OpId, DiskOp)>) {
     for (id, op) in ops {
         disk.submit(

@@ -63,7 +63,6 @@ struct Client {
     next_at: u64,
 }
 
-/// All clients.
 pub(super) struct Clients {
     rng: Rng,
     all: Vec<Client>,
@@ -129,7 +128,6 @@ impl Clients {
         (self.finishing, self.deleting) = (true, true);
     }
 
-    /// Resumes writing after `finish` or `only_delete`.
     pub(super) fn resume(&mut self) {
         self.finishing = false;
     }

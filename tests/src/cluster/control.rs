@@ -230,7 +230,6 @@ impl Control {
         }
     }
 
-    /// Returns a copy of the store.
     pub(super) fn backup(&self) -> Memory {
         self.store.clone()
     }
@@ -308,7 +307,6 @@ impl Control {
             .any(|live| live == broker)
     }
 
-    /// Kills the controller.
     pub(super) fn kill(&mut self) {
         self.controller = None;
     }
@@ -326,7 +324,6 @@ impl Control {
         self.step(now, Event::Request { call, request, fresh });
     }
 
-    /// Passes a broker's heartbeat to the controller.
     pub(super) fn on_heartbeat(&mut self, now: Now, sequence: u64, request: Box<SessionRequest>) {
         self.next_call += 1;
         let (node, generation) = (request.broker.node.0, request.broker.generation);
@@ -400,7 +397,6 @@ impl Control {
         self.step(now, Event::Committed { write, result });
     }
 
-    /// Returns a partition's record in the store.
     pub(super) fn record(&self, now: Now, at: PartitionId) -> Option<PartitionRecord> {
         match &self.controller {
             Some(controller) => controller.record(at).cloned(),
@@ -417,7 +413,6 @@ impl Control {
         found.is_some()
     }
 
-    /// Returns all topics in the store.
     pub(super) fn topics(&self, now: Now) -> Vec<Topic> {
         match &self.controller {
             Some(controller) => controller.topics().cloned().collect(),

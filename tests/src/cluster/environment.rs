@@ -157,7 +157,6 @@ impl Cluster {
         self.record(at)?.leader
     }
 
-    /// Returns the leader's view of the partition.
     pub(super) fn leader_view(&self, at: PartitionId) -> Option<ringfence_engine::store::PartitionView> {
         self.hosts[&self.leader_of(at)?].process.as_ref()?.view(at)
     }

@@ -130,7 +130,6 @@ impl Cluster {
         }
     }
 
-    /// Injects a fault into a node's journal writes.
     pub(super) fn inject_journal_fault(&mut self, node: u32, fault: Fault) {
         self.inject_fault(node, fault.class(FileClass::Journal).kind(OpKind::Write));
     }
@@ -141,7 +140,6 @@ impl Cluster {
         }
     }
 
-    /// Requests a partition reassignment.
     fn move_partition(&mut self) {
         let mut nodes: Vec<NodeId> = self.hosts.keys().map(|node| NodeId(*node)).collect();
         let first = self.rng.below(nodes.len() as u64) as usize;
@@ -160,7 +158,6 @@ impl Cluster {
         self.flush_controller();
     }
 
-    /// Requests the deletion of the clients' topic.
     fn delete_topic(&mut self) {
         let request = Request::DeleteTopic(DeleteTopic {
             name: self.wanted.name.clone(),

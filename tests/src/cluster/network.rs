@@ -16,7 +16,6 @@ use crate::sim::Violation;
 /// The node id of all clients. Their links never fail.
 const CLIENTS: u32 = 0;
 
-/// The owner of one end of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Owner {
     Client,
@@ -47,7 +46,6 @@ struct Wire {
     ends: [End; 2],
 }
 
-/// All connections.
 #[derive(Debug)]
 pub(super) struct Network {
     rng: Rng,
@@ -111,7 +109,6 @@ impl Network {
         }
     }
 
-    /// Returns the time of the next arrival.
     pub(super) fn next_at(&self) -> Option<u64> {
         let ends = self.wires.values().flat_map(|wire| &wire.ends);
         let ready = ends.filter(|end| end.owner != Owner::Waiting);
@@ -160,7 +157,6 @@ impl Network {
         self.add((CLIENTS, Owner::Client), (to.0, Owner::Shard(to.1)))
     }
 
-    /// Sends from one end of a connection to the other.
     fn send(&mut self, now: u64, wire: u64, from: usize, packet: Packet) {
         let delay = match self.rng.below(100) {
             0..90 => self.rng.between(30_000, 500_000),

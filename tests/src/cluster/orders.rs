@@ -60,7 +60,6 @@ impl Cluster {
         });
     }
 
-    /// Sends a shard a new block of producer ids.
     pub(super) fn grant_producer_ids(&mut self, node: u32, shard: ShardId) {
         let host = self.hosts.get_mut(&node).expect("its shard asked");
         // The host's generation is not restored with its directory.
@@ -72,7 +71,6 @@ impl Cluster {
         self.order_shard(10_000, node, shard, Order::ProducerIds(ids));
     }
 
-    /// Applies a heartbeat response to a node and its shards.
     pub(super) fn on_heartbeat_response(&mut self, to: HeartbeatId, response: SessionAnswer) {
         let node = to.node;
         if !response.asked.is_empty() {
@@ -162,7 +160,6 @@ impl Cluster {
         self.order_topics(node, &topics);
     }
 
-    /// Starts a node's controlled shutdown.
     pub(super) fn begin_shutdown(&mut self, node: u32) {
         let until = self.now + SHUTDOWN_TIMEOUT_NS;
         if let Some(session) = self.hosts.get_mut(&node).and_then(|host| host.session.as_mut())

@@ -51,7 +51,6 @@ impl Plan {
                 .is_some_and(|compaction| compaction != Compaction::Random)
     }
 
-    /// Returns whether one node's disk suffers bit rot.
     pub(super) fn has_rot(&self) -> bool {
         match self.compaction {
             None | Some(Compaction::Random) => self.rots,

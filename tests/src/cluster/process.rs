@@ -168,7 +168,6 @@ impl Process {
         self.cores.iter().flat_map(|core| core.shard.suspects()).collect()
     }
 
-    /// The metrics of each shard.
     pub(super) fn stats(&self) -> impl Iterator<Item = &ShardStats> {
         self.cores.iter().map(|core| &*core.stats)
     }

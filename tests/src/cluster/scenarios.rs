@@ -494,7 +494,6 @@ impl Cluster {
         Ok(true)
     }
 
-    /// Injects a sequence of random faults.
     pub(super) fn run_random_faults(&mut self, faults: u64) -> Result<(), Violation> {
         // Bit rot and scenarios rely on the other disks keeping their records.
         let restores = self.plan.scenario.is_none() && !self.plan.rots && !self.plan.plain;

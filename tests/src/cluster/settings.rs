@@ -30,7 +30,6 @@ const UNUSUAL: &[&[(&str, &str)]] = &[
     &[("log.message.timestamp.before.max.ms", "1")],
 ];
 
-/// The startup settings of one broker.
 #[derive(Clone)]
 pub(super) struct NodeSettings {
     pub(super) shards: u16,
@@ -110,7 +109,6 @@ impl Variety {
     }
 }
 
-/// The clients' topic.
 pub(super) fn topic(rng: &mut Rng, plan: Plan) -> CreateTopic {
     let min_isr = *rng.pick(&["1", "2", "2"]);
     let copies = match (plan.seed % 7, min_isr) {

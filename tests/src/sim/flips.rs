@@ -193,7 +193,6 @@ impl Session {
         Ok(appended.base.0)
     }
 
-    /// Reads everything that the partition serves.
     fn read_all(&mut self, id: PartitionId) -> Result<View, String> {
         let view = self.node.store_of(id).view(id).ok_or("the partition is gone")?;
         let mut seen = View {
@@ -652,7 +651,6 @@ fn image_file(disk: &SimDisk, path: String) -> ImageFile {
     }
 }
 
-/// Returns the positions of the batches in a segment.
 fn segment_batches(path: &str, bytes: &[u8]) -> Vec<(u64, u64, PartitionId, u64)> {
     let ids = (1..=4).map(partition);
     let Some(id) = ids.into_iter().find(|id| path.contains(&id.dir_name())) else {

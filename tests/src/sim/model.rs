@@ -124,21 +124,18 @@ impl State {
         self.epochs.last().map_or(0, |(epoch, _)| *epoch)
     }
 
-    /// The batch that contains `offset`.
     #[must_use]
     pub(super) fn batch_at(&self, offset: u64) -> Option<&Batch> {
         let index = self.batches.partition_point(|batch| batch.end <= offset);
         self.batches.get(index).filter(|batch| batch.base <= offset)
     }
 
-    /// The batch that has this identity.
     #[must_use]
     pub(super) fn batch_of(&self, sequence: Sequence) -> Option<&Batch> {
         let mut batches = self.batches.iter().rev();
         batches.find(|batch| batch.sequence == Some(sequence))
     }
 
-    /// The newest batch of a producer id.
     #[must_use]
     pub(super) fn newest_of(&self, id: i64) -> Option<Sequence> {
         let sequences = self.batches.iter().rev().filter_map(|batch| batch.sequence);
@@ -176,7 +173,6 @@ pub(super) struct Observed {
     pub may_forget_orders: bool,
 }
 
-/// One partition.
 #[derive(Debug, Clone)]
 pub(super) struct Partition {
     pub id: PartitionId,
@@ -203,7 +199,6 @@ pub(super) struct Partition {
 }
 
 impl Partition {
-    /// A new, empty partition.
     #[must_use]
     pub(super) fn new(id: PartitionId, name: &str, settings: LogSettings) -> Partition {
         Partition {
@@ -346,7 +341,6 @@ impl Partition {
         known.len() >= limit && !known.contains(&id)
     }
 
-    /// Whether a drop was asked for.
     #[must_use]
     pub(super) fn is_dropping(&self) -> bool {
         self.state.dropped
@@ -445,7 +439,6 @@ impl Partition {
         Ok(())
     }
 
-    /// Returns a violation that describes this partition.
     pub(super) fn violation<T>(&self, what: String) -> Result<T, Violation> {
         let trail: Vec<String> = self.pending.iter().map(|p| short(&p.change)).collect();
         Err(Violation(format!(

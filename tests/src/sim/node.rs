@@ -11,7 +11,6 @@ use crate::shared_disk::{self, ShardPort};
 /// Wall clock at simulated time 0, milliseconds since 1970.
 const EPOCH_MS: i64 = 1_700_000_000_000;
 
-/// A running node.
 #[derive(Debug)]
 pub(super) struct Node {
     pub disk: SimDisk,
@@ -75,13 +74,11 @@ impl Node {
         &self.stores[self.shard_of(partition)]
     }
 
-    /// All stores, by shard.
     #[must_use]
     pub(super) fn stores(&self) -> &[Store] {
         &self.stores
     }
 
-    /// The recovery reports, by shard.
     #[must_use]
     pub(super) fn reports(&self) -> &[RecoveryReport] {
         &self.reports
@@ -101,7 +98,6 @@ impl Node {
         self.with(shard, command);
     }
 
-    /// Calls every store.
     pub(super) fn call_all(&mut self, mut command: impl FnMut(&mut Store, Now, &mut Outbox)) {
         for shard in 0..self.stores.len() {
             self.with(shard, &mut command);
@@ -135,7 +131,6 @@ impl Node {
             .map(|at| at.max(self.disk.now()))
     }
 
-    /// Ends the turn of every store.
     pub(super) fn end_turn(&mut self) {
         self.call_all(|store, now, out| store.turn_end(now, out));
     }

@@ -35,7 +35,6 @@ pub(super) trait Workload {
     /// The batch that is not acknowledged yet: the number of its first record, and its bytes.
     fn pending(&self) -> Option<(u64, &[u8])>;
 
-    /// Builds the next pending batch.
     fn begin(&mut self, cx: &mut Context<'_>, session: &Session, id: i64);
 
     /// The pending batch was acknowledged at `base`.

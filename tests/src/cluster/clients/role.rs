@@ -9,7 +9,6 @@ use crate::cluster::Summary;
 use crate::cluster::judge::Judge;
 use crate::sim::Violation;
 
-/// Where a client's next request goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Route {
     AnyNode,

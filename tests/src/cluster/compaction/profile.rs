@@ -90,7 +90,6 @@ impl Profile {
         ]
     }
 
-    /// Adapts the clients' topic.
     pub(in crate::cluster) fn apply(&self, plan: Plan, topic: &mut CreateTopic) {
         let mut own = vec![("segment.bytes", self.segment_bytes.to_string())];
         if self.keyless == 0 {

@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 
 use ringfence_engine::types::PartitionId;
 
-/// The deletions of one partition.
 #[derive(Debug, Default, Clone, Copy)]
 pub(in crate::cluster) struct Deleted {
     /// The end of the acknowledged records.

@@ -368,7 +368,6 @@ impl Runner {
     }
 }
 
-/// Concatenates the pieces of a read result.
 pub(super) fn join(bytes: &ReadBytes) -> Vec<u8> {
     bytes
         .batches
@@ -377,7 +376,6 @@ pub(super) fn join(bytes: &ReadBytes) -> Vec<u8> {
         .collect()
 }
 
-/// Checks served bytes against the model.
 fn check_served(partition: &Partition, offset: u64, limit: u64, bytes: &ReadBytes) -> Result<(), Violation> {
     let mut next = None;
     let whole = join(bytes);

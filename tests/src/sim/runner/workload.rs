@@ -276,7 +276,6 @@ impl Runner {
         }
     }
 
-    /// Sends the newest batch of a partition again.
     pub(in crate::sim) fn retry_newest(&mut self, id: PartitionId) -> Result<(), Violation> {
         let partition = self.partitions.get(&id);
         match partition.and_then(|p| p.state.batches.last().cloned()) {
@@ -301,7 +300,6 @@ impl Runner {
         self.resend(id, &batch, original)
     }
 
-    /// Sends the oldest batch of a partition again.
     pub(in crate::sim) fn retry_oldest(&mut self, id: PartitionId) -> Result<(), Violation> {
         let oldest = self
             .partitions
@@ -492,7 +490,6 @@ impl Runner {
         self.pass_time(wait)
     }
 
-    /// Drives the node for `ns` of simulated time.
     pub(in crate::sim) fn pass_time(&mut self, ns: u64) -> Result<(), Violation> {
         let until = self.node()?.disk.now() + ns;
         self.drive_until(until)
