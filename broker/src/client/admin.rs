@@ -235,13 +235,13 @@ impl Client {
             since_ms,
             partitions,
         });
-        answer!(self, request, Response::Inspect(answers) => answers)
+        answer!(self, request, Response::Inspect(responses) => responses)
     }
 
     /// Skips lost offsets, or reports what that would skip. A retry after a lost response is refused as not damaged.
     pub async fn repair(&self, order: RepairOrder) -> Result<Repaired, ClientError> {
-        let mut answers = answer!(self, Request::Repair(vec![order]), Response::Repair(answers) => answers)?;
-        answers.pop().ok_or_else(|| ClientError::Protocol {
+        let mut responses = answer!(self, Request::Repair(vec![order]), Response::Repair(responses) => responses)?;
+        responses.pop().ok_or_else(|| ClientError::Protocol {
             address: self.config().bootstrap.join(","),
             cause: "no response to a repair request".to_owned(),
         })
@@ -258,16 +258,16 @@ impl Client {
         partition: PartitionId,
         timestamp: i64,
     ) -> Result<Option<Offset>, ClientError> {
-        let question = OffsetQuestion {
+        let query = OffsetQuestion {
             partition,
             current: None,
             timestamp,
         };
-        let request: Request<Bytes> = Request::ListOffsets(vec![question]);
+        let request: Request<Bytes> = Request::ListOffsets(vec![query]);
         let deadline = Instant::now() + self.config().retry_deadline;
         self.retry(deadline, || async {
             let seen = self.topology().version();
-            let result = self.ask_leader(partition, &request).await;
+            let result = self.request_from_leader(partition, &request).await;
             if result.as_ref().is_err_and(ClientError::retriable) {
                 // Return the original error, not that of the refresh.
                 let _ = self.refresh_topology(seen, &[]).await;
@@ -277,7 +277,7 @@ impl Client {
         .await
     }
 
-    async fn ask_leader(
+    async fn request_from_leader(
         &self,
         partition: PartitionId,
         request: &Request<Bytes>,

@@ -26,7 +26,7 @@ use crate::native::{
 const READ_CHUNK: usize = 64 << 10;
 
 /// Called once with the response or an error.
-pub(crate) type OnAnswer = Box<dyn FnOnce(Result<Response<Bytes>, ClientError>)>;
+pub(crate) type OnResponse = Box<dyn FnOnce(Result<Response<Bytes>, ClientError>)>;
 
 /// A connection; dropping it closes the socket.
 pub struct Connection {
@@ -34,10 +34,10 @@ pub struct Connection {
     hello: HelloAnswer,
 }
 
-struct Waiting {
+struct PendingRequest {
     correlation: u64,
     api: Api,
-    done: OnAnswer,
+    done: OnResponse,
 }
 
 /// State shared between the connection and its two tasks.
@@ -49,7 +49,7 @@ struct Link {
     /// Frames not handed to the kernel yet.
     outgoing: RefCell<Vec<u8>>,
     written: Notify,
-    waiting: RefCell<VecDeque<Waiting>>,
+    waiting: RefCell<VecDeque<PendingRequest>>,
     next_correlation: Cell<u64>,
     /// When data last arrived, or when the first pending request was queued if that is later.
     quiet_since: Cell<Instant>,
@@ -166,21 +166,21 @@ impl Connection {
         let (sender, receiver) = oneshot::channel();
         self.send(
             request,
-            Box::new(move |answer| {
+            Box::new(move |response| {
                 // The caller may have been cancelled.
-                let _ = sender.send(answer);
+                let _ = sender.send(response);
             }),
         );
         match receiver.await {
             Ok(Ok(Response::Refused(refusal))) => Err(refusal.into()),
-            Ok(answer) => answer,
+            Ok(response) => response,
             Err(_) => Err(self.link.ended_error()),
         }
     }
 
     /// Queues a request; `done` is called with its response. For a Produce with acks=0, use
-    /// [`Connection::send_unanswered`].
-    pub(crate) fn send(&self, request: &Request<Bytes>, done: OnAnswer) {
+    /// [`Connection::send_without_response`].
+    pub(crate) fn send(&self, request: &Request<Bytes>, done: OnResponse) {
         debug_assert!(!matches!(request, Request::Produce(produce) if produce.acks == Acks::None));
         if !self.is_open() {
             done(Err(self.link.ended_error()));
@@ -190,7 +190,7 @@ impl Connection {
         if self.link.waiting.borrow().is_empty() {
             self.link.quiet_since.set(Instant::now());
         }
-        self.link.waiting.borrow_mut().push_back(Waiting {
+        self.link.waiting.borrow_mut().push_back(PendingRequest {
             correlation,
             api: request.api(),
             done,
@@ -198,7 +198,7 @@ impl Connection {
     }
 
     /// Queues a request that gets no response.
-    pub(super) fn send_unanswered(&self, request: &Request<Bytes>) -> Result<(), ClientError> {
+    pub(super) fn send_without_response(&self, request: &Request<Bytes>) -> Result<(), ClientError> {
         if !self.is_open() {
             return Err(self.link.ended_error());
         }
@@ -207,8 +207,8 @@ impl Connection {
     }
 
     /// The error for a response of the wrong type.
-    pub(crate) fn unexpected(&self, answer: &Response<Bytes>) -> ClientError {
-        match answer {
+    pub(crate) fn unexpected(&self, response: &Response<Bytes>) -> ClientError {
+        match response {
             Response::Refused(refusal) => refusal.clone().into(),
             _ => ClientError::Protocol {
                 address: self.link.address.clone(),
@@ -273,7 +273,7 @@ impl Link {
     }
 
     /// Completes the oldest pending request with a response frame.
-    fn answer(&self, bytes: Vec<u8>) -> Result<(), ClientError> {
+    fn handle_frame(&self, bytes: Vec<u8>) -> Result<(), ClientError> {
         let protocol = |cause: &str| ClientError::Protocol {
             address: self.address.clone(),
             cause: cause.to_owned(),
@@ -345,21 +345,21 @@ async fn read_frames(link: &Link, socket: &mut ReadHalf<Box<dyn Stream>>) -> Res
                     );
                 }
             }
-            link.answer(frame)?;
+            link.handle_frame(frame)?;
         }
         chunk.drain(..at);
     }
     Ok(())
 }
 
-/// Reads into `buf` up to a total length of `most`. Returns the number of bytes read, 0 at end of stream.
+/// Reads into `buf` up to a total length of `max_len`. Returns the number of bytes read, 0 at end of stream.
 async fn read_some(
     link: &Link,
     socket: &mut ReadHalf<Box<dyn Stream>>,
     buf: &mut Vec<u8>,
-    most: usize,
+    max_len: usize,
 ) -> Result<usize, ClientError> {
-    let room = most - buf.len();
+    let room = max_len - buf.len();
     let count = socket.read_buf(&mut buf.limit(room)).await;
     let count = count.map_err(|error| link.disconnected(error.to_string()))?;
     link.quiet_since.set(Instant::now());

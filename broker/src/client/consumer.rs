@@ -22,7 +22,7 @@ use crate::native::{
 };
 
 /// Limit on a decompressed batch; no producer builds a larger one.
-const MOST_PLAIN: usize = 1 << 30;
+const MAX_DECOMPRESSED_BYTES: usize = 1 << 30;
 
 /// How a consumer fetches.
 #[derive(Debug, Clone)]
@@ -128,11 +128,11 @@ struct Position {
     next: Offset,
     high_watermark: Option<Offset>,
     /// Retry state, while fetches fail.
-    trouble: Option<Trouble>,
+    retry_state: Option<RetryState>,
 }
 
 #[derive(Debug)]
-struct Trouble {
+struct RetryState {
     since: Instant,
     tries: u32,
     retry_at: Instant,
@@ -143,8 +143,8 @@ type Group = (NodeId, ShardId);
 /// The result of one shard's fetch, with the requested offsets.
 struct Event {
     group: Group,
-    asked: Vec<(PartitionId, Offset)>,
-    answer: Result<Response<Bytes>, ClientError>,
+    requested: Vec<(PartitionId, Offset)>,
+    response: Result<Response<Bytes>, ClientError>,
 }
 
 /// Reads partitions.
@@ -159,16 +159,16 @@ pub struct Consumer {
     ready_bytes: usize,
     stale: bool,
     /// When the metadata was last refreshed.
-    looked_at: Instant,
+    refreshed_at: Instant,
     events: mpsc::UnboundedReceiver<Event>,
-    answered: mpsc::UnboundedSender<Event>,
+    event_sender: mpsc::UnboundedSender<Event>,
 }
 
 impl Consumer {
     /// Creates a consumer with no assigned partitions.
     #[must_use]
     pub fn new(client: &Client, config: ConsumerConfig) -> Consumer {
-        let (answered, events) = mpsc::unbounded_channel();
+        let (event_sender, events) = mpsc::unbounded_channel();
         Consumer {
             client: client.clone(),
             config,
@@ -178,9 +178,9 @@ impl Consumer {
             ready: VecDeque::new(),
             ready_bytes: 0,
             stale: false,
-            looked_at: Instant::now(),
+            refreshed_at: Instant::now(),
             events,
-            answered,
+            event_sender,
         }
     }
 
@@ -208,7 +208,7 @@ impl Consumer {
         let position = Position {
             next,
             high_watermark: None,
-            trouble: None,
+            retry_state: None,
         };
         self.positions.insert(partition, position);
     }
@@ -242,7 +242,7 @@ impl Consumer {
                 self.begin_at(partition, start?);
             }
             while let Ok(event) = self.events.try_recv() {
-                self.absorb(event)?;
+                self.handle_response(event)?;
             }
             if self.ready_bytes < self.config.buffer_bytes {
                 self.fetch(now).await?;
@@ -255,13 +255,13 @@ impl Consumer {
             let retries = self
                 .positions
                 .values()
-                .filter_map(|position| position.trouble.as_ref());
+                .filter_map(|position| position.retry_state.as_ref());
             let retry = retries
-                .map(|trouble| trouble.retry_at)
+                .map(|retry_state| retry_state.retry_at)
                 .filter(|at| *at > now)
                 .min();
             tokio::select! {
-                Some(event) = self.events.recv() => self.absorb(event)?,
+                Some(event) = self.events.recv() => self.handle_response(event)?,
                 Some((partition, start)) = self.starts.next() => self.begin_at(partition, start?),
                 () = tokio::time::sleep_until(retry.unwrap_or(now).into()), if retry.is_some() => {}
             }
@@ -270,7 +270,7 @@ impl Consumer {
 
     /// Sends a fetch to every shard that leads assigned partitions and has no fetch in flight.
     async fn fetch(&mut self, now: Instant) -> Result<(), ClientError> {
-        self.stale |= now.duration_since(self.looked_at) > self.config.metadata_max_age;
+        self.stale |= now.duration_since(self.refreshed_at) > self.config.metadata_max_age;
         let lost = self.due(now).filter(|(_, leader)| self.stale || leader.is_none());
         let lost: Vec<PartitionId> = lost.map(|(partition, _)| partition).collect();
         if !lost.is_empty() {
@@ -296,9 +296,9 @@ impl Consumer {
     fn due(&self, now: Instant) -> impl Iterator<Item = (PartitionId, Option<Leader>)> {
         let waits = move |position: &Position| {
             position
-                .trouble
+                .retry_state
                 .as_ref()
-                .is_some_and(|trouble| trouble.retry_at > now)
+                .is_some_and(|retry_state| retry_state.retry_at > now)
         };
         let due = self
             .positions
@@ -309,7 +309,7 @@ impl Consumer {
 
     async fn find_leaders(&mut self, lost: &[PartitionId]) -> Result<(), ClientError> {
         let seen = self.client.topology().version();
-        self.looked_at = Instant::now();
+        self.refreshed_at = Instant::now();
         match self.client.refresh_topology(seen, &[]).await {
             Ok(()) => {
                 self.stale = false;
@@ -321,20 +321,20 @@ impl Consumer {
                     .collect();
                 drop(topology);
                 for partition in leaderless {
-                    self.note_trouble(&[partition], &ClientError::NoLeader(partition))?;
+                    self.schedule_retry(&[partition], &ClientError::NoLeader(partition))?;
                 }
                 Ok(())
             }
-            Err(error) => self.note_trouble(lost, &error),
+            Err(error) => self.schedule_retry(lost, &error),
         }
     }
 
     async fn fetch_from(&mut self, group: Group, partitions: Vec<PartitionId>) -> Result<(), ClientError> {
         let connection = match self.client.shard_connection(group.0, group.1).await {
             Ok(connection) => connection,
-            Err(error) => return self.note_trouble(&partitions, &error),
+            Err(error) => return self.schedule_retry(&partitions, &error),
         };
-        let asked: Vec<(PartitionId, Offset)> = partitions
+        let requested: Vec<(PartitionId, Offset)> = partitions
             .iter()
             .filter_map(|partition| Some((*partition, self.position(*partition)?)))
             .collect();
@@ -345,15 +345,15 @@ impl Consumer {
             isolation: Isolation::Uncommitted,
             replica: None,
             generation: READS_SPARSE_BATCHES,
-            partitions: asked.iter().map(|asked| self.range(asked)).collect(),
+            partitions: requested.iter().map(|requested| self.range(requested)).collect(),
         });
         self.busy.insert(group);
-        let answered = self.answered.clone();
+        let event_sender = self.event_sender.clone();
         connection.send(
             &request,
-            Box::new(move |answer| {
+            Box::new(move |response| {
                 // The consumer may have been dropped.
-                let _ = answered.send(Event { group, asked, answer });
+                let _ = event_sender.send(Event { group, requested, response });
             }),
         );
         Ok(())
@@ -370,42 +370,42 @@ impl Consumer {
         }
     }
 
-    fn absorb(&mut self, event: Event) -> Result<(), ClientError> {
+    fn handle_response(&mut self, event: Event) -> Result<(), ClientError> {
         self.busy.remove(&event.group);
-        let partitions: Vec<PartitionId> = event.asked.iter().map(|(partition, _)| *partition).collect();
-        let answer = match event.answer {
-            Ok(Response::Fetch(answer)) => answer,
-            Ok(Response::Refused(refusal)) => return self.note_trouble(&partitions, &refusal.into()),
+        let partitions: Vec<PartitionId> = event.requested.iter().map(|(partition, _)| *partition).collect();
+        let response = match event.response {
+            Ok(Response::Fetch(response)) => response,
+            Ok(Response::Refused(refusal)) => return self.schedule_retry(&partitions, &refusal.into()),
             Ok(_) => {
                 let cause = "the response type does not match the request".to_owned();
                 let address = format!("broker {}", event.group.0);
                 return Err(ClientError::Protocol { address, cause });
             }
-            Err(error) => return self.note_trouble(&partitions, &error),
+            Err(error) => return self.schedule_retry(&partitions, &error),
         };
-        self.client.learn_leaders(answer.leaders);
-        for read in answer.partitions {
+        self.client.learn_leaders(response.leaders);
+        for read in response.partitions {
             let leader = self.client.topology().leader(read.partition);
             let moved = leader.is_some_and(|leader| (leader.node, leader.shard) != event.group);
             if read.error == Some(WireError::NotLeaderOrFollower) && moved {
                 // The next fetch goes to the new leader.
                 continue;
             }
-            let asked = event
-                .asked
+            let requested = event
+                .requested
                 .iter()
                 .find(|(partition, _)| *partition == read.partition);
             // Ignore the response if the partition was unassigned or its position changed since the request.
-            if let Some(&(partition, offset)) = asked
+            if let Some(&(partition, offset)) = requested
                 && self.position(partition) == Some(offset)
             {
-                self.absorb_partition(offset, read)?;
+                self.handle_partition(offset, read)?;
             }
         }
         Ok(())
     }
 
-    fn absorb_partition(&mut self, from: Offset, read: FetchedPartition<Bytes>) -> Result<(), ClientError> {
+    fn handle_partition(&mut self, from: Offset, read: FetchedPartition<Bytes>) -> Result<(), ClientError> {
         let partition = read.partition;
         let batches = read.records.into_iter().next().unwrap_or_default();
         // Valid records may precede the error. Return them first; the next fetch gets the error again.
@@ -417,13 +417,13 @@ impl Consumer {
                 partition.index,
                 error.message()
             );
-            return self.note_trouble(&[partition], &ClientError::refused(error, &message));
+            return self.schedule_retry(&[partition], &ClientError::refused(error, &message));
         }
         let (next, batches) = usable(partition, from, &batches)?;
         let Some(position) = self.positions.get_mut(&partition) else {
             return Ok(());
         };
-        position.trouble = None;
+        position.retry_state = None;
         position.high_watermark = read.high_watermark;
         position.next = next;
         if next > from {
@@ -439,26 +439,26 @@ impl Consumer {
     }
 
     /// Schedules a retry for the partitions. Fails if the error is not retriable or has outlasted the retry deadline.
-    fn note_trouble(&mut self, partitions: &[PartitionId], error: &ClientError) -> Result<(), ClientError> {
-        let passing = error.retriable() || error.wire().is_some_and(WireError::retriable);
-        if !passing {
+    fn schedule_retry(&mut self, partitions: &[PartitionId], error: &ClientError) -> Result<(), ClientError> {
+        let is_transient = error.retriable() || error.wire().is_some_and(WireError::retriable);
+        if !is_transient {
             return Err(error.clone());
         }
         self.stale = true;
         let now = Instant::now();
-        let patience = self.client.config().retry_deadline;
+        let retry_deadline = self.client.config().retry_deadline;
         for partition in partitions {
             let Some(position) = self.positions.get_mut(partition) else {
                 continue;
             };
             let (since, tries) = position
-                .trouble
+                .retry_state
                 .as_ref()
                 .map_or((now, 0), |old| (old.since, old.tries + 1));
-            if now.duration_since(since) > patience {
-                return Err(error.clone().gave_up(patience));
+            if now.duration_since(since) > retry_deadline {
+                return Err(error.clone().gave_up(retry_deadline));
             }
-            position.trouble = Some(Trouble {
+            position.retry_state = Some(RetryState {
                 since,
                 tries,
                 retry_at: now + backoff(tries),
@@ -516,7 +516,7 @@ fn check(header: &BatchHeader, whole: &[u8], first: Option<Offset>, next: Offset
 
 /// Decompresses a batch.
 fn open(whole: &[u8]) -> Result<Cow<'_, [u8]>, String> {
-    let plain = batch::plain(whole, MOST_PLAIN).map_err(|error| error.to_string())?;
+    let plain = batch::plain(whole, MAX_DECOMPRESSED_BYTES).map_err(|error| error.to_string())?;
     match plain.len() > MAX_BATCH_BYTES {
         true => Err(format!(
             "its records take {} bytes without compression, and this client reads up to {MAX_BATCH_BYTES} of a batch",

@@ -25,7 +25,7 @@ use crate::kafka::{self, RequestHeader};
 use crate::native::TIMESTAMP_LATEST;
 
 /// How long to retry while a coordinator moves or loads.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Items of one OffsetFetch or OffsetCommit, well within the broker's limits.
 const CHUNK: usize = 100;
@@ -48,13 +48,13 @@ impl GroupClientError {
     }
 
     fn is_retriable(&self) -> bool {
-        let passing = [
+        let transient = [
             GroupError::LOAD_IN_PROGRESS,
             GroupError::NOT_AVAILABLE,
             GroupError::NOT_COORDINATOR,
         ];
         matches!(self, GroupClientError::Connection(error) if error.retriable())
-            || passing.into_iter().any(|error| self.is(error))
+            || transient.into_iter().any(|error| self.is(error))
     }
 }
 
@@ -73,7 +73,7 @@ fn check(code: i16, message: Option<&str>) -> Result<()> {
 }
 
 async fn retry<T>(mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         match attempt().await {
             Err(error) if error.is_retriable() && Instant::now() < deadline => {

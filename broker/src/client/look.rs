@@ -30,17 +30,17 @@ pub struct Look {
 impl Look {
     /// Merges the brokers' responses; `None` if there are none.
     #[must_use]
-    pub fn of(answers: BTreeMap<NodeId, ClusterInfo>) -> Option<Look> {
-        let authority = authority(&answers)?;
-        let mut info = answers.get(&authority)?.clone();
-        let others = answers.iter().filter(|(node, _)| **node != authority);
-        let others = others.flat_map(|(_, answer)| &answer.shards);
+    pub fn of(responses: BTreeMap<NodeId, ClusterInfo>) -> Option<Look> {
+        let authority = authority(&responses)?;
+        let mut info = responses.get(&authority)?.clone();
+        let others = responses.iter().filter(|(node, _)| **node != authority);
+        let others = others.flat_map(|(_, response)| &response.shards);
         info.shards.extend(others.cloned());
         let listed = info.brokers.iter().map(|broker| broker.node);
-        let silent = listed.filter(|node| !answers.contains_key(node)).collect();
+        let silent = listed.filter(|node| !responses.contains_key(node)).collect();
         let mut replicas = HashMap::new();
-        for (node, answer) in answers {
-            for standing in answer.partitions {
+        for (node, response) in responses {
+            for standing in response.partitions {
                 replicas.insert((standing.partition, node), standing);
             }
         }
@@ -81,14 +81,14 @@ impl Look {
     /// A broker's report of its own replica; `None` if it did not respond or has no such replica.
     #[must_use]
     pub fn replica(&self, partition: PartitionId, node: NodeId) -> Option<&PartitionStanding> {
-        let told = self.replicas.get(&(partition, node));
-        told.filter(|standing| standing.log_end.is_some())
+        let report = self.replicas.get(&(partition, node));
+        report.filter(|standing| standing.log_end.is_some())
     }
 }
 
 /// Chooses the broker whose lists of brokers and topics are used: the controller. If several brokers or none claim that
 /// role, the one with the newest partition epochs wins.
-fn authority(answers: &BTreeMap<NodeId, ClusterInfo>) -> Option<NodeId> {
+fn authority(responses: &BTreeMap<NodeId, ClusterInfo>) -> Option<NodeId> {
     let weight = |(node, info): &(&NodeId, &ClusterInfo)| {
         let epochs = info
             .partitions
@@ -96,7 +96,7 @@ fn authority(answers: &BTreeMap<NodeId, ClusterInfo>) -> Option<NodeId> {
             .map(|standing| u64::from(standing.partition_epoch));
         (info.controller == Some(**node), epochs.sum::<u64>())
     };
-    answers.iter().max_by_key(weight).map(|(node, _)| *node)
+    responses.iter().max_by_key(weight).map(|(node, _)| *node)
 }
 
 fn take_offsets(standing: &mut PartitionStanding, leader: &PartitionStanding) {
@@ -108,29 +108,29 @@ fn take_offsets(standing: &mut PartitionStanding, leader: &PartitionStanding) {
 }
 
 impl Client {
-    /// Queries all brokers, each with the timeout `patience`, and fails if none responds. Later requests go to the
+    /// Queries all brokers, waiting up to `timeout` for each, and fails if none responds. Later requests go to the
     /// controller if it responded, and otherwise to another broker that did.
-    pub async fn look(&self, patience: Duration) -> Result<Look, ClientError> {
+    pub async fn look(&self, timeout: Duration) -> Result<Look, ClientError> {
         let mut addresses: BTreeSet<String> = self.config().bootstrap.iter().cloned().collect();
         addresses.extend(self.topology().addresses());
-        let ask =
-            |address: String| tokio::task::spawn_local(ask(self.open(&address, None), address, patience));
-        let asked: Vec<_> = addresses.into_iter().map(ask).collect();
-        let (mut answers, mut connections) = (BTreeMap::new(), HashMap::new());
+        let request_cluster_info =
+            |address: String| tokio::task::spawn_local(request_cluster_info(self.open(&address, None), address, timeout));
+        let tasks: Vec<_> = addresses.into_iter().map(request_cluster_info).collect();
+        let (mut responses, mut connections) = (BTreeMap::new(), HashMap::new());
         let mut failed = ClientError::NoBootstrap;
-        for task in asked {
+        for task in tasks {
             match task.await {
                 Ok(Ok((connection, info))) => {
                     let node = connection.hello().node;
-                    answers.insert(node, info);
+                    responses.insert(node, info);
                     connections.insert(node, connection);
                 }
                 Ok(Err(error)) => failed = error,
                 Err(panic) => std::panic::resume_unwind(panic.into_panic()),
             }
         }
-        let authority = authority(&answers);
-        let mut look = Look::of(answers).ok_or(failed)?;
+        let authority = authority(&responses);
+        let mut look = Look::of(responses).ok_or(failed)?;
         let software =
             |(node, connection): (&NodeId, &Connection)| (*node, connection.hello().software.clone());
         look.software = connections.iter().map(software).collect();
@@ -147,12 +147,12 @@ impl Client {
     }
 }
 
-async fn ask(
+async fn request_cluster_info(
     opening: impl Future<Output = Result<Connection, ClientError>>,
     address: String,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<(Connection, ClusterInfo), ClientError> {
-    let answer = async {
+    let response = async {
         let connection = opening.await?;
         let request: Request<Bytes> = Request::ClusterInfo;
         match connection.request(&request).await? {
@@ -160,11 +160,11 @@ async fn ask(
             other => Err(connection.unexpected(&other)),
         }
     };
-    let answer = tokio::time::timeout(patience, answer).await;
-    answer.unwrap_or_else(|_| {
+    let response = tokio::time::timeout(timeout, response).await;
+    response.unwrap_or_else(|_| {
         Err(ClientError::Disconnected {
             address: address.clone(),
-            cause: format!("no response within {patience:?}"),
+            cause: format!("no response within {timeout:?}"),
         })
     })
 }
@@ -195,7 +195,7 @@ mod tests {
     }
 
     /// A broker's response for one partition on brokers 1 to 3.
-    fn told(controller: u32, leader: u32, epoch: u32, end: u64) -> ClusterInfo {
+    fn report(controller: u32, leader: u32, epoch: u32, end: u64) -> ClusterInfo {
         let all = || (1..=3).map(NodeId).collect();
         ClusterInfo {
             cluster: ClusterId([1; 16]),
@@ -226,14 +226,14 @@ mod tests {
         }
     }
 
-    fn look(answers: &[(u32, ClusterInfo)]) -> Look {
-        let answers = answers.iter().map(|(node, info)| (NodeId(*node), info.clone()));
-        Look::of(answers.collect()).unwrap()
+    fn look(responses: &[(u32, ClusterInfo)]) -> Look {
+        let responses = responses.iter().map(|(node, info)| (NodeId(*node), info.clone()));
+        Look::of(responses.collect()).unwrap()
     }
 
     #[test]
     fn offsets_are_the_leaders() {
-        let look = look(&[(1, told(1, 2, 4, 70)), (2, told(1, 2, 4, 90))]);
+        let look = look(&[(1, report(1, 2, 4, 70)), (2, report(1, 2, 4, 90))]);
         assert_eq!(look.info.partitions[0].log_end, Some(Offset(90)));
         assert_eq!(look.silent, BTreeSet::from([NodeId(3)]));
         let end = |node| {
@@ -249,14 +249,14 @@ mod tests {
     #[test]
     fn a_broker_that_was_frozen_does_not_hide_the_news() {
         // Broker 1 does not know yet that it is no longer the controller.
-        let look = look(&[(1, told(1, 1, 4, 70)), (2, told(2, 3, 5, 90))]);
+        let look = look(&[(1, report(1, 1, 4, 70)), (2, report(2, 3, 5, 90))]);
         assert_eq!(look.info.controller, Some(NodeId(2)));
         assert_eq!(look.info.partitions[0].leader, Some(NodeId(3)));
     }
 
     #[test]
     fn the_newest_record_of_a_partition_counts() {
-        let look = look(&[(1, told(1, 1, 4, 70)), (2, told(1, 3, 5, 90))]);
+        let look = look(&[(1, report(1, 1, 4, 70)), (2, report(1, 3, 5, 90))]);
         assert_eq!(look.info.partitions[0].leader, Some(NodeId(3)));
         assert!(Look::of(BTreeMap::new()).is_none());
     }

@@ -111,12 +111,12 @@ async fn first_connection(addresses: Vec<String>, client: &Client) -> Result<Con
             None if open == 0 => return Err(failed),
             None => {}
         }
-        let patience = match addresses.peek() {
+        let timeout = match addresses.peek() {
             Some(_) => HEAD_START,
             // Each attempt has its own timeout.
             None => config.connect_timeout * 2,
         };
-        match tokio::time::timeout(patience, receiver.recv()).await {
+        match tokio::time::timeout(timeout, receiver.recv()).await {
             Ok(Some(Ok(connection))) => return Ok(connection),
             Ok(Some(Err(error))) => {
                 open -= 1;
@@ -145,7 +145,7 @@ struct Inner {
     /// A connection for requests that any broker can serve.
     any: RefCell<Option<Rc<Connection>>>,
     /// How often the client has switched brokers. Rotates the address list, so that the next broker is tried first.
-    left: Cell<usize>,
+    broker_switches: Cell<usize>,
     /// Connections to shards.
     shards: RefCell<HashMap<(NodeId, ShardId), Rc<Connection>>>,
     /// Held while connecting or refreshing, so that concurrent callers share one connection and one metadata request.
@@ -170,7 +170,7 @@ impl Client {
                 config,
                 topology: RefCell::default(),
                 any: RefCell::default(),
-                left: Cell::new(0),
+                broker_switches: Cell::new(0),
                 shards: RefCell::default(),
                 connecting: tokio::sync::Mutex::new(()),
                 refreshing: tokio::sync::Mutex::new(()),
@@ -240,7 +240,7 @@ impl Client {
         }
         let mut addresses = self.inner.config.bootstrap.clone();
         addresses.extend(self.inner.topology.borrow().addresses());
-        let first = self.inner.left.get() % addresses.len().max(1);
+        let first = self.inner.broker_switches.get() % addresses.len().max(1);
         addresses.rotate_left(first);
         let connection = Rc::new(first_connection(addresses, self).await?);
         *self.inner.any.borrow_mut() = Some(Rc::clone(&connection));
@@ -317,16 +317,16 @@ impl Client {
         names.extend_from_slice(more);
         names.sort_unstable();
         names.dedup();
-        let is_doubt = more.is_empty() && !names.is_empty();
+        let suspects_stale = more.is_empty() && !names.is_empty();
         let request = Request::Metadata(MetadataRequest {
             scope: Scope::Listed,
             names,
             ids: Vec::new(),
         });
-        let (connection, answer) = self.ask_any(&request).await?;
-        match answer {
-            Response::Metadata(answer) => {
-                if let Some(denied) = answer.topics.iter().find(|topic| {
+        let (connection, response) = self.request_any(&request).await?;
+        match response {
+            Response::Metadata(response) => {
+                if let Some(denied) = response.topics.iter().find(|topic| {
                     topic.error == Some(WireError::TopicAuthorizationFailed) && more.contains(&topic.name)
                 }) {
                     return Err(ClientError::refused(
@@ -334,11 +334,11 @@ impl Client {
                         &format!("not authorized for topic '{}'; see `ringfence acls`", denied.name),
                     ));
                 }
-                let news = self.inner.topology.borrow_mut().learn(answer);
-                if is_doubt && !news {
+                let has_changed = self.inner.topology.borrow_mut().learn(response);
+                if suspects_stale && !has_changed {
                     // The cached metadata seems wrong, yet this broker has nothing newer, so switch brokers. A leader
                     // that is partitioned from its cluster rejects requests but still names itself as the leader.
-                    self.leave_any();
+                    self.switch_broker();
                 }
                 Ok(())
             }
@@ -348,31 +348,31 @@ impl Client {
 
     /// Sends a request to any broker. After a retriable error, as from a stopping or starting broker, switches to
     /// another.
-    async fn ask_any(
+    async fn request_any(
         &self,
         request: &Request<Bytes>,
     ) -> Result<(Rc<Connection>, Response<Bytes>), ClientError> {
         let connection = self.any_connection().await?;
-        let answer = connection.request(request).await;
-        if answer.as_ref().is_err_and(ClientError::retriable) {
-            self.leave_any();
+        let response = connection.request(request).await;
+        if response.as_ref().is_err_and(ClientError::retriable) {
+            self.switch_broker();
         }
-        Ok((connection, answer?))
+        Ok((connection, response?))
     }
 
     /// Switches to another broker for the next request, if there is one.
-    fn leave_any(&self) {
+    fn switch_broker(&self) {
         let others = self.inner.config.bootstrap.len() > 1 || self.topology().addresses().len() > 1;
         if others {
             self.inner.any.borrow_mut().take();
-            self.inner.left.set(self.inner.left.get() + 1);
+            self.inner.broker_switches.set(self.inner.broker_switches.get() + 1);
         }
     }
 
     /// Sends a request to any broker, and retries transient errors until the retry deadline.
     pub(crate) async fn ask(&self, request: &Request<Bytes>) -> Result<Response<Bytes>, ClientError> {
         let deadline = Instant::now() + self.inner.config.retry_deadline;
-        self.retry(deadline, || async { Ok(self.ask_any(request).await?.1) })
+        self.retry(deadline, || async { Ok(self.request_any(request).await?.1) })
             .await
     }
 

@@ -46,10 +46,10 @@ fn start<T>(test: impl Future<Output = T>) -> T {
 }
 
 /// The producer's result for a record.
-type Told = Result<Option<Offset>, ClientError>;
+type RecordResult = Result<Option<Offset>, ClientError>;
 
 /// Writes `count` records to each of two partitions while the broker injects `faults`; returns their results.
-fn produce_under(faults: &[Fault], count: usize) -> (FakeBroker, Vec<Told>) {
+fn produce_under(faults: &[Fault], count: usize) -> (FakeBroker, Vec<RecordResult>) {
     let broker = FakeBroker::start(2);
     broker.model.lock().unwrap().faults.extend(faults);
     let results = start(async {
@@ -147,7 +147,7 @@ fn check_prefix(faults: &[Fault]) {
     let (broker, results) = produce_under(faults, COUNT);
     let model = broker.model.lock().unwrap();
     for partition in 0..2 {
-        let of_partition: Vec<&Told> = results.iter().skip(partition).step_by(2).collect();
+        let of_partition: Vec<&RecordResult> = results.iter().skip(partition).step_by(2).collect();
         let stored = model.values(partition as u32);
         let acknowledged = of_partition.iter().take_while(|told| told.is_ok()).count();
         let (before, behind) = of_partition.split_at(acknowledged);
@@ -157,7 +157,7 @@ fn check_prefix(faults: &[Fault]) {
             let right = [Ok(None), Ok(Some(Offset(number as u64)))];
             assert!(right.contains(told), "{told:?} of {number}, {faults:?}");
         }
-        let in_doubt = |told: &&&Told| matches!(told, Err(ClientError::InDoubt(_)));
+        let in_doubt = |told: &&&RecordResult| matches!(told, Err(ClientError::InDoubt(_)));
         let doubtful = behind.iter().take_while(in_doubt).count();
         assert!(
             stored.len() <= acknowledged + doubtful,

@@ -13,19 +13,19 @@ use crate::native::{BrokerInfo, MetadataRequest, Request, Response, Scope};
 use crate::timeline::{Report, Timeline};
 
 impl Client {
-    /// A broker that does not respond within `patience` appears with that error.
+    /// A broker that does not respond within `timeout` appears with that error.
     pub(crate) async fn timeline(
         &self,
         name: &str,
         index: u32,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Timeline, ClientError> {
         let request = Request::Metadata(MetadataRequest {
             scope: Scope::Listed,
             names: vec![name.to_owned()],
             ids: Vec::new(),
         });
-        let (connection, response) = self.ask_any(&request).await?;
+        let (connection, response) = self.request_any(&request).await?;
         let Response::Metadata(metadata) = response else {
             return Err(connection.unexpected(&response));
         };
@@ -51,14 +51,14 @@ impl Client {
         let request = |broker: BrokerInfo| {
             let (client, node) = (self.clone(), broker.node.0);
             let report =
-                async move { tokio::time::timeout(patience, client.report(&broker, partition)).await };
+                async move { tokio::time::timeout(timeout, client.report(&broker, partition)).await };
             (node, tokio::task::spawn_local(report))
         };
         let mut reports = BTreeMap::new();
         for (node, task) in metadata.brokers.iter().cloned().map(request).collect::<Vec<_>>() {
             let report = match task.await {
                 Ok(Ok(report)) => report.map_err(|error| error.to_string()),
-                Ok(Err(_)) => Err(format!("no response within {patience:?}")),
+                Ok(Err(_)) => Err(format!("no response within {timeout:?}")),
                 Err(panic) => std::panic::resume_unwind(panic.into_panic()),
             };
             reports.insert(node, report);

@@ -103,25 +103,25 @@ impl Topology {
     }
 
     /// Applies a metadata response. Returns whether any partition is new or has a higher partition epoch.
-    pub fn learn(&mut self, answer: MetadataAnswer) -> bool {
+    pub fn learn(&mut self, response: MetadataAnswer) -> bool {
         self.version += 1;
-        if !answer.brokers.is_empty() {
-            self.brokers = answer
+        if !response.brokers.is_empty() {
+            self.brokers = response
                 .brokers
                 .into_iter()
                 .map(|broker| (broker.node, broker))
                 .collect();
         }
-        let mut news = false;
-        for topic in answer.topics {
-            news |= self.learn_topic(topic);
+        let mut has_changed = false;
+        for topic in response.topics {
+            has_changed |= self.learn_topic(topic);
         }
-        news
+        has_changed
     }
 
     /// Applies leader hints from a produce or fetch response. Returns whether any was newer than the cache.
     pub fn learn_leaders(&mut self, leaders: Vec<LeaderNow>) -> bool {
-        let mut news = false;
+        let mut has_changed = false;
         for now in leaders {
             let entries = self.partitions.get_mut(&now.partition.topic);
             let mut entries = entries.into_iter().flatten();
@@ -131,7 +131,7 @@ impl Topology {
             if entry.partition_epoch >= now.partition_epoch {
                 continue;
             }
-            news = true;
+            has_changed = true;
             entry.error = None;
             entry.leader = Some(now.broker.node);
             entry.leader_epoch = now.epoch;
@@ -139,8 +139,8 @@ impl Topology {
             entry.shard = now.shard;
             self.brokers.insert(now.broker.node, now.broker);
         }
-        self.version += u64::from(news);
-        news
+        self.version += u64::from(has_changed);
+        has_changed
     }
 
     fn learn_topic(&mut self, topic: TopicInfo) -> bool {
@@ -157,22 +157,22 @@ impl Topology {
             self.partitions.remove(&old);
         }
         let known = self.partitions.entry(topic.id).or_default();
-        let mut news = false;
+        let mut has_changed = false;
         for entry in topic.partitions {
             match known.iter_mut().find(|old| old.index == entry.index) {
                 Some(old) if old.partition_epoch > entry.partition_epoch => {}
                 Some(old) => {
-                    news |= old.partition_epoch < entry.partition_epoch;
+                    has_changed |= old.partition_epoch < entry.partition_epoch;
                     *old = entry;
                 }
                 None => {
-                    news = true;
+                    has_changed = true;
                     known.push(entry);
                 }
             }
         }
         known.sort_unstable_by_key(|entry| entry.index);
-        news
+        has_changed
     }
 }
 
@@ -190,7 +190,7 @@ mod tests {
     use crate::error::WireError;
     use crate::native::ClusterId;
 
-    fn answer(error: Option<WireError>) -> MetadataAnswer {
+    fn response(error: Option<WireError>) -> MetadataAnswer {
         MetadataAnswer {
             cluster: ClusterId::default(),
             controller: None,
@@ -209,12 +209,12 @@ mod tests {
     #[test]
     fn a_topic_that_is_missing_is_asked_for_again() {
         let mut topology = Topology::default();
-        topology.learn(answer(Some(WireError::UnknownTopicOrPartition)));
+        topology.learn(response(Some(WireError::UnknownTopicOrPartition)));
         assert!(topology.names().is_empty(), "nobody knew it");
-        topology.learn(answer(None));
-        topology.learn(answer(Some(WireError::UnknownTopicOrPartition)));
+        topology.learn(response(None));
+        topology.learn(response(Some(WireError::UnknownTopicOrPartition)));
         assert_eq!((topology.topic("orders"), topology.names().len()), (None, 1));
-        topology.learn(answer(None));
+        topology.learn(response(None));
         assert_eq!(
             (topology.topic("orders").is_some(), topology.names().len()),
             (true, 1)
@@ -250,7 +250,7 @@ mod tests {
             !topology.learn_leaders(vec![leads(1, 1)]),
             "of a topic that nobody asked for"
         );
-        let mut first = answer(None);
+        let mut first = response(None);
         first.topics[0].partitions.push(PartitionInfo {
             error: None,
             index: 0,

@@ -9,14 +9,14 @@ use std::time::Duration;
 use super::{Client, Connection, Inner};
 use crate::native::{MetadataRequest, NodeId, Request, Response, Scope};
 
-const LOOK: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A connection with a pending request is suspect after this long without a byte.
-const SILENCE: Duration = Duration::from_secs(2);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Watches the connections of a client until that is dropped.
 pub(super) async fn watch(client: Weak<Inner>) {
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         let Some(inner) = client.upgrade() else { return };
         let client = Client { inner };
         let silent = client.silent();
@@ -32,7 +32,7 @@ impl Client {
         let any = self.inner.any.borrow();
         let shards = self.inner.shards.borrow();
         let all = shards.values().chain(any.iter());
-        all.filter(|connection| connection.is_silent(SILENCE))
+        all.filter(|connection| connection.is_silent(SILENCE_TIMEOUT))
             .map(|connection| (connection.hello().node, Rc::clone(connection)))
             .collect()
     }
@@ -66,12 +66,12 @@ impl Client {
             ids: Vec::new(),
         });
         for address in others {
-            let asked = async {
+            let exchange = async {
                 let connection = self.open(&address, None).await?;
                 connection.request(&request).await
             };
-            if let Ok(Ok(Response::Metadata(answer))) = tokio::time::timeout(SILENCE, asked).await {
-                return Some(answer.brokers.iter().map(|broker| broker.node).collect());
+            if let Ok(Ok(Response::Metadata(response))) = tokio::time::timeout(SILENCE_TIMEOUT, exchange).await {
+                return Some(response.brokers.iter().map(|broker| broker.node).collect());
             }
         }
         None

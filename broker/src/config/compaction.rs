@@ -53,7 +53,7 @@ impl Cleanup {
 
 /// Sets one of [`TUNING`] by its topic name.
 pub(super) fn tune(policy: &mut CompactionPolicy, key: &str, text: &str) -> Result<(), String> {
-    let milliseconds = |least| number(text, least, i64::MAX as u64);
+    let milliseconds = |min| number(text, min, i64::MAX as u64);
     match key {
         DIRTY_RATIO => {
             let ratio = text.parse().ok().filter(|ratio| (0.0..=1.0).contains(ratio));
@@ -200,8 +200,8 @@ mod tests {
 
     #[test]
     fn the_least_lag_must_not_exceed_the_largest() {
-        let check = |least| {
-            TopicConfig::new([(MIN_LAG, least), (MAX_LAG, "10")])
+        let check = |min| {
+            TopicConfig::new([(MIN_LAG, min), (MAX_LAG, "10")])
                 .unwrap()
                 .check_lags()
         };

@@ -9,7 +9,7 @@ use crate::group::topic::NAME as OFFSETS_TOPIC;
 use crate::native::CreateTopic;
 
 /// The meaning of factor 0, given enough brokers.
-const USUAL_REPLICAS: u16 = 3;
+const DEFAULT_REPLICAS: u16 = 3;
 pub(crate) const MIN_ISR: &str = "min.insync.replicas";
 pub(crate) const DEFAULT_FACTOR: &str = "default.replication.factor";
 pub(crate) const OFFSETS_FACTOR: &str = "offsets.topic.replication.factor";
@@ -58,9 +58,9 @@ impl Factors {
     /// The goal of a topic that chooses neither its factor nor its minimum ISR.
     pub(crate) fn goal(self, topic: &str) -> ReplicaGoal {
         let (replicas, configured) = match (topic == OFFSETS_TOPIC, self.offsets, self.default) {
-            (true, 0, default) => (default.max(USUAL_REPLICAS), default),
+            (true, 0, default) => (default.max(DEFAULT_REPLICAS), default),
             (true, own, _) | (false, _, own @ 1..) => (own, own),
-            (false, _, 0) => (USUAL_REPLICAS, 0),
+            (false, _, 0) => (DEFAULT_REPLICAS, 0),
         };
         ReplicaGoal {
             replicas,

@@ -79,13 +79,13 @@ impl InertKey {
 
     pub(super) fn check(&self, value: &str) -> Result<(), String> {
         let (is_valid, expected) = match self.allowed {
-            Allowed::Int(least, most) => (
-                value.parse().is_ok_and(|number| (least..=most).contains(&number)),
-                format!("a whole number between {least} and {most}"),
+            Allowed::Int(min, max) => (
+                value.parse().is_ok_and(|number| (min..=max).contains(&number)),
+                format!("a whole number between {min} and {max}"),
             ),
-            Allowed::LongFrom(least) => (
-                value.parse().is_ok_and(|number: i64| number >= least),
-                format!("a whole number of at least {least}"),
+            Allowed::LongFrom(min) => (
+                value.parse().is_ok_and(|number: i64| number >= min),
+                format!("a whole number of at least {min}"),
             ),
             Allowed::Boolean => return truth(value).map(drop),
             Allowed::Replicas => (

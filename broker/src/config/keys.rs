@@ -261,13 +261,13 @@ pub(super) fn put<T>(slot: &mut T, value: T) -> Result<(), String> {
     Ok(())
 }
 
-/// Reads a whole number within `least..=most`.
-pub(super) fn number(text: &str, least: u64, most: u64) -> Result<u64, String> {
+/// Reads a whole number within `min..=max`.
+pub(super) fn number(text: &str, min: u64, max: u64) -> Result<u64, String> {
     let value = u64::from_str(text).map_err(|_| "expected a whole number".to_owned())?;
-    if (least..=most).contains(&value) {
+    if (min..=max).contains(&value) {
         Ok(value)
     } else {
-        Err(format!("expected a number between {least} and {most}"))
+        Err(format!("expected a number between {min} and {max}"))
     }
 }
 
@@ -318,9 +318,9 @@ pub(super) fn truth(text: &str) -> Result<bool, String> {
 }
 
 fn cores(text: &str) -> Result<Cores, String> {
-    const MOST: u64 = 1023;
+    const MAX_CORE: u64 = 1023;
     if !text.contains([',', '-']) {
-        return match number(text, 0, MOST)? {
+        return match number(text, 0, MAX_CORE)? {
             0 => Err("expected at least 1 core".to_owned()),
             count => Ok(Cores::Count(count as u16)),
         };
@@ -328,7 +328,7 @@ fn cores(text: &str) -> Result<Cores, String> {
     let mut list = Vec::new();
     for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
-        let (first, last) = (number(first.trim(), 0, MOST)?, number(last.trim(), 0, MOST)?);
+        let (first, last) = (number(first.trim(), 0, MAX_CORE)?, number(last.trim(), 0, MAX_CORE)?);
         if first > last {
             return Err(format!("'{part}' is not a range of cores"));
         }

@@ -544,13 +544,13 @@ fn check_addresses(config: &Config) -> Result<(), ConfigError> {
     let MetadataChoice::Etcd(etcd) = &config.metadata else {
         return Ok(());
     };
-    let told = |own: SocketAddr, advertised: &Option<HostPort>| {
+    let effective_address = |own: SocketAddr, advertised: &Option<HostPort>| {
         let advertised = advertised.as_ref().map(HostPort::to_string);
         advertised.unwrap_or_else(|| own.to_string())
     };
     let cluster = &config.cluster;
-    let native = told(config.native, &config.advertised_native);
-    let control = told(cluster.control, &cluster.advertised_control);
+    let native = effective_address(config.native, &config.advertised_native);
+    let control = effective_address(cluster.control, &cluster.advertised_control);
     let hidden = [
         ("native", &native, config.advertised_native.is_none()),
         ("control", &control, cluster.advertised_control.is_none()),

@@ -454,8 +454,8 @@ fn show_limit(limit: Option<u64>) -> String {
     limit.map_or_else(|| "-1".to_owned(), |value| value.to_string())
 }
 
-fn within(text: &str, least: u64, most: u64) -> Result<u64, String> {
-    super::keys::number(text, least, most)
+fn within(text: &str, min: u64, max: u64) -> Result<u64, String> {
+    super::keys::number(text, min, max)
 }
 
 fn timestamp_type(text: &str) -> Result<TimestampType, String> {

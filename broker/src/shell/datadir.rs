@@ -32,7 +32,7 @@ const RESERVE: &str = "reserve";
 const RESERVE_BYTES: u64 = 4 << 20;
 
 /// A smaller reserve is useless.
-const LEAST_RESERVE: u64 = 64 << 10;
+const MIN_RESERVE: u64 = 64 << 10;
 
 /// Why a data directory cannot be used.
 #[derive(Debug, Error)]
@@ -141,7 +141,7 @@ impl DataDir {
             loop {
                 match fallocate(&file, FallocateFlags::empty(), 0, wanted) {
                     Ok(()) => break,
-                    Err(rustix::io::Errno::NOSPC) if wanted > LEAST_RESERVE => wanted /= 2,
+                    Err(rustix::io::Errno::NOSPC) if wanted > MIN_RESERVE => wanted /= 2,
                     Err(error) => return Err(error.into()),
                 }
             }

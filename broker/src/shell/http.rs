@@ -44,7 +44,7 @@ pub(super) use site::Site;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 /// A shard whose event loop has not run for this long is stuck.
-const STUCK: Duration = Duration::from_secs(10);
+const STUCK_AFTER: Duration = Duration::from_secs(10);
 
 /// State and metrics of the controller on this node.
 #[derive(Debug, Default)]
@@ -117,15 +117,15 @@ impl Health {
             "Version of this program",
             Info::new([("version", env!("CARGO_PKG_VERSION"))]),
         );
-        registry.register_collector(Box::new(Figures(stats.clone())));
-        registry.register_collector(Box::new(SpaceFigures(Arc::clone(&space))));
+        registry.register_collector(Box::new(ShardMetrics(stats.clone())));
+        registry.register_collector(Box::new(SpaceMetrics(Arc::clone(&space))));
         registry.register_collector(Box::new(isr_changes::IsrChanges(stats.clone())));
         registry.register_collector(Box::new(request_latency::RequestLatencyMetrics(stats.clone())));
         let controller = Arc::new(Seated {
             shards: stats.clone(),
             ..Seated::default()
         });
-        registry.register_collector(Box::new(ControllerFigures(Arc::clone(&controller))));
+        registry.register_collector(Box::new(ControllerCollector(Arc::clone(&controller))));
         let metadata = MetadataHealth::default();
         registry.register_collector(Box::new(metadata.clone()));
         let group_lags = GroupLags::default();
@@ -152,7 +152,7 @@ impl Health {
     /// Returns a shard whose event loop is stuck.
     fn stuck(&self) -> Option<usize> {
         let now = ringfence_engine::io::uring::now().mono;
-        let limit = STUCK.as_nanos() as u64;
+        let limit = STUCK_AFTER.as_nanos() as u64;
         self.stats
             .iter()
             .position(|stats| now.saturating_sub(stats.turned_at.get()) > limit && stats.turned_at.get() > 0)
@@ -252,9 +252,9 @@ impl Health {
 
 /// Exports the shards' metrics, summed or per shard.
 #[derive(Debug)]
-struct Figures(Vec<Arc<ShardStats>>);
+struct ShardMetrics(Vec<Arc<ShardStats>>);
 
-impl Figures {
+impl ShardMetrics {
     fn total(&self, get: impl Fn(&ShardStats) -> u64) -> u64 {
         self.0.iter().map(|stats| get(stats)).sum()
     }
@@ -305,7 +305,7 @@ impl Figures {
     }
 
     /// Encodes one metric, as a total or per shard.
-    fn figure(&self, encoder: &mut DescriptorEncoder<'_>, metric: &Metric) -> fmt::Result {
+    fn encode_metric(&self, encoder: &mut DescriptorEncoder<'_>, metric: &Metric) -> fmt::Result {
         let kind = match metric.kind {
             Kind::Counter => MetricType::Counter,
             Kind::Gauge => MetricType::Gauge,
@@ -343,10 +343,10 @@ fn encode_histogram<'a>(
     out.encode_histogram::<NoLabelSet>(sum as f64 / 1e9, counts.iter().sum(), &buckets, None)
 }
 
-impl Collector for Figures {
+impl Collector for ShardMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         for metric in METRICS {
-            self.figure(&mut encoder, metric)?;
+            self.encode_metric(&mut encoder, metric)?;
         }
         self.followers(&mut encoder)?;
         let apis = Api::ALL.iter().map(|api| api.name());
@@ -394,9 +394,9 @@ pub(super) const UNRECONCILED: &str = "metadata_unreconciled_brokers";
 
 /// Exports the controller's metrics. `controller_active` shows whether this node is the controller.
 #[derive(Debug)]
-struct ControllerFigures(Arc<Seated>);
+struct ControllerCollector(Arc<Seated>);
 
-impl ControllerFigures {
+impl ControllerCollector {
     /// Name, help text, kind and value of each metric without labels.
     fn rows(&self, figures: Option<controller::Figures>) -> [(&'static str, &'static str, Kind, u64); 10] {
         let active = u64::from(figures.is_some());
@@ -468,9 +468,9 @@ impl ControllerFigures {
 
 /// Exports the total and free space of the data directory's file systems.
 #[derive(Debug)]
-struct SpaceFigures(Arc<DiskSpace>);
+struct SpaceMetrics(Arc<DiskSpace>);
 
-impl Collector for SpaceFigures {
+impl Collector for SpaceMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         for (prefix, what, usage) in [
             ("disk", "the segments", &self.0.segments),
@@ -493,7 +493,7 @@ impl Collector for SpaceFigures {
     }
 }
 
-impl Collector for ControllerFigures {
+impl Collector for ControllerCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let figures = *self.0.figures.lock().map_err(|_| fmt::Error)?;
         let counts = figures.unwrap_or_default();

@@ -12,16 +12,16 @@ pub(super) enum State {
     /// There is no leader. The listed replicas have all acknowledged records, and one will lead when it returns.
     Offline { wait_for: Vec<NodeId> },
     /// The leader does not respond, and no other leader has been elected yet.
-    Silent(NodeId),
+    LeaderUnresponsive(NodeId),
     /// The leader refuses writes.
     Fenced(String),
     /// These replicas are not in the ISR.
-    Short { without: Vec<NodeId> },
+    UnderReplicated { without: Vec<NodeId> },
     /// A reassignment is in progress.
     Moving { to: Vec<NodeId>, from: Vec<NodeId> },
     /// The leader was elected although other replicas may have had more records.
     Unclean,
-    Whole,
+    Healthy,
 }
 
 impl State {
@@ -29,20 +29,20 @@ impl State {
     pub(super) fn rank(&self) -> u8 {
         match self {
             State::Offline { .. } => 0,
-            State::Silent(_) => 1,
+            State::LeaderUnresponsive(_) => 1,
             State::Fenced(_) => 2,
-            State::Short { .. } => 3,
+            State::UnderReplicated { .. } => 3,
             State::Moving { .. } => 4,
             State::Unclean => 5,
-            State::Whole => 6,
+            State::Healthy => 6,
         }
     }
 }
 
 /// Like [`state`], but also reports a leader that is among the `silent` brokers.
-pub(super) fn seen(standing: &PartitionStanding, silent: &BTreeSet<NodeId>) -> State {
+pub(super) fn observed_state(standing: &PartitionStanding, silent: &BTreeSet<NodeId>) -> State {
     let leader = standing.leader.filter(|leader| silent.contains(leader));
-    leader.map_or_else(|| state(standing), State::Silent)
+    leader.map_or_else(|| state(standing), State::LeaderUnresponsive)
 }
 
 /// The state according to the partition's metadata and its leader's report.
@@ -58,12 +58,12 @@ pub(super) fn state(standing: &PartitionStanding) -> State {
     }
     let without = out_of_sync(standing);
     if !without.is_empty() {
-        return State::Short { without };
+        return State::UnderReplicated { without };
     }
     let (to, from) = (standing.adding.clone(), standing.removing.clone());
     match to.is_empty() && from.is_empty() {
         true if standing.unclean => State::Unclean,
-        true => State::Whole,
+        true => State::Healthy,
         false => State::Moving { to, from },
     }
 }
@@ -91,9 +91,9 @@ impl fmt::Display for State {
                 "offline, no replica is known to be complete: see `ringfence elect --type unclean`",
             ),
             State::Offline { wait_for } => write!(f, "offline, waits for {}", joined(wait_for)),
-            State::Silent(leader) => write!(f, "its leader, {leader}, does not respond"),
+            State::LeaderUnresponsive(leader) => write!(f, "its leader, {leader}, does not respond"),
             State::Fenced(why) => f.write_str(why),
-            State::Short { without } => write!(f, "without {}", joined(without)),
+            State::UnderReplicated { without } => write!(f, "without {}", joined(without)),
             State::Moving { to, from } => {
                 let parts = [("to", to), ("away from", from)]
                     .into_iter()
@@ -104,7 +104,7 @@ impl fmt::Display for State {
                 write!(f, "moves {}", parts.join(" and "))
             }
             State::Unclean => f.write_str("unclean election, records may be lost"),
-            State::Whole => f.write_str("ok"),
+            State::Healthy => f.write_str("ok"),
         }
     }
 }
@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn a_leader_that_does_not_answer_is_told() {
         let whole = standing(Some(1), &[1, 2], &[1, 2]);
-        let told = |silent: &[u32]| seen(&whole, &nodes(silent).into_iter().collect()).to_string();
+        let told = |silent: &[u32]| observed_state(&whole, &nodes(silent).into_iter().collect()).to_string();
         assert_eq!(told(&[2]), "ok");
         assert_eq!(told(&[1]), "its leader, 1, does not respond");
     }

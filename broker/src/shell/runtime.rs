@@ -65,26 +65,26 @@ const BIND_PAUSE: Duration = Duration::from_millis(100);
 const CONTROL_NICE: i32 = -10;
 
 /// Messages that fit into the mailbox of each directed pair; more wait at the sender.
-const MAILBOX: usize = 1024;
+const MAILBOX_CAPACITY: usize = 1024;
 
 /// File descriptors needed besides connections: segments, indexes, journals, rings.
 const OTHER_DESCRIPTORS: u64 = 4096;
 
 /// Minimum number of file descriptors kept for uses other than segments.
-const LEAST_OTHERS: u64 = 256;
+const MIN_OTHER_DESCRIPTORS: u64 = 256;
 
 /// Journal files are a multiple of this many bytes: the largest frame grain.
 const JOURNAL_STEP: u64 = 64 << 10;
 
 /// The engine's minimum number of files per journal.
-const FEWEST_JOURNAL_FILES: u64 = 5;
+const MIN_JOURNAL_FILES: u64 = 5;
 /// If this many journal files can each take batches of [`USUAL_LARGEST_BATCH`], the files are not made smaller. Topics
 /// often raise `max.message.bytes` to 10 MiB.
 const ENOUGH_JOURNAL_FILES: u64 = 8;
 const USUAL_LARGEST_BATCH: u64 = 11 << 20;
 
 /// Nanoseconds before a send to a full mailbox is retried.
-const RETRY: u64 = 1_000_000;
+const MAILBOX_RETRY_NS: u64 = 1_000_000;
 
 /// Why the node failed to start or stopped.
 #[derive(Debug, Error)]
@@ -208,7 +208,7 @@ impl Outgoing {
 }
 
 /// A thread's report to the main thread.
-enum ThreadNews {
+enum ThreadEvent {
     Recovered(ShardId, RecoveryReport),
     Ended(String, Result<(), ServeError>),
 }
@@ -258,7 +258,7 @@ pub(super) fn serve_with(config: &Config, faults: Option<Plan>, recovers: bool) 
         shards,
         &boot,
     );
-    let mut endpoints = mesh(usize::from(shards) + 1, MAILBOX).map_err(|source| ServeError::Io {
+    let mut endpoints = mesh(usize::from(shards) + 1, MAILBOX_CAPACITY).map_err(|source| ServeError::Io {
         what: "creating the mailboxes",
         source,
     })?;
@@ -266,7 +266,7 @@ pub(super) fn serve_with(config: &Config, faults: Option<Plan>, recovers: bool) 
     if let Some(plan) = &faults {
         announce_faults(plan);
     }
-    let (to_main, news) = channel();
+    let (to_main, events) = channel();
     let (recovered, await_recovery) = oneshot::channel();
     let control = control::Setup {
         catalog,
@@ -286,7 +286,7 @@ pub(super) fn serve_with(config: &Config, faults: Option<Plan>, recovers: bool) 
         recovered: await_recovery,
     };
     spawn("control".to_owned(), to_main.clone(), move || {
-        prefer_this_thread();
+        raise_thread_priority();
         control::run(control)
     })?;
     let buffers = store_config(config, ShardId(0)).buffer_bytes() * u64::from(shards);
@@ -322,21 +322,21 @@ pub(super) fn serve_with(config: &Config, faults: Option<Plan>, recovers: bool) 
         })?;
     }
     drop(to_main);
-    supervise(&news, shards, recovered, &data)
+    supervise(&events, shards, recovered, &data)
 }
 
 /// Waits for all threads to exit. The first failure stops the node.
 fn supervise(
-    news: &Receiver<ThreadNews>,
+    events: &Receiver<ThreadEvent>,
     shards: u16,
     recovered: oneshot::Sender<()>,
     data: &DataDir,
 ) -> Result<(), ServeError> {
     let mut left = shards;
     let mut recovered = Some(recovered);
-    for item in news {
+    for item in events {
         match item {
-            ThreadNews::Recovered(shard, report) => {
+            ThreadEvent::Recovered(shard, report) => {
                 tracing::info!(shard = shard.0, ?report, "shard recovered");
                 left -= 1;
                 if left == 0
@@ -348,7 +348,7 @@ fn supervise(
                     let _ = sender.send(());
                 }
             }
-            ThreadNews::Ended(name, result) => {
+            ThreadEvent::Ended(name, result) => {
                 tracing::info!(thread = %name, ok = result.is_ok(), "thread ended");
                 result?;
             }
@@ -462,7 +462,7 @@ fn warn_of_small_journals(config: &Config) {
 
 /// Open files allowed per shard. An eighth of the process's `descriptors` is kept for connections and other uses.
 fn open_files(descriptors: u64, shards: u16) -> usize {
-    let others = (descriptors / 8).max(LEAST_OTHERS).min(descriptors / 2);
+    let others = (descriptors / 8).max(MIN_OTHER_DESCRIPTORS).min(descriptors / 2);
     usize::try_from((descriptors - others) / u64::from(shards)).unwrap_or(usize::MAX)
 }
 
@@ -568,7 +568,7 @@ fn open_metadata(
         _ => random("generating a cluster id")?,
     };
     let [a, b, c, d, e, f, ..]: [u8; 16] = random("generating an incarnation id")?;
-    let machine = std::fs::read_to_string(MACHINE).unwrap_or_default();
+    let machine = std::fs::read_to_string(BOOT_ID_PATH).unwrap_or_default();
     let start = Start {
         fresh_id,
         // 48 bits, so that every JSON parser reads the id exactly.
@@ -600,7 +600,7 @@ fn open_metadata(
 }
 
 /// The id of the machine's current boot (`random(4)`).
-const MACHINE: &str = "/proc/sys/kernel/random/boot_id";
+const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 
 /// The node's cluster membership; `None` for a single node.
 fn membership(
@@ -648,8 +648,8 @@ fn membership(
 }
 
 /// The advertised address of a listener.
-fn advertised(told: Option<&HostPort>, own: SocketAddr) -> HostPort {
-    told.cloned().unwrap_or_else(|| HostPort {
+fn advertised(configured: Option<&HostPort>, own: SocketAddr) -> HostPort {
+    configured.cloned().unwrap_or_else(|| HostPort {
         host: own_host(own),
         port: own.port(),
     })
@@ -754,7 +754,7 @@ fn store_config(config: &Config, shard: ShardId) -> StoreConfig {
         enough if enough >= ENOUGH_JOURNAL_FILES => enough.min(store.journal_files as u64),
         _ => store.journal_files as u64,
     };
-    let files = files(config.topic_defaults.max_message_bytes as u64).clamp(FEWEST_JOURNAL_FILES, most);
+    let files = files(config.topic_defaults.max_message_bytes as u64).clamp(MIN_JOURNAL_FILES, most);
     store.journal_files = files as usize;
     store.journal_file_bytes = (bytes / files / JOURNAL_STEP * JOURNAL_STEP).max(JOURNAL_STEP);
     store.checkpoint_bytes = store.checkpoint_bytes.min(bytes / 4);
@@ -773,7 +773,7 @@ fn store_config(config: &Config, shard: ShardId) -> StoreConfig {
 
 /// Raises the control thread's priority. It has little work, but if shards starve it, this broker's session or its
 /// controller's lease expires. Needs CAP_SYS_NICE or a limit that allows it (systemd's `LimitNICE=`).
-fn prefer_this_thread() {
+fn raise_thread_priority() {
     // On Linux "this process" is the calling thread (setpriority(2), differences to POSIX).
     if let Err(error) = rustix::process::setpriority_process(None, CONTROL_NICE) {
         tracing::info!(%error, "cannot raise the control thread's priority, so busy shards may delay heartbeats; grant CAP_SYS_NICE or LimitNICE=-10");
@@ -782,7 +782,7 @@ fn prefer_this_thread() {
 
 fn spawn(
     name: String,
-    news: Sender<ThreadNews>,
+    events: Sender<ThreadEvent>,
     body: impl FnOnce() -> Result<(), ServeError> + Send + 'static,
 ) -> Result<(), ServeError> {
     let thread = move || {
@@ -790,7 +790,7 @@ fn spawn(
         let result = catch_unwind(AssertUnwindSafe(body))
             .unwrap_or_else(|panic| Err(Fatal::Panic(format!("{name}: {}", panic_text(&*panic))).into()));
         // The receiver is gone only when the process is already exiting.
-        let _ = news.send(ThreadNews::Ended(name, result));
+        let _ = events.send(ThreadEvent::Ended(name, result));
     };
     thread::Builder::new()
         .name(name)

@@ -53,7 +53,7 @@ pub(super) enum Outcome {
     /// Acknowledged, with the base offset if the broker returned it.
     Stored(Option<Offset>),
     /// Not acknowledged, but a retry may succeed.
-    Again(ClientError),
+    Retriable(ClientError),
     /// The broker found a sequence gap. An earlier batch's failure caused it, unless this batch is the oldest.
     Gap(ClientError),
     /// Refused with a non-retriable error.
@@ -63,7 +63,7 @@ pub(super) enum Outcome {
 /// The driver's next action.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Step {
-    /// Send these bytes; report with [`Lane::answered`].
+    /// Send these bytes; report with [`Lane::handle_outcome`].
     Send { ticket: Ticket, batch: Bytes },
     /// Get a producer id; report with [`Lane::identify`].
     Identify,
@@ -89,12 +89,12 @@ struct Pending {
     receipt: Rc<Receipt>,
     deadline: Instant,
     in_flight: bool,
-    place: Place,
+    presence: Presence,
 }
 
 /// Whether an unacknowledged batch is in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum Presence {
     /// It was not sent, or every attempt was refused.
     NotStored,
     /// An attempt may have stored it.
@@ -105,7 +105,7 @@ enum Place {
 
 impl Pending {
     fn may_be_stored(&self) -> bool {
-        self.in_flight || self.place != Place::NotStored
+        self.in_flight || self.presence != Presence::NotStored
     }
 }
 
@@ -207,7 +207,7 @@ impl Lane {
             receipt,
             deadline: opened + self.config.delivery_timeout,
             in_flight: false,
-            place: Place::NotStored,
+            presence: Presence::NotStored,
         });
     }
 
@@ -237,7 +237,7 @@ impl Lane {
             .queue
             .iter()
             .position(|pending| !pending.in_flight)
-            .filter(|at| self.may_go(self.queue[*at].ticket))
+            .filter(|at| self.is_in_window(self.queue[*at].ticket))
         else {
             return wait;
         };
@@ -259,7 +259,7 @@ impl Lane {
     }
 
     /// Whether this batch is within the in-flight window, so that the broker still remembers the oldest batch after it.
-    fn may_go(&self, ticket: Ticket) -> bool {
+    fn is_in_window(&self, ticket: Ticket) -> bool {
         let oldest = self.queue.front().map_or(ticket, |pending| pending.ticket);
         ticket.0 - oldest.0 < self.config.in_flight as u64
     }
@@ -273,7 +273,7 @@ impl Lane {
         }
         // While the batch cannot be sent, let it keep filling.
         let waiting = self.queue.iter().any(|pending| !pending.in_flight);
-        if self.may_go(Ticket(self.next_ticket)) && !waiting {
+        if self.is_in_window(Ticket(self.next_ticket)) && !waiting {
             self.close();
         }
         None
@@ -301,25 +301,25 @@ impl Lane {
     }
 
     /// Handles the response to a batch, or the loss of its connection.
-    pub(super) fn answered(&mut self, ticket: Ticket, outcome: Outcome) {
+    pub(super) fn handle_outcome(&mut self, ticket: Ticket, outcome: Outcome) {
         // Ignore late responses to batches that already failed along with an earlier one.
         let Some(at) = self.queue.iter().position(|pending| pending.ticket == ticket) else {
             return;
         };
         let pending = &mut self.queue[at];
         pending.in_flight = false;
-        if let Outcome::Again(error) | Outcome::Refused(error) = &outcome
-            && pending.place == Place::NotStored
+        if let Outcome::Retriable(error) | Outcome::Refused(error) = &outcome
+            && pending.presence == Presence::NotStored
             && error.leaves_doubt()
         {
-            pending.place = Place::Unknown;
+            pending.presence = Presence::Unknown;
         }
         match outcome {
             Outcome::Stored(base) => self.stored(at, base),
-            Outcome::Again(error) => self.drain(error),
+            Outcome::Retriable(error) => self.drain(error),
             Outcome::Gap(error) if at > 0 => self.drain(error),
             // The batch is known to be stored; the retry was only for its offset.
-            Outcome::Gap(_) | Outcome::Refused(_) if self.queue[at].place == Place::Stored => {
+            Outcome::Gap(_) | Outcome::Refused(_) if self.queue[at].presence == Presence::Stored => {
                 self.stored(at, None);
             }
             Outcome::Gap(error) | Outcome::Refused(error) => self.fail_from(at, error),
@@ -334,7 +334,7 @@ impl Lane {
         // Without idempotence nothing is resent.
         if self.config.idempotent {
             let before = self.queue.iter_mut().take(at);
-            before.for_each(|pending| pending.place = Place::Stored);
+            before.for_each(|pending| pending.presence = Presence::Stored);
         }
         self.tries = 0;
         self.last_error = None;
@@ -398,10 +398,10 @@ impl Lane {
         let mut error = error;
         for pending in failed {
             let doubt = in_doubt && pending.may_be_stored();
-            let told = error.clone();
+            let reported = error.clone();
             pending
                 .receipt
-                .settle(Err(if doubt { told.in_doubt() } else { told }));
+                .settle(Err(if doubt { reported.in_doubt() } else { reported }));
             error = error.of_earlier();
         }
         if let Some(open) = self.open.take() {
@@ -436,7 +436,7 @@ impl Lane {
 /// Completes, without an offset, the leading batches that are known to be stored and satisfy `is_over`.
 fn settle_stored(queue: &mut VecDeque<Pending>, is_over: impl Fn(&Pending) -> bool) {
     while let Some(first) = queue.front()
-        && first.place == Place::Stored
+        && first.presence == Presence::Stored
         && is_over(first)
     {
         first.receipt.settle(Ok(None));
@@ -512,7 +512,7 @@ mod tests {
         }
 
         fn answer(&mut self, ticket: u64, outcome: Outcome) {
-            self.lane.answered(Ticket(ticket), outcome);
+            self.lane.handle_outcome(Ticket(ticket), outcome);
         }
 
         fn fate(&self, batch: usize) -> Fate {
@@ -530,7 +530,7 @@ mod tests {
     }
 
     fn put_off() -> Outcome {
-        Outcome::Again(refusal(WireError::NotEnoughReplicasAfterAppend))
+        Outcome::Retriable(refusal(WireError::NotEnoughReplicasAfterAppend))
     }
 
     #[test]
@@ -581,18 +581,18 @@ mod tests {
             }
             rig.push();
             rig.answer(0, Outcome::Refused(too_large()));
-            let told = |error: ClientError| Err(if in_doubt { error.in_doubt() } else { error });
-            assert_eq!(rig.fate(0), told(too_large()));
-            assert_eq!(rig.fate(1), told(too_large().of_earlier()));
+            let reported = |error: ClientError| Err(if in_doubt { error.in_doubt() } else { error });
+            assert_eq!(rig.fate(0), reported(too_large()));
+            assert_eq!(rig.fate(1), reported(too_large().of_earlier()));
             assert_eq!(rig.fate(2), Err(too_large().of_earlier()));
         };
         check(None, false);
-        check(Some(Outcome::Again(refusal(WireError::DiskFull))), false);
-        check(Some(Outcome::Again(refusal(WireError::RequestTimedOut))), true);
+        check(Some(Outcome::Retriable(refusal(WireError::DiskFull))), false);
+        check(Some(Outcome::Retriable(refusal(WireError::RequestTimedOut))), true);
         let lost = ClientError::Disconnected {
             address: String::new(),
             cause: String::new(),
         };
-        check(Some(Outcome::Again(lost)), true);
+        check(Some(Outcome::Retriable(lost)), true);
     }
 }

@@ -56,7 +56,7 @@ impl Default for ProducerConfig {
 }
 
 /// Batches that a broker remembers per producer and partition.
-const REMEMBERED: usize = 5;
+const MAX_IN_FLIGHT: usize = 5;
 
 /// A record to send.
 #[derive(Debug, Clone, Copy, Default)]
@@ -86,7 +86,7 @@ pub struct Delivered {
 pub struct Delivery {
     partition: PartitionId,
     receipt: Rc<Receipt>,
-    place: u32,
+    index: u32,
 }
 
 impl Delivery {
@@ -100,7 +100,7 @@ impl Delivery {
         let base = result?;
         Ok(Delivered {
             partition: self.partition,
-            offset: base.map(|base| base.plus(u64::from(self.place))),
+            offset: base.map(|base| base.plus(u64::from(self.index))),
             at,
         })
     }
@@ -138,7 +138,7 @@ impl Producer {
             false => None,
         };
         let lane_config = LaneConfig {
-            in_flight: config.in_flight.clamp(1, REMEMBERED),
+            in_flight: config.in_flight.clamp(1, MAX_IN_FLIGHT),
             batch_bytes: config.batch_bytes,
             linger: config.linger,
             delivery_timeout: config.delivery_timeout,
@@ -179,11 +179,11 @@ impl Producer {
             .borrow_mut()
             .push(Instant::now(), new, size, || Receipt::new(&self.shared.budget));
         handle.wake.notify_one();
-        let (receipt, place) = pushed.map_err(|cause| ClientError::RecordTooLarge { size, cause })?;
+        let (receipt, index) = pushed.map_err(|cause| ClientError::RecordTooLarge { size, cause })?;
         Ok(Delivery {
             partition,
             receipt,
-            place,
+            index,
         })
     }
 
@@ -204,7 +204,7 @@ impl Producer {
         Some(Delivery {
             partition,
             receipt,
-            place: 0,
+            index: 0,
         })
     }
 
@@ -214,11 +214,11 @@ impl Producer {
         self.shared.budget.totals()
     }
 
-    /// The last error of a partition whose records have been unacknowledged for longer than `patience`. They are still
+    /// The last error of a partition whose records have been unacknowledged for longer than `min_age`. They are still
     /// retried until their delivery timeout.
     #[must_use]
-    pub fn obstacle(&self, patience: Duration) -> Option<ClientError> {
-        let before = Instant::now().checked_sub(patience)?;
+    pub fn obstacle(&self, min_age: Duration) -> Option<ClientError> {
+        let before = Instant::now().checked_sub(min_age)?;
         let lanes = self.lanes.borrow();
         lanes
             .values()
@@ -315,7 +315,7 @@ async fn send(shared: &Shared, handle: &Rc<LaneHandle>, ticket: Ticket, batch: B
     let (leader, connection) = match shared.client.leader_connection(handle.partition).await {
         Ok(found) => found,
         Err(error) => {
-            handle.lane.borrow_mut().answered(ticket, Outcome::Again(error));
+            handle.lane.borrow_mut().handle_outcome(ticket, Outcome::Retriable(error));
             return;
         }
     };
@@ -329,34 +329,34 @@ async fn send(shared: &Shared, handle: &Rc<LaneHandle>, ticket: Ticket, batch: B
         }],
     });
     if shared.config.acks == Acks::None {
-        let outcome = match connection.send_unanswered(&request) {
+        let outcome = match connection.send_without_response(&request) {
             Ok(()) => Outcome::Stored(None),
             Err(error) => Outcome::Refused(error),
         };
-        handle.lane.borrow_mut().answered(ticket, outcome);
+        handle.lane.borrow_mut().handle_outcome(ticket, outcome);
         return;
     }
     let handle = Rc::clone(handle);
     connection.send(
         &request,
-        Box::new(move |mut answer| {
-            if let Ok(Response::Produce(answer)) = &mut answer {
-                handle.leaders.borrow_mut().append(&mut answer.leaders);
+        Box::new(move |mut response| {
+            if let Ok(Response::Produce(response)) = &mut response {
+                handle.leaders.borrow_mut().append(&mut response.leaders);
             }
-            let outcome = outcome(handle.partition, answer);
-            handle.lane.borrow_mut().answered(ticket, outcome);
+            let outcome = outcome(handle.partition, response);
+            handle.lane.borrow_mut().handle_outcome(ticket, outcome);
             handle.wake.notify_one();
         }),
     );
 }
 
 /// Interprets the response to a produce request with one batch.
-fn outcome(partition: PartitionId, answer: Result<Response<Bytes>, ClientError>) -> Outcome {
-    let produced = match answer {
-        Ok(Response::Produce(answer)) => answer.partitions,
+fn outcome(partition: PartitionId, response: Result<Response<Bytes>, ClientError>) -> Outcome {
+    let produced = match response {
+        Ok(Response::Produce(response)) => response.partitions,
         Ok(Response::Refused(refusal)) => return failed(refusal.into()),
         Ok(_) => Vec::new(),
-        Err(error) => return Outcome::Again(error),
+        Err(error) => return Outcome::Retriable(error),
     };
     match produced.as_slice() {
         [one] if one.partition == partition => match one.error {
@@ -364,7 +364,7 @@ fn outcome(partition: PartitionId, answer: Result<Response<Bytes>, ClientError>)
             Some(error) => failed(ClientError::refused(error, &one.message)),
         },
         // Whether the batch is stored is unknown; it can be sent again.
-        _ => Outcome::Again(ClientError::refused(
+        _ => Outcome::Retriable(ClientError::refused(
             WireError::UnknownServerError,
             "the response does not match the request",
         )),
@@ -374,7 +374,7 @@ fn outcome(partition: PartitionId, answer: Result<Response<Bytes>, ClientError>)
 fn failed(error: ClientError) -> Outcome {
     match error.wire() {
         Some(WireError::OutOfOrderSequenceNumber | WireError::UnknownProducerId) => Outcome::Gap(error),
-        Some(wire) if wire.retriable() => Outcome::Again(error),
+        Some(wire) if wire.retriable() => Outcome::Retriable(error),
         _ => Outcome::Refused(error),
     }
 }

@@ -60,7 +60,7 @@ pub(super) struct Model {
     /// A partition that is reported without a leader.
     pub(super) leaderless: Option<u32>,
     /// Number of metadata requests for topics.
-    pub(super) questions: u32,
+    pub(super) metadata_requests: u32,
 }
 
 /// What a broker remembers of a producer.
@@ -206,10 +206,10 @@ fn serve(mut stream: TcpStream, address: SocketAddr, model: &Mutex<Model>) {
         let frame = Frame::open(BufSlice::copy_of(&bytes), MAX).unwrap();
         let api = frame.header.api().unwrap();
         let request = Request::decode(api, &frame).unwrap();
-        let Some(answer) = answer(request, address, &mut model.lock().unwrap()) else {
+        let Some(response) = respond(request, address, &mut model.lock().unwrap()) else {
             break;
         };
-        let bytes = answer.encode(api, frame.header.correlation).into_vec();
+        let bytes = response.encode(api, frame.header.correlation).into_vec();
         if stream.write_all(&bytes).is_err() {
             break;
         }
@@ -227,7 +227,7 @@ fn read_frame(stream: &mut TcpStream) -> Option<Vec<u8>> {
 }
 
 /// Returns the response, or `None` to close the connection.
-fn answer(request: Request<BufSlice>, address: SocketAddr, model: &mut Model) -> Option<Response<BufSlice>> {
+fn respond(request: Request<BufSlice>, address: SocketAddr, model: &mut Model) -> Option<Response<BufSlice>> {
     Some(match request {
         Request::Hello(hello) => Response::Hello(HelloAnswer {
             shard: hello.shard.unwrap_or_default(),
@@ -250,7 +250,7 @@ fn answer(request: Request<BufSlice>, address: SocketAddr, model: &mut Model) ->
             partitions: fetch.partitions.iter().map(|range| read(range, model)).collect(),
             leaders: Vec::new(),
         }),
-        Request::ListOffsets(questions) => {
+        Request::ListOffsets(queries) => {
             let found = |question: &OffsetQuestion| OffsetFound {
                 partition: question.partition,
                 error: model.check_leads().err(),
@@ -261,7 +261,7 @@ fn answer(request: Request<BufSlice>, address: SocketAddr, model: &mut Model) ->
                 }),
                 epoch: None,
             };
-            Response::ListOffsets(questions.iter().map(found).collect())
+            Response::ListOffsets(queries.iter().map(found).collect())
         }
         _ => Response::Refused(Refusal::of(WireError::UnsupportedVersion)),
     })
@@ -281,7 +281,7 @@ fn broker((node, address): (u32, SocketAddr)) -> BrokerInfo {
 }
 
 fn metadata(request: &MetadataRequest, address: SocketAddr, model: &mut Model) -> MetadataAnswer {
-    model.questions += u32::from(!request.names.is_empty());
+    model.metadata_requests += u32::from(!request.names.is_empty());
     let leader = match model.late {
         0 => model.leader,
         _ => 0,

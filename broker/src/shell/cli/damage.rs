@@ -11,7 +11,7 @@ use crate::error::WireError;
 use crate::native::{Inspected, Inspection, Loss};
 
 /// Partitions per request.
-const AT_ONCE: usize = 5000;
+const PARTITIONS_PER_REQUEST: usize = 5000;
 /// The last second of the year 9999, in milliseconds since 1970. Clients may send later timestamps, which cannot be
 /// formatted.
 const LAST_MS: u64 = 253_402_300_799_000;
@@ -39,12 +39,12 @@ pub(super) async fn inspect(
     partitions: &[Named],
 ) -> Result<Vec<(Named, Inspected)>, CliError> {
     let mut found = Vec::with_capacity(partitions.len());
-    for some in partitions.chunks(AT_ONCE) {
+    for some in partitions.chunks(PARTITIONS_PER_REQUEST) {
         let ids = some.iter().map(|named| named.id).collect();
-        let answers = client.inspect(inspection, since_ms, ids).await?;
-        for (named, answer) in some.iter().zip(answers) {
-            match answer.error {
-                None => found.push((named.clone(), answer)),
+        let responses = client.inspect(inspection, since_ms, ids).await?;
+        for (named, response) in some.iter().zip(responses) {
+            match response.error {
+                None => found.push((named.clone(), response)),
                 Some(WireError::UnknownTopicOrPartition | WireError::UnknownTopicId) => {}
                 Some(error) => return Err(ClientError::refused(error, "").into()),
             }
@@ -55,7 +55,7 @@ pub(super) async fn inspect(
 
 /// The number of damaged ranges that were not given up.
 pub(super) fn damaged(found: &[(Named, Inspected)]) -> usize {
-    let losses = found.iter().flat_map(|(_, answer)| &answer.losses);
+    let losses = found.iter().flat_map(|(_, response)| &response.losses);
     losses.filter(|loss| !loss.given_up).count()
 }
 
@@ -73,8 +73,8 @@ pub(super) fn time(ms: i64) -> String {
 /// A table of the damaged and skipped ranges; empty if there are none.
 pub(super) fn text(found: &[(Named, Inspected)]) -> String {
     let mut table = Table::new(&["DAMAGE IN", "PARTITION", "FROM", "TO", "SINCE", "WHY"]);
-    for (named, answer) in found {
-        for loss in &answer.losses {
+    for (named, response) in found {
+        for loss in &response.losses {
             table.row(vec![
                 named.topic.clone(),
                 named.id.index.to_string(),
@@ -89,10 +89,10 @@ pub(super) fn text(found: &[(Named, Inspected)]) -> String {
         true => String::new(),
         false => table.text(),
     };
-    for (named, answer) in found {
-        let told = answer.losses.len() as u32;
-        if answer.ranges > told {
-            let more = answer.ranges - told;
+    for (named, response) in found {
+        let listed = response.losses.len() as u32;
+        if response.ranges > listed {
+            let more = response.ranges - listed;
             text += &format!(
                 "{} partition {}: {more} more ranges\n",
                 named.topic, named.id.index
@@ -107,8 +107,8 @@ pub(super) fn text(found: &[(Named, Inspected)]) -> String {
 
 /// The same as JSON.
 pub(super) fn objects(found: &[(Named, Inspected)]) -> Vec<Value> {
-    let ranges = found.iter().flat_map(|(named, answer)| {
-        answer.losses.iter().map(|loss| {
+    let ranges = found.iter().flat_map(|(named, response)| {
+        response.losses.iter().map(|loss| {
             let mut object = loss_object(loss);
             object["topic"] = json!(named.topic);
             object["partition"] = json!(named.id.index);

@@ -4,7 +4,7 @@
 
 use serde_json::{Value, json};
 
-use super::cluster::PATIENCE;
+use super::cluster::REQUEST_TIMEOUT;
 use super::output::{Table, joined};
 use crate::client::Client;
 use crate::native::{NodeId, TopicDeletion};
@@ -12,7 +12,7 @@ use crate::native::{NodeId, TopicDeletion};
 /// All pending deletions. Only the controller knows them; if it does not respond, this warns on stderr and returns
 /// none.
 pub(super) async fn all(client: &Client) -> Vec<TopicDeletion> {
-    let why = match tokio::time::timeout(PATIENCE, client.deletions()).await {
+    let why = match tokio::time::timeout(REQUEST_TIMEOUT, client.deletions()).await {
         Ok(Ok(deletions)) => return deletions,
         Ok(Err(error)) => error.to_string(),
         Err(_) => "no controller responds".to_owned(),

@@ -60,7 +60,7 @@ impl Elect {
         let look = cluster::look(&client).await?;
         let before = self.chosen(&look, &topic);
         if self.kind == Kind::Unclean && !self.confirm {
-            return self.tell(&look, &before);
+            return self.report_unclean_cost(&look, &before);
         }
         self.elect(&client, &before).await
     }
@@ -108,7 +108,7 @@ impl Elect {
                 let cells = [
                     result.partition.to_string(),
                     or_dash(result.leader),
-                    outcome.words(),
+                    outcome.description(),
                 ];
                 table.row(cells.into());
             }
@@ -128,7 +128,7 @@ impl Elect {
     }
 
     /// Reports what an unclean election may lose, without changing anything.
-    fn tell(&self, look: &Look, chosen: &[&PartitionStanding]) -> Result<(), CliError> {
+    fn report_unclean_cost(&self, look: &Look, chosen: &[&PartitionStanding]) -> Result<(), CliError> {
         let offline = || chosen.iter().filter(|standing| standing.leader.is_none());
         if self.remote.json {
             let partitions: Vec<Value> = offline().map(|standing| cost_object(look, standing)).collect();
@@ -150,26 +150,26 @@ impl Elect {
                 table.row(vec![
                     standing.partition.index.to_string(),
                     node.to_string(),
-                    if replica.lives { "lives" } else { "away" }.to_owned(),
-                    if replica.whole { "yes" } else { "no" }.to_owned(),
+                    if replica.is_live { "lives" } else { "away" }.to_owned(),
+                    if replica.is_complete { "yes" } else { "no" }.to_owned(),
                     or_dash(replica.end),
                 ]);
             }
         }
         table.print()?;
-        let is_whole = |standing: &&&PartitionStanding| {
+        let has_complete_replica = |standing: &&&PartitionStanding| {
             let mut replicas = standing.replicas.iter();
-            replicas.any(|node| Replica::of(look, standing, *node).whole)
+            replicas.any(|node| Replica::of(look, standing, *node).is_complete)
         };
         line("The live replica with the longest log would lead; the others would truncate to match it.")?;
-        if offline().any(|standing| is_whole(&standing)) {
+        if offline().any(|standing| has_complete_replica(&standing)) {
             line(
                 "Records beyond its end, which only offline replicas hold, are permanently lost, \
                  acknowledged or not.\nRestarting a complete replica instead loses nothing: it becomes \
                  leader automatically.",
             )?;
         }
-        if !offline().all(|standing| is_whole(&standing)) {
+        if !offline().all(|standing| has_complete_replica(&standing)) {
             line(
                 "If no complete replica is listed, they all returned with a new or older disk, and only an \
                  unclean election can\nchoose a leader. If the original disk is back, its replica has the \
@@ -182,19 +182,19 @@ impl Elect {
 
 /// A replica of an offline partition.
 struct Replica {
-    lives: bool,
+    is_live: bool,
     /// Has all acknowledged records: it is in the ISR, or left it when the ISR was too small to acknowledge more.
-    whole: bool,
+    is_complete: bool,
     end: Option<u64>,
 }
 
 impl Replica {
     fn of(look: &Look, standing: &PartitionStanding, node: NodeId) -> Replica {
-        let told = look.replica(standing.partition, node);
+        let reported = look.replica(standing.partition, node);
         Replica {
-            lives: look.info.brokers.iter().any(|broker| broker.node == node),
-            whole: standing.isr.contains(&node) || standing.eligible.contains(&node),
-            end: told.and_then(|told| told.durable_end).map(|end| end.0),
+            is_live: look.info.brokers.iter().any(|broker| broker.node == node),
+            is_complete: standing.isr.contains(&node) || standing.eligible.contains(&node),
+            end: reported.and_then(|reported| reported.durable_end).map(|end| end.0),
         }
     }
 }
@@ -204,8 +204,8 @@ fn cost_object(look: &Look, standing: &PartitionStanding) -> Value {
         let replica = Replica::of(look, standing, *node);
         json!({
             "node": node.0,
-            "lives": replica.lives,
-            "had_everything": replica.whole,
+            "lives": replica.is_live,
+            "had_everything": replica.is_complete,
             "durable_end": replica.end,
         })
     });
@@ -233,7 +233,7 @@ impl Outcome {
         }
     }
 
-    fn words(self) -> String {
+    fn description(self) -> String {
         match self {
             Outcome::Elected => "elected".to_owned(),
             Outcome::NotNeeded => "not needed: already the leader".to_owned(),

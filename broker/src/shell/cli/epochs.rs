@@ -6,7 +6,7 @@ use std::ops::Range;
 use clap::Args;
 
 use super::Remote;
-use super::cluster::PATIENCE;
+use super::cluster::REQUEST_TIMEOUT;
 use super::damage::time;
 use super::output::{self, CliError, Table, joined, or_dash};
 use crate::timeline::{Detail, ReplicaLog, Timeline};
@@ -35,7 +35,7 @@ pub(super) struct Epochs {
 impl Epochs {
     pub(super) async fn run(self) -> Result<(), CliError> {
         let client = self.remote.connect().await?;
-        let timeline = client.timeline(&self.topic, self.partition, PATIENCE).await?;
+        let timeline = client.timeline(&self.topic, self.partition, REQUEST_TIMEOUT).await?;
         if self.remote.json {
             return output::json(&timeline);
         }

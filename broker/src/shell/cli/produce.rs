@@ -81,10 +81,10 @@ fn batch_bytes(text: &str) -> Result<usize, String> {
 }
 
 /// How long records are retried before the error is shown.
-const TELL_AFTER: Duration = Duration::from_secs(5);
+const REPORT_AFTER: Duration = Duration::from_secs(5);
 
 /// The minimum overhead of a record besides its key and value.
-const LEAST_RECORD: usize = 7;
+const MIN_RECORD_OVERHEAD: usize = 7;
 
 /// Bytes read from stdin at once.
 const CHUNK: usize = 256 << 10;
@@ -97,12 +97,12 @@ impl Produce {
         let client = self.remote.connect().await?;
         let topic = client.topic(&self.topic).await?;
         self.check_partition(&topic)?;
-        let most = most_bytes(&client, &self.topic).await?;
+        let max_batch_bytes = max_message_bytes(&client, &self.topic).await?;
         let producer = Producer::new(
             &client,
             ProducerConfig {
                 acks: self.acks.into(),
-                batch_bytes: self.batch_bytes.min(most),
+                batch_bytes: self.batch_bytes.min(max_batch_bytes),
                 linger: Duration::from_millis(self.linger_ms),
                 ..ProducerConfig::default()
             },
@@ -114,7 +114,7 @@ impl Produce {
             fixed: self.partition,
             partitioner: Partitioner::new(topic.partitions),
             producer: &producer,
-            most,
+            max_batch_bytes,
             topic,
             lines: 0,
             blank_lines: 0,
@@ -129,7 +129,7 @@ impl Produce {
         };
         let sent = tokio::select! {
             sent = work => sent,
-            never = self.tell_obstacles(&producer) => match never {},
+            never = self.report_retries(&producer) => match never {},
         };
         let summary = job.summary(began.elapsed());
         self.print(&summary)?;
@@ -141,20 +141,20 @@ impl Produce {
     }
 
     /// Prints the errors that are being retried, whenever the error changes.
-    async fn tell_obstacles(&self, producer: &Producer) -> Infallible {
-        let mut told = String::new();
+    async fn report_retries(&self, producer: &Producer) -> Infallible {
+        let mut reported = String::new();
         loop {
-            tokio::time::sleep(TELL_AFTER / 5).await;
-            let Some(obstacle) = producer.obstacle(TELL_AFTER) else {
+            tokio::time::sleep(REPORT_AFTER / 5).await;
+            let Some(obstacle) = producer.obstacle(REPORT_AFTER) else {
                 continue;
             };
             let obstacle = obstacle.to_string();
-            if obstacle != told {
+            if obstacle != reported {
                 match self.remote.json {
                     true => eprintln!("{}", json!({ "trying_again": obstacle })),
                     false => eprintln!("trying again: {obstacle}"),
                 }
-                told = obstacle;
+                reported = obstacle;
             }
         }
     }
@@ -209,7 +209,7 @@ struct Job<'a> {
     partitioner: Partitioner,
     producer: &'a Producer,
     /// Largest batch that the topic takes.
-    most: usize,
+    max_batch_bytes: usize,
     topic: Topic,
     lines: u64,
     blank_lines: u64,
@@ -263,12 +263,12 @@ impl Job<'_> {
             }
         };
         let [key, value] = [key, Some(value)].map(|field| field.filter(|_| field != self.null_marker));
-        let size = HEADER_BYTES + LEAST_RECORD + key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len);
-        if size > self.most {
+        let size = HEADER_BYTES + MIN_RECORD_OVERHEAD + key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len);
+        if size > self.max_batch_bytes {
             return Err(CliError::failed(format!(
                 "line {} makes a batch of {size} bytes, the topic takes {} (max.message.bytes); the lines before it \
                  are written",
-                self.lines, self.most
+                self.lines, self.max_batch_bytes
             )));
         }
         let index = self.fixed.unwrap_or_else(|| self.partitioner.choose(key));
@@ -296,11 +296,11 @@ impl Job<'_> {
 }
 
 /// Largest batch that a topic takes.
-async fn most_bytes(client: &Client, topic: &str) -> Result<usize, ClientError> {
+async fn max_message_bytes(client: &Client, topic: &str) -> Result<usize, ClientError> {
     let topic = client.describe_topic(topic).await?;
     let setting = topic.settings.iter().find(|s| s.key == "max.message.bytes");
-    let most = setting.and_then(|setting| setting.value.parse().ok());
-    Ok(most.unwrap_or(MAX_BATCH_BYTES))
+    let max_batch_bytes = setting.and_then(|setting| setting.value.parse().ok());
+    Ok(max_batch_bytes.unwrap_or(MAX_BATCH_BYTES))
 }
 
 fn wall_clock_ms() -> i64 {

@@ -82,40 +82,40 @@ impl Repair {
             next: Offset(next),
             confirmed: self.confirm,
         };
-        let answer = client.repair(order).await?;
-        if let Some(error) = answer.error {
-            return Err(ClientError::refused(error, &answer.message).into());
+        let response = client.repair(order).await?;
+        if let Some(error) = response.error {
+            return Err(ClientError::refused(error, &response.message).into());
         }
         match self.remote.json {
-            true => output::json(&self.object(&answer)),
-            false => self.print(&answer),
+            true => output::json(&self.object(&response)),
+            false => self.print(&response),
         }
     }
 
-    fn object(&self, answer: &Repaired) -> Value {
+    fn object(&self, response: &Repaired) -> Value {
         json!({
             "topic": self.topic,
             "partition": self.partition,
-            "done": answer.done,
-            "log_end": answer.log_end.0,
-            "unnamed_bytes": answer.unnamed_bytes,
-            "losses": answer.losses.iter().map(report_object).collect::<Vec<_>>(),
+            "done": response.done,
+            "log_end": response.log_end.0,
+            "unnamed_bytes": response.unnamed_bytes,
+            "losses": response.losses.iter().map(report_object).collect::<Vec<_>>(),
         })
     }
 
-    fn print(&self, answer: &Repaired) -> Result<(), CliError> {
+    fn print(&self, response: &Repaired) -> Result<(), CliError> {
         let (topic, partition) = (&self.topic, self.partition);
         if self.accept_loss {
             line(&format!(
                 "{topic} partition {partition}: {}",
-                behind_the_end(answer)
+                describe_tail_loss(response)
             ))?;
         } else {
-            line(&format!("{topic} partition {partition}: {}", sum(&answer.losses)))?;
-            answer.losses.iter().try_for_each(print_report)?;
+            line(&format!("{topic} partition {partition}: {}", sum(&response.losses)))?;
+            response.losses.iter().try_for_each(print_report)?;
             line("Consumers skip these offsets and see a gap.")?;
         }
-        line(match answer.done {
+        line(match response.done {
             true => "Done: this is given up permanently.",
             false => "Nothing was changed; --confirm gives it up permanently.",
         })
@@ -123,9 +123,9 @@ impl Repair {
 }
 
 /// Describes a possible loss after the log end.
-fn behind_the_end(answer: &Repaired) -> String {
-    let end = answer.log_end;
-    let bytes = match answer.unnamed_bytes {
+fn describe_tail_loss(response: &Repaired) -> String {
+    let end = response.log_end;
+    let bytes = match response.unnamed_bytes {
         0 => "the journal is inconsistent".to_owned(),
         bytes => format!("{bytes} bytes of the journal are damaged"),
     };

@@ -55,11 +55,11 @@ impl Scrub {
             };
         }
         // Each shard returns its own start time. Use the earliest, or some shards would scrub twice.
-        let since = found.iter().map(|(_, answer)| answer.since_ms).min().unwrap_or(0);
+        let since = found.iter().map(|(_, response)| response.since_ms).min().unwrap_or(0);
         let bar = progress();
         let mut pauses = PAUSES.into_iter();
         let mut pause = PAUSES[0];
-        while found.iter().any(|(_, answer)| !answer.scrubbed) {
+        while found.iter().any(|(_, response)| !response.scrubbed) {
             show(&bar, &found);
             tokio::time::sleep(pause).await;
             pause = pauses.next().unwrap_or(pause);
@@ -92,7 +92,7 @@ impl Scrub {
     }
 
     fn report(&self, found: &[(Named, Inspected)]) -> Result<(), CliError> {
-        let bytes: u64 = found.iter().map(|(_, answer)| answer.total).sum();
+        let bytes: u64 = found.iter().map(|(_, response)| response.total).sum();
         let damaged = damage::damaged(found);
         if self.remote.json {
             output::json(&json!({
@@ -129,7 +129,7 @@ fn progress() -> ProgressBar {
 }
 
 fn show(bar: &ProgressBar, found: &[(Named, Inspected)]) {
-    bar.set_length(found.iter().map(|(_, answer)| answer.total).sum());
-    bar.set_position(found.iter().map(|(_, answer)| answer.bytes).sum());
+    bar.set_length(found.iter().map(|(_, response)| response.total).sum());
+    bar.set_position(found.iter().map(|(_, response)| response.bytes).sum());
     bar.set_message(format!("{} damaged range(s)", damage::damaged(found)));
 }

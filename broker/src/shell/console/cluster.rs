@@ -16,7 +16,7 @@ use crate::client::{Client, ClientConfig, Look};
 use crate::native::{NodeId, PartitionStanding, ShardStanding, TopicSetting};
 
 /// How long a broker may take to respond.
-pub(super) const PATIENCE: Duration = Duration::from_millis(1500);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
 const MIN_AGE: Duration = Duration::from_secs(1);
 /// Shards spend a few microseconds per partition on a snapshot; this keeps that below 1 % of their time.
 const AGE_PER_PARTITION: Duration = Duration::from_micros(1000);
@@ -176,8 +176,8 @@ impl Cluster {
     /// A new client has current metadata and certificates, and no connection to a broker that has frozen since.
     pub(super) async fn connect(&self) -> Result<Client, ApiError> {
         let config = ClientConfig {
-            connect_timeout: PATIENCE,
-            retry_deadline: PATIENCE,
+            connect_timeout: REQUEST_TIMEOUT,
+            retry_deadline: REQUEST_TIMEOUT,
             ..ClientConfig::new(&self.broker.address)
         };
         Ok(Client::connect_with(config, (self.broker.credentials)()).await?)
@@ -186,7 +186,7 @@ impl Cluster {
     pub(super) async fn snapshot(&self) -> Result<Rc<Snapshot>, ApiError> {
         let load = async |earlier: Option<&Snapshot>| {
             let client = self.connect().await?;
-            let look = client.look(PATIENCE).await?;
+            let look = client.look(REQUEST_TIMEOUT).await?;
             let age = AGE_PER_PARTITION.mul_f64(look.info.partitions.len() as f64);
             Ok((Snapshot::new(client, look, earlier), age))
         };

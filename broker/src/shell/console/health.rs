@@ -11,7 +11,7 @@ use super::api::ApiRequest;
 use super::cluster::{Cluster, Snapshot};
 use crate::security::Access;
 use crate::shell::cli::joined;
-use crate::shell::partition_state::{State, seen};
+use crate::shell::partition_state::{State, observed_state};
 
 const MAX_EXAMPLES: usize = 10;
 /// The threshold of the alert for slow syncs.
@@ -28,9 +28,9 @@ pub(super) enum Severity {
 impl Severity {
     pub(super) fn of(state: &State) -> Severity {
         match state {
-            State::Offline { .. } | State::Silent(_) | State::Fenced(_) => Severity::Critical,
-            State::Short { .. } | State::Unclean => Severity::Warning,
-            State::Moving { .. } | State::Whole => Severity::Ok,
+            State::Offline { .. } | State::LeaderUnresponsive(_) | State::Fenced(_) => Severity::Critical,
+            State::UnderReplicated { .. } | State::Unclean => Severity::Warning,
+            State::Moving { .. } | State::Healthy => Severity::Ok,
         }
     }
 }
@@ -135,7 +135,7 @@ fn of_clocks(snapshot: &Snapshot) -> impl Iterator<Item = Problem> {
 fn of_partitions(snapshot: &Snapshot, access: &Access) -> Vec<Problem> {
     let states = snapshot.partitions().map(|(topic, standing)| {
         (
-            seen(standing, &snapshot.look.silent),
+            observed_state(standing, &snapshot.look.silent),
             topic,
             standing.partition.index,
         )
@@ -171,7 +171,7 @@ fn explain(state: &State) -> (&'static str, String) {
             "offline",
             format!("Nothing can be read or written there. The first is {state}."),
         ),
-        State::Silent(leader) => (
+        State::LeaderUnresponsive(leader) => (
             "with an unresponsive leader",
             format!(
                 "Broker {leader} leads the first. The controller elects another leader once the session expires."
@@ -185,14 +185,14 @@ fn explain(state: &State) -> (&'static str, String) {
             "after an unclean election",
             "Committed records may have been lost. The epoch timeline shows which.".to_owned(),
         ),
-        State::Short { without } => (
+        State::UnderReplicated { without } => (
             "under-replicated",
             format!(
                 "Redundancy is reduced: the ISR of the first lacks broker {}. Its epoch timeline says why.",
                 joined(without)
             ),
         ),
-        State::Moving { .. } | State::Whole => ("healthy", String::new()),
+        State::Moving { .. } | State::Healthy => ("healthy", String::new()),
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use ringfence_engine::types::ShardId;
 use serde_json::{Value, json};
 
-use super::cluster::{PATIENCE, Snapshot};
+use super::cluster::{REQUEST_TIMEOUT, Snapshot};
 use super::topics::ids;
 use crate::client::{Bytes, ClientError};
 use crate::fault::sentence;
@@ -25,11 +25,11 @@ async fn gather(
 ) -> Vec<Value> {
     let mut items = Vec::new();
     for node in nodes {
-        match tokio::time::timeout(PATIENCE, load(node)).await {
+        match tokio::time::timeout(REQUEST_TIMEOUT, load(node)).await {
             Ok(Ok(found)) => items.extend(found),
             Ok(Err(error)) => errors.push(format!("{what} of broker {node}: {error}")),
             Err(_) => errors.push(format!(
-                "{what} of broker {node}: no response within {PATIENCE:?}"
+                "{what} of broker {node}: no response within {REQUEST_TIMEOUT:?}"
             )),
         }
     }

@@ -6,11 +6,11 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::api::{ApiError, Query};
-use super::cluster::{Cluster, PATIENCE, Snapshot};
+use super::cluster::{Cluster, REQUEST_TIMEOUT, Snapshot};
 use super::health::Severity;
 use crate::native::{NodeId, PartitionStanding};
 use crate::security::{Access, AclOperation, ResourceType};
-use crate::shell::partition_state::{State, seen};
+use crate::shell::partition_state::{State, observed_state};
 
 #[derive(Debug, Default, Serialize)]
 struct Summary<'a> {
@@ -46,7 +46,7 @@ pub(super) fn list(snapshot: &Snapshot, access: &Access, query: &Query) -> Resul
             .max(standing.replicas.len().saturating_sub(standing.adding.len()));
         topic.records += offsets.map_or(0, |(end, start)| end.0.saturating_sub(start.0));
         topic.bytes += bytes(snapshot, standing);
-        topic.unhealthy += u32::from(Severity::of(&seen(standing, &snapshot.look.silent)) != Severity::Ok);
+        topic.unhealthy += u32::from(Severity::of(&observed_state(standing, &snapshot.look.silent)) != Severity::Ok);
     }
     let mut topics: Vec<_> = topics
         .into_values()
@@ -64,7 +64,7 @@ pub(super) async fn get(
 ) -> Result<Value, ApiError> {
     let standings = snapshot.partitions().filter(|(topic, _)| *topic == name);
     let mut partitions: Vec<_> = standings
-        .map(|(_, standing)| (seen(standing, &snapshot.look.silent), standing))
+        .map(|(_, standing)| (observed_state(standing, &snapshot.look.silent), standing))
         .collect();
     partitions.sort_by_key(|(state, standing)| (state.rank(), standing.partition.index));
     let page: Vec<Value> = query
@@ -98,5 +98,5 @@ fn partition(snapshot: &Snapshot, state: &State, standing: &PartitionStanding) -
 
 pub(super) async fn epochs(cluster: &Cluster, (topic, partition): (&str, u32)) -> Result<Value, ApiError> {
     let client = cluster.connect().await?;
-    Ok(json!(client.timeline(topic, partition, PATIENCE).await?))
+    Ok(json!(client.timeline(topic, partition, REQUEST_TIMEOUT).await?))
 }

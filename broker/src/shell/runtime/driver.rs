@@ -1,6 +1,6 @@
 //! A shard's thread: recovers its store, then drives the core with its ring and mailbox.
 
-use super::{Outgoing, Post, RETRY, ServeError, ThreadNews};
+use super::{Outgoing, Post, MAILBOX_RETRY_NS, ServeError, ThreadEvent};
 use crate::event::{Event, Mail, News, Outbox, Peer};
 use crate::fault::Plan;
 use crate::listener::ConnectionQuota;
@@ -48,7 +48,7 @@ fn injector(shard: ShardId, plan: &Plan) -> Injector {
 }
 
 /// A shard's thread.
-pub(super) fn run_shard(setup: ShardSetup, news: &Sender<ThreadNews>) -> Result<(), ServeError> {
+pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Result<(), ServeError> {
     let id = setup.id;
     affinity::set_thread_affinity(&setup.cores).map_err(|error| ServeError::Cores(error.to_string()))?;
     let mut reactor = Reactor::new(&setup.ring).map_err(|source| ServeError::Ring { shard: id, source })?;
@@ -72,7 +72,7 @@ pub(super) fn run_shard(setup: ShardSetup, news: &Sender<ThreadNews>) -> Result<
         shard: Shard::new(id, setup.node, setup.limits, store, Arc::clone(&setup.stats)),
         id,
         stats: setup.stats,
-        faults_told: 0,
+        faults_published: 0,
         reactor,
         outgoing: Outgoing::new(shards + 1),
         endpoint: setup.endpoint,
@@ -80,17 +80,17 @@ pub(super) fn run_shard(setup: ShardSetup, news: &Sender<ThreadNews>) -> Result<
         out: Outbox::default(),
     };
     driver.shard.share_connection_quota(setup.connections);
-    driver.tell_faults();
+    driver.publish_faults();
     let suspects = driver.shard.suspects();
     if !suspects.is_empty() {
         let mail = Mail::News(News::Suspect(suspects));
         driver.out.mail.push((Peer::Control, mail));
     }
-    if news.send(ThreadNews::Recovered(id, report)).is_err() {
+    if events.send(ThreadEvent::Recovered(id, report)).is_err() {
         return Ok(());
     }
     let result = driver.run();
-    driver.endpoint_send_end();
+    driver.send_ended();
     result.map_err(|error| Fatal::Ring(format!("shard {id}: {error}")).into())
 }
 
@@ -101,7 +101,7 @@ struct Driver {
     id: ShardId,
     stats: Arc<ShardStats>,
     /// Number of injected faults when the metrics were last published.
-    faults_told: u64,
+    faults_published: u64,
     reactor: Reactor,
     endpoint: Endpoint<Post>,
     outgoing: Outgoing,
@@ -110,7 +110,7 @@ struct Driver {
     out: Outbox,
 }
 
-fn feed(shard: &mut Shard, input: Input<'_>, out: &mut Outbox) {
+fn deliver_input(shard: &mut Shard, input: Input<'_>, out: &mut Outbox) {
     match input {
         Input::Net(event) => shard.step(now(), Event::Net(event), out),
         Input::Security(event) => shard.deliver(now(), event.into(), out),
@@ -128,16 +128,16 @@ impl Driver {
                 shard.next_wake()
             };
             if self.outgoing.is_waiting() {
-                let retry = now().mono.saturating_add(RETRY);
+                let retry = now().mono.saturating_add(MAILBOX_RETRY_NS);
                 wake = Some(wake.map_or(retry, |wake| wake.min(retry)));
             }
             self.reactor.turn(wake, &mut |event| match event {
                 IoEvent::Disk(completion) => shard.step(now(), Event::Disk(completion), out),
-                IoEvent::Net(event) => self.tls.on_event(event, &mut |input| feed(shard, input, out)),
+                IoEvent::Net(event) => self.tls.on_event(event, &mut |input| deliver_input(shard, input, out)),
                 IoEvent::Mail => mail = true,
             })?;
             if mail {
-                self.tls.poll(&mut |input| feed(shard, input, out));
+                self.tls.poll(&mut |input| deliver_input(shard, input, out));
                 self.read_mail();
             }
             let now = now();
@@ -148,18 +148,18 @@ impl Driver {
             self.flush();
             self.stats.publish_ring(&self.reactor.stats());
             if let Some(injector) = self.reactor.injector()
-                && injector.total() != self.faults_told
+                && injector.total() != self.faults_published
             {
-                self.tell_faults();
+                self.publish_faults();
             }
         }
         Ok(())
     }
 
     /// Publishes the fault injection metrics.
-    fn tell_faults(&mut self) {
+    fn publish_faults(&mut self) {
         if let Some(injector) = self.reactor.injector() {
-            self.faults_told = injector.total();
+            self.faults_published = injector.total();
             self.stats.publish_faults(injector);
         }
     }
@@ -171,7 +171,7 @@ impl Driver {
             .reactor
             .injector()
             .map_or_else(Vec::new, |injector| carry_out(injector, id, order));
-        self.tell_faults();
+        self.publish_faults();
         let post = Post::FaultCounts { token, counts };
         self.outgoing.send(&mut self.endpoint, self.control, post);
     }
@@ -246,7 +246,7 @@ impl Driver {
     }
 
     /// Notifies the control thread of this thread's exit, after all other messages.
-    fn endpoint_send_end(&mut self) {
+    fn send_ended(&mut self) {
         self.outgoing.send(&mut self.endpoint, self.control, Post::Ended);
         while self.outgoing.is_waiting() {
             thread::yield_now();

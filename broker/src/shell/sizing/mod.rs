@@ -14,10 +14,10 @@ pub(super) use machine::{Machine, cgroup_directories};
 /// Peak buffer memory of a shard with the engine's defaults.
 const FULL_MEMORY: u64 = 1280 << 20;
 /// Minimum memory per shard, which limits the default number of shards.
-const LEAST_MEMORY: u64 = 128 << 20;
+const MIN_MEMORY: u64 = 128 << 20;
 const FULL_JOURNAL: u64 = 1 << 30;
 /// The smallest default journal: it takes batches of the usual size.
-const LEAST_JOURNAL: u64 = 64 << 20;
+const MIN_JOURNAL: u64 = 64 << 20;
 /// The three snapshot files of a shard.
 const SNAPSHOT_BYTES: u64 = 6 << 20;
 
@@ -61,7 +61,7 @@ impl JournalDisk {
     /// The maximum size of a default journal. Even on a dedicated disk, journals need room for a second generation.
     fn share(&self, shards: u16) -> u64 {
         let parts = if self.holds_segments { 4 } else { 2 };
-        round_down(self.free / parts / u64::from(shards)).max(LEAST_JOURNAL)
+        round_down(self.free / parts / u64::from(shards)).max(MIN_JOURNAL)
     }
 
     /// Checks that the journals fit. Skipped if the shard count is unchanged: the old journals stay in use if new ones
@@ -99,7 +99,7 @@ impl Sizes {
         disk: &JournalDisk,
     ) -> Result<Sizes, NoSpace> {
         let share = buffer_budget(machine) / u64::from(shards);
-        let fitted = (share < FULL_MEMORY).then(|| round_down(share).max(LEAST_MEMORY / 4));
+        let fitted = (share < FULL_MEMORY).then(|| round_down(share).max(MIN_MEMORY / 4));
         let memory = config.memory_bytes.or(fitted);
         let existing = disk.existing.map(|(_, bytes)| bytes);
         let journal = match (config.journal_bytes, existing) {
@@ -119,19 +119,19 @@ impl Sizes {
 
 /// The number of shards when none is configured.
 pub(super) fn default_shards(machine: Machine) -> u16 {
-    let most = (buffer_budget(machine) / LEAST_MEMORY).min(machine.cpus as u64);
-    u16::try_from(most).unwrap_or(u16::MAX).max(1)
+    let max_shards = (buffer_budget(machine) / MIN_MEMORY).min(machine.cpus as u64);
+    u16::try_from(max_shards).unwrap_or(u16::MAX).max(1)
 }
 
 /// The least memory with which [`default_shards`] gives each of `cpus` a shard.
 pub(super) fn memory_for_shards(cpus: usize) -> u64 {
-    2 * LEAST_MEMORY * cpus as u64
+    2 * MIN_MEMORY * cpus as u64
 }
 
 /// The default journal size. Recovery holds in memory what is not in segments yet: up to three quarters of the journal.
 pub(super) fn journal_for(memory: Option<u64>) -> u64 {
     memory.map_or(FULL_JOURNAL, |bytes| {
-        (bytes / 2).clamp(LEAST_JOURNAL, FULL_JOURNAL)
+        (bytes / 2).clamp(MIN_JOURNAL, FULL_JOURNAL)
     })
 }
 

@@ -65,7 +65,7 @@ pub(super) struct Link {
     early: Early,
     /// A close or release that waits until everything is encrypted.
     last_op: Option<NetOp>,
-    is_listed: bool,
+    is_scheduled: bool,
     _permit: Option<Share>,
 }
 
@@ -85,7 +85,7 @@ impl Link {
             state,
             early: Early::default(),
             last_op: None,
-            is_listed: false,
+            is_scheduled: false,
             _permit: None,
         }
     }
@@ -191,7 +191,7 @@ impl TlsLayer {
                         (
                             socket.as_raw_fd(),
                             Link {
-                                is_listed: false,
+                                is_scheduled: false,
                                 ..link
                             },
                         )
@@ -436,7 +436,7 @@ impl TlsLayer {
             State::Plaintext => {}
             State::Encrypted(session) => {
                 bytes = session.sent(bytes);
-                self.list(conn);
+                self.schedule_write(conn);
             }
             _ => return link.early.sent += bytes,
         }
@@ -444,15 +444,15 @@ impl TlsLayer {
     }
 
     /// Queues a connection for [`Self::flush`] if it has work.
-    fn list(&mut self, conn: ConnId) {
+    fn schedule_write(&mut self, conn: ConnId) {
         if let Some(Link {
             state: State::Encrypted(session),
             last_op,
-            is_listed,
+            is_scheduled,
             ..
         }) = self.links.get_mut(&conn)
             && (session.can_encrypt() || (session.is_drained() && last_op.is_some()))
-            && !std::mem::replace(is_listed, true)
+            && !std::mem::replace(is_scheduled, true)
         {
             self.writable.push_back(conn);
         }
@@ -482,7 +482,7 @@ impl TlsLayer {
             // Nothing leaves unencrypted.
             _ => {}
         }
-        self.list(conn);
+        self.schedule_write(conn);
     }
 
     /// Encrypts up to [`TURN_BYTES`]; returns the operations for the reactor.
@@ -493,7 +493,7 @@ impl TlsLayer {
         {
             let result = self.write(conn).map(|count| bytes += count);
             self.close_on_error(conn, result);
-            self.list(conn);
+            self.schedule_write(conn);
         }
         self.ops.drain(..)
     }
@@ -502,13 +502,13 @@ impl TlsLayer {
         let Some(Link {
             state: State::Encrypted(session),
             last_op,
-            is_listed,
+            is_scheduled,
             ..
         }) = self.links.get_mut(&conn)
         else {
             return Ok(0);
         };
-        *is_listed = false;
+        *is_scheduled = false;
         let mut bufs: Vec<_> = session.encrypt()?.into_iter().collect();
         let last_op = last_op.take_if(|_| session.is_drained());
         if matches!(last_op, Some(NetOp::Close { .. })) {

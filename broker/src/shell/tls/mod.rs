@@ -84,10 +84,10 @@ impl Gateway {
 
     fn admit(&self, address: IpAddr) -> Option<Share> {
         let (overrides, chosen, default) = &self.limits;
-        let most = overrides.get(&address.to_canonical()).copied().or(*chosen);
+        let limit = overrides.get(&address.to_canonical()).copied().or(*chosen);
         self.connections.admit(
             address,
-            most.unwrap_or(if is_localhost(address) {
+            limit.unwrap_or(if is_localhost(address) {
                 usize::MAX
             } else {
                 *default

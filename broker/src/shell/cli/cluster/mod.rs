@@ -18,7 +18,7 @@ use crate::client::{Client, Look};
 use crate::native::{ClusterInfo, Inspected, Inspection, PartitionStanding};
 
 /// A broker that takes longer to respond is shown as unresponsive.
-pub(super) const PATIENCE: Duration = Duration::from_secs(2);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Show brokers, partitions, leaders, ISRs and problems
 #[derive(Debug, Args)]
@@ -84,7 +84,7 @@ impl Cluster {
 
     /// Queries the cluster and renders the output.
     async fn look(&self, client: &Client) -> Result<String, CliError> {
-        let mut look = client.look(PATIENCE).await?;
+        let mut look = client.look(REQUEST_TIMEOUT).await?;
         self.keep_topic(&mut look.info)?;
         let found = find_damage(client, &look.info).await?;
         if self.remote.json {
@@ -143,7 +143,7 @@ fn fit(text: &str, rows: usize) -> Vec<String> {
 
 /// Collects the damaged and skipped ranges. Partitions are inspected only if some shard's metrics show any.
 async fn find_damage(client: &Client, info: &ClusterInfo) -> Result<Vec<(Named, Inspected)>, CliError> {
-    let figures = ["damaged_ranges", "given_up_offsets"].map(|name| figure(info, name).unwrap_or(0));
+    let figures = ["damaged_ranges", "given_up_offsets"].map(|name| metric_total(info, name).unwrap_or(0));
     if figures == [0, 0] {
         return Ok(Vec::new());
     }
@@ -166,11 +166,11 @@ fn names(info: &ClusterInfo) -> HashMap<TopicId, &str> {
 }
 
 /// A metric summed over the shards; `None` if no shard reports it.
-fn figure(info: &ClusterInfo, name: &str) -> Option<u64> {
+fn metric_total(info: &ClusterInfo, name: &str) -> Option<u64> {
     let figures = info.shards.iter().flat_map(|shard| &shard.figures);
     let values = figures
-        .filter(|figure| figure.name == name)
-        .map(|figure| figure.value);
+        .filter(|metric| metric.name == name)
+        .map(|metric| metric.value);
     values.reduce(u64::saturating_add)
 }
 
@@ -179,12 +179,12 @@ pub(super) use crate::shell::partition_state::{is_moving, state};
 
 /// A single snapshot of the cluster, for other commands.
 pub(super) async fn look(client: &Client) -> Result<Look, CliError> {
-    Ok(client.look(PATIENCE).await?)
+    Ok(client.look(REQUEST_TIMEOUT).await?)
 }
 
 /// As [`look`], but `None` without DESCRIBE on the cluster.
 pub(super) async fn look_if_allowed(client: &Client) -> Result<Option<Look>, CliError> {
-    match client.look(PATIENCE).await {
+    match client.look(REQUEST_TIMEOUT).await {
         Err(error) if error.wire() == Some(crate::error::WireError::TopicAuthorizationFailed) => {
             eprintln!("Reassignments and damage are not shown: {error}");
             Ok(None)

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use super::super::followers;
 use super::super::output::{Table, joined, or_dash};
-use super::{figure, names};
+use super::{metric_total, names};
 use crate::client::Look;
 use crate::native::{ClusterInfo, NodeId, PartitionStanding, ShardStanding};
 use crate::shell::http::{Blocker, UNRECONCILED};
-use crate::shell::partition_state::{State, is_moving, is_under_replicated, seen};
+use crate::shell::partition_state::{State, is_moving, is_under_replicated, observed_state};
 
 pub(super) fn cluster(look: &Look, figures: bool) -> String {
     let info = &look.info;
@@ -31,13 +31,13 @@ pub(super) fn cluster(look: &Look, figures: bool) -> String {
             info.throttle
         );
     }
-    if figure(info, "fault_injection").is_some_and(|shards| shards > 0) {
+    if metric_total(info, "fault_injection").is_some_and(|shards| shards > 0) {
         text += &format!(
             "FAULT INJECTION is on, {} fault(s) fired so far; `ringfence fault list` shows the rules\n",
-            figure(info, "faults_fired").unwrap_or(0)
+            metric_total(info, "faults_fired").unwrap_or(0)
         );
     }
-    if let Some(short @ 1..) = figure(info, "partitions_below_default_factor") {
+    if let Some(short @ 1..) = metric_total(info, "partitions_below_default_factor") {
         text += &format!(
             "{short} partition(s) have fewer replicas than the default replication factor; replicas are added as brokers join\n"
         );
@@ -57,11 +57,11 @@ pub(super) fn cluster(look: &Look, figures: bool) -> String {
 
 /// Lines about failover blockers, an etcd restore and offline partitions.
 fn metadata_problems(info: &ClusterInfo) -> String {
-    let mut text = Blocker::describe(|metric| figure(info, metric).is_some());
+    let mut text = Blocker::describe(|metric| metric_total(info, metric).is_some());
     let figures = info.shards.iter().flat_map(|shard| &shard.figures);
     let counts = figures
-        .filter(|figure| figure.name == UNRECONCILED)
-        .map(|figure| figure.value);
+        .filter(|metric| metric.name == UNRECONCILED)
+        .map(|metric| metric.value);
     if let Some(missing) = counts.max() {
         text += &format!(
             "etcd was restored, and retention and compaction are suspended until {missing} more broker(s) start or are forgotten\n"
@@ -142,16 +142,16 @@ fn shards(shards: &[ShardStanding]) -> String {
     let heads: Vec<&str> = heads.iter().map(String::as_str).collect();
     let mut table = Table::new(&heads);
     let mut names: Vec<&str> = Vec::new();
-    for figure in shards.iter().flat_map(|shard| &shard.figures) {
-        if !followers::is_by_node(&figure.name) && !names.contains(&figure.name.as_str()) {
-            names.push(&figure.name);
+    for metric in shards.iter().flat_map(|shard| &shard.figures) {
+        if !followers::is_by_node(&metric.name) && !names.contains(&metric.name.as_str()) {
+            names.push(&metric.name);
         }
     }
     for name in names {
         let mut row = vec![name.to_owned()];
         for shard in shards {
-            let figure = shard.figures.iter().find(|figure| figure.name == name);
-            row.push(or_dash(figure.map(|figure| figure.value)));
+            let metric = shard.figures.iter().find(|metric| metric.name == name);
+            row.push(or_dash(metric.map(|metric| metric.value)));
         }
         table.row(row);
     }
@@ -171,7 +171,7 @@ fn partitions(look: &Look) -> String {
     let mut rows: Vec<(State, String, &PartitionStanding)> = info
         .partitions
         .iter()
-        .map(|standing| (seen(standing, &look.silent), name(standing), standing))
+        .map(|standing| (observed_state(standing, &look.silent), name(standing), standing))
         .collect();
     rows.sort_by(|(state, name, standing), (other, others_name, others)| {
         let by_state = state.rank().cmp(&other.rank());

@@ -4,7 +4,7 @@ use serde_json::{Map, Value, json};
 
 use super::super::damage::{self, Named};
 use super::super::followers;
-use super::{figure, names};
+use super::{metric_total, names};
 use crate::client::Look;
 use crate::native::{BrokerInfo, Inspected, NodeId, PartitionStanding, ShardStanding};
 use crate::shell::partition_state::{is_moving, is_under_replicated};
@@ -23,8 +23,8 @@ pub(super) fn cluster(look: &Look, found: &[(Named, Inspected)]) -> Value {
         "followers": followers::objects(&info.shards),
         "damage": damage::objects(found),
         "fault_injection": {
-            "enabled": figure(info, "fault_injection").is_some_and(|shards| shards > 0),
-            "fired": figure(info, "faults_fired"),
+            "enabled": metric_total(info, "fault_injection").is_some_and(|shards| shards > 0),
+            "fired": metric_total(info, "faults_fired"),
         },
         "brokers": info.brokers.iter().map(|broker| broker_object(broker, look)).collect::<Vec<_>>(),
         "shards": info.shards.iter().map(shard_object).collect::<Vec<_>>(),
@@ -51,8 +51,8 @@ fn shard_object(shard: &ShardStanding) -> Value {
     let figures: Map<String, Value> = shard
         .figures
         .iter()
-        .filter(|figure| !followers::is_by_node(&figure.name))
-        .map(|figure| (figure.name.clone(), json!(figure.value)))
+        .filter(|metric| !followers::is_by_node(&metric.name))
+        .map(|metric| (metric.name.clone(), json!(metric.value)))
         .collect();
     json!({
         "node": shard.node.0,

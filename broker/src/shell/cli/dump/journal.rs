@@ -11,9 +11,9 @@ use ringfence_engine::limits::BLOCK;
 use ringfence_engine::types::{Lsn, Term};
 use serde_json::{Value, json};
 
-use super::{Report, Trouble};
+use super::{Report, DumpError};
 
-pub(super) fn dump(report: &mut Report, path: &Path) -> Result<(), Trouble> {
+pub(super) fn dump(report: &mut Report, path: &Path) -> Result<(), DumpError> {
     let file = File::open(path)?;
     let len = file.metadata()?.len();
     let mut head = vec![0; FILE_HEADER_BYTES.min(usize::try_from(len).unwrap_or(usize::MAX))];
@@ -136,7 +136,7 @@ impl Frames<'_> {
     }
 }
 
-fn frames(report: &mut Report, frames: &Frames<'_>) -> Result<(), Trouble> {
+fn frames(report: &mut Report, frames: &Frames<'_>) -> Result<(), DumpError> {
     let grain = u64::from(frames.header.grain);
     let (mut at, mut term) = (grain, Term(0));
     while at + grain <= frames.len {
@@ -153,7 +153,7 @@ fn frames(report: &mut Report, frames: &Frames<'_>) -> Result<(), Trouble> {
             }
             bad => {
                 let cause = bad.err().unwrap_or_else(|| "zero-length frame".to_owned());
-                match promised_later(frames, at, term)? {
+                match later_durable_lsn(frames, at, term)? {
                     Some((next, durable)) if durable > frames.lsn(at) => {
                         let lsn = frames.lsn(at);
                         report.problem(format!(
@@ -174,7 +174,7 @@ fn frames(report: &mut Report, frames: &Frames<'_>) -> Result<(), Trouble> {
 }
 
 /// The position of the next valid frame after `at`, and the highest durable LSN that any later frame declares.
-fn promised_later(frames: &Frames<'_>, at: u64, term: Term) -> std::io::Result<Option<(u64, Lsn)>> {
+fn later_durable_lsn(frames: &Frames<'_>, at: u64, term: Term) -> std::io::Result<Option<(u64, Lsn)>> {
     let grain = u64::from(frames.header.grain);
     let mut found: Option<(u64, Lsn)> = None;
     let mut pos = at + grain;
@@ -190,7 +190,7 @@ fn promised_later(frames: &Frames<'_>, at: u64, term: Term) -> std::io::Result<O
     Ok(found)
 }
 
-fn show(report: &mut Report, header: &FrameHeader, records: &[Record]) -> Result<(), Trouble> {
+fn show(report: &mut Report, header: &FrameHeader, records: &[Record]) -> Result<(), DumpError> {
     report.item(
         "frame",
         vec![

@@ -10,7 +10,7 @@ use ringfence_engine::removal::DELETE_SUFFIX;
 use ringfence_engine::snapshot::Entry;
 use ringfence_engine::types::Offset;
 
-use super::{Report, Trouble};
+use super::{Report, DumpError};
 
 /// The segments in a directory, including those renamed for deletion.
 struct Segments(Vec<SegmentName>);
@@ -41,7 +41,7 @@ impl Segments {
 }
 
 /// Checks that a segment exists at the offset where a sealed segment ends.
-pub(super) fn behind_segment(report: &mut Report, path: &Path, seal: Seal) -> Result<(), Trouble> {
+pub(super) fn check_next_segment(report: &mut Report, path: &Path, seal: Seal) -> Result<(), DumpError> {
     let Some(dir) = path.parent() else { return Ok(()) };
     let found = Segments::list(dir)?;
     match found.first_from(seal.next) {
@@ -56,7 +56,7 @@ pub(super) fn behind_segment(report: &mut Report, path: &Path, seal: Seal) -> Re
 }
 
 /// Checks that every segment with data on disk according to a snapshot exists.
-pub(super) fn of_snapshot(report: &mut Report, path: &Path, entries: &[Entry]) -> Result<(), Trouble> {
+pub(super) fn of_snapshot(report: &mut Report, path: &Path, entries: &[Entry]) -> Result<(), DumpError> {
     // <data>/journal/<generation>/<shard>/checkpoint-a
     let Some(logs) = path.ancestors().nth(4).map(|data| data.join("logs")) else {
         return Ok(());

@@ -122,22 +122,22 @@ impl Kind {
 
 /// Why a file could not be examined.
 #[derive(Debug)]
-enum Trouble {
+enum DumpError {
     /// The file cannot be read.
     Unreadable(std::io::Error),
     /// Printing failed.
     Output(CliError),
 }
 
-impl From<std::io::Error> for Trouble {
-    fn from(error: std::io::Error) -> Trouble {
-        Trouble::Unreadable(error)
+impl From<std::io::Error> for DumpError {
+    fn from(error: std::io::Error) -> DumpError {
+        DumpError::Unreadable(error)
     }
 }
 
-impl From<CliError> for Trouble {
-    fn from(error: CliError) -> Trouble {
-        Trouble::Output(error)
+impl From<CliError> for DumpError {
+    fn from(error: CliError) -> DumpError {
+        DumpError::Output(error)
     }
 }
 
@@ -285,8 +285,8 @@ impl Report {
         };
         match looked {
             Ok(()) => {}
-            Err(Trouble::Output(error)) => return Err(error),
-            Err(Trouble::Unreadable(error)) => self.problem(format!("cannot be read: {error}"))?,
+            Err(DumpError::Output(error)) => return Err(error),
+            Err(DumpError::Unreadable(error)) => self.problem(format!("cannot be read: {error}"))?,
         }
         Ok(std::mem::take(&mut self.findings))
     }

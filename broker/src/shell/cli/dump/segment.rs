@@ -11,12 +11,12 @@ use ringfence_engine::names::SegmentName;
 use ringfence_engine::types::{Offset, PartitionId, Pos};
 use serde_json::json;
 
-use super::{Report, Trouble, bytes_value, missing, partition_of};
+use super::{Report, DumpError, bytes_value, missing, partition_of};
 
 /// Limit on a decompressed batch; no producer builds a larger one.
-const MOST_PLAIN: usize = 1 << 30;
+const MAX_DECOMPRESSED_BYTES: usize = 1 << 30;
 
-pub(super) fn dump(report: &mut Report, path: &Path, base: Offset) -> Result<(), Trouble> {
+pub(super) fn dump(report: &mut Report, path: &Path, base: Offset) -> Result<(), DumpError> {
     let file = File::open(path)?;
     let len = file.metadata()?.len();
     let partition = partition_of(path);
@@ -44,7 +44,7 @@ pub(super) fn dump(report: &mut Report, path: &Path, base: Offset) -> Result<(),
         ],
     )?;
     if let Some(fault) = fault {
-        judge(report, &walk, sealed, &fault)?;
+        classify_tail(report, &walk, sealed, &fault)?;
     }
     if sealed.is_none() {
         compare_name(report, path, next)?;
@@ -52,7 +52,7 @@ pub(super) fn dump(report: &mut Report, path: &Path, base: Offset) -> Result<(),
     if let (Some(read), true) = (&index, report.verify) {
         compare_index(report, &file, key, read, len)?;
         if let Some(seal) = read.seal {
-            missing::behind_segment(report, path, seal)?;
+            missing::check_next_segment(report, path, seal)?;
         }
     }
     Ok(())
@@ -70,7 +70,7 @@ impl Walk<'_> {
         &mut self,
         report: &mut Report,
         indexed: Offset,
-    ) -> Result<Option<String>, Trouble> {
+    ) -> Result<Option<String>, DumpError> {
         while let Some(fault) = self.run(report)? {
             let from = self.builder.next_offset();
             if from >= indexed && self.is_zero_from(self.builder.end().0)? {
@@ -105,7 +105,7 @@ impl Walk<'_> {
     }
 
     /// Walks to the end of the file. Returns the reason if it stops earlier.
-    fn run(&mut self, report: &mut Report) -> Result<Option<String>, Trouble> {
+    fn run(&mut self, report: &mut Report) -> Result<Option<String>, DumpError> {
         while self.builder.end().0 < self.len {
             let pos = self.builder.end().0;
             let head = self.read(pos, HEADER_BYTES)?;
@@ -148,7 +148,7 @@ impl Walk<'_> {
     }
 }
 
-fn show(report: &mut Report, pos: u64, bytes: &[u8]) -> Result<(), Trouble> {
+fn show(report: &mut Report, pos: u64, bytes: &[u8]) -> Result<(), DumpError> {
     let Ok(header) = BatchHeader::parse(bytes) else {
         return Ok(());
     };
@@ -172,7 +172,7 @@ fn show(report: &mut Report, pos: u64, bytes: &[u8]) -> Result<(), Trouble> {
     if !report.records {
         return Ok(());
     }
-    let plain = match batch::plain(bytes, MOST_PLAIN) {
+    let plain = match batch::plain(bytes, MAX_DECOMPRESSED_BYTES) {
         Ok(plain) => plain,
         Err(error) => return Ok(report.problem(error)?),
     };
@@ -198,7 +198,7 @@ fn show(report: &mut Report, pos: u64, bytes: &[u8]) -> Result<(), Trouble> {
 }
 
 /// Decides whether invalid bytes are damage or the unwritten end of an active segment.
-fn judge(report: &mut Report, walk: &Walk<'_>, sealed: Option<Seal>, fault: &str) -> Result<(), Trouble> {
+fn classify_tail(report: &mut Report, walk: &Walk<'_>, sealed: Option<Seal>, fault: &str) -> Result<(), DumpError> {
     let end = walk.builder.end();
     match sealed {
         Some(seal) if seal.end > end => {
@@ -230,7 +230,7 @@ fn judge(report: &mut Report, walk: &Walk<'_>, sealed: Option<Seal>, fault: &str
 }
 
 /// Checks a cleaned segment against the end offset in its name. Such a segment is either complete or absent.
-fn compare_name(report: &mut Report, path: &Path, reached: Offset) -> Result<(), Trouble> {
+fn compare_name(report: &mut Report, path: &Path, reached: Offset) -> Result<(), DumpError> {
     let name = path
         .file_name()
         .and_then(|name| SegmentName::parse(name.to_str()?, "log"));
@@ -254,7 +254,7 @@ fn compare_index(
     key: SegmentKey,
     read: &index::IndexRead,
     len: u64,
-) -> Result<(), Trouble> {
+) -> Result<(), DumpError> {
     for interval in read.index.iter() {
         let offsets = interval.first.0..interval.next.0;
         if interval.end.0 > len {

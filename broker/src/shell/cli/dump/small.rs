@@ -13,7 +13,7 @@ use ringfence_engine::snapshot::{Entry, SNAPSHOT_FILES, SnapshotHeader, decode_b
 use ringfence_engine::types::{Offset, ShardId};
 use serde_json::json;
 
-use super::{Report, Trouble, missing, partition_of};
+use super::{Report, DumpError, missing, partition_of};
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
@@ -22,7 +22,7 @@ fn hex(bytes: &[u8]) -> String {
 /// For files that store two copies of their content.
 const DAMAGED_COPY: &str = "one of its two copies is damaged; the next start writes it again";
 
-pub(super) fn node_meta(report: &mut Report, path: &Path) -> Result<(), Trouble> {
+pub(super) fn node_meta(report: &mut Report, path: &Path) -> Result<(), DumpError> {
     let file = fs::read(path)?;
     match NodeMeta::decode(&file) {
         Ok(meta) if file != meta.encode() => report.problem(DAMAGED_COPY)?,
@@ -39,7 +39,7 @@ pub(super) fn node_meta(report: &mut Report, path: &Path) -> Result<(), Trouble>
     Ok(())
 }
 
-pub(super) fn journal_set(report: &mut Report, path: &Path) -> Result<(), Trouble> {
+pub(super) fn journal_set(report: &mut Report, path: &Path) -> Result<(), DumpError> {
     let file = fs::read(path)?;
     match JournalSet::decode(&file) {
         Ok(set) if file != set.encode() => report.problem(DAMAGED_COPY)?,
@@ -57,7 +57,7 @@ pub(super) fn journal_set(report: &mut Report, path: &Path) -> Result<(), Troubl
     Ok(())
 }
 
-pub(super) fn partition_meta(report: &mut Report, path: &Path) -> Result<(), Trouble> {
+pub(super) fn partition_meta(report: &mut Report, path: &Path) -> Result<(), DumpError> {
     match PartitionMeta::decode(&fs::read(path)?) {
         Ok(meta) => report.item(
             "partition",
@@ -76,7 +76,7 @@ pub(super) fn partition_meta(report: &mut Report, path: &Path) -> Result<(), Tro
 const NO_PARTITION: &str = "its directory is not named after a partition and holds no partition.meta, so that its \
                             checksums cannot be checked";
 
-pub(super) fn epochs(report: &mut Report, path: &Path) -> Result<(), Trouble> {
+pub(super) fn epochs(report: &mut Report, path: &Path) -> Result<(), DumpError> {
     let Some(partition) = partition_of(path) else {
         return Ok(report.problem(NO_PARTITION)?);
     };
@@ -99,7 +99,7 @@ pub(super) fn epochs(report: &mut Report, path: &Path) -> Result<(), Trouble> {
     Ok(())
 }
 
-pub(super) fn producers(report: &mut Report, path: &Path) -> Result<(), Trouble> {
+pub(super) fn producers(report: &mut Report, path: &Path) -> Result<(), DumpError> {
     let Some(partition) = partition_of(path) else {
         return Ok(report.problem(NO_PARTITION)?);
     };
@@ -135,7 +135,7 @@ fn written(bytes: &[u8]) -> &[u8] {
     &bytes[..bytes.len() - empty.map(<[u8]>::len).sum::<usize>()]
 }
 
-pub(super) fn index(report: &mut Report, path: &Path, base: Offset) -> Result<(), Trouble> {
+pub(super) fn index(report: &mut Report, path: &Path, base: Offset) -> Result<(), DumpError> {
     let Some(partition) = partition_of(path) else {
         return Ok(report.problem(NO_PARTITION)?);
     };
@@ -176,7 +176,7 @@ pub(super) fn index(report: &mut Report, path: &Path, base: Offset) -> Result<()
 }
 
 /// One snapshot of a shard may be half written. That is damage only if no other snapshot is usable.
-pub(super) fn snapshot(report: &mut Report, path: &Path) -> Result<(), Trouble> {
+pub(super) fn snapshot(report: &mut Report, path: &Path) -> Result<(), DumpError> {
     match read_snapshot(path)? {
         Snapshot::Unused => report.item("unused", vec![])?,
         Snapshot::Good(header, entries) => {
@@ -240,7 +240,7 @@ fn read_snapshot(path: &Path) -> std::io::Result<Snapshot> {
     })
 }
 
-fn show(report: &mut Report, header: &SnapshotHeader, entries: &[Entry]) -> Result<(), Trouble> {
+fn show(report: &mut Report, header: &SnapshotHeader, entries: &[Entry]) -> Result<(), DumpError> {
     report.item(
         "header",
         vec![

@@ -18,9 +18,9 @@ use super::cluster;
 use super::output::{self, CliError, Table, line};
 use crate::client::{Client, Look};
 use crate::native::{Move, NodeId, PartitionStanding};
-use plan::{Place, Plan};
+use plan::{Assignment, Plan};
 use progress::{Progress, progress};
-use spread::{Present, Racks, spread};
+use spread::{CurrentAssignment, Racks, spread};
 
 /// Poll interval while waiting for reassignments.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -116,7 +116,7 @@ impl Reassign {
     async fn generate(&self, client: &Client) -> Result<(), CliError> {
         let look = cluster::look(client).await?;
         let brokers = self.chosen_brokers(&look)?;
-        let (mut places, mut present) = (Vec::new(), Vec::new());
+        let (mut assignments, mut current) = (Vec::new(), Vec::new());
         for topic in self.topics.iter().collect::<BTreeSet<_>>() {
             let standings = of_topic(&look, topic)?;
             let usual = standings
@@ -134,11 +134,11 @@ impl Reassign {
             }
             for standing in standings {
                 let replicas = target(standing);
-                present.push(Present {
+                current.push(CurrentAssignment {
                     replicas: replicas.clone(),
                     factor,
                 });
-                places.push(Place {
+                assignments.push(Assignment {
                     topic: topic.clone(),
                     partition: standing.partition.index,
                     replicas,
@@ -146,18 +146,18 @@ impl Reassign {
             }
         }
         let mut copies = 0;
-        for (place, replicas) in places.iter_mut().zip(spread(&present, &brokers)) {
+        for (assignment, replicas) in assignments.iter_mut().zip(spread(&current, &brokers)) {
             copies += replicas
                 .iter()
-                .filter(|node| !place.replicas.contains(node))
+                .filter(|node| !assignment.replicas.contains(node))
                 .count();
-            place.replicas = replicas;
+            assignment.replicas = replicas;
         }
         eprintln!(
             "{} partition(s); {copies} replica(s) would be copied",
-            places.len()
+            assignments.len()
         );
-        output::json(&Plan::new(places))
+        output::json(&Plan::new(assignments))
     }
 
     fn chosen_brokers(&self, look: &Look) -> Result<Racks, CliError> {
@@ -189,7 +189,7 @@ impl Reassign {
     async fn execute(&self, client: &Client, plan: &Plan) -> Result<(), CliError> {
         let look = cluster::look(client).await?;
         let before = before(&look, plan)?;
-        let there = |place: &&Place| progress(&look, place) == Progress::Complete;
+        let there = |assignment: &&Assignment| progress(&look, assignment) == Progress::Complete;
         let begun = plan.partitions.len() - plan.partitions.iter().filter(there).count();
         if let Some(throttle) = self.throttle.filter(|_| begun > 0) {
             // Set the throttle first, so that no copy starts without it.
@@ -202,7 +202,7 @@ impl Reassign {
             return Err(error);
         }
         if !self.remote.json {
-            self.tell_begun(&look, begun, &before)?;
+            self.report_started(&look, begun, &before)?;
         }
         if self.wait {
             wait(client, plan).await?;
@@ -220,12 +220,12 @@ impl Reassign {
         }
     }
 
-    fn tell_begun(&self, look: &Look, begun: usize, before: &Plan) -> Result<(), CliError> {
+    fn report_started(&self, look: &Look, begun: usize, before: &Plan) -> Result<(), CliError> {
         if begun == 0 {
             return line("Nothing to move: every partition already matches the plan.");
         }
-        let way_back = serde_json::to_string(before).unwrap_or_default();
-        line(&format!("{begun} move(s) started. Rollback plan:\n{way_back}"))?;
+        let rollback = serde_json::to_string(before).unwrap_or_default();
+        line(&format!("{begun} move(s) started. Rollback plan:\n{rollback}"))?;
         match self.throttle.unwrap_or(look.info.throttle) {
             0 => Ok(()),
             throttle => line(&throttled(throttle)),
@@ -234,25 +234,25 @@ impl Reassign {
 
     async fn verify(&self, client: &Client, plan: &Plan) -> Result<(), CliError> {
         let look = cluster::look(client).await?;
-        let found: Vec<(&Place, Progress)> = plan
+        let found: Vec<(&Assignment, Progress)> = plan
             .partitions
             .iter()
-            .map(|place| (place, progress(&look, place)))
+            .map(|assignment| (assignment, progress(&look, assignment)))
             .collect();
         let open = found
             .iter()
             .filter(|(_, progress)| *progress != Progress::Complete)
             .count();
         if self.remote.json {
-            let partitions = found.iter().map(|(place, progress)| progress.object(place));
+            let partitions = found.iter().map(|(assignment, progress)| progress.object(assignment));
             output::json(&json!({"complete": open == 0, "partitions": partitions.collect::<Vec<_>>()}))?;
         } else {
             let mut table = Table::new(&["TOPIC", "PARTITION", "TO", "STATE"]);
-            for (place, progress) in &found {
+            for (assignment, progress) in &found {
                 table.row(vec![
-                    place.topic.clone(),
-                    place.partition.to_string(),
-                    output::joined(&place.replicas),
+                    assignment.topic.clone(),
+                    assignment.partition.to_string(),
+                    output::joined(&assignment.replicas),
                     progress.to_string(),
                 ]);
             }
@@ -275,35 +275,35 @@ impl Reassign {
 
     async fn cancel(&self, client: &Client, plan: &Plan) -> Result<(), CliError> {
         let look = cluster::look(client).await?;
-        let mut taken_back = 0;
-        for (topic, places) in plan.by_topic() {
+        let mut cancelled = 0;
+        for (topic, assignments) in plan.by_topic() {
             let standings = of_topic(&look, topic)?;
-            let moves_now = |place: &&&Place| {
+            let moves_now = |assignment: &&&Assignment| {
                 let standing = standings
                     .iter()
-                    .find(|standing| standing.partition.index == place.partition);
+                    .find(|standing| standing.partition.index == assignment.partition);
                 standing.is_some_and(|standing| cluster::is_moving(standing))
             };
-            let moves: Vec<Move> = places
+            let moves: Vec<Move> = assignments
                 .iter()
                 .filter(moves_now)
-                .map(|place| Move {
-                    partition: place.partition,
+                .map(|assignment| Move {
+                    partition: assignment.partition,
                     replicas: Vec::new(),
                 })
                 .collect();
             if !moves.is_empty() {
-                taken_back += moves.len();
+                cancelled += moves.len();
                 client.reassign(topic, moves).await?;
             }
         }
         end_throttle(client, &settled(client, plan).await?).await?;
-        let others = plan.partitions.len() - taken_back;
+        let others = plan.partitions.len() - cancelled;
         if self.remote.json {
-            return output::json(&json!({"taken_back": taken_back, "not_moving": others}));
+            return output::json(&json!({"taken_back": cancelled, "not_moving": others}));
         }
         line(&format!(
-            "{taken_back} move(s) cancelled; {others} partition(s) of the plan were not being moved"
+            "{cancelled} move(s) cancelled; {others} partition(s) of the plan were not being moved"
         ))
     }
 }
@@ -311,10 +311,10 @@ impl Reassign {
 /// Starts the reassignments of a plan. On a refusal, returns how many had started, and the error.
 async fn begin(client: &Client, plan: &Plan) -> Result<(), (usize, CliError)> {
     let mut begun = 0;
-    for (topic, places) in plan.by_topic() {
-        let moves = places.iter().map(|place| Move {
-            partition: place.partition,
-            replicas: place.replicas.iter().copied().map(NodeId).collect(),
+    for (topic, assignments) in plan.by_topic() {
+        let moves = assignments.iter().map(|assignment| Move {
+            partition: assignment.partition,
+            replicas: assignment.replicas.iter().copied().map(NodeId).collect(),
         });
         if let Err(error) = client.reassign(topic, moves.collect()).await {
             let message = match begun {
@@ -325,7 +325,7 @@ async fn begin(client: &Client, plan: &Plan) -> Result<(), (usize, CliError)> {
             };
             return Err((begun, CliError::failed(message)));
         }
-        begun += places.len();
+        begun += assignments.len();
     }
     Ok(())
 }
@@ -336,7 +336,7 @@ async fn settled(client: &Client, plan: &Plan) -> Result<Look, CliError> {
     let begun = Instant::now();
     loop {
         let look = cluster::look(client).await?;
-        let moves = |place: &Place| match progress(&look, place) {
+        let moves = |assignment: &Assignment| match progress(&look, assignment) {
             Progress::Moving { .. } => true,
             Progress::Elsewhere { moving, .. } => moving,
             Progress::Complete | Progress::Unknown => false,
@@ -395,30 +395,30 @@ fn target(standing: &PartitionStanding) -> Vec<u32> {
 
 /// The rollback plan for `plan`.
 fn before(look: &Look, plan: &Plan) -> Result<Plan, CliError> {
-    let mut places = Vec::new();
+    let mut assignments = Vec::new();
     for (topic, wanted) in plan.by_topic() {
         let standings = of_topic(look, topic)?;
-        for place in wanted {
+        for assignment in wanted {
             let standing = standings
                 .iter()
-                .find(|standing| standing.partition.index == place.partition);
+                .find(|standing| standing.partition.index == assignment.partition);
             let standing = standing.ok_or_else(|| {
                 CliError::failed(format!(
                     "topic '{topic}' has {} partitions, no partition {}; nothing was moved",
                     standings.len(),
-                    place.partition
+                    assignment.partition
                 ))
             })?;
             // During a reassignment, use the replicas from before it.
             let there = standing.replicas.iter();
             let there = there.filter(|node| !standing.adding.contains(node));
-            places.push(Place {
+            assignments.push(Assignment {
                 replicas: there.map(|node| node.0).collect(),
-                ..place.clone()
+                ..assignment.clone()
             });
         }
     }
-    Ok(Plan::new(places))
+    Ok(Plan::new(assignments))
 }
 
 /// Waits until every reassignment is complete, with a progress bar on a terminal.
@@ -436,24 +436,24 @@ async fn wait(client: &Client, plan: &Plan) -> Result<(), CliError> {
         let open = plan
             .partitions
             .iter()
-            .map(|place| (place, progress(&look, place)));
+            .map(|assignment| (assignment, progress(&look, assignment)));
         let open: Vec<_> = open
             .filter(|(_, progress)| *progress != Progress::Complete)
             .collect();
         bar.set_position((plan.partitions.len() - open.len()) as u64);
-        let Some((place, first)) = open.first() else {
+        let Some((assignment, first)) = open.first() else {
             bar.finish_and_clear();
             return Ok(());
         };
-        bar.set_message(format!("{} partition {} {first}", place.topic, place.partition));
+        bar.set_message(format!("{} partition {} {first}", assignment.topic, assignment.partition));
         let lost = open
             .iter()
             .find(|(_, progress)| !matches!(progress, Progress::Moving { .. }));
-        if let Some((place, progress)) = lost.filter(|_| begun.elapsed() > KNOWN_AFTER) {
+        if let Some((assignment, progress)) = lost.filter(|_| begun.elapsed() > KNOWN_AFTER) {
             bar.finish_and_clear();
             return Err(CliError::failed(format!(
                 "{} partition {} {progress}: the move was cancelled or replaced",
-                place.topic, place.partition
+                assignment.topic, assignment.partition
             )));
         }
         tokio::time::sleep(PAUSE).await;

@@ -15,12 +15,12 @@ const VERSION: u32 = 1;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Plan {
     pub(super) version: u32,
-    pub(super) partitions: Vec<Place>,
+    pub(super) partitions: Vec<Assignment>,
 }
 
 /// The target replicas of one partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Place {
+pub(super) struct Assignment {
     pub(super) topic: String,
     pub(super) partition: u32,
     /// Preferred leader first.
@@ -28,7 +28,7 @@ pub(super) struct Place {
 }
 
 impl Plan {
-    pub(super) fn new(partitions: Vec<Place>) -> Plan {
+    pub(super) fn new(partitions: Vec<Assignment>) -> Plan {
         Plan {
             version: VERSION,
             partitions,
@@ -60,12 +60,12 @@ impl Plan {
             return Err("it names no partition".to_owned());
         }
         let mut seen = BTreeSet::new();
-        for place in &plan.partitions {
-            let (topic, partition) = (&place.topic, place.partition);
+        for assignment in &plan.partitions {
+            let (topic, partition) = (&assignment.topic, assignment.partition);
             if !seen.insert((topic, partition)) {
                 return Err(format!("{topic} partition {partition} is listed twice"));
             }
-            if place.replicas.is_empty() {
+            if assignment.replicas.is_empty() {
                 return Err(format!("{topic} partition {partition} has no replicas"));
             }
         }
@@ -73,10 +73,10 @@ impl Plan {
     }
 
     /// The assignments grouped by topic, because a request covers one topic.
-    pub(super) fn by_topic(&self) -> BTreeMap<&str, Vec<&Place>> {
-        let mut topics: BTreeMap<&str, Vec<&Place>> = BTreeMap::new();
-        for place in &self.partitions {
-            topics.entry(&place.topic).or_default().push(place);
+    pub(super) fn by_topic(&self) -> BTreeMap<&str, Vec<&Assignment>> {
+        let mut topics: BTreeMap<&str, Vec<&Assignment>> = BTreeMap::new();
+        for assignment in &self.partitions {
+            topics.entry(&assignment.topic).or_default().push(assignment);
         }
         topics
     }

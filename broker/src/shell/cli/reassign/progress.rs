@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::super::cluster::is_moving;
 use super::super::output::joined;
-use super::plan::Place;
+use super::plan::Assignment;
 use super::target;
 use crate::client::Look;
 use crate::native::{NodeId, PartitionStanding};
@@ -27,19 +27,19 @@ pub(super) enum Progress {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Copying {
     node: u32,
-    lives: bool,
+    is_live: bool,
     /// Its durable end and the leader's, where both are known.
     ends: Option<(u64, u64)>,
 }
 
 /// The progress towards a planned assignment.
-pub(super) fn progress(look: &Look, place: &Place) -> Progress {
+pub(super) fn progress(look: &Look, assignment: &Assignment) -> Progress {
     let info = &look.info;
-    let topic = info.topics.iter().find(|topic| topic.name == place.topic);
+    let topic = info.topics.iter().find(|topic| topic.name == assignment.topic);
     let standing = topic.and_then(|topic| {
         let mut all = info.partitions.iter();
         all.find(|standing| {
-            standing.partition.topic == topic.id && standing.partition.index == place.partition
+            standing.partition.topic == topic.id && standing.partition.index == assignment.partition
         })
     });
     let Some(standing) = standing else {
@@ -47,7 +47,7 @@ pub(super) fn progress(look: &Look, place: &Place) -> Progress {
     };
     let moving = is_moving(standing);
     let replicas = target(standing);
-    match (replicas == place.replicas, moving) {
+    match (replicas == assignment.replicas, moving) {
         (true, false) => Progress::Complete,
         (true, true) => Progress::Moving {
             waits_for: waits_for(look, standing, &replicas),
@@ -66,7 +66,7 @@ fn waits_for(look: &Look, standing: &PartitionStanding, replicas: &[u32]) -> Vec
             .and_then(|replica| replica.durable_end);
         Copying {
             node: *node,
-            lives: look.info.brokers.iter().any(|broker| broker.node.0 == *node),
+            is_live: look.info.brokers.iter().any(|broker| broker.node.0 == *node),
             ends: end
                 .zip(standing.durable_end)
                 .map(|(end, leaders)| (end.0, leaders.0)),
@@ -77,11 +77,11 @@ fn waits_for(look: &Look, standing: &PartitionStanding, replicas: &[u32]) -> Vec
 
 impl Progress {
     /// The same as JSON.
-    pub(super) fn object(&self, place: &Place) -> Value {
+    pub(super) fn object(&self, assignment: &Assignment) -> Value {
         let mut object = json!({
-            "topic": place.topic,
-            "partition": place.partition,
-            "replicas": place.replicas,
+            "topic": assignment.topic,
+            "partition": assignment.partition,
+            "replicas": assignment.replicas,
         });
         object["state"] = json!(match self {
             Progress::Complete => "complete",
@@ -94,7 +94,7 @@ impl Progress {
                 let copying = |copying: &Copying| {
                     json!({
                         "node": copying.node,
-                        "lives": copying.lives,
+                        "lives": copying.is_live,
                         "durable_end": copying.ends.map(|(end, _)| end),
                         "leaders_end": copying.ends.map(|(_, end)| end),
                     })
@@ -128,7 +128,7 @@ impl fmt::Display for Progress {
 
 impl fmt::Display for Copying {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match (self.lives, self.ends) {
+        match (self.is_live, self.ends) {
             (false, _) => write!(f, "{} (away)", self.node),
             (true, None) => write!(f, "{}", self.node),
             (true, Some((end, leaders))) => write!(f, "{} (at offset {end} of {leaders})", self.node),

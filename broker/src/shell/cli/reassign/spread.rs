@@ -14,7 +14,7 @@ type Load = BTreeMap<u32, usize>;
 
 /// A partition to reassign.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Present {
+pub(super) struct CurrentAssignment {
     /// The current replicas, preferred leader first.
     pub(super) replicas: Vec<u32>,
     /// The target replication factor.
@@ -23,36 +23,36 @@ pub(super) struct Present {
 
 /// Returns each partition's new replicas on these brokers, preferred leader first. No factor may exceed the number of
 /// brokers.
-pub(super) fn spread(present: &[Present], racks: &Racks) -> Vec<Vec<u32>> {
-    let stays = |partition: &Present| {
+pub(super) fn spread(current: &[CurrentAssignment], racks: &Racks) -> Vec<Vec<u32>> {
+    let stays = |partition: &CurrentAssignment| {
         let replicas = partition.replicas.iter().copied();
         replicas.filter(|node| racks.contains_key(node)).collect()
     };
-    let mut places: Vec<Vec<u32>> = present.iter().map(stays).collect();
+    let mut assignments: Vec<Vec<u32>> = current.iter().map(stays).collect();
     let mut load = zero(racks);
-    places
+    assignments
         .iter()
         .flatten()
         .for_each(|node| change(&mut load, *node, 1));
-    for (place, partition) in places.iter_mut().zip(present) {
-        resize(place, partition.factor, &mut load, racks);
-        use_all_racks(place, &mut load, racks);
+    for (assignment, partition) in assignments.iter_mut().zip(current) {
+        resize(assignment, partition.factor, &mut load, racks);
+        use_all_racks(assignment, &mut load, racks);
     }
-    even_out(&mut places, &mut load, racks);
+    even_out(&mut assignments, &mut load, racks);
     let mut leads = zero(racks);
-    let leaders = places.iter().filter_map(|place| place.first());
+    let leaders = assignments.iter().filter_map(|assignment| assignment.first());
     leaders.for_each(|node| change(&mut leads, *node, 1));
-    while let Some(path) = path_down(&places, &leads) {
+    while let Some(path) = leader_shift_path(&assignments, &leads) {
         for (partition, next) in path {
-            let place = &mut places[partition];
-            change(&mut leads, place[0], -1);
+            let assignment = &mut assignments[partition];
+            change(&mut leads, assignment[0], -1);
             change(&mut leads, next, 1);
-            if let Some(position) = place.iter().position(|node| *node == next) {
-                place.swap(0, position);
+            if let Some(position) = assignment.iter().position(|node| *node == next) {
+                assignment.swap(0, position);
             }
         }
     }
-    places
+    assignments
 }
 
 fn zero(racks: &Racks) -> Load {
@@ -72,64 +72,64 @@ fn on_rack<'a>(replicas: impl Iterator<Item = &'a u32>, node: u32, racks: &Racks
 }
 
 /// The replicas of a partition without one of them.
-fn without(place: &[u32], position: usize) -> impl Iterator<Item = &u32> {
-    place[..position].iter().chain(&place[position + 1..])
+fn without(assignment: &[u32], position: usize) -> impl Iterator<Item = &u32> {
+    assignment[..position].iter().chain(&assignment[position + 1..])
 }
 
 /// Reaches `factor` by removing replicas from the most crowded rack and broker, or adding them to the least crowded.
-fn resize(place: &mut Vec<u32>, factor: usize, load: &mut Load, racks: &Racks) {
-    while place.len() > factor {
+fn resize(assignment: &mut Vec<u32>, factor: usize, load: &mut Load, racks: &Racks) {
+    while assignment.len() > factor {
         let weight = |position: &usize| {
-            let node = place[*position];
-            (on_rack(without(place, *position), node, racks), load[&node])
+            let node = assignment[*position];
+            (on_rack(without(assignment, *position), node, racks), load[&node])
         };
-        let heaviest = (0..place.len()).max_by_key(weight);
-        let node = place.remove(heaviest.unwrap_or(0));
+        let heaviest = (0..assignment.len()).max_by_key(weight);
+        let node = assignment.remove(heaviest.unwrap_or(0));
         change(load, node, -1);
     }
-    while place.len() < factor {
-        let free = load.iter().filter(|(node, _)| !place.contains(node));
-        let best = free.min_by_key(|(node, count)| (on_rack(place.iter(), **node, racks), **count));
+    while assignment.len() < factor {
+        let free = load.iter().filter(|(node, _)| !assignment.contains(node));
+        let best = free.min_by_key(|(node, count)| (on_rack(assignment.iter(), **node, racks), **count));
         let Some(node) = best.map(|(node, _)| *node) else {
             return;
         };
-        place.push(node);
+        assignment.push(node);
         change(load, node, 1);
     }
 }
 
 /// Moves replicas to racks where the partition has fewer; the preferred leader last.
-fn use_all_racks(place: &mut [u32], load: &mut Load, racks: &Racks) {
-    for position in (0..place.len()).rev() {
-        let from = place[position];
-        let crowd = |node: u32| on_rack(without(place, position), node, racks);
+fn use_all_racks(assignment: &mut [u32], load: &mut Load, racks: &Racks) {
+    for position in (0..assignment.len()).rev() {
+        let from = assignment[position];
+        let crowd = |node: u32| on_rack(without(assignment, position), node, racks);
         let free = load
             .iter()
-            .filter(|(node, _)| !place.contains(node) && crowd(**node) < crowd(from));
+            .filter(|(node, _)| !assignment.contains(node) && crowd(**node) < crowd(from));
         let Some(to) = free
             .min_by_key(|(node, count)| (crowd(**node), **count))
             .map(|(node, _)| *node)
         else {
             continue;
         };
-        place[position] = to;
+        assignment[position] = to;
         change(load, from, -1);
         change(load, to, 1);
     }
 }
 
 /// The least loaded broker that can take over the replica at `position` without a more crowded rack.
-fn lightest_instead(load: &Load, place: &[u32], position: usize, racks: &Racks) -> Option<u32> {
-    let crowd = |node: u32| on_rack(without(place, position), node, racks);
+fn lightest_instead(load: &Load, assignment: &[u32], position: usize, racks: &Racks) -> Option<u32> {
+    let crowd = |node: u32| on_rack(without(assignment, position), node, racks);
     let free = load
         .iter()
-        .filter(|(node, _)| !place.contains(node) && crowd(**node) <= crowd(place[position]));
+        .filter(|(node, _)| !assignment.contains(node) && crowd(**node) <= crowd(assignment[position]));
     free.min_by_key(|(_, count)| **count).map(|(node, _)| *node)
 }
 
 /// Moves replicas from brokers above their share to those below. The first rounds make only moves that help both
 /// brokers, so that none is wasted; the last round handles the rest.
-fn even_out(places: &mut [Vec<u32>], load: &mut Load, racks: &Racks) {
+fn even_out(assignments: &mut [Vec<u32>], load: &mut Load, racks: &Racks) {
     let (total, brokers) = (load.values().sum::<usize>(), load.len().max(1));
     let (least, most) = (total / brokers, total.div_ceil(brokers));
     let rounds: [&dyn Fn(usize, usize) -> bool; 3] = [
@@ -140,14 +140,14 @@ fn even_out(places: &mut [Vec<u32>], load: &mut Load, racks: &Racks) {
     for helps in rounds {
         loop {
             let mut moved = false;
-            for place in places.iter_mut() {
-                for position in 0..place.len() {
-                    let Some(to) = lightest_instead(load, place, position, racks) else {
+            for assignment in assignments.iter_mut() {
+                for position in 0..assignment.len() {
+                    let Some(to) = lightest_instead(load, assignment, position, racks) else {
                         continue;
                     };
-                    let from = place[position];
+                    let from = assignment[position];
                     if helps(load[&from], load[&to]) {
-                        place[position] = to;
+                        assignment[position] = to;
                         change(load, from, -1);
                         change(load, to, 1);
                         moved = true;
@@ -163,15 +163,15 @@ fn even_out(places: &mut [Vec<u32>], load: &mut Load, racks: &Racks) {
 
 /// Finds a chain of (partition, new leader) changes that shifts one leadership from a broker with the most to one with
 /// at least two fewer, and leaves the other counts unchanged. `None` if there is no such chain.
-fn path_down(places: &[Vec<u32>], leads: &Load) -> Option<Vec<(usize, u32)>> {
+fn leader_shift_path(assignments: &[Vec<u32>], leads: &Load) -> Option<Vec<(usize, u32)>> {
     let most = leads.values().max()?;
     let first = leads
         .iter()
         .filter(|(_, count)| *count == most)
         .map(|(node, _)| *node);
     let mut led: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
-    for (partition, place) in places.iter().enumerate() {
-        led.entry(*place.first()?).or_default().push(partition);
+    for (partition, assignment) in assignments.iter().enumerate() {
+        led.entry(*assignment.first()?).or_default().push(partition);
     }
     // Breadth-first search: each reached broker maps to its predecessor and the partition that links them.
     let mut reached: BTreeMap<u32, Option<(u32, usize)>> = first.map(|node| (node, None)).collect();
@@ -187,7 +187,7 @@ fn path_down(places: &[Vec<u32>], leads: &Load) -> Option<Vec<(usize, u32)>> {
             return Some(path);
         }
         for partition in led.get(&node).into_iter().flatten() {
-            for next in &places[*partition][1..] {
+            for next in &assignments[*partition][1..] {
                 if !reached.contains_key(next) {
                     reached.insert(*next, Some((node, *partition)));
                     open.push_back(*next);
@@ -206,12 +206,12 @@ mod tests {
 
     use super::*;
 
-    fn all(replicas: &[Vec<u32>], factor: usize) -> Vec<Present> {
-        let present = |replicas: &Vec<u32>| Present {
+    fn all(replicas: &[Vec<u32>], factor: usize) -> Vec<CurrentAssignment> {
+        let current = |replicas: &Vec<u32>| CurrentAssignment {
             replicas: replicas.clone(),
             factor,
         };
-        replicas.iter().map(present).collect()
+        replicas.iter().map(current).collect()
     }
 
     /// Brokers on one rack, or on several in turn.
@@ -231,16 +231,16 @@ mod tests {
 
     #[test]
     fn what_is_even_stays() {
-        let present = vec![vec![1, 2], vec![2, 3], vec![3, 1]];
-        assert_eq!(spread(&all(&present, 2), &on_racks(1..=3, 1)), present);
+        let current = vec![vec![1, 2], vec![2, 3], vec![3, 1]];
+        assert_eq!(spread(&all(&current, 2), &on_racks(1..=3, 1)), current);
     }
 
     #[test]
     fn a_new_broker_gets_its_share_and_no_more_is_copied() {
         // 12 partitions on 3 of 3 brokers: each has 12 replicas; of four, each has 9.
-        let present: Vec<Vec<u32>> = (0..12).map(|_| vec![1, 2, 3]).collect();
-        let places = spread(&all(&present, 3), &on_racks(1..=4, 1));
-        assert_eq!(copied(&present, &places), 9);
+        let current: Vec<Vec<u32>> = (0..12).map(|_| vec![1, 2, 3]).collect();
+        let assignments = spread(&all(&current, 3), &on_racks(1..=4, 1));
+        assert_eq!(copied(&current, &assignments), 9);
     }
 
     #[test]
@@ -248,57 +248,57 @@ mod tests {
         let racks: Racks = (1..=6)
             .map(|node| (node, if node <= 3 { "a" } else { "b" }.to_owned()))
             .collect();
-        let present =
-            [vec![1, 2, 3, 4], vec![1], vec![4, 5, 6]].map(|replicas| Present { replicas, factor: 4 });
-        for place in spread(&present, &racks) {
-            assert_eq!(place.iter().filter(|node| **node <= 3).count(), 2, "{place:?}");
+        let current =
+            [vec![1, 2, 3, 4], vec![1], vec![4, 5, 6]].map(|replicas| CurrentAssignment { replicas, factor: 4 });
+        for assignment in spread(&current, &racks) {
+            assert_eq!(assignment.iter().filter(|node| **node <= 3).count(), 2, "{assignment:?}");
         }
     }
 
     #[test]
     fn a_broker_is_emptied_by_copying_what_it_had() {
-        let present = vec![vec![1, 2], vec![2, 3], vec![3, 1], vec![1, 3]];
-        let places = spread(&all(&present, 2), &on_racks([1, 2], 1));
-        assert!(places.iter().flatten().all(|node| *node != 3));
-        assert_eq!(copied(&present, &places), 3);
+        let current = vec![vec![1, 2], vec![2, 3], vec![3, 1], vec![1, 3]];
+        let assignments = spread(&all(&current, 2), &on_racks([1, 2], 1));
+        assert!(assignments.iter().flatten().all(|node| *node != 3));
+        assert_eq!(copied(&current, &assignments), 3);
     }
 
     #[test]
     fn replicas_that_share_a_rack_are_parted_and_no_more_is_copied() {
         // Brokers 1 and 4 share a rack, so do 2 and 5, and 3 and 6.
         let racks = on_racks(1..=6, 3);
-        let present: Vec<Vec<u32>> = [[1, 4, 2], [2, 3, 4], [3, 1, 5], [4, 5, 6], [5, 6, 1], [6, 2, 3]]
+        let current: Vec<Vec<u32>> = [[1, 4, 2], [2, 3, 4], [3, 1, 5], [4, 5, 6], [5, 6, 1], [6, 2, 3]]
             .map(Vec::from)
             .into();
-        let places = spread(&all(&present, 3), &racks);
-        assert_eq!(copied(&present, &places), 2, "{places:?}");
-        assert_eq!((places[0][0], &places[1]), (1, &present[1]));
+        let assignments = spread(&all(&current, 3), &racks);
+        assert_eq!(copied(&current, &assignments), 2, "{assignments:?}");
+        assert_eq!((assignments[0][0], &assignments[1]), (1, &current[1]));
     }
 
     proptest! {
         #[test]
         fn everything_is_even_and_whole(
-            present in prop::collection::vec(prop::collection::btree_set(1u32..8, 1..5), 1..60),
+            current in prop::collection::vec(prop::collection::btree_set(1u32..8, 1..5), 1..60),
             count in 1u32..8,
             wanted in 1usize..5,
             on in 1u32..5,
         ) {
-            let present: Vec<Vec<u32>> = present.into_iter().map(|nodes| nodes.into_iter().collect()).collect();
+            let current: Vec<Vec<u32>> = current.into_iter().map(|nodes| nodes.into_iter().collect()).collect();
             let brokers = on_racks(3..3 + count, on);
             let factor = wanted.min(brokers.len());
-            let places = spread(&all(&present, factor), &brokers);
+            let assignments = spread(&all(&current, factor), &brokers);
             let (mut load, mut leads) = (zero(&brokers), zero(&brokers));
             let racks_of = |nodes: &[u32]| nodes.iter().map(|node| &brokers[node]).collect::<BTreeSet<_>>().len();
             let most = racks_of(&brokers.keys().copied().collect::<Vec<_>>()).min(factor);
-            for place in &places {
-                let mut distinct = place.clone();
+            for assignment in &assignments {
+                let mut distinct = assignment.clone();
                 distinct.sort_unstable();
                 distinct.dedup();
                 prop_assert_eq!(distinct.len(), factor);
-                prop_assert!(place.iter().all(|node| brokers.contains_key(node)));
-                prop_assert_eq!(racks_of(place), most);
-                place.iter().for_each(|node| change(&mut load, *node, 1));
-                change(&mut leads, place[0], 1);
+                prop_assert!(assignment.iter().all(|node| brokers.contains_key(node)));
+                prop_assert_eq!(racks_of(assignment), most);
+                assignment.iter().for_each(|node| change(&mut load, *node, 1));
+                change(&mut leads, assignment[0], 1);
             }
             // Racks of other sizes have other shares.
             prop_assert!(on > 1 || range(&load) <= 1, "{:?}", load);
