@@ -223,7 +223,7 @@ impl fmt::Display for HostPort {
 /// Limits on the resources that clients can use. Per shard unless stated otherwise.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits {
-    /// `max.connections`: connections of the process; each shard takes its share, rounded up.
+    /// `max.connections`: connections to the whole node, shared by all shards.
     pub max_connections: usize,
     /// `socket.request.max.bytes`: the largest request frame.
     pub max_request_bytes: usize,
