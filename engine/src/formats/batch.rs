@@ -1,7 +1,7 @@
 //! Kafka record batch v2 (magic 2): header layout, checks on the way in, stamping, iteration.
 //!
 //! Invariants:
-//! - Nothing here panics on foreign bytes or allocates in proportion to a count it read.
+//! - Nothing here panics on untrusted bytes or allocates in proportion to a count it read.
 //! - [`validate`] is the first gate for bytes of a producer: what passes has a length field that equals the slice,
 //!   a correct CRC-32C, one offset per record without gaps, and (uncompressed) records that fill it exactly.
 //! - [`stamp`] changes only the fields a leader owns: base offset, leader epoch, maximum timestamp and the timestamp
@@ -44,7 +44,7 @@ pub mod field {
     pub const BASE_OFFSET: usize = 0;
     /// i32: bytes after this field.
     pub const BATCH_LENGTH: usize = 8;
-    /// i32: reign of the leader that stamped the batch; -1 from a producer.
+    /// i32: epoch of the leader that stamped the batch; -1 from a producer.
     pub const LEADER_EPOCH: usize = 12;
     /// i8: 2.
     pub const MAGIC: usize = 16;
@@ -82,7 +82,7 @@ pub mod attribute {
     pub const FROM_PRODUCER: u16 = CODEC;
 }
 
-/// Bytes of a batch header, and so the least size of a batch.
+/// Bytes of a batch header, and so the minimum size of a batch.
 pub const HEADER_BYTES: usize = 61;
 
 /// Bytes of a batch's [`label`].
@@ -91,7 +91,7 @@ pub const LABEL_BYTES: usize = field::ATTRIBUTES;
 /// The one batch format the engine stores.
 pub const MAGIC: u8 = 2;
 
-/// Bytes in front of what the length field counts: base offset and the field itself.
+/// Bytes that the length field does not count: the base offset and the field itself.
 const LENGTH_OVERHEAD: usize = field::LEADER_EPOCH;
 
 /// Highest codec number (zstd).
@@ -155,7 +155,7 @@ pub struct BatchHeader {
     pub base_offset: Offset,
     /// Bytes of the whole batch, header included.
     pub size: usize,
-    /// Reign of the leader that stamped it; `None` (-1 in the bytes) from a producer.
+    /// Epoch of the leader that stamped it; `None` (-1 in the bytes) from a producer.
     pub leader_epoch: Option<LeaderEpoch>,
     /// CRC-32C as stated in the header.
     pub crc: u32,
@@ -173,13 +173,13 @@ pub struct BatchHeader {
     pub producer_epoch: i16,
     /// Sequence of the first record, -1 without.
     pub base_sequence: i32,
-    /// Number of records; none where all of them are gone, at least 1 in a producer's batch.
+    /// Number of records. At least 1 in a producer's batch; 0 if all were compacted away or given up.
     pub count: u32,
 }
 
 impl BatchHeader {
-    /// Reads the header of the batch that starts `bytes` and demands that the whole batch is there; more bytes may
-    /// follow. Checks lengths, magic, counts and signs, not the CRC and not the rules for producers.
+    /// Parses the header of the batch that starts `bytes`. The whole batch must be present, and more bytes may follow.
+    /// Checks lengths, magic, counts and signs, but not the CRC or the rules for producers.
     pub fn parse(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
         let header = parse_head(bytes)?;
         if header.size > bytes.len() {
@@ -209,7 +209,7 @@ impl BatchHeader {
         self.attributes & attribute::CODEC
     }
 
-    /// Whose clock the timestamps are.
+    /// Whether the timestamps are the producer's or the leader's.
     #[must_use]
     pub fn timestamp_type(&self) -> TimestampType {
         if self.attributes & attribute::LOG_APPEND_TIME == 0 {
@@ -228,7 +228,7 @@ impl BatchHeader {
         }
     }
 
-    /// Whether it stands for offsets that were given up. Other batches without records are what compaction left.
+    /// Whether the batch stands for offsets that were given up. Other empty batches come from compaction.
     #[must_use]
     pub fn is_given_up(&self) -> bool {
         self.count == 0 && self.max_timestamp < 0
@@ -258,7 +258,7 @@ impl BatchHeader {
 
 /// Like [`BatchHeader::parse`] but needs only the [`HEADER_BYTES`] of the header.
 pub(crate) fn parse_head(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
-    // First of all, as messages of the older formats are shorter.
+    // Check the magic before the length, because messages of the older formats are shorter.
     if let Some(magic) = bytes.get(field::MAGIC).filter(|magic| **magic != MAGIC) {
         return Err(BatchError::Magic(*magic));
     }
@@ -330,17 +330,17 @@ pub(crate) fn inspect(bytes: &[u8]) -> Result<(BatchHeader, TimeRange), BatchErr
         0 => records::walk(bytes, &header),
         _ => (batch_crc(bytes), Ok(TimeRange::stated(&header))),
     };
-    // Before the rules: damaged bytes shall not be taken for a client's mistake, which it would not send again.
+    // Check the CRC first: a client retries a corrupt batch, but not one that is reported as invalid.
     compare_crc(header.crc, crc)?;
     check_producer_rules(&header)?;
     Ok((header, times?))
 }
 
-/// Checks that `bytes` are exactly one batch as a leader has it in its log: offsets, epoch and time stand in it. Its
-/// records were checked when the leader took them.
+/// Checks that `bytes` are exactly one batch from a leader's log, already stamped with offsets, epoch and time. The
+/// leader validated its records on append.
 ///
 /// # Errors
-/// [`BatchError`] when it is damaged, or no batch of a log.
+/// [`BatchError`] when the batch is damaged or has no leader epoch.
 pub fn validate_copy(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
     let header = BatchHeader::parse(bytes)?;
     if header.size < bytes.len() {
@@ -378,8 +378,8 @@ fn check_producer_rules(header: &BatchHeader) -> Result<(), BatchError> {
     Ok(())
 }
 
-/// Reads a header where the rest of the batch may be missing: only [`HEADER_BYTES`] are needed. For batches that
-/// were checked before; nothing but the shape of the header is checked. `None` when it is none.
+/// Parses the header of a batch that was validated before; only [`HEADER_BYTES`] are needed. Checks only the header's
+/// structure, and returns `None` if that is invalid.
 #[must_use]
 pub fn peek(bytes: &[u8]) -> Option<BatchHeader> {
     parse_head(bytes).ok()
@@ -391,8 +391,8 @@ pub fn verify_crc(batch: &[u8]) -> bool {
     BatchHeader::parse(batch).is_ok_and(|h| h.size == batch.len() && check_crc(batch, h.crc).is_ok())
 }
 
-/// The first bytes of a batch: those that its CRC-32C does not cover, and the CRC-32C itself. A checksum of the label, and
-/// the batch's own, cover every byte of it, and the many bytes behind the label are summed once.
+/// The first bytes of a batch: its CRC-32C and the fields which that CRC does not cover. So a checksum of the label
+/// protects the whole batch without a second pass over it.
 ///
 /// # Panics
 /// When `batch` is shorter than a header.
@@ -419,9 +419,9 @@ fn compare_crc(stated: u32, found: u32) -> Result<(), BatchError> {
     }
 }
 
-/// Makes a validated batch the leader's: writes base offset and leader epoch, with `log_append_time` also the
-/// timestamp type bit and that time as maximum timestamp, without it the true maximum that [`validate`] found.
-/// `header` follows. The CRC is computed again only if bytes below it changed.
+/// Stamps a validated batch with its base offset and leader epoch, and updates `header` to match. With
+/// `log_append_time`, also sets the timestamp type bit and makes that time the maximum timestamp. Otherwise writes the
+/// true maximum that [`validate`] found. The CRC is recomputed only if bytes that it covers changed.
 ///
 /// # Panics
 /// When `bytes` are not the batch `header` was read from (shorter than it): a bug of the caller.
@@ -453,7 +453,7 @@ pub fn stamp(
     }
 }
 
-/// Writes a field; whether that changed it.
+/// Writes a field, and returns whether it changed.
 fn put<const N: usize>(bytes: &mut [u8], at: usize, value: [u8; N]) -> bool {
     let place = &mut bytes[at..at + N];
     let changed = *place != value;
@@ -467,8 +467,8 @@ pub fn batches(bytes: &[u8]) -> Batches<'_> {
     Batches { rest: bytes }
 }
 
-/// Header and bytes of one batch after the other. The first bytes that are no whole batch give one error, then the
-/// iterator ends. No CRC is checked.
+/// Yields the header and bytes of each batch. An incomplete or malformed batch yields one error and ends the iteration.
+/// No CRC is checked.
 #[derive(Debug, Clone)]
 pub struct Batches<'a> {
     rest: &'a [u8],

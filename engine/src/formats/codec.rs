@@ -58,8 +58,8 @@ impl<'a> Reader<'a> {
         self.array().map(i64::from_le_bytes)
     }
 
-    /// A count of items that follow, each at least `item` bytes (above 0): `None` when they cannot be there. So a
-    /// count may size an allocation.
+    /// Reads the count of the items that follow, each of at least `item` bytes (above 0). Returns `None` if they cannot
+    /// fit in the remaining bytes, so the count may safely size an allocation.
     pub(crate) fn count(&mut self, item: usize) -> Option<usize> {
         let count = usize::try_from(self.u32()?).ok()?;
         (count <= self.rest.len() / item).then_some(count)

@@ -1,17 +1,17 @@
 //! Leader epochs of a partition: the table (epoch, start offset) and its `leader-epoch-checkpoint` file.
 //!
-//! The table answers the one question that log matching needs: where does epoch `e` end in this log? Rules:
-//! `docs/internals/replication.md`. The truth is `EpochStart` in the journal and the table in the snapshot; the checkpoint
-//! file is a copy that may be lost, and is never evidence against them.
+//! The table gives the end offset of an epoch in this log, which a follower needs to find its truncation point; see
+//! `docs/internals/replication.md`. The journal's `EpochStart` records and the table in the snapshot are authoritative.
+//! The checkpoint file is a copy that may be lost, and never overrides them.
 //!
 //! Invariants of the table:
 //! - Entries rise strictly in epoch and in start offset. An epoch ends where the next one starts; the last ends at
 //!   log_end.
 //! - Two epochs never start at one offset: an epoch that starts where an empty one starts replaces it, so that crash
 //!   loops do not grow the table.
-//! - At most `max_entries` entries. When the bound drops the oldest, the table remembers that ([`EpochTable::bounded`])
-//!   and says "older than I know" instead of answering for an epoch it dropped; segments keep the answer ([`crate::partition::old_epochs`]). Below
-//!   the start of its first entry there may then be older records of the same epoch.
+//! - At most `max_entries` entries. When the bound drops the oldest, the table records that ([`EpochTable::bounded`]),
+//!   and lookups of dropped epochs go to the segments ([`crate::partition::old_epochs`]). Records below the start of
+//!   the first entry may then belong to that entry's epoch too.
 //!
 //! Example: entries (1, 0) (3, 10) (4, 25), log_end 30. Epoch 1 ends at 10; 2 was never seen here, the largest below
 //! it is 1, so the answer is (1, 10); 3 ends at 25; 4 and anything later is (4, 30).
@@ -31,12 +31,12 @@ use crate::types::{LeaderEpoch, Offset};
 pub(crate) use checkpoint::NAME as CHECKPOINT_NAME;
 pub use checkpoint::{CheckpointRead, SLOT_BYTES, decode_checkpoint, encode_checkpoint, encode_slot};
 
-/// What is asked about the epochs of a log.
+/// An epoch lookup in a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EpochOf {
-    /// Where this epoch ends, or the largest one below it.
+    /// The end offset of this epoch, or of the largest one below it.
     End(LeaderEpoch),
-    /// That of the last record.
+    /// The epoch of the last record.
     LastRecord,
 }
 
@@ -76,7 +76,7 @@ pub enum Assigned {
 /// Why [`EpochTable::assign`] refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum AssignError {
-    /// The epoch lies below the last: the reign of a deposed leader.
+    /// The epoch is below the last one, so it comes from a deposed leader.
     #[error("epoch {asked} is below the last epoch {last}")]
     StaleEpoch { asked: LeaderEpoch, last: LeaderEpoch },
     /// The epoch would start below the last entry: the caller's log and table disagree.
@@ -88,14 +88,14 @@ pub enum AssignError {
     },
 }
 
-/// Answer of [`EpochTable::end_offset_for`].
+/// Result of [`EpochTable::end_offset_for`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EpochEnd {
-    /// Exact: `epoch` is the largest one here at or below the epoch asked (the epoch asked itself when it lies below
-    /// everything the log holds), and ends at `end` (exclusive).
+    /// `epoch` is the log's largest epoch at or below the requested one, and ends at `end` (exclusive). If all of the
+    /// log's epochs are higher, it is the requested epoch itself.
     Known { epoch: LeaderEpoch, end: Offset },
-    /// The epoch lies below the table, and the bound dropped entries there: ask the segments' epoch slices.
-    /// What remains of the table starts at `first_start`.
+    /// The epoch is older than the table, whose bound has dropped entries, so it must be looked up in the segments. The
+    /// table's first entry starts at `first_start`.
     Older { first_start: Offset },
     /// The table is empty: this log never saw an epoch.
     Empty,
@@ -129,7 +129,7 @@ impl EpochTable {
         }
     }
 
-    /// Enters that records from `start` on belong to `epoch`. Called for an `EpochStart` and for each batch.
+    /// Assigns the records from `start` on to `epoch`. Called for an `EpochStart` and for each batch.
     ///
     /// # Errors
     /// See [`AssignError`]; the table is unchanged.
@@ -171,17 +171,18 @@ impl EpochTable {
         }
     }
 
-    /// The log was cut to end at `end`: drops the epochs that start at or beyond it. Called also when no byte was
-    /// cut (an empty epoch at the log's end goes). Whether the table changed.
+    /// Drops the epochs that start at or after `end`, to which the log was truncated. Also called when no record was
+    /// removed, which drops an empty epoch at the log end. Returns whether the table changed.
     ///
-    /// This may empty a [`EpochTable::bounded`] table while the log still holds records: segments tell their epochs.
+    /// This may empty a [`EpochTable::bounded`] table while the log still holds records. Their epochs are then read
+    /// from the segments.
     pub fn truncate_from_end(&mut self, end: Offset) -> bool {
         let keep = self.entries.partition_point(|entry| entry.start < end);
         self.cut_to(keep)
     }
 
-    /// Recovery: drops entries beyond `log_end`, which no record can belong to. An empty epoch that starts at
-    /// `log_end` stays. Whether the table changed.
+    /// Drops the entries beyond `log_end` during recovery, since no record can belong to them. An empty epoch that
+    /// starts at `log_end` stays. Returns whether the table changed.
     pub fn drop_above(&mut self, log_end: Offset) -> bool {
         let keep = self.entries.partition_point(|entry| entry.start <= log_end);
         self.cut_to(keep)
@@ -193,15 +194,15 @@ impl EpochTable {
         changed
     }
 
-    /// The log now starts at `start`: keeps the newest entry at or below it, moved to it, and all after.
-    /// Whether the table changed.
+    /// Drops the entries below the new log start, except the newest one at or below `start`, which moves up to it.
+    /// Returns whether the table changed.
     pub fn truncate_from_start(&mut self, start: Offset) -> bool {
         let below = self.entries.partition_point(|entry| entry.start <= start);
         let Some(newest) = below.checked_sub(1) else {
             return false;
         };
         self.entries.drain(..newest);
-        // What the bound dropped lies below the log's start now.
+        // The entries that the bound dropped now lie below the log start.
         let was_bounded = std::mem::take(&mut self.bounded);
         let mut moved = false;
         if let Some(first) = self.entries.front_mut() {
@@ -243,9 +244,9 @@ impl EpochTable {
         Some(self.entries[at].epoch)
     }
 
-    /// Whether a batch with these offsets may carry `epoch`: all of it lies within that epoch. Below the first entry,
-    /// where the bound dropped entries or the log start moved the first one up, any epoch up to the first is possible:
-    /// a segment is walked from its base, also where the log starts in its middle.
+    /// Whether a batch with these offsets may carry `epoch`, which requires all of it to lie within that epoch. Below
+    /// the first entry, any epoch up to the first is allowed: the bound or the log start may have dropped entries, and
+    /// a segment is scanned from its base even if the log starts in its middle.
     #[must_use]
     pub fn allows(&self, first: Offset, last: Offset, epoch: LeaderEpoch) -> bool {
         match (self.epoch_at(first), self.first()) {
@@ -278,19 +279,19 @@ impl EpochTable {
         self.entries.back().copied()
     }
 
-    /// The highest epoch whose start the log has matched; 0 is none. It outlasts a truncation: no leader makes a follower truncate
-    /// what was committed, so the log still has all that was committed before that epoch.
+    /// The accepted epoch: the highest epoch whose start the log has matched, or 0. It survives a truncation. No leader
+    /// makes a follower truncate committed records, so the log still has all that was committed before that epoch.
     pub(crate) fn accepted(&self) -> LeaderEpoch {
         let last = self.last().map(|entry| entry.epoch).unwrap_or_default();
         last.max(self.truncated)
     }
 
-    /// Sets what [`EpochTable::accepted`] is at least, whatever the entries say.
+    /// Sets a lower bound for [`EpochTable::accepted`], independent of the entries.
     pub(crate) fn set_accepted(&mut self, epoch: LeaderEpoch) {
         self.truncated = epoch;
     }
 
-    /// [`EpochTable::accepted`] where the entries do not show it; else 0.
+    /// [`EpochTable::accepted`] if it is above the last entry's epoch, otherwise 0.
     pub(crate) fn hidden_accepted(&self) -> LeaderEpoch {
         let is_hidden = self.last().is_none_or(|last| last.epoch < self.truncated);
         if is_hidden { self.truncated } else { LeaderEpoch(0) }
@@ -328,7 +329,7 @@ impl EpochTable {
     /// Appends the table's snapshot form: u32 count, u8 bounded, then (u32 epoch, u64 start) each. The snapshot's
     /// checksum covers it.
     pub fn encode_into(&self, out: &mut Vec<u8>) {
-        // max_entries bounds the length; a table beyond 4 Gi entries is out of reach of memory.
+        // max_entries bounds the length, and 2^32 entries would not fit in memory.
         out.put_u32(self.entries.len() as u32);
         out.put([u8::from(self.bounded)]);
         for entry in &self.entries {
@@ -337,8 +338,8 @@ impl EpochTable {
         }
     }
 
-    /// Reads the snapshot form from the front of `bytes`; the table and the bytes after it. `None` when it is none.
-    /// A bound below the number of entries drops the oldest.
+    /// Decodes the snapshot form at the start of `bytes`. Returns the table and the remaining bytes, or `None` if it is
+    /// malformed. The oldest entries beyond `max_entries` are dropped.
     #[must_use]
     pub fn decode(bytes: &[u8], max_entries: usize) -> Option<(EpochTable, &[u8])> {
         let mut reader = Reader::new(bytes);

@@ -1,4 +1,4 @@
-//! Sparse index of a segment: where an offset or a time lies, and a checksum for every byte it leads to.
+//! The sparse index of a segment. It maps offsets and timestamps to positions, and checksums every byte that it covers.
 //!
 //! One `.index` file per segment serves offsets and times. The largest timestamp is a field of each entry instead of
 //! a second `.timeindex` file: with 10,000 partitions every file per segment is 10,000 files to open, sync and lose.
@@ -7,15 +7,15 @@
 //! [`INTERVAL_BYTES`] (a larger batch is an interval of its own) or by a change of leader epoch. So every interval has
 //! one epoch, and the epoch slice of a segment can be read off its intervals.
 //!
-//! Kafka's CRC-32C does not cover base offset, length, epoch and magic of a batch, and says nothing about which
-//! segment the bytes belong to. The CRC of an interval covers just that (the batches' labels, [`batch::label`]), seeded with
-//! (topic id, partition, segment base, position), so a misdirected or stale write does not pass (`docs/internals/formats.md`).
+//! Kafka's CRC-32C does not cover the base offset, length, epoch and magic of a batch, nor which segment the batch
+//! belongs to. An interval's CRC covers those fields (the batches' labels, [`batch::label`]) and is seeded with topic
+//! id, partition, segment base and position. So it detects a misdirected or stale write (`docs/internals/formats.md`).
 //!
 //! Invariants:
-//! - Intervals cover the segment from position 0 and its base offset on without gap or overlap, in positions and in
-//!   offsets; epochs do not fall.
-//! - An index is derived from the log, may be missing or behind, and is never evidence about the log: [`decode`]
-//!   keeps the good prefix, [`walk`] makes the rest.
+//! - Intervals cover the segment from position 0 and its base offset on, without gap or overlap in positions or
+//!   offsets. Epochs never decrease.
+//! - An index is derived from the log, may be missing or behind, and is never evidence about the log: [`decode`] keeps
+//!   the valid prefix, and [`walk`] rebuilds the rest.
 //!
 //! Example: batches of 20 KiB, 20 KiB, 50 KiB, 4 KiB: interval 1 is the first two (40 KiB), interval 2 the third, the
 //! fourth is open: no entry leads to it yet, and readers check it by the offset chain, the epoch table and batch CRCs.
@@ -56,7 +56,7 @@ impl SegmentKey {
         end.0 <= MAX_SEGMENT_BYTES && span.is_some_and(|span| span <= u64::from(u32::MAX))
     }
 
-    /// A checksum that has seen the segment's identity and the position of the interval.
+    /// A hasher seeded with the segment's identity and the position of the interval.
     fn hasher(self, pos: Pos) -> crc32fast::Hasher {
         let mut crc = crc32fast::Hasher::new();
         crc.update(&self.partition.topic.0);
@@ -139,7 +139,7 @@ impl Entry {
     }
 }
 
-/// What a segment holds as a whole; stored in the last block of a sealed segment's index.
+/// The summary of a segment, stored in the last block of a sealed segment's index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Seal {
     /// Exact end of the segment's bytes.
@@ -262,8 +262,8 @@ impl SegmentIndex {
             .map(|entry| self.interval(entry))
     }
 
-    /// Keeps the intervals that end at or below `end` (the segment was cut there). Bytes between the new
-    /// [`SegmentIndex::end`] and `end` are to be walked again.
+    /// Keeps the intervals that end at or below `end`, to which the segment was truncated. The bytes between the new
+    /// [`SegmentIndex::end`] and `end` must be scanned again.
     pub fn truncate(&mut self, end: Pos) {
         let keep = self.entries.partition_point(|entry| entry.end() <= end.0);
         self.entries.truncate(keep);
@@ -282,7 +282,7 @@ impl SegmentIndex {
         })
     }
 
-    /// What the intervals hold as a whole.
+    /// The summary of all intervals.
     #[must_use]
     pub fn seal(&self) -> Seal {
         let mut seal = Seal {

@@ -1,12 +1,12 @@
 //! Small identity files: `node.meta`, `journal-set`, `partition.meta`.
 //!
-//! Each is one sector of [`META_BYTES`] bytes: magic, format version, fields, zeros, CRC-32 (IEEE) over all before.
-//! One sector, so that no device tears it; the CRC, so that nobody has to rely on that. They are replaced as a whole
-//! (temp, fsync, rename, fsync of the directory) by whoever owns the file. Those that a node cannot start without hold the
-//! sector twice, [`COPY_AT`] apart, so that no single bad bit or block keeps it from starting.
+//! Each is one sector of [`META_BYTES`] bytes: magic, format version, fields, zeros, and a CRC-32 (IEEE) over all of
+//! that. A device should not tear a single sector, and the CRC detects it if one does. The file's owner replaces it
+//! atomically (temporary file, fsync, rename, fsync of the directory). Files that a node needs to start hold the sector
+//! twice, [`COPY_AT`] apart, so that a single bad block does not prevent startup.
 //!
-//! Invariant: a decoder never panics and never guesses; it says which of the ways to be wrong it met, so that the
-//! start can tell a foreign directory from a newer version from damage.
+//! Invariant: a decoder never panics and never guesses. Its error lets startup distinguish a foreign directory, a newer
+//! version and damage.
 
 use thiserror::Error;
 
@@ -14,7 +14,7 @@ use crate::formats::codec::{Put, Reader};
 use crate::limits::FORMAT_VERSION;
 use crate::types::{PartitionId, Term, TopicId};
 
-/// Size of an identity: the least sector of a block device.
+/// Size of an identity file's content: the smallest sector of a block device.
 pub const META_BYTES: usize = 512;
 /// Where the second copy begins: in another block.
 pub const COPY_AT: usize = 4096;
@@ -49,7 +49,7 @@ pub enum MetaError {
     BadField(&'static str),
 }
 
-/// `node.meta`: whose data directory this is.
+/// `node.meta`: identifies the cluster and node that own a data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeMeta {
     /// The cluster.
@@ -60,7 +60,7 @@ pub struct NodeMeta {
     pub disk_id: [u8; 16],
 }
 
-/// `journal-set`: which journals are current and the term of the newest life on them.
+/// `journal-set`: the current generation of journals and the latest term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct JournalSet {
     /// The node.
@@ -76,8 +76,8 @@ pub struct JournalSet {
 /// `partition.meta`: which partition's directory this is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionMeta {
-    /// Name of the topic at the time the directory was made; for people, never used to find anything.
-    /// 1 to [`MAX_TOPIC_NAME`] bytes.
+    /// The topic's name when the directory was created; for display only, never used for lookups. 1 to
+    /// [`MAX_TOPIC_NAME`] bytes.
     pub topic_name: String,
     /// The partition.
     pub partition: PartitionId,
@@ -109,7 +109,7 @@ const PARTITION: Kind = Kind {
 };
 
 impl Kind {
-    /// The file around `fields`.
+    /// Builds the file's contents from the encoded `fields`.
     fn seal(&self, fields: &[u8]) -> Vec<u8> {
         let mut file = Vec::with_capacity(META_BYTES);
         file.put(self.magic);
@@ -374,7 +374,7 @@ mod tests {
             PartitionMeta::decode(&rotten),
             Err(MetaError::BadChecksum { .. })
         ));
-        // One sector is all that an earlier program wrote; half of it is nothing.
+        // Earlier releases wrote a single sector, which is valid. Half a sector is not.
         assert_eq!(NodeMeta::decode(&node().encode()[..META_BYTES]), Ok(node()));
         let half = NodeMeta::decode(&node().encode()[..META_BYTES / 2]);
         assert_eq!(half, Err(MetaError::Truncated { found: 256 }));

@@ -1,24 +1,26 @@
-//! Idempotent-producer state of a partition: who may append which sequence next, and which batch is a retry.
+//! The idempotent-producer state of a partition: each producer's next sequence, and the detection of retries.
 //!
 //! Per producer id: its epoch, its last [`CACHED_BATCHES`] batches (sequences and offsets), the wall time of the last
 //! one. The rules are Kafka's: the next sequence follows the last one (wrapping from `i32::MAX` to 0), a new epoch
 //! starts at 0, a lower epoch is fenced, a batch equal to a cached one in epoch and sequences is a duplicate and is
 //! answered with the offsets of the original.
 //!
-//! One rule is stricter than Kafka's: a producer id without state may only start at sequence 0. Kafka takes any
-//! sequence then, which lets a later batch in before the first, and a retry in twice when the state has expired. Who
-//! appends may lift the rule for a batch ([`crate::partition::requests::AppendRequest`]).
+//! One rule is stricter than Kafka's: a producer id without state may only start at sequence 0. Kafka accepts any
+//! sequence then, which lets a later batch overtake the first, and stores a retry twice when the state has expired. The
+//! caller may lift the rule for a batch ([`crate::partition::requests::AppendRequest`]).
 //!
 //! Invariants:
-//! - A producer in the table has up to [`CACHED_BATCHES`] batches, contiguous in sequence, rising in offset, all of one
-//!   epoch. Of a *short* one a cut took some: what it wrote before those left is in the log only, and a table with one is
-//!   stale: it must be built again from the log ([`crate::store::producer_rebuild`]) before a producer's batch is checked. One that has
-//!   none and is not short lost them for good: its epoch is refused. A retry is never stored twice.
-//! - A batch that continues nothing known here, and does not begin a producer's life or epoch at sequence 0, has others
-//!   before it in the log: whose first one it is, is short too. So is who was short before it. Replay meets such batches
-//!   where the table was stale at the snapshot and was built again, in memory, before they came.
-//! - State goes only by time. `max_producers` limits whom a leader admits; what is already in the log (replicated or
-//!   replayed) is entered beyond it, so replicas with different limits know the same producers.
+//! - A producer has up to [`CACHED_BATCHES`] batches, contiguous in sequence, ascending in offset, and all of one
+//!   epoch.
+//! - A producer is *incomplete* if its earlier batches are only in the log, as after a truncation. The table is then
+//!   stale, and must be rebuilt ([`crate::store::producer_rebuild`]) before a producer's batch is checked.
+//! - A complete producer without batches has lost them for good, and its epoch is refused. A retry is never stored
+//!   twice.
+//! - A batch that continues no known batch makes its producer incomplete, unless it has sequence 0 and the producer was
+//!   not incomplete before. Replay meets such batches if the table was stale in the snapshot and was rebuilt, in memory
+//!   only, before they were appended.
+//! - State is removed only by expiry. `max_producers` limits which producers a leader admits. Replicated and replayed
+//!   batches are recorded beyond it, so replicas with different limits know the same producers.
 //! - [`ProducerTable::truncate`] never leaves a batch of the removed part behind.
 
 mod codec;
@@ -37,7 +39,7 @@ pub use codec::{ProducersError, decode_file, encode_file};
 /// Batches remembered per producer: Kafka's bound on requests in flight of an idempotent producer.
 pub const CACHED_BATCHES: usize = 5;
 
-/// `producer.id.expiration.ms`: default life of a silent producer's state.
+/// `producer.id.expiration.ms`: how long an idle producer's state is kept by default.
 pub const DEFAULT_EXPIRATION_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// Default bound of a partition's table.
@@ -76,8 +78,8 @@ pub struct Producer {
     pub last_ms: i64,
     batches: [ProducedBatch; CACHED_BATCHES],
     cached: u8,
-    /// What it wrote before the batches that are left is not known: a cut took batches of it, or they were met in the
-    /// middle of its sequence.
+    /// The batches before the cached ones are unknown, because of a truncation or because the producer was first seen
+    /// in the middle of its sequence.
     short: bool,
 }
 
@@ -108,7 +110,7 @@ impl Producer {
         self.short &= usize::from(self.cached) < CACHED_BATCHES;
     }
 
-    /// Whether the cached batches are all that it wrote in its epoch.
+    /// Whether the cached batches are all that the producer wrote in its epoch.
     fn has_whole_epoch(&self) -> bool {
         let may_follow_others = self.short || usize::from(self.cached) == CACHED_BATCHES;
         self.batches().first().is_some_and(|first| {
@@ -126,9 +128,10 @@ impl Producer {
 /// What to do with a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// It is next, or has no producer id.
+    /// The batch has the expected sequence, or no producer id.
     Append,
-    /// It is in the log already, at these offsets. The answer waits for the original's ack condition.
+    /// The batch is already in the log at these offsets. The response must wait until the original could be
+    /// acknowledged.
     Duplicate { base: Offset, end: Offset },
     /// Its first sequence is not the expected one.
     OutOfOrder { expected: i32 },
@@ -144,7 +147,7 @@ pub struct ProducerTable {
     producers: BTreeMap<i64, Producer>,
     /// (end of the last batch, id) of each producer: finds those that a truncation touches.
     by_end: BTreeSet<(Offset, i64)>,
-    /// Producers that are short.
+    /// The number of incomplete producers.
     short: usize,
     max_producers: usize,
 }
@@ -204,8 +207,8 @@ impl ProducerTable {
         }
     }
 
-    /// Enters a batch that was appended at `base` (or is replayed from the log) at wall time `now_ms`. A batch
-    /// without producer id changes nothing.
+    /// Records a batch that was appended or replayed at `base`, at wall time `now_ms`. A batch without a producer id
+    /// changes nothing.
     pub fn record(&mut self, header: &BatchHeader, base: Offset, now_ms: i64) {
         if !header.has_producer() {
             return;
@@ -242,15 +245,15 @@ impl ProducerTable {
         Some(producer)
     }
 
-    /// Drops producers that were silent for `expiration_ms` at wall time `now_ms`; how many. A clock that went back
-    /// expires nothing.
+    /// Drops the producers that have been idle for `expiration_ms` at wall time `now_ms`, and returns their number. A
+    /// clock that went back expires nothing.
     pub fn expire(&mut self, now_ms: i64, expiration_ms: u64) -> usize {
         self.expire_if(|last_ms| {
             u64::try_from(now_ms.saturating_sub(last_ms)).is_ok_and(|silent| silent >= expiration_ms)
         })
     }
 
-    /// Drops producers by the time of their last batch; how many.
+    /// Drops producers by the time of their last batch, and returns their number.
     pub(crate) fn expire_if(&mut self, is_expired: impl Fn(i64) -> bool) -> usize {
         let before = self.producers.len();
         self.retain(|_, producer| !is_expired(producer.last_ms));
@@ -274,9 +277,9 @@ impl ProducerTable {
         });
     }
 
-    /// The log was cut to end at `end`: forgets every batch that reaches beyond it. A producer that lost all its cached
-    /// batches, or some of a full cache, is short then: the table is stale until it is built again from the log. An epoch
-    /// of which no batch is left may begin again.
+    /// Drops every batch beyond `end`, to which the log was truncated. A producer that loses all its cached batches, or
+    /// part of a full cache, becomes incomplete, and the table is stale until it is rebuilt. A producer epoch with no
+    /// batch left may start again.
     pub fn truncate(&mut self, end: Offset) {
         let cut: Vec<i64> = self
             .by_end
@@ -290,7 +293,8 @@ impl ProducerTable {
             };
             let kept = producer.batches().partition_point(|batch| batch.end <= end);
             if kept == 0 && producer.has_whole_epoch() {
-                // It will send sequence 0 again. A rebuild cannot tell that from a log whose oldest records are deleted.
+                // The producer will resend sequence 0. A rebuild could not distinguish this from a log whose oldest
+                // records are deleted.
                 if producer.epoch <= 0 {
                     continue;
                 }
@@ -304,12 +308,12 @@ impl ProducerTable {
         }
     }
 
-    /// A batch is in the log after all that the table was built without: it is stale until it is built again.
+    /// Reports a batch in the log that the table was built without. The table is stale until it is rebuilt.
     pub fn missed(&mut self, header: &BatchHeader, now_ms: i64) {
         if !header.has_producer() {
             return;
         }
-        // When it is the newest, nothing before it counts as the last.
+        // If this batch is the producer's newest, the cached ones must not count as its last.
         let is_ahead =
             |known: &Producer| known.end() > header.base_offset || known.epoch > header.producer_epoch;
         let known = self.remove(header.producer_id).filter(is_ahead);
@@ -319,20 +323,20 @@ impl ProducerTable {
             unknown
         });
         if usize::from(producer.cached) == CACHED_BATCHES {
-            // A full cache is never short: a snapshot with such a one would be refused.
+            // An incomplete producer must not have a full cache, or the snapshot would fail to decode.
             producer.batches.rotate_left(1);
             producer.batches[CACHED_BATCHES - 1] = ProducedBatch::default();
             producer.cached -= 1;
         }
         producer.short = true;
-        // Nor may it expire before the table was built again.
+        // The producer must not expire before the rebuild.
         producer.last_ms = producer.last_ms.max(now_ms);
         self.insert(header.producer_id, producer);
     }
 
-    /// Keeps the producers of `older` known that are not in this table, which was built from the log from `first` on. Those
-    /// whose last batch lies below are where they were. What others wrote is lost: they are without batches, so that their
-    /// epoch is refused.
+    /// Adds the producers of `older` that are missing from this table, which was rebuilt from offset `first` on. A
+    /// producer whose last batch lies below `first` keeps its state. Any other has lost its batches and gets none, so
+    /// that its epoch is refused.
     pub fn keep_known(&mut self, older: &ProducerTable, first: Offset) {
         for (id, producer) in older.iter() {
             if !self.producers.contains_key(&id) {
@@ -347,7 +351,7 @@ impl ProducerTable {
         }
     }
 
-    /// Takes over from `live` who has expired and when the others last wrote, which the log does not tell.
+    /// Copies expiry and last-write times from `live`, since the log does not record them.
     pub(crate) fn adopt_lifetimes(&mut self, live: &ProducerTable) {
         self.retain(|id, producer| {
             live.get(id)
@@ -356,14 +360,14 @@ impl ProducerTable {
         });
     }
 
-    /// The log was read, and holds no more of anybody than what this table tells: nobody is short.
+    /// Marks all producers as complete, after a rebuild has found no further batches in the log.
     pub fn settle(&mut self) {
         let producers = self.producers.values_mut();
         producers.for_each(|producer| producer.short = false);
         self.short = 0;
     }
 
-    /// The same for one producer.
+    /// Marks one producer as complete.
     pub(crate) fn settle_one(&mut self, id: i64) {
         if let Some(producer) = self.producers.get_mut(&id) {
             self.short -= usize::from(std::mem::take(&mut producer.short));
@@ -413,8 +417,8 @@ impl ProducerTable {
     }
 }
 
-/// Whether `batch` extends what is cached. Else (new epoch, or a replay that begins in the middle) the cache starts
-/// anew with it.
+/// Whether `batch` continues the cached batches. If not (a new epoch, or a replay that starts mid-sequence), the cache
+/// restarts with it.
 fn continues(producer: &Producer, epoch: i16, batch: &ProducedBatch) -> bool {
     producer.epoch == epoch
         && producer.batches().last().is_none_or(|last| {

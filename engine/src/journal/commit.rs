@@ -1,9 +1,12 @@
-//! Group commit: collects records into frames, places them in the ring of journal files, and moves the durable end
-//! along the unbroken prefix of completed frames.
+//! Group commit: collects records into frames, places them in the ring of journal files, and advances the durable end
+//! along the contiguous prefix of completed frames.
 //!
-//! Invariants: at most [`MAX_FRAMES_IN_FLIGHT`] writes that the device has not completed, and about as many behind them
-//! that it has; a file's header is written (and so synced) no later in the prefix than its first frame; effects are
-//! handed out in the order of the records; a failed write ends everything: no effect at or behind it is ever handed out.
+//! Invariants:
+//! - At most [`MAX_FRAMES_IN_FLIGHT`] writes are incomplete, and about as many completed ones wait for an earlier
+//!   write.
+//! - A file's header precedes its first frame in the durable prefix.
+//! - Effects are released in the order of their records.
+//! - A failed write is final: no effect at or after it is ever released.
 
 use std::collections::VecDeque;
 
@@ -25,7 +28,7 @@ const WORTH_BYTES: usize = 128 << 10;
 /// Journal files that only control records and copies may use.
 const RESERVED_FILES: u64 = 2;
 
-/// What becomes true when a record is durable.
+/// The change that takes effect when a record is durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effect {
     /// A partition's segment is durable up to `pos`, its log up to `next`.
@@ -43,16 +46,16 @@ pub enum Effect {
         start: Offset,
         token: Option<u64>,
     },
-    /// The cut may now be carried out on the files.
+    /// The truncation may now be applied to the files.
     Truncated { log: LogNo },
-    /// The partition's files may now be set aside.
+    /// The partition's files may now be renamed for deletion.
     Dropped { log: LogNo },
     /// Nothing.
     None,
 }
 
 impl Effect {
-    /// The command of the owner that waits for it.
+    /// The owner's command that waits for this effect.
     #[must_use]
     pub fn command(self) -> Option<(LogNo, u64)> {
         match self {
@@ -70,7 +73,7 @@ impl Effect {
 /// State of one journal file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RingState {
-    /// May be taken next.
+    /// Available for reuse.
     Free,
     /// Holds frames from `first` to `end` that may still be needed.
     Used { first: Lsn, end: Lsn },
@@ -113,11 +116,11 @@ struct InFlight {
     done: bool,
     issued_at: u64,
     effects: Vec<Effect>,
-    /// Carries more than a durable_lsn.
+    /// The write has records other than `Mark`.
     data: bool,
 }
 
-/// Figures of the journal for metrics.
+/// Metrics of the journal.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct CommitStats {
     /// Frames issued.
@@ -128,7 +131,7 @@ pub struct CommitStats {
     pub payload_bytes: u64,
     /// Empty frames that carried a durable_lsn.
     pub marks: u64,
-    /// Laps: how often a journal file was taken into use.
+    /// How often the journal rolled over to another file.
     pub files_taken: u64,
     /// Turns in which no free file was left.
     pub stalls: u64,
@@ -151,28 +154,28 @@ pub struct Commit {
     group_since: u64,
     flight: VecDeque<InFlight>,
     durable: Lsn,
-    /// Highest durable end that an issued frame carries.
+    /// The highest `durable_lsn` that an issued frame records.
     promised: Lsn,
-    /// Durable end of frames that carry more than a durable_lsn.
+    /// End of the last durable frame with records other than `Mark`.
     durable_data: Lsn,
     last_change: u64,
-    /// Older valid checkpoint, for the header of a reused file.
+    /// LSN of the older valid checkpoint, for the header of a reused file.
     checkpoint_lsn: Lsn,
     failed: bool,
     /// The next frame found no free file; nothing can be issued until one is recycled.
     stalled: bool,
-    /// The owner wants to know whether the disk answers: an empty frame goes out as soon as nothing else does.
+    /// Requests an empty frame as soon as the journal is idle, to probe whether a stalled disk responds.
     pub(crate) trial: bool,
-    /// Records taken into the group, and issued in frames, since the start.
+    /// Records added to the group, and records issued in frames, since startup.
     taken: u64,
     issued: u64,
     /// Bytes of records that wait for extents: the journal keeps room for them.
     held: u64,
-    /// Bytes of batches that went straight to segments. Replay reads them too, so they use up the journal until the older
-    /// checkpoint is above them; below it lie `forgotten` of them.
+    /// The total size of extents, and the part of it below the older checkpoint. Replay reads extents too, so the rest
+    /// counts against the journal's capacity.
     carried: u64,
     forgotten: u64,
-    /// Figures.
+    /// Metrics.
     pub stats: CommitStats,
     /// Latencies (ns) of journal writes completed since the owner last took them.
     pub latencies: Vec<u64>,
@@ -255,7 +258,7 @@ impl Commit {
         self.flight.iter().find(|f| !f.done).map(|f| f.issued_at)
     }
 
-    /// Bytes of batches that may still be taken in before the reserve is reached.
+    /// Bytes of batches that can still be accepted before the reserve is reached.
     #[must_use]
     pub fn data_room(&self) -> u64 {
         let free = self.files.iter().filter(|f| f.state == RingState::Free).count() as u64;
@@ -265,12 +268,12 @@ impl Commit {
             .saturating_sub(self.held + self.carried - self.forgotten)
     }
 
-    /// Keeps room for a record that comes later.
+    /// Reserves journal space for a record that is pushed later.
     pub fn promise_room(&mut self, bytes: u64) {
         self.held += bytes;
     }
 
-    /// The record comes now.
+    /// Releases reserved space when its record is pushed.
     pub fn take_room(&mut self, bytes: u64) {
         self.held -= bytes;
     }
@@ -280,7 +283,7 @@ impl Commit {
         self.carried += bytes;
     }
 
-    /// Bytes that replay would read if nothing were ever forgotten: frames and extents of this life.
+    /// The total size of the frames and extents of this run, including recycled ones.
     #[must_use]
     pub fn volume(&self) -> u64 {
         self.stats.bytes + self.carried
@@ -335,19 +338,19 @@ impl Commit {
         self.taken += 1;
     }
 
-    /// Number of records taken so far: names the last one.
+    /// The number of records pushed so far, which is also the sequence number of the last one.
     #[must_use]
     pub fn taken(&self) -> u64 {
         self.taken
     }
 
-    /// Whether the record named `seq` is in a frame that was issued.
+    /// Whether the record with sequence number `seq` is in an issued frame.
     #[must_use]
     pub fn is_issued(&self, seq: u64) -> bool {
         self.issued >= seq
     }
 
-    /// Issues what should go now. `new_op` gives ids for the writes.
+    /// Issues the frames that are due. `new_op` supplies the ids of the writes.
     pub fn issue(&mut self, now: Now, new_op: &mut dyn FnMut() -> OpId, ops: &mut Vec<(OpId, DiskOp)>) {
         while !self.failed && self.wants_frame(now) {
             let count = self.next_group_len();
@@ -384,7 +387,7 @@ impl Commit {
         !self.failed && self.is_idle() && (self.trial || due())
     }
 
-    /// Whether the last frames are durable and nothing on the disk says so yet.
+    /// Whether the last frames are durable but no frame records that yet.
     fn owes_mark(&self) -> bool {
         self.promised < self.durable_data && !self.cfg.has(Canary::NoMark)
     }
@@ -500,7 +503,7 @@ impl Commit {
         ops.push((op, write));
     }
 
-    /// Takes a free file into use: its header enters the prefix before its first frame.
+    /// Rolls over to a free file. Its header enters the durable prefix before its first frame.
     fn roll(&mut self, now: Now, new_op: &mut dyn FnMut() -> OpId, ops: &mut Vec<(OpId, DiskOp)>) -> bool {
         let Some(free) = self.files.iter().position(|f| f.state == RingState::Free) else {
             return false;
@@ -546,8 +549,8 @@ impl Commit {
         }
     }
 
-    /// Takes in a completed journal write; hands out the effects that became true, in order.
-    /// A failed write is final: it and everything behind it never become true.
+    /// Handles a completed journal write, and appends the effects that are now durable to `effects`, in order. A failed
+    /// write is final: no effect at or after it is ever released.
     pub fn completed(&mut self, now: Now, op: OpId, ok: bool, effects: &mut Vec<Effect>) {
         let Some(entry) = self.flight.iter_mut().find(|f| f.op == op) else {
             return;
@@ -574,7 +577,7 @@ impl Commit {
         }
     }
 
-    /// After a failure: the commands whose records will never be durable. Nothing is issued or handed out again.
+    /// Stops the journal after a failure. Returns the commands whose records will never be durable.
     pub fn abandon(&mut self) -> Vec<(LogNo, u64)> {
         self.failed = true;
         let in_flight = self
@@ -585,8 +588,8 @@ impl Commit {
         in_flight.chain(waiting).filter_map(Effect::command).collect()
     }
 
-    /// Frees the files that lie wholly below `lsn`, the older of the two valid checkpoints, and forgets the first `carried`
-    /// bytes of extents, which lie there too.
+    /// Frees the files wholly below `lsn`, the older of the two valid checkpoints. The first `carried` bytes of extents
+    /// lie below it too, and stop counting against the capacity.
     pub fn recycle(&mut self, lsn: Lsn, carried: u64) {
         self.forgotten = carried;
         self.checkpoint_lsn = lsn;

@@ -1,10 +1,9 @@
 //! The journal's byte layout: file headers, frames, records; encoding and decoding, no I/O.
 //!
-//! Invariants: a frame starts and ends at a multiple of the grain; a record's bytes never span frames, a frame never
-//! spans files; every part of a frame is under one of four checksums (header, directory, copy of the previous
-//! directory, body), or under the CRC-32C of the batch it belongs to: the producer has
-//! summed those bytes already. Decoders are total: any bytes give a value or a typed error. Layout to the byte:
-//! `docs/internals/formats.md`, section "Journal".
+//! Invariants: a frame starts and ends at a multiple of the grain. A record never spans frames, and a frame never spans
+//! files. Every byte of a frame is covered by one of four checksums (header, directory, copy of the previous directory,
+//! body), or by the CRC-32C that the producer computed for its batch. Decoders return a value or a typed error for any
+//! input. For the layout, see `docs/internals/formats.md`, section "Journal".
 
 use std::ops::Range;
 
@@ -22,10 +21,10 @@ const FRAME_MAGIC: u32 = u32::from_le_bytes(*b"RFJF");
 pub const FILE_HEADER_BYTES: usize = 96;
 /// Bytes of a frame header.
 pub const FRAME_HEADER_BYTES: usize = 128;
-/// Most records in one frame; bounds the directory.
+/// The maximum number of records in one frame; bounds the directory.
 pub const MAX_RECORDS: usize = 16_384;
 
-/// Why journal bytes are not what they should be. None of these is an error by itself: recovery judges it.
+/// Why journal bytes cannot be decoded. Recovery decides whether that is a torn tail or damage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum JournalError {
     #[error("not a journal structure (wrong magic)")]
@@ -49,20 +48,20 @@ pub struct FileHeader {
     pub generation: u64,
     /// Shard that owns the file.
     pub shard: u16,
-    /// Life of this file; every reuse takes a higher one. Frames of another life do not count.
+    /// Increases with every reuse of the file. Frames of another incarnation are invalid.
     pub incarnation: u64,
-    /// lsn of the first frame position in this file.
+    /// LSN of the first frame position in this file.
     pub first_lsn: Lsn,
     /// Where the frames of the previous file ended.
     pub prev_end: Lsn,
-    /// lsn of the older valid checkpoint when the file was (re)used; a start without a checkpoint at least this new is
-    /// damage, never a cut.
+    /// LSN of the older valid checkpoint when the file was taken into use. If recovery finds no checkpoint at least
+    /// this new, that is damage, never a torn tail.
     pub checkpoint_lsn: Lsn,
     /// Frame grain of the file.
     pub grain: u32,
     /// Length of the file.
     pub file_bytes: u64,
-    /// Files in the ring: one that is gone is missed, whatever it held.
+    /// The number of files in the ring, so that recovery notices any missing file.
     pub files: u32,
 }
 
@@ -105,8 +104,8 @@ impl FileHeader {
         if reader.u32() != Some(FILE_MAGIC) {
             return Err(JournalError::Magic);
         }
-        // First of all: a header that is damaged tells nothing, not even its version. That the journal as a whole is of
-        // this version `journal-set` has told before.
+        // Check the CRC first, because the version of a damaged header is meaningless. The version of the journal as a
+        // whole was already checked in `journal-set`.
         let (content, crc) = bytes.split_at(FILE_HEADER_BYTES - 4);
         if crc32fast::hash(content).to_le_bytes() != crc {
             return Err(JournalError::Checksum("file header"));
@@ -134,7 +133,7 @@ impl FileHeader {
     }
 }
 
-/// Where a batch belongs.
+/// The location of a batch in its log, its segment and its frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PlacedBatch {
     pub partition: PartitionId,
@@ -148,7 +147,7 @@ pub struct PlacedBatch {
     pub len: u32,
     /// Where the record's bytes begin in the frame.
     pub body_at: u32,
-    /// CRC-32 of its label ([`batch::label`]): what is whole in a damaged frame is known by it.
+    /// CRC-32 of the batch's label ([`batch::label`]). It identifies intact batches in a damaged frame.
     pub crc: u32,
 }
 
@@ -203,16 +202,17 @@ impl PlacedBatch {
 pub enum Record {
     /// One batch; the frame holds its bytes.
     Append { batch: PlacedBatch },
-    /// One batch whose whole blocks were written to the segment before the record was made ([`ExtentPlace`]); the frame
-    /// holds its header and the bytes that fill no block.
+    /// One batch whose whole blocks were written to the segment before this record ([`ExtentPlace`]). The frame holds
+    /// its header and the bytes after its last whole block.
     Extent { batch: PlacedBatch },
-    /// Leader epoch `epoch` begins at `start`; also makes a partition exist.
+    /// Leader epoch `epoch` begins at `start`. Also creates the partition if it is new.
     EpochStart {
         partition: PartitionId,
         epoch: LeaderEpoch,
         start: Offset,
     },
-    /// The log ends at `offset`, which is at `pos` of `segment`; `prefix` repeats the cut block's bytes before `pos`.
+    /// The log is truncated to `offset`, which is at `pos` of `segment`. `prefix` repeats the bytes of that block
+    /// before `pos`.
     Truncate {
         partition: PartitionId,
         offset: Offset,
@@ -222,7 +222,7 @@ pub enum Record {
     },
     /// The log starts at `offset`.
     LogStart { partition: PartitionId, offset: Offset },
-    /// The partition is gone.
+    /// The partition is deleted.
     Drop { partition: PartitionId },
     /// The operator gave the damaged offsets `from..to` up, at that wall time (ms since 1970). With `from >= to` it
     /// holds the horizon of a compacted log instead: `removed`, `purged`, and the epoch of the leader that it was copied from.
@@ -232,14 +232,13 @@ pub enum Record {
         to: Offset,
         wall_ms: i64,
     },
-    /// The operator accepted that records behind the log's end are lost, which recovery could not name: the partition is
-    /// no longer fenced for it.
+    /// The operator accepted an unidentified loss of records after the log end, so the partition is no longer fenced.
     AcceptLoss { partition: PartitionId },
-    /// The log holds nothing more and begins at `offset`: a follower too far behind its leader begins anew.
+    /// The log is emptied and restarts at `offset`, for the full resync of a follower.
     StartAt { partition: PartitionId, offset: Offset },
     /// A process start.
     Start { term: Term },
-    /// Carries a durable_lsn and nothing else.
+    /// No content: its frame only records a `durable_lsn`.
     Mark,
 }
 
@@ -272,7 +271,7 @@ impl Record {
         }
     }
 
-    /// The batch that a frame holds with all its bytes for this record.
+    /// The record's batch, if the frame holds all of its bytes.
     fn carried(&self) -> Option<&PlacedBatch> {
         match self {
             Record::Append { batch } => Some(batch),
@@ -411,23 +410,23 @@ impl Record {
 
 /// Where the bytes of an `Extent` lie: whole blocks in the segment, the rest in the frame.
 ///
-/// Worked example: a batch of 10,000 bytes at position 5000. The blocks 4096..12,288 of the segment hold its first
-/// 7288 bytes, behind the last 904 of the batch before it; the frame holds its header and its last 2712 bytes.
+/// Example: a batch of 10,000 bytes at position 5000. The blocks 4096..12,288 of the segment hold its first 7288 bytes,
+/// after the last 904 of the previous batch. The frame holds its header and its last 2712 bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ExtentPlace {
     /// First block.
     pub from: Pos,
     /// End of the last whole block.
     pub to: Pos,
-    /// Bytes behind that.
+    /// The number of bytes after the last whole block.
     pub rest: usize,
 }
 
 impl ExtentPlace {
-    /// Least length of a batch that surely fills a block.
+    /// The minimum length of a batch that fills a whole block at any position.
     pub const LEAST: usize = 2 * BLOCK;
 
-    /// The place of a batch; `None` when it is too short.
+    /// Splits a batch into blocks and rest; `None` if it is too short for an extent.
     #[must_use]
     pub fn of(batch: &PlacedBatch) -> Option<ExtentPlace> {
         let end = batch.end();
@@ -443,13 +442,13 @@ impl ExtentPlace {
 /// Header of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FrameHeader {
-    /// Process life that wrote it.
+    /// The term of the process that wrote the frame.
     pub term: Term,
-    /// Life of the file it was written into.
+    /// The incarnation of the file that it was written to.
     pub incarnation: u64,
     /// Its own address.
     pub lsn: Lsn,
-    /// End of the unbroken prefix of completed frames when this one was issued: everything below it was durable.
+    /// The journal's durable end when this frame was issued.
     pub durable_lsn: Lsn,
     /// Address of the frame before it.
     pub prev_lsn: Lsn,
@@ -467,7 +466,7 @@ pub struct FrameHeader {
 /// Where a frame header holds the wall time (ms) at which it was issued. Earlier versions write zeros there and ignore it.
 const FRAME_TIME_AT: usize = 80;
 
-/// When a checked frame was issued, if it says so.
+/// The wall time at which a verified frame was issued, if it records one.
 pub(crate) fn frame_time(frame: &[u8]) -> Option<i64> {
     Reader::new(frame.get(FRAME_TIME_AT..)?)
         .i64()
@@ -745,7 +744,7 @@ pub(crate) fn encode_frame_at(
     )
 }
 
-/// Gives every body its place in the frame; returns the length of the head (header, directories, inline bytes).
+/// Assigns each body its position in the frame. Returns the length of the head (header, directories, inline bytes).
 fn place_bodies(records: &mut [(Record, Body)], dirs_end: usize) -> usize {
     let mut inline_at = dirs_end;
     let inline: usize = records.iter().map(|(_, body)| body.inline_bytes()).sum();
@@ -772,17 +771,17 @@ fn place_bodies(records: &mut [(Record, Body)], dirs_end: usize) -> usize {
     head_len
 }
 
-/// Checksum of a frame's body, without the bytes that batches vouch for themselves.
+/// Checksum of a frame's body, without the bytes that the batches' own CRCs cover.
 struct BodySum {
     crc: crc32fast::Hasher,
-    /// What is left out, last first.
+    /// The ranges to skip, in descending order.
     vouched: Vec<Range<usize>>,
     /// Where in the frame the next byte lies.
     at: usize,
 }
 
 impl BodySum {
-    /// Of a body that begins at `at`, with the bodies of `records`.
+    /// Starts the checksum of a body that begins at `at` and holds the batches of `records`.
     fn new<'r>(records: impl Iterator<Item = &'r Record>, at: usize) -> BodySum {
         let mut vouched: Vec<_> = records
             .filter_map(Record::carried)

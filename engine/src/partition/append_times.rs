@@ -1,9 +1,10 @@
-//! When segments were written, kept across restarts for `segment.ms` and for the retention of records whose own timestamps
-//! are unset or in the future.
+//! The times at which segments were written. They survive restarts, for `segment.ms` and for the retention of records
+//! whose own timestamps are unset or in the future.
 //!
-//! Snapshots hold these times behind their entries, under the body's checksum; readers that do not know the section ignore
-//! it. Per partition: topic id, u32 index, u32 count, then per segment u64 base offset, i64 first and last append, i64
-//! largest timestamp, u8 1 when a batch has no timestamp. Replay takes later times from the journal's frame headers.
+//! Snapshots hold these times after their entries, under the body's checksum; readers that do not know the section
+//! ignore it. Per partition: topic id, u32 index, u32 count, then per segment u64 base offset, i64 first and last
+//! append, i64 largest timestamp, u8 1 when a batch has no timestamp. Replay takes later times from the journal's frame
+//! headers.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Range;
@@ -30,7 +31,7 @@ struct SegmentTimes {
     has_untimed_batch: bool,
 }
 
-/// What a log knows of its segments' times without listing them or loading their indexes.
+/// The times of a log's segments, available without listing the segments or loading their indexes.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct AppendTimes(BTreeMap<Offset, SegmentTimes>);
 
@@ -64,7 +65,7 @@ impl AppendTimes {
         }
     }
 
-    /// Gives their times to segments that were recovered or listed, and forgets those below `oldest`.
+    /// Restores the times of recovered or listed segments, and drops the entries below `oldest`.
     pub(crate) fn restore(&mut self, segments: &mut VecDeque<Segment>, oldest: Offset) {
         self.0.retain(|base, _| *base >= oldest);
         for segment in segments.iter_mut().filter(|segment| segment.last_append_ms == 0) {
@@ -84,7 +85,7 @@ impl AppendTimes {
         saved.chain(listed).for_each(|time| _ = correction.apply(time));
     }
 
-    /// The segments within `offsets` have become one; `known` are those that were in memory.
+    /// Merges the times of the segments within `offsets`. `known` are those of them that were in memory.
     pub(crate) fn merge(&mut self, offsets: &Range<Offset>, known: &[Segment]) {
         for segment in known {
             self.0.insert(segment.base, self.of(segment));
@@ -106,7 +107,7 @@ impl AppendTimes {
         self.0.entry(base).and_modify(|times| times.max_timestamp = 0);
     }
 
-    /// Whether the segment's largest timestamp counts for retention, rather than its last append.
+    /// Whether retention uses the segment's largest timestamp rather than the time of its last append.
     pub(crate) fn tells_age(&self, segment: &Segment, wall_ms: i64) -> bool {
         segment.tells_age(wall_ms) && !self.of(segment).has_untimed_batch
     }
@@ -145,8 +146,8 @@ pub(crate) fn encode(log: &Log, out: &mut Vec<u8>) {
     }
 }
 
-/// Reads the section of a snapshot whose body was checked. Snapshots of earlier versions have none. Also returns the
-/// content of the section on compaction, which follows it.
+/// Decodes the append times from a verified snapshot body; snapshots of earlier versions have none. Also returns the
+/// content of the compaction section, which follows.
 pub(crate) fn decode<'a>(
     header: &SnapshotHeader,
     body: &'a [u8],

@@ -1,4 +1,4 @@
-//! Checks on bytes that come from disk: by the intervals of the index, and where there are none by the batches themselves.
+//! Verifies bytes read from disk: against the index intervals, or batch by batch where no interval covers them.
 
 use crate::formats::batch;
 use crate::partition::damage::{Cause, Damage};
@@ -6,17 +6,18 @@ use crate::partition::log::Log;
 use crate::partition::segment::IndexState;
 use crate::types::{Offset, Pos};
 
-/// What the checks say of bytes from disk.
+/// The result of verifying bytes read from disk.
 pub(crate) enum Checked {
-    /// The first so many bytes are whole good batches.
+    /// This many leading bytes are complete, valid batches.
     Good(usize),
-    /// The batches are good but the index says something else.
+    /// The batches are valid but do not match the index.
     StaleIndex,
     /// The first batches are damaged.
     Bad(Damage),
 }
 
-/// Checks every interval of a range, and what no interval covers by offsets, epochs and batch checksums.
+/// Verifies each index interval of a range. Bytes outside the intervals are verified by offsets, epochs and batch
+/// checksums.
 pub(crate) fn check_bytes(log: &Log, segment: Offset, from: Pos, bytes: &[u8]) -> Checked {
     let Some(in_segment) = log.segment(segment) else {
         return Checked::StaleIndex;
@@ -75,8 +76,8 @@ pub(crate) fn check_bytes(log: &Log, segment: Offset, from: Pos, bytes: &[u8]) -
     Checked::Good(good)
 }
 
-/// Whether bytes are whole batches, unbroken from `first` on (and up to `end`, where that is known), of the epochs that the
-/// table knows and with good checksums.
+/// Whether `bytes` are complete batches with valid checksums, epochs that the epoch table allows, and contiguous
+/// offsets from `first` (up to `end`, if given).
 pub(crate) fn batches_are_good(log: &Log, bytes: &[u8], first: Offset, end: Option<Offset>) -> bool {
     let mut next = first;
     for batch in batch::batches(bytes) {

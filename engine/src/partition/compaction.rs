@@ -1,7 +1,8 @@
-//! What a log knows of its own compaction, and the rules for copying between replicas that are cleaned differently.
+//! The compaction state of a log, and the rules for copying between replicas that are cleaned differently.
 //!
-//! The horizon is journaled as a `GiveUp` record with an empty range, which releases without compaction ignore. Snapshots hold
-//! the whole state behind the append times. Formats: `docs/internals/formats.md`; the reasons for the rules: `docs/internals/cleaner.md`.
+//! The horizon is journaled as a `GiveUp` record with an empty range, which releases without compaction ignore.
+//! Snapshots hold the whole state after the append times. See `docs/internals/formats.md` for the formats and
+//! `docs/internals/cleaner.md` for the reasons for the rules.
 use std::collections::HashMap;
 use std::ops::Range;
 
@@ -12,7 +13,7 @@ use crate::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 
 /// More marks are merged into the last one, which only delays purging.
 const MAX_MARKS: usize = 16;
-/// Opens the snapshot's section. It reads as the append times of a partition that cannot exist.
+/// Starts the snapshot's compaction section. It decodes as the append times of a partition that cannot exist.
 pub(crate) const SECTION: PartitionId = PartitionId {
     topic: TopicId([0; 16]),
     index: u32::MAX,
@@ -52,7 +53,7 @@ pub struct Horizon {
     pub removed: Offset,
     /// Tombstones below may have been removed. No record that they delete is left.
     pub purged: Offset,
-    /// No record is left that a tombstone below this deletes; at least `purged`.
+    /// No record is left that a tombstone below this offset deletes. At least `purged`.
     pub clean: Offset,
 }
 
@@ -68,14 +69,14 @@ impl Horizon {
     }
 }
 
-/// The tombstones below `end` have been cleaned up to since this wall time.
+/// The cleaner first reached the tombstones below `end` at wall time `cleaned_ms`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Mark {
     end: Offset,
     cleaned_ms: i64,
 }
 
-/// The part that survives a restart.
+/// The compaction state that survives a restart.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Progress {
     removed: Offset,
@@ -96,7 +97,7 @@ impl Progress {
         self.deduplicated
     }
 
-    /// Whether the horizon changed, and has to be journaled.
+    /// Raises the horizon. Returns whether it changed and so has to be journaled.
     pub(crate) fn raise(&mut self, removed: Offset, purged: Offset) -> bool {
         self.set(
             self.removed.max(removed),
@@ -111,7 +112,8 @@ impl Progress {
         before != (removed, purged, source_epoch)
     }
 
-    /// Whether `offsets` are a partial copy from a leader of another epoch, whose justification this one may not have.
+    /// Whether `offsets` are a partial copy from the leader of another epoch. The current leader may lack the records
+    /// that superseded the removed ones.
     pub(crate) fn is_orphaned(&self, offsets: &Range<Offset>, epoch: LeaderEpoch) -> bool {
         !offsets.is_empty() && offsets.end < self.removed && self.source_epoch != epoch
     }
@@ -121,7 +123,8 @@ impl Progress {
         !offsets.is_empty() && offsets.end < source.purged && self.purged != source.purged
     }
 
-    /// A log with `offsets` is about to append batches of a leader. Whether the horizon changed.
+    /// Updates the horizon before a follower that holds `offsets` appends the leader's batches. Returns whether it
+    /// changed.
     pub(crate) fn inherit(&mut self, offsets: &Range<Offset>, epoch: LeaderEpoch, source: Horizon) -> bool {
         match (offsets.is_empty(), offsets.end < source.removed) {
             (true, true) => self.set(source.removed, source.purged, epoch),
@@ -131,16 +134,17 @@ impl Progress {
         }
     }
 
-    /// New records follow `end` that owe nothing to the source of a partial copy. Whether the horizon changed.
+    /// Lowers the horizon to `end`, because the records after it do not come from the source of a partial copy. Returns
+    /// whether it changed.
     pub(crate) fn end_at(&mut self, end: Offset) -> bool {
         self.set(self.removed.min(end), self.purged.min(end), self.source_epoch)
     }
 
-    /// Records from `offset` on are not the ones that were cleaned.
+    /// Marks the log as not cleaned from `offset` on.
     pub(crate) fn dirty_from(&mut self, offset: Offset) {
         self.deduplicated = self.deduplicated.min(offset);
         if self.marks.last().is_some_and(|mark| mark.end > offset) {
-            // The first of them also stands for tombstones below the offset.
+            // The first mark that reaches the offset also covers tombstones below it, so it is kept.
             self.marks
                 .truncate(1 + self.marks.partition_point(|mark| mark.end < offset));
             self.marks
@@ -150,7 +154,7 @@ impl Progress {
         }
     }
 
-    /// Where the tombstones end that have been kept for `retention_ms`.
+    /// The offset below which tombstones have been kept for `retention_ms`.
     pub(crate) fn expired_tombstones(&self, retention_ms: u64, time: WallTime) -> Offset {
         let expired = self
             .marks
@@ -159,7 +163,8 @@ impl Progress {
         expired.last().map_or(Offset(0), |mark| mark.end)
     }
 
-    /// A pass has cleaned up to `end` and purged below `purged`; `tombstone` is the last one that it met for the first time.
+    /// Records a pass that cleaned up to `end` and purged below `purged`. `tombstone` is the last tombstone that no
+    /// earlier pass had reached.
     pub(crate) fn finish_pass(
         &mut self,
         end: Offset,
@@ -221,7 +226,7 @@ impl Progress {
         }
     }
 
-    /// Reads what follows the opening of the section.
+    /// Decodes the content of the snapshot's section, which follows the [`SECTION`] marker.
     pub(crate) fn decode_all(section: &[u8]) -> HashMap<PartitionId, Progress> {
         let mut reader = Reader::new(section);
         std::iter::from_fn(|| Progress::decode(&mut reader)).collect()
@@ -249,15 +254,15 @@ impl Progress {
     }
 }
 
-/// The start of a log as far as repair has taken it from other replicas: below `end`, no record is left that a tombstone below
-/// `clean` deletes.
+/// The prefix of a log that repair has copied from other replicas: below `end`, no record is left that a tombstone
+/// below `clean` deletes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct CopiedPrefix {
     pub(crate) end: Offset,
     pub(crate) clean: Offset,
 }
 
-/// What the cleaner and the rest of the store tell each other about one log.
+/// The state of one log that the cleaner shares with the rest of the store.
 #[derive(Debug, Default)]
 pub(crate) struct Compaction {
     pub(crate) policy: Option<CompactionPolicy>,
@@ -266,7 +271,8 @@ pub(crate) struct Compaction {
     pub(crate) purge_limit: Option<Offset>,
     /// Counts truncations and ranges given up. Work that began at another count is stale.
     pub(crate) revision: u64,
-    /// Counts damage found. Snapshots name its bytes, so they have to forget it before those bytes move.
+    /// Counts the damaged ranges found. Snapshots record their byte positions, so a range must be gone from the
+    /// snapshots before its bytes move.
     pub(crate) damage_found: u64,
     /// A new file is replacing the segments with these offsets: readers wait, and so do truncation and deletion.
     pub(crate) swapping: Option<Range<Offset>>,

@@ -1,11 +1,11 @@
-//! What a log cannot give back as it was written: damaged ranges, and those that the operator gave up.
+//! The damaged ranges of a log, and the ranges that the operator gave up.
 //!
-//! Damage is remembered for exactly its offsets: they are refused with a typed error, the rest is served. A range is given
-//! up only as a whole, by an order that is durable; from then on readers are led past it, whatever the disk says later:
-//! two consumers must not see two histories.
+//! Damage is recorded for exactly the offsets that it hit: reads of them fail with a typed error, and the rest is
+//! served. A range is given up only as a whole, by a durable command. From then on readers skip it even if its bytes
+//! turn out to be intact, because two consumers must not see different histories.
 //!
-//! Invariant: of the ranges in one list none lies within another, and they are sorted by their first offset: so by their last
-//! one, too, and the one that holds an offset is found without looking at all of them.
+//! Invariant: within one list no range contains another, and the ranges are sorted by first offset. So they are sorted
+//! by last offset too, and a binary search finds the range that holds an offset.
 
 use std::fmt;
 use std::ops::Range;
@@ -18,14 +18,13 @@ use crate::types::{Offset, Pos};
 /// Why a range is not served as it was written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
-    /// A start found its bytes damaged in the journal, or where a large batch had gone straight to its segment; zeros stand
-    /// in their place.
+    /// Recovery found its bytes damaged in the journal or in an extent, and replaced them with zeros.
     Lost,
-    /// Its segment file holds other bytes than were written.
+    /// Its bytes in the segment file are corrupt.
     Rotten,
-    /// No file holds it.
+    /// Its segment file is missing.
     Missing,
-    /// The device does not read its bytes. A reader tries it all the same.
+    /// Reads of its bytes fail with an I/O error. Each new read tries again.
     Unreadable,
     /// The operator gave it up.
     GivenUp,
@@ -50,9 +49,9 @@ pub struct Damage {
     pub offsets: Range<u64>,
     /// Segment that held them.
     pub segment: Offset,
-    /// Bytes of the segment; none when no file holds them.
+    /// Byte range in the segment; empty when the file is missing.
     pub bytes: Range<u64>,
-    /// Why.
+    /// The kind of damage.
     pub cause: Cause,
     /// Wall clock (ms since 1970) when it was found, or given up.
     pub since_ms: i64,
@@ -63,7 +62,8 @@ impl Damage {
         self.offsets.start <= other.offsets.start && other.offsets.end <= self.offsets.end
     }
 
-    /// Whether a later life must be told: what is missing or cannot be read it finds out by itself, perhaps otherwise.
+    /// Whether snapshots store the range. Missing and unreadable ranges are checked again after a restart, since they
+    /// may be transient.
     #[must_use]
     pub fn is_kept(&self) -> bool {
         matches!(self.cause, Cause::Lost | Cause::Rotten)
@@ -75,7 +75,7 @@ impl Damage {
 pub struct GivenUp {
     /// The offsets.
     pub offsets: Range<u64>,
-    /// Wall clock (ms since 1970) of the order.
+    /// Wall time (ms since 1970) of the operator's command.
     pub since_ms: i64,
 }
 
@@ -87,13 +87,13 @@ pub(crate) fn damage_at(sorted: &[Damage], offset: Offset) -> Option<&Damage> {
 }
 
 impl Log {
-    /// The damaged range that contains `offset`. One that only could not be read is none: it is tried again.
+    /// The damaged range that contains `offset`. Unreadable ranges do not count, because reads of them are retried.
     #[must_use]
     pub fn damage_at(&self, offset: Offset) -> Option<&Damage> {
         damage_at(&self.damage, offset)
     }
 
-    /// The first damaged range that meets `from..to`.
+    /// The first damaged range that overlaps `from..to`.
     #[must_use]
     pub fn damage_in(&self, from: Offset, to: Offset) -> Option<&Damage> {
         let at = self.damage.partition_point(|damage| damage.offsets.end <= from.0);
@@ -110,7 +110,7 @@ impl Log {
         (range.offsets.start <= offset.0).then_some(range)
     }
 
-    /// Whether a batch at `base` may go to a reader that asked for `asked`, as far as what was given up goes.
+    /// Whether the batch at `base` may be served to a read at `asked`: not if the range is given up.
     pub(crate) fn may_serve(&self, base: Offset, asked: Offset) -> bool {
         self.given_up_at(base.max(asked)).is_none()
     }
@@ -122,7 +122,7 @@ impl Log {
         all.any(|range| range.offsets.start < to.0 && from.0 < range.offsets.end)
     }
 
-    /// Takes note of a damaged range; whether it was not known.
+    /// Records a damaged range. Returns whether it is new.
     pub fn add_damage(&mut self, damage: Damage) -> bool {
         let list = match damage.cause {
             Cause::Unreadable => &mut self.unreadable,
@@ -138,7 +138,8 @@ impl Log {
         is_new
     }
 
-    /// These bytes of a segment are right: forgets what was said against them. How many damaged ranges that were.
+    /// Clears the damage within `bytes` of a segment, which are now known to be intact. Returns the number of corrupt
+    /// ranges cleared.
     pub(crate) fn heal(&mut self, segment: Offset, bytes: Range<u64>) -> u64 {
         let is_in =
             |d: &Damage| d.segment == segment && bytes.start <= d.bytes.start && d.bytes.end <= bytes.end;
@@ -162,7 +163,7 @@ impl Log {
             .find(|damage| damage.segment == segment && damage.bytes.contains(&pos.0))
     }
 
-    /// Takes note of offsets that are given up.
+    /// Records that `offsets` are given up.
     pub fn give_up(&mut self, offsets: Range<u64>, since_ms: i64) {
         if !offsets.is_empty() && self.given_up_at(Offset(offsets.start)).is_none() {
             self.given_up.push(GivenUp { offsets, since_ms });
@@ -171,7 +172,7 @@ impl Log {
         }
     }
 
-    /// The order behind `token` is durable: what it gives up is given up from now on.
+    /// Applies the give-up command `token`, whose record is now durable.
     pub(crate) fn order_is_durable(&mut self, token: u64) {
         if let Some(at) = self.giving_up.iter().position(|(ordered, _)| *ordered == token) {
             let (_, range) = self.giving_up.swap_remove(at);
@@ -179,11 +180,12 @@ impl Log {
         }
     }
 
-    /// Forgets what lies below the log start.
+    /// Drops the ranges below the log start.
     pub(crate) fn damage_starts_at(&mut self, start: Offset) {
         let left = |offsets: &Range<u64>| offsets.end > start.0;
         self.damage.retain(|damage| left(&damage.offsets));
-        // Rebuilding an index reads its whole segment, so a bad sector below the start still endangers the records behind it.
+        // Rebuilding an index reads its whole segment, so a bad sector below the start still endangers the records
+        // after it.
         let first = self.segment_at(start).map(|at| &self.segments[at]);
         let first = first
             .filter(|segment| segment.next > start)
@@ -194,7 +196,7 @@ impl Log {
         self.giving_up.retain(|(_, range)| left(&range.offsets));
     }
 
-    /// Forgets what a cut took: the log ends at `offset`, the segment at `segment` at byte `pos`.
+    /// Trims the ranges after a truncation: the log now ends at `offset`, which is byte `pos` of `segment`.
     pub(crate) fn damage_ends_at(&mut self, offset: Offset, segment: Offset, pos: u64) {
         let keeps = |damage: &mut Damage| {
             damage.offsets.end = damage.offsets.end.min(offset.0);
@@ -213,14 +215,13 @@ impl Log {
         self.giving_up.retain_mut(|(_, range)| ends(range));
     }
 
-    /// Whether there is anything that it does not serve as it was written.
+    /// Whether any range is damaged, unreadable or given up.
     #[must_use]
     pub fn has_losses(&self) -> bool {
         !(self.damage.is_empty() && self.unreadable.is_empty() && self.given_up.is_empty())
     }
 
-    /// Everything that is not served as it was written, by offset and without overlap: what is given up, and the damage
-    /// beside it.
+    /// All ranges that are damaged, unreadable or given up, sorted by offset. Overlapping ranges are merged.
     #[must_use]
     pub fn losses(&self) -> Vec<Damage> {
         let given_up = self.given_up.iter().map(|range| Damage {
@@ -233,7 +234,7 @@ impl Log {
             since_ms: range.since_ms,
         });
         let open = self.damage.iter().chain(&self.unreadable);
-        // A walk remembers damage below the log start, too.
+        // An index scan records damage below the log start, too.
         let open = open.filter(|damage| damage.offsets.end > self.log_start.0);
         let open = open.filter(|damage| self.given_up_at(Offset(damage.offsets.start)).is_none());
         let mut all: Vec<Damage> = given_up.chain(open.cloned()).collect();
@@ -262,7 +263,7 @@ impl Log {
         losses
     }
 
-    /// Whether `offsets` are damaged from end to end and cut no damaged range in two.
+    /// Whether `offsets` are entirely damaged and do not split a damaged range.
     pub(crate) fn is_damaged_throughout(&self, offsets: &Range<u64>) -> bool {
         let mut reached = offsets.start;
         for damage in self.open_damage() {
@@ -273,10 +274,13 @@ impl Log {
         !offsets.is_empty() && reached == offsets.end
     }
 
-    /// An empty batch over a range given up, from `offset` on, as Kafka's brokers keep one where all records of a batch are
-    /// gone: offsets stay unbroken, and every client goes on behind it. It begins where it was asked for, since a follower's log
-    /// may end within the range. None spans two epochs: a copy of it would have the later one begin elsewhere than here, and be
-    /// cut for ever.
+    /// Builds the empty batch that is served for a given-up range from `offset` on, and returns it with its next
+    /// offset.
+    ///
+    /// Kafka also keeps an empty batch where all records of a batch are gone: offsets stay contiguous, and every client
+    /// continues after it. The batch starts at the requested offset, since a follower's log may end within the range.
+    /// It never spans two epochs. Otherwise the later epoch would start at another offset on the follower, which would
+    /// then truncate forever.
     pub(crate) fn filler(&self, offset: Offset) -> Result<Option<(Vec<u8>, Offset)>, Missing> {
         let Some(GivenUp { offsets, .. }) = self.given_up_at(offset) else {
             return Ok(None);

@@ -11,14 +11,15 @@ pub(crate) struct Held {
     pub(crate) record: Record,
     pub(crate) body: Body,
     pub(crate) effect: Effect,
-    /// For a batch on its way to its segment: what the journal gets once it is there.
+    /// Set while the batch is written directly to its segment, as an extent. The journal gets this form once that write
+    /// is durable.
     pub(crate) straight: Option<Straight>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Straight {
     pub(crate) record: Record,
-    /// The batch's header, and the bytes that fill no block.
+    /// The batch's header, and the bytes after its last whole block.
     pub(crate) rest: BufSlice,
     pub(crate) segment: Offset,
     pub(crate) place: ExtentPlace,
@@ -38,14 +39,14 @@ impl Held {
             .is_some_and(|straight| straight.is_oversized)
     }
 
-    /// Bytes that the journal keeps free for it.
+    /// The journal space reserved for the record, in bytes.
     pub(crate) fn room(&self) -> u64 {
         let oversized = self.straight.as_ref().filter(|straight| straight.is_oversized);
         let body = oversized.map_or(self.body.bytes(), |straight| straight.rest.len());
         (self.record.dir_bytes() + body) as u64
     }
 
-    /// The command that waits for it.
+    /// The command that waits for the record.
     pub(crate) fn command(&self) -> Option<(LogNo, u64)> {
         self.effect.command()
     }

@@ -5,7 +5,7 @@ use crate::io::FileId;
 use crate::partition::segment::IndexState;
 use crate::types::Pos;
 
-/// What a load waits for.
+/// The operation that an index load is waiting for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
     Open {
@@ -16,28 +16,28 @@ pub(crate) enum Step {
     },
     /// The segment's file is being opened.
     Segment,
-    /// Bytes of the segment from this block on.
+    /// The segment is being read from this block on, to index its batches.
     Walk {
         from: Pos,
     },
 }
 
-/// A load under way.
+/// An index load in progress.
 #[derive(Debug)]
 pub struct Load {
     pub(crate) builder: IndexBuilder,
     pub(crate) step: Step,
-    /// Bytes that the next read brings, and must bring at least.
+    /// The preferred and the minimum size of the next read, in bytes.
     pub(crate) window: u64,
     pub(crate) needed: u64,
-    /// The builder began with what the index file, or the index before a cut, said.
+    /// The builder started from the index file, or from the index as it was before a truncation.
     pub(crate) from_file: bool,
-    /// Bytes from here on were read, if any were.
+    /// The position from which the segment was scanned, if it was.
     pub(crate) walked: Option<Pos>,
 }
 
 impl Load {
-    /// End of the window that the next step of the walk looks at.
+    /// End of the byte range that the next step of the scan covers.
     pub(crate) fn window_end(&self, end: Pos) -> Pos {
         self.builder.end().plus(self.window.max(self.needed)).min(end)
     }

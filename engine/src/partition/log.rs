@@ -1,4 +1,4 @@
-//! One partition's log in memory: offsets, segments, tables, and what waits for it.
+//! One partition's log in memory: its offsets, segments, epoch and producer tables, and waiting appends.
 //!
 //! `log_start <= high_watermark <= log_end`, `durable_end <= log_end`, and on a leader without `durability=memory`
 //! `high_watermark <= durable_end`. The last segment is the active one and always exists, in memory at least; segments
@@ -33,7 +33,7 @@ use crate::types::{LeaderEpoch, Now, Offset, PartitionId, Pos};
 /// Whether the segments below the active one are known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Listing {
-    /// Not looked at in this life.
+    /// The directory has not been listed since startup.
     Unknown,
     /// The directory is being listed.
     Pending,
@@ -44,40 +44,40 @@ pub enum Listing {
 /// Whether the partition's directory exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DirState {
-    /// Not looked at in this life.
+    /// Not checked since startup.
     Unknown,
-    /// Being made, or its `partition.meta` being written.
+    /// The directory is being created, or its `partition.meta` is being written.
     Making,
     /// It exists and names its partition.
     Made,
 }
 
-/// What the log is going through.
+/// Whether the log is open, being truncated or being deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogState {
-    /// Appends and reads.
+    /// The log accepts appends and reads.
     Open,
-    /// A truncation waits for writes in flight, or for its record.
+    /// A truncation to `to` waits for writes in flight or, once `recorded`, for its journal record to be durable.
     Cutting {
         token: u64,
         to: Offset,
         reach: Reach,
         recorded: bool,
     },
-    /// A drop waits for its record, then for its files.
+    /// A deletion waits for its journal record, then for I/O on its files.
     Dropping { token: u64 },
 }
 
-/// How far a cut may go.
+/// How far back a truncation may go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reach {
-    /// To its offset.
+    /// Exactly to the requested offset.
     Exact,
-    /// Deeper, where its place cannot be read.
+    /// Further back, if the bytes at the requested offset cannot be read.
     Readable,
 }
 
-/// Where a partition stands.
+/// The offsets and state of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PartitionView {
     /// First readable offset.
@@ -86,7 +86,7 @@ pub struct PartitionView {
     pub log_end: Offset,
     /// End covered by completed journal writes.
     pub durable_end: Offset,
-    /// What the owner said last to be committed; after a start at least what a snapshot had.
+    /// The high watermark that the owner last set. After a restart it is at least the one in the snapshot.
     pub high_watermark: Offset,
     /// Current leader epoch (that of the last epoch entry).
     pub epoch: LeaderEpoch,
@@ -98,18 +98,19 @@ pub struct PartitionView {
 #[derive(Debug)]
 pub struct Log {
     pub id: PartitionId,
-    /// Topic name, for `partition.meta` and people.
+    /// Topic name, for `partition.meta` and for display.
     pub name: Box<str>,
     pub settings: LogSettings,
-    /// Whether the owner asked for it in this life; others are strays: kept, not served.
+    /// Whether the owner has opened the log since startup. Other logs are strays: they are kept but not served.
     pub served: bool,
     pub log_start: Offset,
-    /// Log start whose record is durable: only below it files may go, and only it is news for the owner.
+    /// The log start whose journal record is durable. Only files below it may be deleted, and only it is reported to
+    /// the owner.
     pub durable_start: Offset,
     pub high_watermark: Offset,
     pub durable_end: Offset,
     pub segments: VecDeque<Segment>,
-    /// Nobody waited for its last batch, so nobody is about to read it.
+    /// No request waited for the last batch, so no reader is likely to want it soon.
     pub(crate) is_catching_up: bool,
     /// No limit applies to the size of its batches.
     pub(crate) takes_any_batch: bool,
@@ -118,73 +119,79 @@ pub struct Log {
     /// The truncation under way removes everything.
     pub(crate) is_clearing: bool,
     pub listing: Listing,
-    /// Recovery let segments go whose files may still be there under their own names; a listing sets them aside.
+    /// Recovery dropped segments whose files may still exist under their original names. The next listing renames those
+    /// files for deletion.
     pub leftovers: bool,
-    /// Segments that a snapshot vouches for although the directory was not cleared of such files: from the first of them
-    /// on, the next listing believes in no others.
+    /// The live segments according to a snapshot that was taken while the directory still had leftover files. From the
+    /// first of these on, the next listing accepts no other segment.
     pub vouched: Vec<Offset>,
-    /// Segments that a cut reopened and whose `.index` files tell of bytes that are gone: set aside like the files of
-    /// the segments above, before an index is written again.
+    /// Segments that a truncation reopened, whose `.index` files describe removed bytes. Those files are renamed for
+    /// deletion, like the files of later segments, before an index is written again.
     pub stale_indexes: BTreeSet<Offset>,
-    /// Renames of its files (or its directory) to names set aside, in flight.
+    /// The number of renames for deletion in flight, of the log's files or its directory.
     pub renaming: u32,
-    /// A name was set aside while the directory was being listed: it must be listed again.
+    /// A file was renamed for deletion during a listing, so the directory must be listed again.
     pub relist: bool,
     /// Base of the oldest segment that may exist on disk.
     pub oldest: Offset,
     pub epochs: EpochTable,
     /// `epochs` changed since the leader-epoch checkpoint was last written.
     pub epochs_dirty: bool,
-    /// That file was looked after in this life.
+    /// The once-per-run rewrite of that file has been requested.
     pub epochs_told: bool,
     pub producers: ProducerTable,
     pub fenced: Option<FenceReason>,
-    /// Ranges that are refused, by first offset.
+    /// Damaged ranges, which are not served. Sorted by first offset.
     pub damage: Vec<Damage>,
-    /// Ranges that the device did not read lately.
+    /// Ranges whose last read failed with an I/O error.
     pub unreadable: Vec<Damage>,
     /// Ranges that the operator gave up, by first offset.
     pub given_up: Vec<GivenUp>,
-    /// Orders to give something up that are on their way into the journal, by token: the damage counts until then.
+    /// Give-up commands whose journal records are not durable yet, by token. Their ranges still count as damaged.
     pub giving_up: Vec<(u64, GivenUp)>,
-    /// Fenced as [`FenceReason::Damaged`]: bytes of the journal that are lost and may have held records behind its end.
+    /// While fenced as [`FenceReason::Damaged`]: the number of lost journal bytes that may have held records after the
+    /// log end.
     pub unnamed_loss: u64,
-    /// Wall clock (ms) at which the last scrub of it began that came to its end.
+    /// Wall time (ms) at which the last completed scrub began.
     pub scrubbed_ms: Option<i64>,
     pub dir: DirState,
-    /// Files of it are known to be on disk: a missing directory is damage.
+    /// The log is known to have files on disk, so a missing directory is damage.
     pub expects_dir: bool,
     pub state: LogState,
-    /// Appends that wait for a place, for room, or for the end of another step; in order.
+    /// Appends that wait for segment space, for journal or memory room, or for another operation to end; in order.
     pub(crate) waiting: VecDeque<Waiting>,
     /// Records that wait for extents before they may enter the journal, in order.
     pub(crate) held: VecDeque<Held>,
-    /// In the store's queue for room.
+    /// The log is in the store's queue of logs that wait for room.
     pub awaits_room: bool,
-    /// Its waiting appends are watched, so that they do not wait for ever.
+    /// The store checks the waiting appends for timeouts.
     pub(crate) watched: bool,
     /// In the write-back queue.
     pub queued: bool,
-    /// A running checkpoint waits until the segments below this one are sealed and it is written up to here.
+    /// A running checkpoint waits until the segments below this one are sealed and this one is written up to the
+    /// position.
     pub pin: Option<(Offset, Pos)>,
-    /// The drop's record is durable.
+    /// The `Drop` record is durable.
     pub dropped: bool,
-    /// How many records the group commit had taken when the drop's record was handed to it.
+    /// The sequence number of the `Drop` record in the group commit.
     pub drop_seq: u64,
-    /// Bases of the newest segments whose `.producers` files are known to be whole and to tell of this log, rising.
+    /// Base offsets, ascending, of the newest segments whose `.producers` files are known to be complete and to match
+    /// this log.
     pub trusted_producers: Vec<Offset>,
-    /// The producer table is being built again.
+    /// The rebuild of the producer table, while one is in progress.
     pub rebuild: Option<Box<Rebuild>>,
-    /// A copy from another replica is on its way to a damaged range.
+    /// The in-place repair of a damaged range, while one is in progress.
     pub restoring: Option<Box<Restoring>>,
-    /// A segment file that is written anew, and others that wait: nobody had what they want next.
+    /// The segment file that repair is rebuilding, and the rebuilds that are paused because no replica had their next
+    /// batches.
     pub refill: Option<Box<Refill>>,
     pub waiting_refills: Vec<Refill>,
-    /// Mono time before which a refused allocation is not tried again.
+    /// Monotonic time before which a failed allocation is not retried.
     pub place_retry_at: u64,
-    /// Why the last try failed; tells appends until then.
+    /// The error of the last failed allocation. Appends fail with it until the retry.
     pub place_error: DiskError,
-    /// Accepted bytes, of an earlier life, found no place on a full disk: snapshots carry them.
+    /// The disk is too full to allocate space for bytes that were accepted before the restart, so snapshots hold those
+    /// bytes.
     pub is_displaced: bool,
     /// Bytes of the next allocation.
     pub place_step: u64,
@@ -286,7 +293,7 @@ impl Log {
         self.epochs.last().map(|entry| entry.epoch).unwrap_or_default()
     }
 
-    /// What the owner may know.
+    /// The state that the owner can see.
     #[must_use]
     pub fn view(&self) -> PartitionView {
         PartitionView {
@@ -299,7 +306,7 @@ impl Log {
         }
     }
 
-    /// About how many bytes the records in `from..to` take: of a segment that is not wholly in it, its share by offsets.
+    /// Estimates the bytes of the records in `from..to`. A partly covered segment counts in proportion to its offsets.
     #[must_use]
     pub fn bytes_between(&self, from: Offset, to: Offset) -> u64 {
         let first = self.segment_at(from).unwrap_or(0);
@@ -345,7 +352,7 @@ impl Log {
         position(offsets.start)..position(offsets.end)
     }
 
-    /// Puts a cleaned segment in the place of those with its offsets, and returns them. Their damage goes with them.
+    /// Replaces the segments that a cleaned segment covers, drops their damaged ranges, and returns them.
     pub(crate) fn replace_segments(&mut self, segment: Segment) -> Vec<Segment> {
         let offsets = segment.base..segment.next;
         let positions = self.positions_of(&offsets);
@@ -361,12 +368,12 @@ impl Log {
         replaced
     }
 
-    /// Whether a copy from another replica is on its way into a file.
+    /// Whether a repair is writing to one of the log's files.
     pub(crate) fn is_being_repaired(&self) -> bool {
         self.restoring.is_some() || self.refill.as_ref().is_some_and(|refill| refill.is_busy())
     }
 
-    /// Recovery: lets segments go that lie wholly below the log start. Their files may have been set aside already.
+    /// Drops the segments wholly below the log start during recovery. Their files may already be renamed for deletion.
     fn forget_below_start(&mut self) {
         let active = self.active();
         if active.next <= self.log_start && active.next > active.base {
@@ -381,8 +388,8 @@ impl Log {
         }
     }
 
-    /// Recovery is done: what the directory holds is not known. Where more than one segment is open, files of segments
-    /// that were cut or never used may lie between them.
+    /// Finishes recovery and marks the directory's contents as unknown. If more than one segment is unsealed, files of
+    /// truncated or unused segments may lie between them.
     pub fn recovered(&mut self) {
         self.durable_start = self.log_start;
         self.forget_below_start();
@@ -398,7 +405,7 @@ impl Log {
         unsealed.last().map(|s| s.base)
     }
 
-    /// Whether everything that a checkpoint must find in files is there.
+    /// Whether write-back has written everything that a checkpoint needs in the segment files.
     #[must_use]
     pub fn is_written(&self) -> bool {
         self.segments
@@ -408,8 +415,8 @@ impl Log {
             .all(Segment::is_written)
     }
 
-    /// Whether something accepted lies beyond what is allocated. In this life nothing is accepted without its place, but a
-    /// power cut takes the place of an earlier one.
+    /// Whether accepted bytes lie beyond the allocated space. An append is accepted only with allocated space, but a
+    /// power loss can undo the allocations of an earlier run.
     #[must_use]
     pub fn lacks_place(&self) -> bool {
         let unsealed = self
@@ -430,13 +437,13 @@ impl Log {
         })
     }
 
-    /// Whether a segment is between its last append and its exact length on disk.
+    /// Whether a segment has had its last append but is not yet on disk with its exact length.
     #[must_use]
     pub fn is_sealing(&self) -> bool {
         self.segments.iter().any(|s| s.state() == SegmentState::Sealing)
     }
 
-    /// Whether an operation on its files is in flight that must end before they are set aside.
+    /// Whether a file operation is in flight that must complete before the files are renamed for deletion.
     #[must_use]
     pub fn is_busy_on_disk(&self) -> bool {
         let busy = |s: &Segment| s.file == FileState::Opening || s.readers > 0 || s.cutting || s.is_loading();
@@ -450,33 +457,34 @@ impl Log {
             || self.segments.iter().any(busy)
     }
 
-    /// Whether its bytes may be written back: not while the place of a cut is looked for or its record is on its way,
-    /// when nothing may be in flight; but what seals must be finished before.
+    /// Whether write-back may run. A truncation needs all I/O to stop while it locates its position and journals its
+    /// record, but segments that are sealing must finish first.
     #[must_use]
     pub fn may_write_back(&self) -> bool {
         let cutting = matches!(self.state, LogState::Cutting { .. });
         self.fenced.is_none() && !self.is_dropping() && (!cutting || self.is_sealing())
     }
 
-    /// Bytes that count against the budget for bytes on their way to files: those of a fenced log go nowhere.
+    /// The bytes that count against the dirty limit. A fenced log counts none, because it is never written back.
     #[must_use]
     pub fn counted_dirty(&self) -> u64 {
         if self.fenced.is_some() { 0 } else { self.dirty() }
     }
 
-    /// Whether a cut is carried out in memory and its record not durable yet: files above it must stay.
+    /// Whether a truncation is applied in memory but its record is not durable yet. Until then, the files above it must
+    /// stay.
     #[must_use]
     pub fn is_cut_undecided(&self) -> bool {
         matches!(self.state, LogState::Cutting { recorded: true, .. })
     }
 
-    /// Whether it is on its way out.
+    /// Whether the log is being deleted.
     #[must_use]
     pub fn is_dropping(&self) -> bool {
         matches!(self.state, LogState::Dropping { .. })
     }
 
-    /// Whether what a checkpoint captured is written.
+    /// Whether the bytes that the running checkpoint captured have been written back.
     #[must_use]
     pub fn pin_satisfied(&self) -> bool {
         let Some((base, pos)) = self.pin else { return false };
@@ -548,7 +556,7 @@ impl Log {
         }
     }
 
-    /// Whether a segment's largest timestamp tells its age. That of a segment with nothing but fillers does not.
+    /// Whether a segment's largest timestamp gives its age. It does not if compaction left only empty batches.
     pub(crate) fn tells_age(&self, segment: &Segment, time: WallTime) -> bool {
         let is_emptied =
             segment.max_timestamp() == Some(0) && segment.base < self.compaction.progress.horizon().removed;
@@ -587,7 +595,7 @@ impl Log {
         }
     }
 
-    /// Corrects every time that a timer of this log counts from.
+    /// Corrects the start times of all timers of this log after a clock step.
     pub(crate) fn correct_times(&mut self, correction: &Correction) {
         self.append_times.correct(&mut self.segments, correction);
         self.producers.correct_times(correction);
@@ -600,7 +608,7 @@ impl Log {
         self.segments.push_back(Segment::empty(self.id, base));
     }
 
-    /// A log as a snapshot tells it.
+    /// Restores a log from its snapshot entry.
     #[must_use]
     pub fn restored(entry: &Entry) -> Log {
         let (epochs, producers) = (entry.epochs.clone(), entry.producers.clone());
@@ -625,7 +633,7 @@ impl Log {
         log.unnamed_loss = entry.unnamed_loss;
         log.trusted_producers = entry.trusted_producers.clone();
         log.leftovers = !entry.vouched.is_empty();
-        // Which of their indexes are from before a cut is forgotten; they are made again.
+        // The snapshot does not record which of these indexes predate a truncation, so all of them are rebuilt.
         log.stale_indexes.extend(&entry.vouched);
         log.vouched = entry.vouched.clone();
         log.listing = if log.oldest < log.segments[0].base {
@@ -637,8 +645,9 @@ impl Log {
         log
     }
 
-    /// Has the leader-epoch checkpoint written again, once in a life: nothing here depends on that file, it is for people who look, and for whoever has
-    /// the files without the journal. So nobody reads what became of it in an earlier life.
+    /// Requests a rewrite of the leader-epoch checkpoint, once per run. The engine never reads that file, so it cannot
+    /// know what an earlier run left there. The file is for operators, and for tools that have the segments without the
+    /// journal.
     pub fn look_after_epochs(&mut self) {
         self.epochs_dirty |= !std::mem::replace(&mut self.epochs_told, true) && !self.epochs.is_empty();
     }
@@ -652,13 +661,13 @@ impl Log {
         self.damage_starts_at(self.log_start);
     }
 
-    /// Whether `offset` is none at which the log could be cut.
+    /// Whether `offset` is below the log start or above the log end, so that the log cannot be truncated to it.
     #[must_use]
     pub fn lies_outside(&self, offset: Offset) -> bool {
         offset > self.log_end() || offset < self.log_start
     }
 
-    /// Lets go of everything: the log begins anew at `offset`, which lies outside. Returns its segments.
+    /// Empties the log and restarts it at `offset`, which lies outside it. Returns the removed segments.
     pub fn begin_at(&mut self, offset: Offset) -> Vec<Segment> {
         let gone = self.segments.drain(..).collect();
         self.push_segment(offset);
@@ -705,8 +714,8 @@ impl Log {
         format!("{}/{name}.{extension}", self.dir())
     }
 
-    /// Applies a replayed or decided cut to memory. `pos` is the byte of `offset` in the segment at `segment`;
-    /// `prefix` holds the bytes of its block before it. Segments above are forgotten; returns them.
+    /// Applies a new or replayed truncation in memory and returns the segments removed above it. `offset` is at byte
+    /// `pos` of `segment`, and `prefix` holds the bytes of that block before `pos`.
     pub fn cut(&mut self, offset: Offset, segment: Offset, pos: Pos, prefix: &[u8]) -> Vec<Segment> {
         let last = self.active();
         let nothing_goes = (last.base, last.end()) == (segment, pos) && last.state() == SegmentState::Active;
@@ -717,7 +726,8 @@ impl Log {
         match self.segments.back_mut().filter(|s| s.base == segment) {
             Some(last) => last.reopen(self.id, pos, offset, prefix),
             None => {
-                // Replay: a roll without a batch behind it is not in the journal, a cut at its segment's start is.
+                // Replay only: the journal does not record a roll without a following batch, but it does record a
+                // truncation to the start of that segment.
                 if let Some(last) = self.segments.back_mut().filter(|s| s.next > s.base) {
                     last.set_state(SegmentState::Sealing);
                 }
@@ -726,13 +736,15 @@ impl Log {
             }
         }
         if !nothing_goes {
-            // Entries above the cut would pass for entries of what is appended there: offsets and positions may agree.
+            // Index entries above the truncation point could match later appends in offsets and positions, and be taken
+            // for valid.
             self.active_mut().index_distrusted = true;
             self.stale_indexes.insert(segment);
             self.append_times.truncate(segment, offset);
             self.restore_append_times();
         }
-        // Of what a running checkpoint captured only what is left can be written. Replay finds the cut behind it.
+        // A running checkpoint can only wait for the bytes that remain. Replay applies the truncation after that
+        // snapshot.
         self.pin = self.pin.map(|pin| pin.min((segment, pos.floor(BLOCK as u64))));
         self.producers.truncate(offset);
         self.compaction.truncate(offset);

@@ -1,12 +1,11 @@
-//! Epochs that the table's bound dropped: they are read off the segments.
+//! Looks up leader epochs in the segments once the bounded epoch table has dropped them.
 //!
-//! An interval of a segment's index never spans two epochs, and each batch carries its own. So the indexes hold every epoch
-//! that has a record, exactly, however many there are, and a lost index file is made again from the batches. Nothing else has
-//! to be kept for the table's sake. A question takes one index per step of a binary search over the segments, and none that is
-//! in memory is read again.
+//! An index interval never spans two epochs, and each batch carries its own epoch. So the indexes hold every epoch that
+//! has a record, however many there are, and a lost index file is rebuilt from the batches. No other state is needed. A
+//! lookup is a binary search over the segments that needs one index per step; an index in memory is not read again.
 //!
-//! Invariant: what is damaged tells no epoch. Of a range given up all records have the epoch of the record before it, as in the
-//! empty batch that is served in its place.
+//! Invariant: a damaged range has no known epoch. A given-up range has the epoch of the record before it, like the
+//! empty batch that is served for it.
 
 use crate::error::ReadError;
 use crate::formats::epochs::EpochEnd;
@@ -14,19 +13,20 @@ use crate::partition::log::{Listing, Log};
 use crate::partition::segment::IndexState;
 use crate::types::{LeaderEpoch, Offset};
 
-/// What has to come before a question can be answered.
+/// What must be loaded before an epoch lookup can complete.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Missing {
     /// The segments of the log.
     Listing,
     /// The index of the segment at this offset.
     Index(Offset),
-    /// Nothing will do.
+    /// The lookup cannot succeed.
     Lost(ReadError),
 }
 
 impl Log {
-    /// (Largest own epoch at or below `epoch`, its exclusive end); `None` when the log never saw an epoch.
+    /// The log's largest epoch at or below `epoch`, with its exclusive end offset. `None` if the log never had an
+    /// epoch.
     pub(crate) fn epoch_end(&self, epoch: LeaderEpoch) -> Result<Option<(LeaderEpoch, Offset)>, Missing> {
         let limit = match self.epochs.end_offset_for(epoch, self.log_end()) {
             EpochEnd::Known { epoch, end } => return Ok(Some((epoch, end))),
@@ -41,7 +41,7 @@ impl Log {
         }
     }
 
-    /// Epoch of the last record, though it may be deleted; `None` when there never was one.
+    /// The epoch of the last record, even if it was deleted. `None` if the log never had a record.
     pub(crate) fn last_record_epoch(&self) -> Result<Option<LeaderEpoch>, Missing> {
         match self.log_end().0.checked_sub(1).map(Offset) {
             Some(last) if last >= self.log_start => self.epoch_of(last).map(Some),
@@ -62,7 +62,7 @@ impl Log {
         };
         match (self.damage_at(offset), given_up) {
             (_, Some(range)) => match range.offsets.start.checked_sub(1).map(Offset) {
-                // Behind damage it is refused like that: once the damage is given up or mended, it is known.
+                // After a damaged range the epoch is unknown too, until that range is given up or repaired.
                 Some(before) if before >= self.log_start => {
                     return self.epoch_of(before).map_err(|missing| match missing {
                         Missing::Lost(_) => lost(range.offsets.start, range.offsets.end),
@@ -107,7 +107,7 @@ impl Log {
         };
         let closed = builder.index().first_above(epoch);
         let first = closed.unwrap_or(builder.open_start().1).max(self.log_start);
-        // Where damage ends an epoch may have begun in it.
+        // If damage precedes `first`, the epoch may have started within the damaged range.
         let before = first.0.checked_sub(1).map(Offset);
         match before.filter(|before| *before >= self.log_start) {
             Some(before) => self.epoch_of(before).map(|_| Some(first)),
@@ -115,7 +115,7 @@ impl Log {
         }
     }
 
-    /// Place of the segment that holds `offset`.
+    /// Index in `segments` of the segment that holds `offset`.
     fn known_segment_at(&self, offset: Offset) -> Result<usize, Missing> {
         match (self.segment_at(offset), self.listing) {
             (Some(at), _) => Ok(at),

@@ -7,7 +7,7 @@ use crate::io::FileId;
 use crate::partition::requests::ReadBytes;
 use crate::types::{Now, Offset};
 
-/// What a rebuild waits for.
+/// The operation that a rebuild is waiting for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
     Open { file: FileId },
@@ -15,39 +15,39 @@ pub(crate) enum Step {
     Batches,
 }
 
-/// A rebuild under way.
+/// A rebuild of the producer table in progress.
 #[derive(Debug)]
 pub struct Rebuild {
     pub(crate) step: Step,
     pub(crate) table: ProducerTable,
-    /// Where it began.
+    /// The offset at which the rebuild started.
     pub(crate) first: Offset,
-    /// Batches below are in the table.
+    /// Batches below this offset are in the table.
     pub(crate) next: Offset,
-    /// It begins at the log's first batch ever or with a good file, and passed over nothing: who is not in it wrote
-    /// nothing that is left.
+    /// The rebuild started at the log's first batch ever or from a valid `.producers` file, and skipped nothing. So a
+    /// producer that is not in the table has no batch left in the log.
     pub(crate) complete: bool,
-    /// What the last read brought, when it was answered while the one before was still being taken in.
+    /// The result of a read that completed while the previous one was still being processed.
     pub(crate) arrived: Option<Result<ReadBytes, ReadError>>,
     pub(crate) taking: bool,
-    /// Batches that were restored meanwhile: it may have passed over them.
+    /// Batches that were repaired during the rebuild, which may have skipped them.
     pub(crate) late: Vec<BatchHeader>,
 }
 
 impl Rebuild {
-    /// Whether an operation on a file of it is in flight.
+    /// Whether an operation on a `.producers` file is in flight.
     #[must_use]
     pub fn is_in_file(&self) -> bool {
         self.step != Step::Batches
     }
 
-    /// A batch was restored, perhaps where this had passed.
+    /// Records a repaired batch that the rebuild may already have skipped.
     pub fn missed(&mut self, header: BatchHeader) {
         self.late.push(header);
     }
 
-    /// Enters the batches of one read. Damaged ones are passed over: nobody can read them, so nobody's retry of them is
-    /// a second copy.
+    /// Adds the batches of one read to the table. Damaged batches are skipped: no consumer can read them, so a
+    /// producer's retry does not create a duplicate.
     pub(crate) fn take_in(
         &mut self,
         now: Now,

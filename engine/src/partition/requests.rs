@@ -1,4 +1,4 @@
-//! Appends and reads, as the store's owner asks for them and as they wait in a log.
+//! Append and read requests from the store's owner, and their results.
 
 use crate::formats::batch::BatchHeader;
 use crate::io::buf::BufSlice;
@@ -9,16 +9,16 @@ use crate::types::{LeaderEpoch, Offset, PartitionId};
 pub struct AppendRequest {
     /// Comes back in [`crate::store::StoreEvent::Appended`].
     pub token: u64,
-    /// Where to.
+    /// The partition to append to.
     pub partition: PartitionId,
-    /// The leader epoch the caller believes in; must be the partition's current one.
+    /// The caller's leader epoch, which must be the partition's current one.
     pub epoch: LeaderEpoch,
     /// Exactly one record batch (magic 2). Base offset and leader epoch are stamped by the store.
     pub batch: BufSlice,
-    /// A producer that is not known may begin with it in the middle of its sequence: the caller has made sure that nothing before it is
-    /// on its way.
+    /// Allows an unknown producer to start at a sequence other than 0. The caller has made sure that no earlier batch
+    /// is in flight.
     pub begins_anywhere: bool,
-    /// Somebody waits until it is durable. What nobody waits for takes the way that costs the device least.
+    /// A request waits for the batch to be durable. Other batches take the write path that costs the device least.
     pub is_awaited: bool,
 }
 
@@ -27,17 +27,17 @@ pub struct AppendRequest {
 pub struct ReadRequest {
     /// Comes back in [`crate::store::StoreEvent::Read`].
     pub token: u64,
-    /// Where from.
+    /// The partition to read from.
     pub partition: PartitionId,
-    /// First offset wanted; the answer may begin with the batch that contains it.
+    /// The first offset to read. The result may begin with the batch that contains it.
     pub offset: Offset,
     /// Batches at or beyond this offset are not served (high watermark for consumers, `log_end` for replicas).
     pub limit: Offset,
-    /// About how much; at least one whole batch is served.
+    /// The approximate size limit. At least one whole batch is served.
     pub max_bytes: usize,
 }
 
-/// A batch that is in memory and on its way to the journal.
+/// A batch that is appended in memory but not necessarily durable yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Appended {
     /// Offset of its first record.
@@ -53,20 +53,20 @@ pub struct Appended {
 /// Bytes read.
 #[derive(Debug, Clone)]
 pub struct ReadBytes {
-    /// Pieces that, one after the other, are whole batches, contiguous and in order; a piece may begin or end inside a
-    /// batch. Empty when nothing lies below the limit.
+    /// Buffers that concatenate to complete, contiguous batches; a buffer may begin or end inside a batch. Empty when
+    /// nothing lies below the limit.
     pub batches: Vec<BufSlice>,
     /// Offset after the last record served (`offset` of the request when empty).
     pub next: Offset,
 }
 
-/// An append that waits, with its checked header.
+/// A queued append with its validated header.
 #[derive(Debug)]
 pub(crate) struct Waiting {
     pub(crate) request: AppendRequest,
-    /// It stands in the leader's log as it is.
+    /// The batch is replicated from the leader and is stored unchanged.
     pub(crate) copied: bool,
     pub(crate) header: BatchHeader,
-    /// Mono time at which it was asked for.
+    /// Monotonic time of the request.
     pub(crate) since: u64,
 }

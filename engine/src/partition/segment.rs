@@ -1,9 +1,9 @@
-//! A segment of a partition: its bytes in memory, its places on disk, the order in which they move.
+//! One segment of a partition: its bytes in memory, its file, and the progress of write-back.
 //!
-//! `written <= submitted <= durable <= end` and `end <= allocated` once placed, all byte positions of the file.
-//! [`Tail`] holds `[tail.start(), end)` in memory; chunks begin at block multiples, so whole blocks go to the ring
-//! without copying. Bytes below `written` may leave memory: the journal has them until a checkpoint has synced them.
-//! Blocks that large batches were written to directly ([`Extent`]) are passed over by write-back.
+//! `written <= submitted <= durable <= end`, and `end <= allocated` once space is allocated; all are byte positions in
+//! the file. [`Tail`] holds `[tail.start(), end)` in memory. Its chunks begin at block multiples, so whole blocks go to
+//! the ring without copying. Bytes below `written` may leave memory: the journal has them until a checkpoint has synced
+//! them. Write-back skips the blocks that large batches were written to directly ([`Extent`]).
 
 use std::collections::VecDeque;
 
@@ -19,8 +19,8 @@ use crate::types::{Offset, PartitionId, Pos};
 const B: u64 = BLOCK as u64;
 /// Largest chunk of a tail.
 const MAX_CHUNK: usize = 1 << 20;
-/// Small batches stop at this size. Tails then reuse each other's chunks, whatever the number of partitions; memory that
-/// moves between sizes has to be faulted in again.
+/// Chunks for small batches stop growing at this size. Tails then reuse each other's chunks, whatever the number of
+/// partitions; memory that moves between sizes has to be faulted in again.
 const USUAL_CHUNK: usize = 64 << 10;
 
 #[derive(Debug)]
@@ -44,8 +44,7 @@ pub struct Tail {
 }
 
 impl Tail {
-    /// An empty tail whose next byte goes to `at`, a block multiple; or, with the `prefix` bytes of the block that
-    /// contains the end, one that continues a partial block.
+    /// A tail that starts at `at`, a block multiple. To continue a partial block, pass its bytes as `prefix`.
     ///
     /// # Panics
     /// When `at` is not a block multiple.
@@ -81,8 +80,8 @@ impl Tail {
         self.memory
     }
 
-    /// Appends `bytes`; `hint` is how many bytes will follow at once, so that one chunk takes them all. Only with `room_ahead` a new chunk
-    /// has place for what may come later.
+    /// Appends `bytes`. `hint` is the number of bytes that follow immediately, so that one chunk can take them all.
+    /// With `room_ahead`, a new chunk also has spare capacity for later appends.
     pub fn append_with(&mut self, mut bytes: &[u8], mut hint: usize, room_ahead: bool) {
         while !bytes.is_empty() {
             if self.chunks.back().is_none_or(|chunk| chunk.buf.remaining() == 0) {
@@ -195,8 +194,8 @@ impl Tail {
         Some(block.freeze())
     }
 
-    /// Lets go of whole chunks that end at or below `pos`; returns the bytes of memory freed. The chunk that holds
-    /// the end stays while it has room, since the next append continues in it.
+    /// Frees the chunks that end at or below `pos`, and returns the bytes of memory freed. The last chunk stays while
+    /// it has room, since the next append continues in it.
     pub fn evict(&mut self, pos: Pos) -> u64 {
         let mut freed = 0;
         while let Some(chunk) = self.chunks.front() {
@@ -224,7 +223,7 @@ impl Tail {
         before - self.memory()
     }
 
-    /// Puts `bytes` at `from`; all of that range is in memory. Whoever was handed the old ones keeps them.
+    /// Overwrites the bytes at `from`, which must all be in memory. Slices returned earlier keep the old bytes.
     pub fn replace(&mut self, from: Pos, bytes: &[u8]) {
         let floor = from.floor(B);
         let mut rest = self.copy_of(floor, self.end);
@@ -236,7 +235,7 @@ impl Tail {
         }
     }
 
-    /// Forgets everything from `to` on. `to` must be in memory, or be the start of a block that is not.
+    /// Truncates the tail to `to`, which must be in memory or be the start of a block.
     pub fn cut(&mut self, to: Pos) {
         let floor = to.floor(B);
         let prefix = match to > floor {
@@ -247,7 +246,7 @@ impl Tail {
             self.pop_back_chunk();
         }
         match self.pop_back_chunk() {
-            // The chunk that contains the cut block is rebuilt: its memory may still be in flight.
+            // The chunk that contains the truncated block is copied, because I/O in flight may still use its memory.
             Some(chunk) if chunk.end() > floor => {
                 let kept = chunk.buf.slice(0..(floor.0 - chunk.start.0) as usize);
                 self.end = chunk.start;
@@ -277,7 +276,7 @@ impl Tail {
 pub enum FileState {
     /// Not open; whether it exists is not known.
     Closed,
-    /// An open (or the first placing) is in flight.
+    /// An open, or the first allocation, is in flight.
     Opening,
     /// Open under this id.
     Open(FileId),
@@ -290,29 +289,29 @@ pub struct Extent {
     pub from: Pos,
     /// End of the last one.
     pub to: Pos,
-    /// They are durable in the file.
+    /// The blocks are durable in the file.
     pub written: bool,
 }
 
-/// Whether the name of a segment's file survives a power cut.
+/// Whether the name of a segment's file survives a power loss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NameState {
-    /// Not known; a checkpoint takes care of it.
+    /// The name may not be durable until the next checkpoint.
     Unsynced,
-    /// So many directories are being synced for it.
+    /// This many directory syncs are in flight.
     Syncing(u8),
-    /// It does.
+    /// The name is durable.
     Durable,
 }
 
-/// Where a segment stands on its way to disk.
+/// The stage of a segment's lifecycle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SegmentState {
     /// Takes appends.
     Active,
-    /// Takes no more appends; its last bytes are on their way to the file.
+    /// Takes no more appends; its last bytes are being written back.
     Sealing,
-    /// All bytes are in the file, which is cut to its exact end.
+    /// All bytes are in the file, which is truncated to its exact length.
     Sealed,
 }
 
@@ -325,25 +324,25 @@ pub struct Segment {
     pub next: Offset,
     /// Bytes in memory, up to the exact end.
     pub tail: Tail,
-    /// Byte and offset from which on this life has written it, at the beginning of a batch.
+    /// The position and offset of the batch boundary from which this run has written the segment.
     pub began: (Pos, Offset),
     /// End covered by completed journal writes.
     pub durable: Pos,
     /// End handed to the ring for write-back, a block multiple (or the end's block once sealing).
     pub submitted: Pos,
-    /// Unbroken end of completed write-back.
+    /// End of the contiguous prefix that write-back has completed.
     pub written: Pos,
     /// Write-backs in flight: their end, and whether they completed (out of order).
     pub in_flight: VecDeque<(Pos, bool)>,
-    /// One of them met a full disk: when the others have completed too, all of them are written again.
+    /// A write-back failed on a full disk. Once the others in flight have completed, all of them are repeated.
     pub refused: bool,
-    /// Extents at or above `submitted`, rising and apart.
+    /// Extents at or above `submitted`, ascending and disjoint.
     pub extents: VecDeque<Extent>,
-    /// Whether its name is durable: without that no extent may count on the file.
+    /// Whether the file's name is durable, which an extent requires.
     pub name: NameState,
-    /// End of the place allocated in the file; 0 when not placed in this life.
+    /// End of the space allocated in the file; 0 if this run has allocated none.
     pub allocated: Pos,
-    /// Length of the file when it was opened: so much place an earlier life had made. 0 after a cut.
+    /// The file's length when it was opened, which is the space that an earlier run allocated. 0 after a truncation.
     pub found: Pos,
     /// An allocation in flight reaches up to here.
     pub allocating: Option<Pos>,
@@ -352,9 +351,9 @@ pub struct Segment {
     /// Active, sealing or sealed.
     state: SegmentState,
     file_name: SegmentName,
-    /// Wall clock (ms) of the first append in this life, for `segment.ms`; 0 when there was none.
+    /// Wall time (ms) of the first append, for `segment.ms`; 0 if unknown.
     pub first_append_ms: i64,
-    /// Wall time of the last append since the start, or 0.
+    /// Wall time (ms) of the last append; 0 if unknown.
     pub last_append_ms: i64,
     /// The index, as far as it is known.
     pub index: IndexState,
@@ -362,24 +361,24 @@ pub struct Segment {
     pub index_blocks: usize,
     /// The index file ends with its seal.
     pub index_sealed: bool,
-    /// The index file disagreed with good bytes: it is not read again.
+    /// The index file disagreed with valid batches, so it is not read again.
     pub index_distrusted: bool,
-    /// What is known of the index below a cut, where a load begins.
+    /// The part of the index that survived a truncation. The next load continues from it.
     pub index_kept: Option<SegmentIndex>,
-    /// What a distrusted index said: where a walk meets damage, it tells where batches may begin again.
+    /// The distrusted index. When a scan meets damage, it suggests where batches may begin again.
     pub index_hint: Option<SegmentIndex>,
     /// Disk reads of the file in flight.
     pub readers: u32,
-    /// The cut to its exact length is in flight.
+    /// The file is being truncated to its exact length.
     pub cutting: bool,
 }
 
-/// What is known of a segment's index.
+/// The load state of a segment's index.
 #[derive(Debug)]
 pub enum IndexState {
     /// Complete up to the segment's end (or up to damage).
     Ready(IndexBuilder),
-    /// On disk and in the bytes, not looked at in this life.
+    /// Not loaded since startup; it is read from the index file or rebuilt from the segment.
     Unloaded,
     /// Being loaded.
     Loading(Box<Load>),
@@ -478,8 +477,8 @@ impl Segment {
         self.file_name
     }
 
-    /// Carries out a cut in memory: the segment ends at `pos` (offset `next`) and is active again. `prefix` holds the
-    /// bytes of the cut block before `pos`, for the case that they are not in memory.
+    /// Truncates the segment in memory to `pos` (offset `next`) and makes it active again. `prefix` holds the bytes of
+    /// the truncated block before `pos`, in case they are not in memory.
     pub fn reopen(&mut self, id: PartitionId, pos: Pos, next: Offset, prefix: &[u8]) {
         let floor = pos.floor(B);
         if self.tail.start() <= floor && pos <= self.tail.end() {
@@ -488,7 +487,7 @@ impl Segment {
             self.tail = Tail::new(floor, prefix);
         }
         if self.state != SegmentState::Active {
-            // Its file was (or is being) cut to the exact end: the place must be made again.
+            // Sealing truncates the file to its exact length, so space must be allocated again.
             self.allocated = Pos(0);
         }
         self.found = Pos(0);
@@ -505,8 +504,8 @@ impl Segment {
         self.cut_index(id, pos, next);
     }
 
-    /// An index that reaches exactly up to the cut is kept; else the rest is walked when it is wanted. The file is
-    /// written anew.
+    /// Truncates the index. Unless it then ends exactly at `pos`, the rest is scanned on demand. The index file is
+    /// rewritten.
     fn cut_index(&mut self, partition: PartitionId, pos: Pos, next: Offset) {
         self.index_sealed = false;
         self.index_blocks = 0;
@@ -530,7 +529,7 @@ impl Segment {
         }
     }
 
-    /// Adds an appended batch to the index, when it is complete so far; else a later walk finds the batch.
+    /// Adds an appended batch to the index if the index is up to date. Otherwise a later scan finds the batch.
     pub fn index_batch(&mut self, partition: PartitionId, header: &BatchHeader, pos: Pos, head: &[u8]) {
         if let IndexState::Ready(builder) = &mut self.index {
             debug_assert_eq!(builder.key().partition, partition);
@@ -540,7 +539,7 @@ impl Segment {
         }
     }
 
-    /// Adds a run of lost bytes to the index, when it is complete so far; else a later walk skips them.
+    /// Adds a range of lost bytes to the index if the index is up to date. Otherwise a later scan skips them.
     pub fn index_hole(&mut self, from: Pos, to: Pos, next: Offset) {
         if let IndexState::Ready(builder) = &mut self.index
             && (builder.end() != from || !builder.add_hole(to, next, -1))
@@ -555,7 +554,7 @@ impl Segment {
         crate::partition::index_load::newest_time(&self.index)
     }
 
-    /// Whether the times of some of its records are lost or were never given: its largest timestamp then says nothing.
+    /// Whether some records have lost or unset timestamps, so that the largest timestamp is unreliable.
     #[must_use]
     pub fn is_untimed(&self) -> bool {
         match &self.index {
@@ -564,7 +563,8 @@ impl Segment {
         }
     }
 
-    /// Whether its largest timestamp tells how old it is: there are records, all times are known, and none is in the future.
+    /// Whether the largest timestamp gives the segment's age: it has records, all timestamps are known, and none is in
+    /// the future.
     #[must_use]
     pub fn tells_age(&self, wall_ms: i64) -> bool {
         let newest = self.max_timestamp();
@@ -577,7 +577,7 @@ impl Segment {
         matches!(self.index, IndexState::Loading(_))
     }
 
-    /// The descriptor of its file, which is to be closed.
+    /// Takes the file's descriptor, which the caller must close.
     pub fn take_file(&mut self) -> Option<FileId> {
         let FileState::Open(file) = self.file else {
             return None;
@@ -592,7 +592,7 @@ impl Segment {
         self.tail.end()
     }
 
-    /// Where it stands.
+    /// Whether the segment is active, sealing or sealed.
     #[must_use]
     pub fn state(&self) -> SegmentState {
         self.state
@@ -601,7 +601,7 @@ impl Segment {
     /// Moves Active -> Sealing -> Sealed; a truncation reopens any state to Active.
     ///
     /// # Panics
-    /// On any other move: that is a bug of ours.
+    /// On any other transition.
     pub fn set_state(&mut self, to: SegmentState) {
         let legal = match to {
             SegmentState::Active => true,
@@ -612,8 +612,8 @@ impl Segment {
         self.state = to;
     }
 
-    /// Bytes not yet in the file that write-back may submit now: durable whole blocks, and the padded last block once
-    /// the segment is sealing and wholly durable. Not beyond the next extent: [`Segment::pass_extents`].
+    /// The position up to which write-back may submit now: durable whole blocks, and the padded last block once the
+    /// segment is sealing and wholly durable. It stops at the next extent; see [`Segment::pass_extents`].
     #[must_use]
     pub fn writable_end(&self) -> Pos {
         let end = if self.state == SegmentState::Sealing && self.durable == self.end() {
@@ -624,18 +624,19 @@ impl Segment {
         self.extents.front().map_or(end, |extent| end.min(extent.from))
     }
 
-    /// Its file is gone: all that is in memory has to go into the next one, also what was passed over as written.
+    /// Resets write-back after the file was lost. Everything in memory, extents included, must be written to the new
+    /// file.
     pub fn forget_written(&mut self) {
         self.extents.clear();
         self.in_flight.clear();
         self.refused = false;
-        // Until that one's name is synced no large batch may count on it.
+        // No extent may rely on the new file until its name is synced.
         self.name = NameState::Unsynced;
         self.written = self.written.min(self.tail.start());
         self.submitted = self.written;
     }
 
-    /// Takes note of the end of an extent's write at `from`. One that failed is left to write-back.
+    /// Records the completion of the extent write at `from`. If it failed, write-back writes those blocks.
     pub fn extent_ended(&mut self, from: Pos, written: bool) {
         match self.extents.iter().position(|extent| extent.from == from) {
             Some(at) if written => self.extents[at].written = true,
@@ -659,7 +660,7 @@ impl Segment {
         self.advance_written();
     }
 
-    /// Whether everything that a checkpoint must find in the file is there.
+    /// Whether write-back has written everything that a checkpoint needs in the file.
     #[must_use]
     pub fn is_written(&self) -> bool {
         match self.state {
@@ -675,7 +676,7 @@ impl Segment {
         self.end().0.saturating_sub(self.written.0)
     }
 
-    /// Takes note of a completed write-back up to `end`; moves `written` along the unbroken prefix.
+    /// Records a completed write-back up to `end`, and advances `written` along the contiguous prefix.
     pub fn write_completed(&mut self, end: Pos) {
         for entry in &mut self.in_flight {
             if entry.0 == end {
@@ -702,14 +703,14 @@ impl Segment {
         }
     }
 
-    /// Takes note of a write-back up to `end` that found the disk full.
+    /// Records that the write-back up to `end` failed on a full disk.
     pub fn write_refused(&mut self, end: Pos) {
         self.refused = true;
         self.write_completed(end);
     }
 
-    /// Whether all its bytes are in the file and the file must be cut to its exact end. An allocation that ended after
-    /// the cut would make the file longer again.
+    /// Whether all bytes are written and the file is ready to be truncated to its exact length. No allocation may be in
+    /// flight, because it could extend the file again.
     #[must_use]
     pub fn wants_cut(&self) -> bool {
         self.state == SegmentState::Sealing
@@ -719,7 +720,7 @@ impl Segment {
             && !self.cutting
     }
 
-    /// The bytes `from..to` out of a disk read and, where the range goes on in memory, the tail.
+    /// Assembles the bytes `from..to` from a disk read and, if the range continues in memory, from the tail.
     pub(crate) fn complete_range(&self, from: Pos, to: Pos, read: &BufSlice) -> Option<BufSlice> {
         let skip = (from.0 - from.floor(B).0) as usize;
         let len = (to.0 - from.0) as usize;

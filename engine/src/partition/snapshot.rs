@@ -1,7 +1,7 @@
 //! The byte layout of a checkpoint snapshot: one header block, then one entry per partition.
 //!
-//! A snapshot counts only when header and body match their checksums; the header is written with the last bytes, so
-//! a torn snapshot is simply not one. Layout to the byte: `docs/internals/formats.md`, section "Snapshot".
+//! A snapshot is valid only if header and body match their checksums. The header is written with the last bytes, so a
+//! torn snapshot is invalid. For the layout, see `docs/internals/formats.md`, section "Snapshot".
 
 use thiserror::Error;
 
@@ -21,7 +21,7 @@ use crate::types::{LeaderEpoch, Lsn, Offset, PartitionId, Pos, Term, TopicId};
 
 const MAGIC: u32 = u32::from_le_bytes(*b"RFCP");
 const HEADER_BYTES: usize = 96;
-/// Least bytes of an entry; bounds the count before anything is allocated.
+/// Minimum size of an entry; bounds the count before anything is allocated.
 const MIN_ENTRY: u64 = 64;
 
 /// Why bytes are not a snapshot.
@@ -46,7 +46,7 @@ pub struct SnapshotHeader {
     pub term: Term,
     /// Number of the checkpoint; of two valid snapshots the higher one is newer.
     pub number: u64,
-    /// Replay begins here: the least of the entries' applied lsns.
+    /// Replay begins here: the lowest applied LSN of the entries.
     pub lsn: Lsn,
     /// Number of entries.
     pub count: u32,
@@ -127,8 +127,8 @@ impl SnapshotHeader {
     }
 }
 
-/// What the entries of a checkpoint are seeded with: its number, and the term of the life that wrote it, since the number of
-/// one that a crash broke off is used again.
+/// The seed of a checkpoint's entry checksums. It combines the number with the term, because the number of a checkpoint
+/// that a crash interrupted is used again.
 pub(crate) fn entry_seed(cfg: &StoreConfig, term: Term, number: u64) -> u64 {
     if cfg.has(Canary::UnnumberedSnapshot) {
         0
@@ -137,11 +137,11 @@ pub(crate) fn entry_seed(cfg: &StoreConfig, term: Term, number: u64) -> u64 {
     }
 }
 
-/// Checksum of an entry, seeded with what names its checkpoint.
+/// Checksum of an entry, seeded with the identity of its checkpoint.
 ///
-/// The seed is what ties a body to its header. An entry followed by its plain checksum leaves a CRC in a state that does
-/// not depend on the entry, so the checksum of the whole body says nothing of what is in it: an old body of the same
-/// length passed under a new header.
+/// The seed ties a body to its header. An entry followed by its unseeded checksum leaves a CRC in a state that does not
+/// depend on the entry. So the body's checksum would not depend on the content, and an old body of the same length
+/// would pass under a new header.
 fn entry_crc(seed: u64, content: &[u8]) -> u32 {
     let mut crc = crc32fast::Hasher::new();
     crc.update(&seed.to_le_bytes());
@@ -149,9 +149,9 @@ fn entry_crc(seed: u64, content: &[u8]) -> u32 {
     crc.finalize()
 }
 
-/// Appends the entry of `log`, checked with `seed` ([`entry_seed`]), which holds at `applied`: everything the log accepted before that address, and maybe
-/// more (replay skips what is there). With `carry`, every byte that is in no file yet goes along; without it the caller
-/// sees to it that whole blocks are in their files before the snapshot counts.
+/// Appends the snapshot entry of `log`, checksummed with `seed` ([`entry_seed`]). The entry includes everything that
+/// the log accepted before LSN `applied`, and possibly more, which replay skips. With `carry`, it also holds every byte
+/// that is in no file yet. Otherwise the caller must write back all whole blocks before the snapshot becomes valid.
 pub fn encode_entry(log: &Log, seed: u64, applied: Lsn, carry: bool, out: &mut Vec<u8>) {
     let start = out.len();
     out.put_u32(0);
@@ -183,8 +183,8 @@ pub fn encode_entry(log: &Log, seed: u64, applied: Lsn, carry: bool, out: &mut V
     out.put_u32(crc);
 }
 
-/// Segments that the next listing has to find, when the directory may hold files that look like others: a log that was
-/// fenced is not cleared of them before the snapshot forgets which are live.
+/// The live segments, if the directory may hold leftover files that look like segments. A fenced log's leftovers are
+/// not removed before a snapshot, so the snapshot must tell the next listing which segments are live.
 fn vouched_segments(log: &Log, open: &[&Segment]) -> Vec<Offset> {
     if !log.leftovers {
         return Vec::new();
@@ -206,7 +206,7 @@ fn encode_damage(log: &Log, out: &mut Vec<u8>) {
         out.put_i64(damage.since_ms);
         out.put_u32(u32::from(damage.cause == Cause::Rotten));
     }
-    // An order before `applied` is in the journal when this snapshot counts.
+    // Pending give-up commands precede `applied`, so they are durable by the time this snapshot is valid.
     let orders = log.giving_up.iter().map(|(_, range)| range);
     out.put_u32((log.given_up.len() + log.giving_up.len()) as u32);
     for range in log.given_up.iter().chain(orders) {
@@ -244,8 +244,8 @@ fn decode_given_up(reader: &mut Reader<'_>) -> Option<GivenUp> {
     (range.offsets.start <= range.offsets.end).then_some(range)
 }
 
-/// Segments whose bytes are not all in their files when the checkpoint completes: the active one, and those that are
-/// carried unsealed.
+/// The segments whose bytes are not all in their files when the checkpoint completes: the active one and, with `carry`,
+/// the sealing ones.
 fn open_segments(log: &Log, carry: bool) -> Vec<&Segment> {
     let last = log.segments.len() - 1;
     let unsealed = |s: &Segment| carry && s.state() != SegmentState::Sealed;
@@ -275,7 +275,7 @@ fn encode_segment(segment: &Segment, carry: bool, out: &mut Vec<u8>) {
         .for_each(|slice| out.extend_from_slice(slice));
 }
 
-/// A segment as a snapshot tells it.
+/// A segment as stored in a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SegmentEntry {
     pub base: Offset,
@@ -285,13 +285,13 @@ pub struct SegmentEntry {
     pub tail: Vec<u8>,
 }
 
-/// A partition as a snapshot tells it.
+/// A partition as stored in a snapshot.
 #[derive(Debug, Clone)]
 pub struct Entry {
     pub id: PartitionId,
-    /// Fenced because recovery could not name what is lost.
+    /// The partition is fenced because recovery could not identify what was lost.
     pub damaged: bool,
-    /// Then: bytes of the journal that are lost and may have held records of it.
+    /// If `damaged`: the number of lost journal bytes that may have held records of this partition.
     pub unnamed_loss: u64,
     pub applied: Lsn,
     pub log_start: Offset,
@@ -299,19 +299,19 @@ pub struct Entry {
     pub oldest: Offset,
     pub epochs: EpochTable,
     pub producers: ProducerTable,
-    /// Bases of segments whose `.producers` files are good.
+    /// Base offsets of the segments whose `.producers` files are valid.
     pub trusted_producers: Vec<Offset>,
-    /// Bases of live segments among files that may be none.
+    /// Base offsets of the live segments, if the directory may also hold leftover files.
     pub vouched: Vec<Offset>,
     pub damage: Vec<Damage>,
     pub given_up: Vec<GivenUp>,
     pub segments: Vec<SegmentEntry>,
 }
 
-/// Decodes a body whose checksum was already compared.
+/// Verifies the checksums of a body and decodes its entries.
 ///
 /// # Errors
-/// [`SnapshotError`] when an entry does not hold what its lengths say.
+/// [`SnapshotError`] when a checksum does not match or an entry is malformed.
 pub fn decode_body(
     header: &SnapshotHeader,
     body: &[u8],
@@ -452,7 +452,7 @@ mod tests {
     #[test]
     fn an_older_body_does_not_pass_under_a_newer_header() {
         let cfg = StoreConfig::new(1, ShardId(0));
-        // The last but one, or one that a crash broke off.
+        // An earlier checkpoint, or one that a crash interrupted.
         let older = [(Term(1), 7), (Term(2), 7), (Term(1), 9)];
         for (partitions, (term, number)) in (1..4).flat_map(|count| older.map(|name| (count, name))) {
             let (old, old_body) = snapshot(term, number, 100, partitions);

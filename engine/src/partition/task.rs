@@ -1,4 +1,5 @@
-//! What inventory, scrub, repair and the cleaner ask the store to do with a log. The store does it at once, in order.
+//! The tasks that inventory, scrub, repair and the cleaner give the store for a log. The store runs them at once, in
+//! order.
 
 use crate::error::{CommandError, FenceReason};
 use crate::io::scheduler::IoClass;
@@ -8,7 +9,7 @@ use crate::partition::requests::ReadRequest;
 use crate::partition::segment::Segment;
 use crate::types::{Offset, Pos};
 
-/// Who gets the completion of a disk operation.
+/// Routes the completion of a disk operation to its job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Inventory,
@@ -41,13 +42,13 @@ pub(crate) enum Task {
     /// Goes through the I/O scheduler.
     Schedule(IoClass, Purpose, DiskOp),
     Close(FileId),
-    /// The same for the file of a segment.
+    /// Closes the file of a segment.
     CloseSegment(Offset, FileId),
     ListSegments,
     OpenDirectory,
     OpenSegment(Offset),
     LoadIndex(Offset),
-    /// The index is no longer true: a scan replaces it.
+    /// Discards a stale index, which a scan then rebuilds.
     InvalidateIndex(Offset),
     NoteDamage(Damage),
     NoteUnreadable(Damage),
@@ -62,12 +63,12 @@ pub(crate) enum Task {
         after: u64,
     },
     Checkpoint,
-    /// Checked batches for the cleaner.
+    /// Reads verified batches for the cleaner.
     Read(Job, ReadRequest),
     Roll,
     Scrub,
     RecordHorizon,
-    /// With the new segment, if its file is committed.
+    /// Ends the cleaner's file swap, with the new segment if its file is committed.
     EndSwap(Option<Box<Segment>>),
     Fence(FenceReason),
     FenceShard(FenceReason),

@@ -1,8 +1,8 @@
-//! Bytes of batches for replay: from their frame, or, for an extent, from its segment and the frame together. Of a damaged
-//! frame each batch counts whose own checksum is right.
+//! Finds the bytes of batches for replay: in their frame or, for an extent, in the segment and the frame together. In a
+//! damaged frame, each batch whose own checksum matches is kept.
 //!
-//! A segment may have changed since an extent was written: a cut, the log start or a drop took the batch, and its record
-//! comes later. What is read then is wrong or not there, is taken for damage, and goes with the batch.
+//! A later truncation, log start or deletion may have removed an extent's batch from its segment. Replay then finds
+//! wrong or missing bytes and records damage, which the later journal record removes together with the batch.
 
 use std::borrow::Cow;
 use std::collections::{BTreeSet, VecDeque};
@@ -18,28 +18,28 @@ use crate::types::{Offset, PartitionId, Pos};
 /// Segments that stay open during replay.
 const OPEN_FILES: usize = 64;
 
-/// What is there of a batch.
+/// The surviving parts of a batch.
 #[derive(Debug, Default)]
 pub(super) struct Found<'a> {
-    /// All of it; `None` when bytes are lost.
+    /// The whole batch; `None` if any bytes are lost.
     pub(super) bytes: Option<Cow<'a, [u8]>>,
-    /// Its header, when the bytes are lost and it is not.
+    /// The header, if it survived. Used when `bytes` is `None`.
     pub(super) header: Option<BatchHeader>,
-    /// Blocks of it that are in the segment already. They are never written from memory where bytes are lost: what is on
-    /// the disk may still be of use to somebody.
+    /// The blocks that are already in the segment. Write-back never overwrites them, even if the batch is lost, because
+    /// the bytes on disk may still be salvageable.
     pub(super) extent: Option<Extent>,
 }
 
-/// Bytes of a frame, or of what is left of one.
+/// The bytes of a frame, which may be damaged.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct FrameBytes<'a> {
     pub(super) bytes: &'a [u8],
-    /// The checksum of its body was right.
+    /// The checksum of the body matched.
     pub(super) whole: bool,
 }
 
 impl<'a> FrameBytes<'a> {
-    /// How many bytes of its frame a record needs, from the frame's begin on.
+    /// How many bytes a record needs from the start of its frame.
     pub(super) fn needed(record: &Record) -> usize {
         match record {
             Record::Append { batch } => batch.body_at as usize + batch.len as usize,
@@ -62,18 +62,19 @@ impl<'a> FrameBytes<'a> {
 pub(super) struct ExtentFiles {
     open: VecDeque<((PartitionId, Offset), FileId)>,
     bytes: u64,
-    /// Those that were synced since the start, and those of which that failed.
+    /// The segments synced since startup, and those whose sync failed.
     synced: BTreeSet<(PartitionId, Offset)>,
     doubtful: BTreeSet<(PartitionId, Offset)>,
 }
 
 impl ExtentFiles {
-    /// Bytes of extents met.
+    /// The total size of the extents replayed so far.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// The bytes that belong to `record` of `frame`; nothing for records without any, or when they are damaged.
+    /// Finds the batch of `record` in `frame`. The result has no bytes if the record has no batch or the batch is
+    /// damaged.
     pub(super) fn find<'f>(
         &mut self,
         files: &mut Files<'_>,
@@ -98,7 +99,7 @@ impl ExtentFiles {
         }
     }
 
-    /// What the journal lost may have been written back already.
+    /// Looks in the segment for a batch that is damaged in the journal, since it may have been written back already.
     fn find_written(
         &mut self,
         files: &mut Files<'_>,
@@ -136,7 +137,7 @@ impl ExtentFiles {
             bytes: None,
         };
         let segment = (batch.partition, batch.segment);
-        // What came up wrong is read again before anybody calls it lost.
+        // A failed or corrupt read is retried once before the batch counts as lost.
         for _ in 0..2 {
             let Some(mut bytes) = self.read(files, segment, batch.pos, place.to)? else {
                 continue;
@@ -150,7 +151,7 @@ impl ExtentFiles {
         Ok(found)
     }
 
-    /// Whether there is a file of this segment.
+    /// Whether the segment's file exists.
     pub(super) fn has(
         &mut self,
         files: &mut Files<'_>,
@@ -159,8 +160,8 @@ impl ExtentFiles {
         Ok(self.file(files, segment)?.is_some())
     }
 
-    /// Bytes that were written back to a segment, and that the journal no longer stands for: they may be in the device's cache only, so
-    /// the file is synced first.
+    /// Reads written-back bytes of which the journal has no valid copy. They may be only in the device's cache, so the
+    /// file is synced first.
     pub(super) fn read_written(
         &mut self,
         files: &mut Files<'_>,
@@ -189,7 +190,8 @@ impl ExtentFiles {
         from: Pos,
         to: Pos,
     ) -> Result<Option<Vec<u8>>, RecoverError> {
-        // A missing file went with its batches. Any other reason will pass, and must not make a loss of them.
+        // A missing file means that its batches are gone. Any other failure to open it is transient and must not count
+        // as data loss.
         let Some(file) = self.file(files, segment)? else {
             return Ok(None);
         };
@@ -231,7 +233,7 @@ impl ExtentFiles {
         Ok(())
     }
 
-    /// Closes all of them.
+    /// Closes all open segments.
     pub(super) fn close(&mut self, files: &mut Files<'_>) -> Result<(), RecoverError> {
         while !self.open.is_empty() {
             self.close_oldest(files)?;
@@ -244,7 +246,8 @@ fn path_of((partition, base): (PartitionId, Offset)) -> String {
     format!("logs/{}/{:020}.log", partition.dir_name(), base.0)
 }
 
-/// Bytes that the disk does not give are lost; only its end is an error.
+/// Maps a disk error to `None`, so that the bytes count as lost. Other errors, such as a disk that is gone, are
+/// returned.
 fn lost<T>(result: Result<T, RecoverError>) -> Result<Option<T>, RecoverError> {
     match result {
         Ok(found) => Ok(Some(found)),

@@ -5,12 +5,12 @@
 
 use crate::io::Disk;
 
-/// Earlier releases counted from 1, and have not come this far.
+/// Earlier releases counted from 1, and cannot have reached this value.
 const FIRST_SECRET: u64 = 1 << 62;
-/// The uses of one file are no further apart.
+/// The largest difference between the incarnations found in one file.
 const MAX_DISTANCE: u64 = 1 << 16;
 
-/// The number to count on from, if `highest` is the highest so far.
+/// The incarnation to count up from, given the `highest` one so far.
 pub(super) fn unpredictable(highest: u64, disk: &mut dyn Disk) -> u64 {
     match highest < FIRST_SECRET {
         true => FIRST_SECRET + disk.secret() as u64 % FIRST_SECRET,
@@ -18,7 +18,8 @@ pub(super) fn unpredictable(highest: u64, disk: &mut dyn Disk) -> u64 {
     }
 }
 
-/// Whether the journal can have written `found` into a file whose first frame, where no client's bytes ever are, has `first`.
+/// Whether the journal can have written incarnation `found` into a file whose first frame has `first`. The first
+/// frame's header is trustworthy because client bytes are never stored at that position.
 pub(super) fn is_plausible(found: u64, first: u64) -> bool {
     first < FIRST_SECRET || found.abs_diff(first) <= MAX_DISTANCE
 }

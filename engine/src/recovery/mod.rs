@@ -1,10 +1,14 @@
-//! Start-up of one shard: from snapshot and journal to a store that may serve.
+//! Recovers one shard at startup from its snapshot and journal.
 //!
-//! Order (`docs/internals/storage.md`): every journal file and snapshot is synced before it is read, so that no decision rests
-//! on a device cache; the newest valid snapshot; then frames from its lsn, applied to memory only; a bad frame is
-//! judged by the highest durable_lsn that later frames promise (torn tail: cut; below a promise: damage, fenced to
-//! named offsets); a `Start` frame of the new term is durable at the cut before anything is served. Of the
-//! segments only extents are read; other files open on first use.
+//! The steps (see `docs/internals/storage.md`):
+//!
+//! 1. Sync every journal file and snapshot before reading it, so that no decision depends on a device cache.
+//! 2. Load the newest valid snapshot, and replay the frames from its LSN into memory.
+//! 3. Compare a bad frame with the highest `durable_lsn` of later frames. At or above it, the frame is a torn tail and
+//!    is discarded. Below it, the frame is damage, which is confined to the affected offsets where they are known.
+//! 4. Make a `Start` frame of the new term durable at the journal's end before serving.
+//!
+//! Segments are read only for extents and after damage; other files are opened on first use.
 
 mod extents;
 mod generations;
@@ -38,10 +42,10 @@ use crate::types::{Lsn, Now, PartitionId, Term};
 pub(crate) use replay::Replayed;
 pub use set::{JOURNAL_SET, open_moved_set, open_set};
 
-/// What recovery found.
+/// The outcome of recovery.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RecoveryReport {
-    /// The journal was made by this start.
+    /// This startup created the journal.
     pub fresh: bool,
     /// Number of the snapshot used (0: none).
     pub snapshot: u64,
@@ -52,16 +56,16 @@ pub struct RecoveryReport {
     pub bytes: u64,
     /// Partitions known.
     pub partitions: usize,
-    /// Where the journal was cut, and whether a torn frame was found there.
+    /// The LSN at which replay ended, and whether a torn frame was found there.
     pub cut: Lsn,
     pub torn: bool,
-    /// Bad frames below a promised durable end.
+    /// Bad frames below a recorded durable LSN.
     pub damaged_frames: u64,
     /// Partitions fenced because of them.
     pub fenced: usize,
 }
 
-/// Why a shard cannot start. Nothing was changed that a later start would miss.
+/// Why a shard cannot start. The failed attempt has changed nothing that a later one needs.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum RecoverError {
     #[error(transparent)]
@@ -78,7 +82,7 @@ pub enum RecoverError {
         shard: u16,
         generation: u64,
     },
-    /// The journal's promises cannot be met: starting would lose acknowledged records silently.
+    /// Data that the journal recorded as durable is gone. Starting would silently lose acknowledged records.
     #[error("the journal of shard {shard} is damaged: {what}")]
     Damaged { shard: u16, what: String },
 }
@@ -96,7 +100,7 @@ pub(crate) struct Files<'a> {
 }
 
 impl Files<'_> {
-    /// Runs operations together; the first failure is the result.
+    /// Runs operations concurrently, and returns the first failure if there is one.
     pub(crate) fn all(&mut self, path: &str, ops: Vec<DiskOp>) -> Result<Vec<Done>, RecoverError> {
         let named = |error| RecoverError::Disk {
             path: path.to_owned(),
@@ -114,7 +118,7 @@ impl Files<'_> {
         Ok(done.pop().unwrap_or(Done::Ok))
     }
 
-    /// Makes a directory when it is missing; whether it was made.
+    /// Creates a directory if it is missing. Returns whether it was created.
     pub(crate) fn make_dir(&mut self, path: &str) -> Result<bool, RecoverError> {
         let result = self
             .disk
@@ -132,7 +136,7 @@ impl Files<'_> {
         }
     }
 
-    /// Makes every directory on the way to `path`, durable in its parent.
+    /// Creates every directory of `path`, and syncs each one's parent.
     pub(crate) fn make_dirs(&mut self, path: &str) -> Result<(), RecoverError> {
         let mut parent = String::new();
         for part in path.split('/') {
@@ -175,7 +179,7 @@ impl Files<'_> {
         }
     }
 
-    /// Reads `len` bytes at `pos` in pieces that run together; stops short at the end of the file.
+    /// Reads `len` bytes at `pos` in concurrent pieces; stops short at the end of the file.
     pub(crate) fn read(
         &mut self,
         path: &str,
@@ -205,8 +209,8 @@ impl Files<'_> {
         Ok(bytes)
     }
 
-    /// Takes place for the first snapshots, before a full disk can leave them none; returns the length of the file. Where
-    /// the disk is full already it stays as it is.
+    /// Preallocates space for snapshots, so that they can be written on a full disk. Returns the file's length, which
+    /// is unchanged if the disk is already full.
     fn keep_place(&mut self, path: &str, file: FileId, len: u64) -> Result<u64, RecoverError> {
         let pos = len / BLOCK as u64 * BLOCK as u64;
         if pos >= FIRST_PLACE {
@@ -235,10 +239,10 @@ pub(crate) struct Snapshots {
     /// Index of the newest valid one.
     newest: usize,
     number: u64,
-    /// Term of the life that wrote it: no frame from its lsn on that counts is of an earlier one.
+    /// The term that wrote that snapshot. No valid frame from its LSN on has an earlier term.
     pub(crate) term: Term,
     pub(crate) lsn: Lsn,
-    /// lsn of the one before it while that looks valid: the journal is kept from there on.
+    /// The LSN of the previous snapshot, if that looks valid. The journal is kept from there on.
     pub(crate) keep: Lsn,
     pub(crate) entries: Vec<Entry>,
     pub(crate) append_times: HashMap<PartitionId, AppendTimes>,
@@ -279,8 +283,8 @@ fn open_snapshots(files: &mut Files<'_>, cfg: &StoreConfig) -> Result<Snapshots,
         let Ok(header) = SnapshotHeader::decode(&block, len) else {
             continue;
         };
-        // A disk that wrote another shard's snapshot here destroyed this one, and no more: the others, and the journal, are
-        // ours. A directory that is another's as a whole is known by its journal.
+        // A misdirected write of another shard's snapshot destroys only this file; the other snapshots and the journal
+        // remain usable. A directory that wholly belongs to another shard is detected by its journal headers.
         match check_owner(cfg, &path, header.node, header.shard, header.generation) {
             Ok(()) => headers.push((slot, path, header)),
             Err(error) => {
@@ -332,10 +336,10 @@ pub(crate) fn check_owner(
 }
 
 impl Store {
-    /// Recovers the shard named by `cfg` from `disk`, or makes its journal.
+    /// Recovers the shard named by `cfg` from `disk`, or creates its journal.
     ///
     /// # Errors
-    /// [`RecoverError`] when the disk fails or the journal cannot keep its promises.
+    /// [`RecoverError`] when the disk fails or durable journal data is missing.
     pub fn recover(
         disk: &mut dyn Disk,
         cfg: StoreConfig,
@@ -378,7 +382,7 @@ impl Store {
             .for_each(|path| store.doom(path, true, not_before));
         store.write_start(disk, now)?;
         if report.damaged_frames > 0 {
-            // The journal stands for less than it should until a snapshot stands for everything.
+            // The journal is damaged, so a new snapshot should replace it as soon as possible.
             store.request_checkpoint();
         }
         Ok((store, report))
@@ -396,13 +400,14 @@ impl Store {
         self.queue_write_back(no);
     }
 
-    /// Makes `Start{term}` durable at the cut: from here on frames of earlier lives cannot be taken for ours.
+    /// Makes a `Start` record of the new term durable at the journal's end. After that, stale frames of earlier terms
+    /// cannot be replayed.
     fn write_start(&mut self, disk: &mut dyn Disk, now: Now) -> Result<(), RecoverError> {
         let start = Record::Start { term: self.cfg.term };
         self.commit.push(now, start, Body::None, Effect::None);
         let mut issued = Vec::new();
         let ops = &mut self.ops;
-        // Nobody comes to share the frame, so the linger is over at once.
+        // No other record will join the frame, so skip the linger.
         let lingered = Now {
             mono: now.mono.saturating_add(self.cfg.linger_ns),
             ..now
@@ -430,8 +435,8 @@ impl Store {
     }
 }
 
-/// Sets the directories of replayed drops aside, which a crash may have left under their names. Returns what is to be
-/// removed: those, and (shard 0 for all) directories that earlier lives set aside.
+/// Renames the directories of replayed partition deletions, which a crash may have left under their original names.
+/// Returns the directories to remove: these and, on shard 0, all that earlier runs renamed for deletion.
 fn set_dropped_aside(
     files: &mut Files<'_>,
     cfg: &StoreConfig,
@@ -447,7 +452,7 @@ fn set_dropped_aside(
     }
     for id in dropped {
         let from = format!("logs/{}", id.dir_name());
-        // Numbers from 1 on are given by the running store; 0 is this start's.
+        // The running store numbers its renames from 1; recovery uses 0.
         let to = format!("{from}.{}.0{DELETE_SUFFIX}", cfg.term);
         let rename = DiskOp::Rename {
             from: from.clone(),
@@ -462,8 +467,9 @@ fn set_dropped_aside(
     Ok(doomed)
 }
 
-/// Partitions get their directories after the journal was made, and after their first records are in it. So where they are and it is not, or
-/// it is empty, it was lost: a new one would know nothing of their records, and new records would go over them.
+/// Refuses to start if partition directories exist although the journal is missing or empty. A directory is created
+/// only after the journal holds the partition's first records, so the journal was lost. With a new journal, appends
+/// would overwrite those records.
 fn refuse_a_lost_journal(
     files: &mut Files<'_>,
     cfg: &StoreConfig,
@@ -488,7 +494,7 @@ fn refuse_a_lost_journal(
     }
 }
 
-/// What frames are multiples of: no two of them share a block that the device writes as one.
+/// The unit of frame sizes. No two frames share a block that the device writes as a whole.
 fn grain(disk: &dyn Disk, cfg: &StoreConfig) -> usize {
     if cfg.has(Canary::SmallGrain) {
         BLOCK
@@ -497,7 +503,8 @@ fn grain(disk: &dyn Disk, cfg: &StoreConfig) -> usize {
     }
 }
 
-/// Makes a shard's directories; whether it has a journal. A missing one is an error unless it was never finished.
+/// Creates a shard's directories, and returns whether it has a journal. A missing journal is an error if partitions
+/// exist.
 fn prepare_shard(files: &mut Files<'_>, cfg: &StoreConfig) -> Result<bool, RecoverError> {
     let dir = journal_dir(cfg.generation, cfg.shard.0);
     files.make_dirs(&dir)?;
@@ -509,7 +516,7 @@ fn prepare_shard(files: &mut Files<'_>, cfg: &StoreConfig) -> Result<bool, Recov
     Ok(!is_missing)
 }
 
-/// Replays a prepared shard's snapshot and journal into memory; makes the journal when there is none.
+/// Replays a prepared shard's snapshot and journal into memory. Creates the journal if there is none.
 fn replay_shard(
     files: &mut Files<'_>,
     cfg: StoreConfig,
@@ -525,7 +532,7 @@ fn replay_shard(
     }
     let entries = std::mem::take(&mut snapshots.entries);
     let replayed = replay::run(files, &cfg, grain, ring, &snapshots, entries, now)?;
-    // Every start leaves a frame there before anything is served.
+    // Every startup writes a frame before it serves, so a journal that was in use is never empty.
     if snapshots.number == 0 && replayed.report.frames == 0 {
         refuse_a_lost_journal(files, &cfg, &dir, "holds no record")?;
     }

@@ -1,6 +1,7 @@
-//! Replay: reads frames from the snapshot's lsn on, judges the first bad one, and applies records to memory.
+//! Journal replay: reads frames from the snapshot's LSN on, tells a torn tail from damage, and applies records to
+//! memory.
 //!
-//! Replay is idempotent: a record below its partition's applied lsn, or whose bytes are already there, changes nothing.
+//! Replay is idempotent: a record below its partition's applied LSN, or whose bytes are already there, changes nothing.
 
 use std::cmp::Ordering;
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -26,16 +27,16 @@ use crate::partition::segment::{Segment, SegmentState};
 use crate::partition::snapshot::Entry;
 use crate::types::{Lsn, Now, Offset, PartitionId, Pos, Term};
 
-/// Bytes of one read; several run together.
+/// The size of one read, and the number of concurrent reads.
 const WINDOW: u64 = 2 << 20;
 const WINDOWS: u64 = 8;
-/// Address of the frame before the first one.
+/// The previous LSN of a frame that has no predecessor.
 const NO_FRAME: Lsn = Lsn(u64::MAX);
 
-/// A shard in memory.
+/// The state of a shard after replay.
 pub(crate) struct Replayed {
     pub(crate) logs: Vec<Log>,
-    /// Partitions whose end was replayed.
+    /// Partitions whose deletion was replayed.
     pub(crate) dropped: Vec<PartitionId>,
     pub(crate) resume: Resume,
     pub(crate) report: RecoveryReport,
@@ -43,7 +44,7 @@ pub(crate) struct Replayed {
     pub(crate) checkpoint_lsn: Lsn,
 }
 
-/// Reads one journal file front to back, ahead of its user.
+/// Reads one journal file sequentially, with read-ahead.
 struct Window {
     file: usize,
     pieces: VecDeque<(u64, BufSlice)>,
@@ -57,7 +58,7 @@ impl Window {
         }
     }
 
-    /// Bytes `pos..pos + len` of the file; shorter only at its end. Bytes below `pos` are let go.
+    /// Returns the bytes `pos..pos + len`, or fewer at the end of the file. Frees the buffers below `pos`.
     fn get(
         &mut self,
         files: &mut Files<'_>,
@@ -125,7 +126,7 @@ impl Window {
     }
 }
 
-/// A place in the journal.
+/// A position in the journal.
 #[derive(Debug, Clone, Copy)]
 struct Cursor {
     file: usize,
@@ -151,7 +152,7 @@ struct Replay<'a> {
     report: RecoveryReport,
 }
 
-/// What stands at the cursor.
+/// The result of reading a frame at the cursor.
 enum Seen {
     Frame {
         header: FrameHeader,
@@ -163,11 +164,11 @@ enum Seen {
     },
 }
 
-/// What follows a bad frame.
+/// The result of scanning the journal after a bad frame.
 struct Later {
-    /// The highest durable end that a frame promises.
+    /// The highest durable LSN that any later frame records.
     promised: Lsn,
-    /// The records of the bad frame, as the one behind it repeats them, whatever else is wrong with that.
+    /// The bad frame's records, from the directory copy in the next frame. That frame may be otherwise damaged.
     named: Option<Vec<Record>>,
     /// The first good frame.
     next: Option<NextFrame>,
@@ -180,7 +181,7 @@ struct NextFrame {
     copy: Option<Vec<Record>>,
 }
 
-/// Where replay begins: at the snapshot's lsn, if snapshot and journal keep what they promise.
+/// Checks that the snapshot and the journal fit together, and returns a cursor at the snapshot's LSN.
 fn begin(
     files: &mut Files<'_>,
     cfg: &StoreConfig,
@@ -193,7 +194,7 @@ fn begin(
         shard: cfg.shard.0,
         what,
     };
-    // A generation that follows another one begins with snapshots of all there was.
+    // Every generation after the first starts with complete snapshots.
     if snapshots.number == 0 && cfg.generation > 1 {
         return Err(damaged(format!(
             "generation {} has no usable snapshot, and journals of the one before it are gone",
@@ -254,8 +255,8 @@ pub(super) fn run(
         applied,
         window: Window::new(cursor.file),
         ring,
-        // The first frame has none before it to compare with: one that an earlier life left behind its cut, at just
-        // this address, would pass for the first one after the snapshot.
+        // The first frame has no predecessor whose term it must reach, so the snapshot's term is used. Otherwise a
+        // stale frame that an earlier run left at exactly this LSN would be replayed.
         term: snapshots.term,
         prev_lsn: NO_FRAME,
         directory: Directory::default(),
@@ -271,7 +272,7 @@ pub(super) fn run(
         replay.unproven.write(files, &replay.ring, replay.cursor.file)?;
         return Err(failed);
     }
-    // An older snapshot whose journal is gone already keeps nothing.
+    // If the older snapshot's part of the journal is already recycled, only the newest one needs to be covered.
     let keep = if snapshots.keep < promised {
         snapshots.lsn
     } else {
@@ -280,8 +281,8 @@ pub(super) fn run(
     Ok(replay.finish(keep))
 }
 
-/// Whether the file at the cursor still has any of the frames that stood before it. *Wiped, it would pass for one to which nothing was written
-/// since the snapshot, and what was acknowledged since would be gone without a word.*
+/// Whether the file at the cursor still has any of the frames before the cursor. Otherwise a wiped file would look as
+/// if nothing had been written since the snapshot, and acknowledged records would be lost silently.
 fn has_frames_below(
     files: &mut Files<'_>,
     ring: &Ring,
@@ -294,7 +295,7 @@ fn has_frames_below(
         let header = FrameHeader::decode(bytes, len - at).ok();
         header.is_some_and(|h| h.incarnation == cursor.incarnation && h.lsn.0 == cursor.first.0 + at)
     };
-    // The first one is there, but for damage.
+    // Unless it is damaged, the first frame is enough.
     let first = files.read(&found.path, found.file, grain, grain.min(len))?;
     if len == 0 || is_one(&first, 0) {
         return Ok(true);
@@ -304,7 +305,7 @@ fn has_frames_below(
     Ok(places.any(|at| is_one(&bytes[at..], at as u64)))
 }
 
-/// The very first header of a ring, durable before the first frame.
+/// Writes the first file header of a new ring, which must be durable before the first frame.
 fn first_header(
     files: &mut Files<'_>,
     cfg: &StoreConfig,
@@ -335,7 +336,7 @@ fn first_header(
     Ok(())
 }
 
-/// Where reading begins at `lsn`, an end of frames that a snapshot or a promise names.
+/// The cursor for `lsn`, a frame boundary that a snapshot or a frame's durable LSN refers to.
 fn start_cursor(ring: &Ring, lsn: Lsn, capacity: u64) -> Option<Cursor> {
     let at = |first: Lsn, lsn: Lsn| {
         let file = ring.starting_at(first)?;
@@ -347,7 +348,7 @@ fn start_cursor(ring: &Ring, lsn: Lsn, capacity: u64) -> Option<Cursor> {
             lsn,
         })
     };
-    // Frames may end before their file does: the next file tells where.
+    // Frames may end before their file does. The next file's header records where.
     let behind = |first: Lsn| {
         let next = at(first, first)?;
         let header = ring.files[next.file].header?;
@@ -355,10 +356,11 @@ fn start_cursor(ring: &Ring, lsn: Lsn, capacity: u64) -> Option<Cursor> {
     };
     let first = Lsn(lsn.0 / capacity * capacity);
     if first < lsn {
-        // Of a file whose last frame ends here nothing is needed, and it may be in use again.
+        // A file whose last frame ends at `lsn` is not needed, and may have been reused.
         return at(first, lsn).or_else(|| behind(first.plus(capacity)));
     }
-    // A file that a crash cut off from the journal may begin here too; then the one before it is just full.
+    // A stale file that a crash disconnected from the journal may begin here too. Then replay starts at the end of the
+    // previous file, which is exactly full.
     let full = first
         .0
         .checked_sub(capacity)
@@ -407,7 +409,7 @@ impl Replay<'_> {
         }
     }
 
-    /// Applies the records of the frame at `lsn`, of which `frame` is there.
+    /// Applies the records of the frame at `lsn`. `frame` holds its surviving bytes.
     fn apply(
         &mut self,
         files: &mut Files<'_>,
@@ -432,8 +434,9 @@ impl Replay<'_> {
         Ok(())
     }
 
-    /// Frames before `batch` are gone, and nothing names what they held of its log. What was written back of it is taken from the segments,
-    /// where the records on both sides are of one leader epoch: then nothing was cut in between, and an offset names one record.
+    /// Fills the gap before `batch` from the segments, when frames were lost together with their directories. This is
+    /// safe only if the records on both sides have the same leader epoch: then no truncation lies in between, and each
+    /// offset identifies one record.
     fn bridge(
         &mut self,
         files: &mut Files<'_>,
@@ -472,8 +475,8 @@ impl Replay<'_> {
         Ok(())
     }
 
-    /// What a bad frame at `lsn` still has of its batches: everything from its begin to the end of the last one, or
-    /// nothing when it is in another file.
+    /// Reads a bad frame at `lsn` from its start to the end of its last batch. Returns nothing if the frame is in
+    /// another file.
     fn remains(
         &mut self,
         files: &mut Files<'_>,
@@ -498,7 +501,7 @@ impl Replay<'_> {
         self.cursor.lsn = header.lsn.plus(u64::from(header.frame_len));
     }
 
-    /// Reads what stands at the cursor.
+    /// Reads and verifies the frame at the cursor.
     fn look(&mut self, files: &mut Files<'_>) -> Result<Seen, RecoverError> {
         let Cursor {
             first,
@@ -539,7 +542,7 @@ impl Replay<'_> {
         })
     }
 
-    /// Moves on to the next file, when frames of the present one ended here on purpose.
+    /// Moves the cursor to the next file if the journal rolled over at this position.
     fn next_file(&mut self) -> bool {
         let first = Lsn(self.cursor.first.0 + self.capacity());
         let Some(file) = self.ring.starting_at(first) else {
@@ -565,8 +568,8 @@ impl Replay<'_> {
         true
     }
 
-    /// Judges a bad frame at the cursor: `false` when it is the torn tail (the journal is cut here), `true` when it was
-    /// damage and replay goes on behind it.
+    /// Handles a bad frame at the cursor. Returns `false` if it is the torn tail, where the journal ends, and `true` if
+    /// it is damage and replay continues after it.
     fn judge(
         &mut self,
         files: &mut Files<'_>,
@@ -592,15 +595,16 @@ impl Replay<'_> {
             .as_ref()
             .map(|(header, _)| header.lsn.plus(u64::from(header.frame_len)));
         let known = bad.and_then(|(_, records)| records).or(named);
-        // Of several frames lost in a row the next good one names the last.
+        // If several consecutive frames are lost, the next valid frame has the directory of the last one.
         let last = next
             .as_ref()
             .and_then(|next| Some((next.prev_lsn, next.copy.clone()?)));
         let goes_on = match (end, next) {
-            // Its header says where the frame after it begins, which may be bad too.
+            // The bad frame's header gives the start of the next frame, which may be bad too.
             (Some(lsn), _) => Cursor { lsn, ..self.cursor },
             (None, Some(next)) => next.cursor,
-            // Nothing good follows: what was promised is lost. Strictly ahead, or the same frame is judged for ever.
+            // No valid frame follows, so everything up to the durable LSN is lost. The cursor must advance, or replay
+            // would loop on this frame forever.
             (None, None) => {
                 let lsn = promised.max(self.applied);
                 start_cursor(&self.ring, lsn, self.capacity())
@@ -626,7 +630,7 @@ impl Replay<'_> {
         Ok(true)
     }
 
-    /// Scans what follows the cursor, at grain, for the highest durable_lsn and the first good frame.
+    /// Scans every grain after the cursor for the highest `durable_lsn` and the first valid frame.
     fn scan(&mut self, files: &mut Files<'_>) -> Result<Later, RecoverError> {
         let mut files_behind: Vec<(usize, FileHeader)> = self
             .ring
@@ -767,7 +771,8 @@ impl State {
         }
     }
 
-    /// `bytes` of frames below `lsn` are lost: every partition that the snapshot does not hold beyond them is in doubt.
+    /// Records that `bytes` of frames below `lsn` are lost. Every partition whose snapshot entry is older may have lost
+    /// records.
     fn doubt_below(&mut self, lsn: Lsn, bytes: u64) {
         for (id, (log, _)) in self.logs.iter_mut().filter(|(_, (_, applied))| *applied < lsn) {
             log.unnamed_loss += bytes;
@@ -792,7 +797,7 @@ impl State {
         })
     }
 
-    /// Whether the snapshot, or a record before it, holds all that a record says.
+    /// Whether the snapshot or an earlier record already covers `record`.
     fn knows(&self, lsn: Lsn, record: &Record) -> bool {
         let known = record.partition().and_then(|id| self.logs.get(&id));
         known.is_some_and(|(log, applied)| match record {
@@ -804,8 +809,7 @@ impl State {
         })
     }
 
-    /// Applies one record with the bytes that were found for it. A batch without its bytes is lost, and its place is
-    /// damage.
+    /// Applies one record with the bytes that were found for it. A batch without its bytes becomes a damaged range.
     fn apply(&mut self, lsn: Lsn, record: &Record, found: Found<'_>, wall_ms: i64) {
         let Some(id) = record.partition() else { return };
         if self.logs.get(&id).is_some_and(|(_, applied)| lsn < *applied) {
@@ -841,7 +845,7 @@ impl State {
                 prefix,
                 ..
             } => {
-                // Segments may begin there again.
+                // New segments may get the same base offsets, so the old index files must not be used.
                 let gone = log.cut(*offset, *segment, *pos, prefix);
                 log.leftovers |= !gone.is_empty();
                 log.stale_indexes.extend(gone.iter().map(|s| s.base));
@@ -898,7 +902,7 @@ impl State {
             if log.fenced.is_none() {
                 log.unnamed_loss = 0;
             }
-            // What the journal lost is found by this start.
+            // Damage without a time was found by this recovery.
             let found = log.damage.iter_mut().filter(|damage| damage.since_ms == 0);
             found.for_each(|damage| damage.since_ms = now.wall_ms);
         }
@@ -906,7 +910,7 @@ impl State {
     }
 }
 
-/// Puts a batch, or what is left of it, at the end of its log.
+/// Appends a batch to its log, or records it as damage if its bytes are lost.
 fn append_to(log: &mut Log, batch: &PlacedBatch, found: &Found<'_>, now_ms: i64) {
     let end = log.log_end();
     if batch.next <= end && batch.segment <= log.active().base {
@@ -926,7 +930,8 @@ fn append_to(log: &mut Log, batch: &PlacedBatch, found: &Found<'_>, now_ms: i64)
     match (batch.pos.cmp(&start), batch.base.cmp(&log.log_end())) {
         (Ordering::Equal, Ordering::Equal) => {}
         (Ordering::Greater, Ordering::Greater) => lose(log, batch.base, batch.pos),
-        // Two records claim the same place, or one leaves a hole that is none: the journal contradicts itself.
+        // The record overlaps another, or leaves a gap in only one of offsets and bytes: the journal contradicts
+        // itself.
         _ => {
             log.fenced = Some(FenceReason::Damaged);
             return;
@@ -937,7 +942,7 @@ fn append_to(log: &mut Log, batch: &PlacedBatch, found: &Found<'_>, now_ms: i64)
         Some(bytes) => take_in(log, bytes, batch.next, now_ms),
         None => {
             lose(log, batch.next, start.plus(u64::from(batch.len)));
-            // What its producer sends next follows it all the same.
+            // The producer's next sequence still follows the lost batch.
             if let Some(header) = &found.header {
                 log.producers.record(header, batch.base, now_ms);
             }
@@ -961,8 +966,8 @@ fn take_in(log: &mut Log, bytes: &[u8], next: Offset, now_ms: i64) {
     log.record_append(&header, now_ms);
 }
 
-/// Records up to `next` and bytes up to `end` of the active segment are lost: zeros stand in their place, so that what
-/// follows keeps its position.
+/// Records the active segment as lost up to offset `next` and position `end`. Zeros fill the gap, so that later batches
+/// keep their positions.
 fn lose(log: &mut Log, next: Offset, end: Pos) {
     let first = log.log_end();
     let segment = log.active_mut();

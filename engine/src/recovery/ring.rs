@@ -1,4 +1,4 @@
-//! The journal files of a shard at start-up: making them, opening them, reading their headers.
+//! Creates and opens a shard's journal files at startup, and reads their headers.
 
 use super::{Files, RecoverError, check_owner, generations, incarnation, journal_dir};
 use crate::canary::Canary;
@@ -13,7 +13,7 @@ use crate::types::Lsn;
 
 /// Bytes of one zeroing write.
 const ZERO_PIECE: u64 = 1 << 20;
-/// Zeroing writes that run together.
+/// The number of concurrent zeroing writes.
 const ZERO_DEPTH: usize = 8;
 
 /// One journal file as it was found.
@@ -23,14 +23,14 @@ pub(crate) struct Found {
     pub(crate) file: FileId,
     /// Its header, when it has one.
     pub(crate) header: Option<FileHeader>,
-    /// The header was damaged and is told from the frames behind it.
+    /// Set if the header was damaged and was reconstructed from the file's frames.
     pub(crate) rebuilt: Option<Rebuilt>,
 }
 
-/// What the frames of a file cannot tell of its header.
+/// Stands in for `prev_end`, which cannot be reconstructed from a file's frames.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Rebuilt {
-    /// Address of the last frame in the file before, when the first frame here is good.
+    /// The LSN of the previous file's last frame, if this file's first frame is valid.
     pub(crate) prev_lsn: Option<Lsn>,
 }
 
@@ -38,15 +38,15 @@ pub(crate) struct Rebuilt {
 #[derive(Debug, Clone)]
 pub(crate) struct Ring {
     pub(crate) files: Vec<Found>,
-    /// The files were made by this start.
+    /// This startup created the files.
     pub(crate) fresh: bool,
-    /// The sync of a file failed before it was read: this start ends with that.
+    /// The error of a failed sync before reading. Recovery replays the journal and then fails with it.
     pub(crate) sync_failed: Option<RecoverError>,
 }
 
 impl Ring {
-    /// Index of the file whose frames begin at `first`. After a cut a file of the life before may still claim the same
-    /// address; the later life of a file has the higher incarnation.
+    /// Index of the file whose frames begin at `first`. After a crash, a stale file may claim the same LSN; the current
+    /// one has the higher incarnation.
     pub(crate) fn starting_at(&self, first: Lsn) -> Option<usize> {
         self.headers()
             .filter(|(_, h)| h.first_lsn == first)
@@ -61,7 +61,7 @@ impl Ring {
             .filter_map(|(index, found)| Some((index, found.header?)))
     }
 
-    /// Files with their headers, without those whose address was taken over by a later life.
+    /// The files and their headers, except those whose LSNs a later incarnation has taken over.
     pub(crate) fn current(&self) -> impl Iterator<Item = (usize, FileHeader)> {
         self.headers()
             .filter(|(index, h)| self.starting_at(h.first_lsn) == Some(*index))
@@ -83,7 +83,7 @@ pub(super) fn is_missing(files: &mut Files<'_>, dir: &str) -> Result<bool, Recov
     Ok(existing(files, dir)?.is_empty())
 }
 
-/// Opens the ring of `cfg`'s shard, making what is missing. The settings that the files fix are taken from them.
+/// Opens the shard's ring, or creates it. The size and number of existing files override those in `cfg`.
 pub(super) fn open(
     files: &mut Files<'_>,
     cfg: StoreConfig,
@@ -144,7 +144,8 @@ pub(super) fn open(
     Ok((cfg, ring))
 }
 
-/// Journal files by name, with their length. An unfinished set is made anew: nothing was ever written to it.
+/// The names and lengths of the journal files. An unfinished ring was never written to, so it counts as empty and is
+/// recreated.
 pub(super) fn existing(files: &mut Files<'_>, dir: &str) -> Result<Vec<(String, u64)>, RecoverError> {
     Ok(finished(&generations::list(files, dir)?))
 }
@@ -160,7 +161,8 @@ fn finished(entries: &[DirEntry]) -> Vec<(String, u64)> {
         .collect()
 }
 
-/// Deletes the files of an unfinished ring that a new one of `count` files does not replace: they would pass for its own.
+/// Deletes the files of an unfinished ring that a new ring of `count` files does not overwrite. Otherwise they would
+/// count as part of it.
 fn remove_surplus(
     files: &mut Files<'_>,
     dir: &str,
@@ -177,7 +179,7 @@ fn remove_surplus(
     generations::remove_shard_files(files, dir, &entries)
 }
 
-/// Makes one file: temporary name, zeroed, synced, renamed.
+/// Creates one journal file: zeroes and syncs it under a temporary name, then renames it.
 fn make_file(files: &mut Files<'_>, dir: &str, number: usize, len: u64) -> Result<(), RecoverError> {
     let path = format!("{dir}/{number:03}");
     let temporary = format!("{path}.tmp");
@@ -249,7 +251,8 @@ fn open_file(
             cfg.journal_file_bytes
         )));
     }
-    // What a killed process wrote may be in the device's cache only; nothing is decided on it before it is durable.
+    // The writes of a killed process may be only in the device's cache. They must be durable before recovery relies on
+    // them.
     if !cfg.has(Canary::TrustedCache) {
         match files.one(&path, DiskOp::Sync { file }) {
             Err(error @ RecoverError::Disk { .. }) => *sync_failed = Some(error),
@@ -266,8 +269,8 @@ fn open_file(
             )));
         }
         Err(_) if block.iter().all(|byte| *byte == 0) => None,
-        // Damage, or a header that a crash tore: what frames behind it say must not be lost with it. Without a frame
-        // nothing was in the file.
+        // The header is corrupt or torn, but the frames after it must not be lost with it. A file without frames counts
+        // as unused.
         Err(error) => {
             tracing::warn!(%path, "damaged journal file header: {error}");
             let told = rebuild(files, cfg, grain, &path, file)?;
@@ -298,7 +301,7 @@ fn open_file(
     })
 }
 
-/// Tells a damaged header from the frames of the file's latest life.
+/// Reconstructs a damaged header from the frames of the file's latest incarnation.
 fn rebuild(
     files: &mut Files<'_>,
     cfg: &StoreConfig,

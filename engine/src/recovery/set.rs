@@ -1,9 +1,9 @@
 //! The journal set: which generation of journals is current, how many shards it has, and the term of this start.
 //!
-//! `journal-set` is replaced atomically (temporary name, sync, rename, directory sync). A new number of shards makes a
-//! new generation, and so do other sizes of journals, where they are wanted: every old journal is replayed, each new
-//! shard gets a snapshot that carries all bytes which are in no segment yet, everything is synced, and only then the set
-//! is switched. A crash before the switch does it again from the untouched old generation.
+//! `journal-set` is replaced atomically (temporary name, sync, rename, directory sync). A change of the shard count, or
+//! a requested change of the journal size, creates a new generation. Every old journal is replayed, and each new shard
+//! gets a snapshot with all bytes that are in no segment yet. The set is switched only after everything is synced.
+//! After a crash before the switch, the next startup repeats this from the untouched old generation.
 
 use super::{
     Files, RecoverError, generations, grain, journal_dir, prepare_shard, replay_shard, ring,
@@ -24,15 +24,14 @@ use crate::types::{Lsn, Now, ShardId, Term};
 
 /// Path of the set's file.
 pub const JOURNAL_SET: &str = "journal-set";
-/// A file as long as the set: the next one is written over it, so that a full disk does not keep a node from starting.
+/// A spare file of the same size. The next set overwrites it, so that a node can start on a full disk.
 const SPARE: &str = "journal-set.spare";
 const PIECE: usize = 1 << 20;
 /// Number of the first of the two snapshots that a new generation begins with.
 const FIRST_NUMBER: u64 = 1;
 
-/// Opens the journal set for a start with `shards` shards: raises the term durably, and makes a new generation when the
-/// number of shards changed, or the sizes that `template` gives for journals did and it says so. What is returned is
-/// current on disk.
+/// Opens the journal set for `shards` shards and durably raises the term. Creates a new generation if the shard count
+/// changed, or if the journal size changed and `template` asks for resizing. The returned set is durable.
 ///
 /// # Errors
 /// [`RecoverError`] when the disk fails, the set is another node's, or an old journal cannot be replayed.
@@ -65,8 +64,8 @@ pub fn open_moved_set(
     let found = read_set(&mut files)?;
     let node_id = template.node;
     let Some(old) = found else {
-        // The set is durable before its first journal is made: journals without a set are not a new directory, and
-        // a term counted from one again would let frames of earlier lives pass for newer ones.
+        // The set is durable before its first journal is created, so journals without a set mean that it was lost. If
+        // the term restarted at 1, stale frames would look newer than current ones.
         if generations::any_exists(&mut files)? {
             let what = format!("{JOURNAL_SET} is missing although there are journals; put it back");
             return Err(RecoverError::Damaged { shard: 0, what });
@@ -102,11 +101,12 @@ pub fn open_moved_set(
     }
     match make_generation(&mut files, template, &set, shards, written_grain, now) {
         Ok(new) => {
-            // From here on no error may lead back to the old journals: what the disk holds is not known then.
+            // An error here must not fall back to the old journals, because either set may be on disk.
             write_set(&mut files, &new)?;
             set = new;
         }
-        // Both have to fit at once. The old ones do all the same: whoever wants smaller ones may have no space left.
+        // Both generations must fit at once. The old one is still usable, and an operator who shrinks the journals may
+        // have no space left.
         Err(RecoverError::Disk {
             error: DiskError::NoSpace,
             ..
@@ -121,7 +121,7 @@ pub fn open_moved_set(
     Ok(set)
 }
 
-/// Whether a journal is not of the size that is wanted now.
+/// Whether any journal differs from the configured size.
 fn has_other_size(
     files: &mut Files<'_>,
     wanted: &StoreConfig,
@@ -129,7 +129,7 @@ fn has_other_size(
 ) -> Result<bool, RecoverError> {
     for shard in 0..set.shards {
         let dir = journal_dir(set.generation, shard);
-        // The first start may have died before it was made.
+        // The first startup may have crashed before it created the directory.
         files.make_dirs(&dir)?;
         let found = ring::existing(files, &dir)?;
         let has_size = |(_, len): &(String, u64)| *len == wanted.journal_file_bytes;
@@ -169,7 +169,7 @@ fn write_set(files: &mut Files<'_>, set: &JournalSet) -> Result<(), RecoverError
         from: from.to_owned(),
         to: to.to_owned(),
     };
-    // Without a spare the file is made; that needs space.
+    // Without a spare, the file is created, which needs free space.
     let _spare = files.disk.run(vec![rename(SPARE, &temporary)])?;
     write_whole(files, &temporary, &set.encode())?;
     files.one(JOURNAL_SET, rename(&temporary, JOURNAL_SET))?;
@@ -209,8 +209,8 @@ fn write_whole(files: &mut Files<'_>, path: &str, bytes: &[u8]) -> Result<(), Re
     written
 }
 
-/// Makes journals for another number of shards, or of other sizes, with all that the old ones hold; the set that they become
-/// once it is written.
+/// Creates the next generation of journals with the whole state of the old ones. Returns the set, which the caller must
+/// write to switch to it.
 fn make_generation(
     files: &mut Files<'_>,
     template: &StoreConfig,
@@ -246,7 +246,7 @@ fn make_generation(
             .map(|f| f.file)
             .chain(snapshots.files);
         close_all(files, &journal_dir(old.generation, shard), open)?;
-        // The new journals tell of neither.
+        // The new journals record neither deletions nor truncations, so their file operations must be completed now.
         let dropped = set_dropped_aside(files, &config(old, shard), &replayed.dropped)?;
         if !dropped.is_empty() {
             files.one("logs", DiskOp::SyncDir { path: "logs".into() })?;
@@ -271,7 +271,7 @@ fn make_generation(
     Ok(new)
 }
 
-/// Removes indexes from before a cut, whose renames a crash may have undone.
+/// Removes indexes that predate a truncation. A crash may have undone their renames.
 fn remove_stale_indexes(files: &mut Files<'_>, log: &Log) -> Result<(), RecoverError> {
     let mut is_removed = false;
     for base in &log.stale_indexes {
@@ -301,7 +301,7 @@ fn close_all(
     Ok(())
 }
 
-/// Makes the journal of a shard whose first snapshot holds `logs`.
+/// Creates the journal of a shard whose first snapshots hold `logs`.
 fn make_shard(files: &mut Files<'_>, cfg: StoreConfig, logs: &[Log]) -> Result<(), RecoverError> {
     let grain = grain(files.disk, &cfg);
     let dir = journal_dir(cfg.generation, cfg.shard.0);
@@ -309,8 +309,8 @@ fn make_shard(files: &mut Files<'_>, cfg: StoreConfig, logs: &[Log]) -> Result<(
     let (cfg, ring) = ring::open(files, cfg, grain)?;
     close_all(files, &dir, ring.files.iter().map(|f| f.file))?;
     ring.sync_failed.map_or(Ok(()), Err)?;
-    // Two of them, as after every checkpoint: one may rot. They are read before the journals that they replace go: a
-    // checkpoint that is not what was written leaves older ones and the journal behind, this one would leave nothing.
+    // Write two snapshots, because one may become corrupt. Read both back before the old journals are deleted: unlike
+    // an ordinary checkpoint, these have no older snapshot or journal to fall back on.
     let snapshots = [
         (SNAPSHOT_FILES[0], FIRST_NUMBER),
         (SNAPSHOT_FILES[1], FIRST_NUMBER + 1),
@@ -391,7 +391,7 @@ fn write_snapshot(
     Ok(())
 }
 
-/// Reads a snapshot that was just written, as the next start will.
+/// Verifies a new snapshot by reading it as the next startup will.
 fn check_snapshot(
     files: &mut Files<'_>,
     cfg: &StoreConfig,

@@ -1,10 +1,10 @@
-//! The last frames of a journal of which nothing says that they are durable, and what becomes of them when the sync
-//! before reading fails.
+//! Tracks the journal's last frames, which no later frame records as durable, and rewrites them if the sync before
+//! replay fails.
 //!
-//! A failed sync is final for what it covered: those bytes may be seen until power goes, while the next sync succeeds
-//! without them. The start that meets it ends with its error, and the next one could not know. So what it would build on
-//! is written again first, at its place. Only then: power may go under such a write, and a frame that was acknowledged has
-//! no second copy.
+//! After a failed sync, the affected bytes may stay readable until a power loss, while the next sync succeeds without
+//! writing them. This startup fails with the error, but the next one could not detect the problem. So the frames that
+//! it would rely on are first rewritten in place. That happens only after a failed sync, because a power loss can tear
+//! the rewrite, and an acknowledged frame has no second copy.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -15,11 +15,11 @@ use crate::io::buf::BufSlice;
 use crate::journal::FrameHeader;
 use crate::types::Lsn;
 
-/// The last frames that were replayed, as far as none says that they were durable.
+/// The last replayed frames, which are not known to be durable.
 #[derive(Debug)]
 pub(super) struct Unproven {
     frames: VecDeque<Replayed>,
-    /// Everything below was durable.
+    /// Everything below this LSN is known to be durable.
     promised: Lsn,
 }
 
@@ -32,7 +32,7 @@ struct Replayed {
 }
 
 impl Unproven {
-    /// None yet; everything below `promised` was durable.
+    /// An empty list. Everything below `promised` is known to be durable.
     pub(super) fn behind(promised: Lsn) -> Unproven {
         Unproven {
             frames: VecDeque::new(),
@@ -40,7 +40,7 @@ impl Unproven {
         }
     }
 
-    /// Takes the next frame, which stands at `pos` of a file of the ring.
+    /// Adds the next frame, which is at `pos` of ring file `file`, and drops the frames that it proves durable.
     pub(super) fn push(&mut self, file: usize, pos: u64, header: &FrameHeader, bytes: Vec<u8>) {
         let end = header.lsn.plus(u64::from(header.frame_len));
         self.frames.push_back(Replayed {
@@ -59,7 +59,7 @@ impl Unproven {
         }
     }
 
-    /// Writes them again, and the headers of their files and of `current`, where the journal goes on.
+    /// Rewrites the frames, the headers of their files, and the header of `current`, where the journal continues.
     pub(super) fn write(
         self,
         files: &mut Files<'_>,
@@ -71,7 +71,7 @@ impl Unproven {
         for file in named {
             let found = &ring.files[file];
             let header = found.header.filter(|h| h.first_lsn >= self.promised);
-            // A damaged header was told from the frames; they tell it again.
+            // A reconstructed header is not written; the next startup reconstructs it again.
             let header = header.filter(|_| found.rebuilt.is_none());
             let header = header.map(|header| (0, header.encode()));
             let frames = self.frames.iter().filter(|frame| frame.file == file);

@@ -16,7 +16,7 @@ pub struct NewRecord<'a> {
     pub headers: &'a [(&'a [u8], Option<&'a [u8]>)],
 }
 
-/// Collects records into one batch. Holds the finished bytes at all times but for the header.
+/// Collects records into one batch. Records are encoded as they are added; the header is written last.
 ///
 /// Invariant: `bytes` = room for the header, then `count` encoded records; never above [`MAX_BATCH_BYTES`].
 #[derive(Debug, Clone)]

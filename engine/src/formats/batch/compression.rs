@@ -10,11 +10,10 @@ use super::{BatchError, BatchHeader, HEADER_BYTES, LENGTH_OVERHEAD, attribute, b
 /// Output per call of the decoder.
 const STEP: usize = 32 << 10;
 
-/// The batch as it was before its producer compressed it, but for its checksum, which stays that of the compressed one. One that is not
-/// compressed comes back as it is.
+/// Decompresses a batch. The CRC stays that of the compressed batch. An uncompressed batch is returned unchanged.
 ///
 /// # Errors
-/// When the bytes are not exactly one batch, what is compressed is damaged, or more than `most` bytes of records come out.
+/// When the bytes are not exactly one batch, the compressed data is damaged, or the records exceed `most` bytes.
 pub fn plain(batch: &[u8], most: usize) -> Result<Cow<'_, [u8]>, BatchError> {
     let header = BatchHeader::parse(batch)?;
     if header.size < batch.len() {
@@ -42,8 +41,8 @@ pub fn plain(batch: &[u8], most: usize) -> Result<Cow<'_, [u8]>, BatchError> {
     }
 }
 
-/// Compresses everything behind the header of an uncompressed batch with `codec` (see [`attribute::CODEC`]) at its default
-/// level. The records are not checked.
+/// Compresses everything after the header of an uncompressed batch with `codec` (see [`attribute::CODEC`]) at its
+/// default level. The records are not checked.
 ///
 /// # Errors
 /// When `batch` does not start with an uncompressed batch, or the codec is unknown.
@@ -87,7 +86,7 @@ fn relabel(batch: &mut [u8], attributes: u16) {
     put(batch, field::ATTRIBUTES, attributes.to_be_bytes());
 }
 
-/// The same, and its checksum.
+/// Writes the length, attributes and CRC of a batch whose body was replaced.
 pub(super) fn seal(batch: &mut [u8], attributes: u16) {
     relabel(batch, attributes);
     let crc = batch_crc(batch);
@@ -128,7 +127,7 @@ mod tests {
         packed
     }
 
-    /// As each kind of producer would send them.
+    /// The compressed records as each kind of producer would send them.
     fn bodies() -> Vec<(u16, Vec<u8>)> {
         let batch = batch();
         let body = &batch[HEADER_BYTES..];

@@ -25,7 +25,7 @@ impl BatchHeader {
     }
 }
 
-/// One sparse batch on its way to dense ones.
+/// Converts one sparse batch into dense ones.
 #[derive(Debug)]
 pub struct Densifier {
     walker: Walker,
@@ -40,7 +40,7 @@ impl Densifier {
     /// When `batch` is not exactly one intact batch.
     pub fn new(batch: BufSlice, from: Offset, max_bytes: usize) -> Result<Densifier, BatchError> {
         let header = BatchHeader::parse(&batch)?;
-        // The output gets new checksums, which must not vouch for damage.
+        // The output gets new checksums, which must not hide damage in the input.
         check_crc(&batch, header.crc)?;
         let output = Output {
             header,
@@ -56,7 +56,7 @@ impl Densifier {
         })
     }
 
-    /// Contiguous batches. Pending once `budget`, in bytes, is spent.
+    /// Returns the output as contiguous batches. Pending once `budget`, in bytes, is spent.
     pub fn advance(&mut self, budget: &mut usize) -> Poll<Result<Vec<u8>, BatchError>> {
         let (output, mut left) = (&mut self.output, Budget(*budget));
         let walked = self.walker.advance(&mut left, |record, bytes| {

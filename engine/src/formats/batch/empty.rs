@@ -4,7 +4,7 @@ use super::compression::seal;
 use super::{BatchHeader, HEADER_BYTES, MAGIC, field, put};
 use crate::types::{LeaderEpoch, Offset};
 
-/// Most offsets that one batch can span.
+/// The maximum number of offsets that one batch can span.
 pub(crate) const MAX_SPAN: u64 = i32::MAX as u64;
 const NO_PRODUCER: (i64, i16, i32) = (-1, -1, -1);
 
@@ -18,7 +18,7 @@ pub(crate) fn filler(base: Offset, next: Offset, epoch: LeaderEpoch) -> Vec<u8> 
     encode(base, next, epoch, 0, NO_PRODUCER)
 }
 
-/// A batch without its records. It still tells its producer's sequence.
+/// A batch without its records. It keeps the producer's id, epoch and sequence.
 pub(crate) fn emptied(header: &BatchHeader) -> Vec<u8> {
     let producer = (header.producer_id, header.producer_epoch, header.base_sequence);
     let epoch = header.leader_epoch.unwrap_or_default();

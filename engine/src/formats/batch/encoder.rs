@@ -92,7 +92,7 @@ impl Encoder {
     }
 }
 
-/// Room behind the bytes of `out`, which grows by what is written there.
+/// The spare capacity of `out`. Writing to it extends `out`.
 fn spare(out: &mut Vec<u8>) -> OutBuffer<'_, Vec<u8>> {
     out.reserve(16 << 10);
     let end = out.len();

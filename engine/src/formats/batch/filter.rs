@@ -43,7 +43,7 @@ impl Walker {
         })
     }
 
-    /// Shows `visit` each record with its bytes, until it breaks or the records end.
+    /// Calls `visit` with each record and its bytes, until it breaks or the records end.
     pub(crate) fn advance(
         &mut self,
         budget: &mut Budget,
@@ -110,13 +110,13 @@ pub(crate) enum Filtered {
     Rebuilt(Vec<u8>),
 }
 
-/// One batch on its way through a filter.
+/// Rebuilds one batch without the records that a predicate rejects.
 pub(crate) struct Filter {
     walker: Walker,
     kept: Vec<u8>,
     count: u32,
     max_timestamp: i64,
-    /// Set once all records are judged, with the bytes of `kept` that it has taken.
+    /// Set once all records are filtered: the encoder, and how many bytes of `kept` it has consumed.
     encoder: Option<(Encoder, usize)>,
 }
 
@@ -131,7 +131,7 @@ impl Filter {
         })
     }
 
-    /// Asks `keeps` once about each record, in order.
+    /// Calls `keeps` once for each record, in order.
     pub(crate) fn advance(
         &mut self,
         budget: &mut Budget,

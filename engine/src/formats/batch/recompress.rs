@@ -22,7 +22,7 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// Compressing is slower than decompressing, in which budgets are counted.
+    /// The budget cost of compressing `bytes`. Budgets count decompressed bytes, and compression is slower.
     pub(super) fn cost(codec: u16, bytes: usize) -> usize {
         match codec {
             GZIP => 8 * bytes,
@@ -56,7 +56,7 @@ impl Source {
     }
 }
 
-/// One batch on its way to another codec. Its header keeps everything but codec, length and checksum.
+/// Converts one batch to another codec. Its header keeps everything but codec, length and checksum.
 pub(crate) struct Recompressor {
     header: BatchHeader,
     target: Target,

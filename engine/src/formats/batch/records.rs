@@ -1,4 +1,4 @@
-//! The records inside an uncompressed batch: one parser, used by the check on the way in and by readers.
+//! Parses the records of an uncompressed batch, both for validation and for readers.
 //!
 //! Records borrow from the batch; nothing is copied or allocated.
 
@@ -10,9 +10,9 @@ use thiserror::Error;
 use super::{BatchError, BatchHeader, HEADER_BYTES, TimestampType, field as at};
 use crate::types::Offset;
 
-/// Least bytes of a record: length, attributes, two deltas, two lengths, header count.
+/// Minimum size of a record: length, attributes, two deltas, two lengths, header count.
 const RECORD_MIN: usize = 7;
-/// Least bytes of a record header: two lengths.
+/// Minimum size of a record header: two lengths.
 const RECORD_HEADER_MIN: usize = 2;
 
 /// What is wrong with one record.
@@ -39,7 +39,7 @@ pub enum RecordFault {
 /// One record of an uncompressed batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record<'a> {
-    /// Its offset. Those of a batch rise; only compaction leaves gaps between them.
+    /// The record's offset. Offsets increase within a batch; only compaction leaves gaps.
     pub offset: Offset,
     /// Milliseconds since 1970, -1 for none; the append time where the batch has one.
     pub timestamp: i64,
@@ -75,7 +75,7 @@ impl<'a> Iterator for Headers<'a> {
 /// Iterates over the records of one uncompressed batch; `batch` is exactly that batch.
 ///
 /// # Errors
-/// When the header is none, the slice is not exactly one batch, or it is compressed.
+/// When the header is invalid, the slice is not exactly one batch, or the batch is compressed.
 pub fn records(batch: &[u8]) -> Result<Records<'_>, BatchError> {
     let header = BatchHeader::parse(batch)?;
     if header.size < batch.len() {
@@ -93,14 +93,14 @@ pub struct Records<'a> {
     rest: &'a [u8],
     base_offset: Offset,
     base_timestamp: i64,
-    /// Counts for every record when set.
+    /// If set, the timestamp of every record.
     append_time: Option<i64>,
     index: u32,
     count: u32,
     deltas: Deltas,
 }
 
-/// The offset deltas that the next record may have. Without compaction that is its number alone.
+/// The offset deltas that the next record may have. Without compaction, its delta must equal its index.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Deltas {
     next: u32,
@@ -171,7 +171,7 @@ impl<'a> Records<'a> {
         }
     }
 
-    /// The next record, which there must be. Inlined, so that whoever only checks pays for no more.
+    /// Parses the next record, which must exist. Inlined, so that validation does not pay for fields that it ignores.
     #[inline(always)]
     fn advance(&mut self) -> Result<Record<'a>, BatchError> {
         let index = self.index;
@@ -227,7 +227,7 @@ impl TimeRange {
         latest: i64::MIN,
     };
 
-    /// What a header claims.
+    /// The range that a header states.
     pub(super) fn stated(header: &BatchHeader) -> TimeRange {
         let mut times = TimeRange::EMPTY;
         times.add(header.base_timestamp);
@@ -255,12 +255,12 @@ impl TimeRange {
     }
 }
 
-/// Bytes that are summed before their records are looked at: they are still in the nearest cache then, where a large
-/// batch is not.
+/// The CRC and the record checks alternate in pieces of this size, which stay in the L1 cache while a large batch would
+/// not.
 const PIECE: usize = 16 << 10;
 
-/// Sums an uncompressed batch, and checks every record of it on the way and that they fill it. Returns its CRC-32C and,
-/// of its records, the timestamps or the first fault.
+/// Computes the CRC-32C of an uncompressed batch, and in the same pass checks that its records are valid and fill it.
+/// Returns the CRC, and the records' time range or the first fault.
 pub(super) fn walk(batch: &[u8], header: &BatchHeader) -> (u32, Result<TimeRange, BatchError>) {
     let mut sum = Digest::new(CrcAlgorithm::Crc32Iscsi);
     let mut checked = Records::new(batch, header).map(|records| {
@@ -282,12 +282,11 @@ pub(super) fn walk(batch: &[u8], header: &BatchHeader) -> (u32, Result<TimeRange
         0 => Ok(times),
         more => Err(BatchError::BytesAfterRecords(more)),
     });
-    // The state of a CRC of 32 bits.
+    // The digest of a 32-bit CRC fits a u32.
     (sum.finalize() as u32, times)
 }
 
-/// Checks records until no more than `left` bytes of the batch are behind the last one. With nothing left all of them have to
-/// be there.
+/// Checks records until at most `left` bytes of the batch remain. If `left` is 0, checks all remaining records.
 fn walk_to(
     left: usize,
     mut records: Records<'_>,

@@ -12,7 +12,7 @@ use super::{BatchError, BatchHeader, RecordFault};
 use crate::io::buf::BufSlice;
 use crate::types::Offset;
 
-/// Most bytes that the records of a batch may expand to: what a batch's length field can express.
+/// The limit on a batch's decompressed records: the largest value of a batch's length field.
 pub(super) const MAX_EXPANDED_BYTES: usize = i32::MAX as usize;
 const BUFFER_BYTES: usize = 64 << 10;
 /// Covers the longest run of varints that is parsed in one step.
@@ -44,9 +44,9 @@ struct Parser {
     offset_delta: u32,
     deltas: Deltas,
     has_null_key: bool,
-    /// Bytes of the current record behind `skip`.
+    /// Bytes of the current record after `skip`.
     record_left: usize,
-    /// Bytes of a key or value to pass before the next step.
+    /// Bytes of a key or value to skip before the next step.
     skip: usize,
 }
 
@@ -189,7 +189,7 @@ impl RecordStream {
         }
     }
 
-    /// Passes the current field, and buffers [`LOOKAHEAD`] bytes or all that are left.
+    /// Skips the current field, and buffers [`LOOKAHEAD`] bytes or all that are left.
     #[inline(always)]
     fn seek(&mut self, budget: &mut Budget) -> Poll<Result<(), BatchError>> {
         loop {

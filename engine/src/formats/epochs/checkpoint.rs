@@ -1,11 +1,11 @@
 //! The `leader-epoch-checkpoint` file of a partition: 16-byte slots, the first a header, then one per entry.
 //!
-//! Every slot has its own CRC, seeded with the partition and the slot's number, so that the file can be appended to
-//! and cut without touching what is there, and a slot of another partition or place never counts. Zeros after the
-//! last slot are padding (the file is written in whole blocks).
+//! Every slot has its own CRC, seeded with the partition and the slot's number. So the file can be appended to and
+//! truncated without rewriting other slots, and a slot from another partition or position is never valid. Zeros after
+//! the last slot are padding (the file is written in whole blocks).
 //!
-//! Invariant: reading never fails. Whatever is in the file, the answer is the entries that are certainly good and
-//! whether the file should be written again.
+//! Invariant: reading never fails. It returns the valid prefix of the entries, and whether the file should be
+//! rewritten.
 
 use super::EpochEntry;
 use crate::formats::codec::{Put, Reader};
@@ -25,11 +25,11 @@ const MAGIC: [u8; 8] = *b"RFepoch\n";
 pub struct CheckpointRead {
     /// The entries before the first fault, rising. They may be older than the log: compare with the snapshot.
     pub entries: Vec<EpochEntry>,
-    /// The file is damaged, torn, empty, zeroed or foreign from here on: write it again.
+    /// The file is damaged, torn, empty, zeroed or another partition's, and should be rewritten.
     pub rewrite: bool,
 }
 
-/// Closes a slot: its CRC over the partition, the slot's number and the 12 bytes before it.
+/// Completes a slot with its CRC over the partition, the slot's number and the 12 bytes of `body`.
 fn seal_slot(partition: PartitionId, number: u32, body: [u8; SLOT_BYTES - 4]) -> [u8; SLOT_BYTES] {
     let mut crc = crc32fast::Hasher::new();
     crc.update(&partition.topic.0);

@@ -165,7 +165,7 @@ fn a_batch_lies_within_one_epoch() {
     check(&exact, 5, 10, 1, false);
     check(&exact, 10, 10, 3, true);
     check(&exact, 10, 10, 1, false);
-    // Below the first entry lies what the bound or the log start took out of the table.
+    // The bound or the log start removed the entries below the first one.
     check(&exact, 4, 4, 0, true);
     check(&exact, 4, 4, 1, true);
     check(&exact, 4, 4, 3, false);
@@ -258,7 +258,7 @@ fn a_slot_appended_later_is_the_same_file() {
     assert_eq!(file, encode_checkpoint(partition(), all.iter()));
 }
 
-/// What a table is about: the epoch of each offset.
+/// An operation on the log.
 #[derive(Debug, Clone)]
 enum Step {
     Append { raise: u32, records: u64 },

@@ -1,4 +1,4 @@
-//! Builds a segment's index as batches are appended, or again from the segment's bytes.
+//! Builds a segment's index as batches are appended, or rebuilds it from the segment's bytes.
 
 use thiserror::Error;
 
@@ -29,7 +29,7 @@ pub struct IndexBuilder {
     end: Pos,
     next: Offset,
     max_timestamp: i64,
-    /// An interval has no time: it is a hole, or its producer gave none.
+    /// Some interval lacks a timestamp, because it is a hole or its producer set none.
     untimed: bool,
     /// A walk goes no further than this offset.
     limit: Option<Offset>,
@@ -56,8 +56,8 @@ impl IndexBuilder {
         }
     }
 
-    /// Where the segment is known to end: a batch beyond it ends a walk, however good it looks. It may lie there from
-    /// before a cut.
+    /// Sets the segment's known end offset. A batch beyond it stops a [`walk`] even if it is valid, because it may be
+    /// left over from before a truncation.
     pub fn set_limit(&mut self, next: Offset) {
         self.limit = Some(next);
     }
@@ -114,9 +114,9 @@ impl IndexBuilder {
         self.index.len() - closed_before
     }
 
-    /// Adds a run of bytes that are lost, up to `end` and `next`, as an interval without batches, which nothing passes for:
-    /// what follows it is found, and a reader of it meets damage. `max_timestamp` is the largest time in it, -1 when that is
-    /// not known. `false`, and nothing added, when it cannot be an interval.
+    /// Adds lost bytes up to `end` and `next` as a hole: an interval without batches, which always fails verification.
+    /// Later batches can still be found, and a read of the hole reports damage. `max_timestamp` is its largest
+    /// timestamp, or -1 if unknown. Returns `false` and adds nothing if the range is not a valid interval.
     pub fn add_hole(&mut self, end: Pos, next: Offset, max_timestamp: i64) -> bool {
         self.close();
         let (pos, first) = (self.end, self.next);
@@ -182,7 +182,7 @@ impl IndexBuilder {
         &self.index
     }
 
-    /// The closed intervals, without the open one: for a cut, see [`SegmentIndex::truncate`].
+    /// The closed intervals, without the open one; for use with [`SegmentIndex::truncate`].
     #[must_use]
     pub fn into_index(self) -> SegmentIndex {
         self.index
@@ -220,7 +220,7 @@ impl IndexBuilder {
         self.max_timestamp
     }
 
-    /// Whether some interval has no time: the largest timestamp then says nothing of it.
+    /// Whether some interval lacks a timestamp, so that the largest timestamp is unreliable.
     #[must_use]
     pub fn is_untimed(&self) -> bool {
         self.untimed
@@ -251,20 +251,20 @@ pub enum WalkFault {
     BeyondSegment,
 }
 
-/// Where a walk stopped. Everything before is in the builder, whose `end` is the place.
+/// Why a [`walk`] stopped. The builder holds all batches before that point, which is its `end`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WalkStop {
-    /// All bytes were whole, good batches.
+    /// All bytes were complete, valid batches.
     End,
-    /// The last batch is not all there: at least `needed` bytes from the builder's `end` on are necessary.
+    /// The last batch is incomplete: at least `needed` bytes from the builder's `end` on are required.
     Incomplete { needed: usize },
-    /// What follows is no continuation of the segment.
+    /// The next bytes do not continue the segment.
     Fault(WalkFault),
 }
 
-/// Adds batch after batch of `bytes`, which start at the builder's `end`, and stops at the first that is not whole or
-/// not good: CRC-32C, unbroken offsets, epochs that do not fall and, with a `table`, are the table's. The table is
-/// never overruled by what the bytes say. To be called again with more bytes after [`WalkStop::Incomplete`].
+/// Scans `bytes`, which start at the builder's `end`, and indexes batches up to the first incomplete or invalid one. A
+/// valid batch has a matching CRC-32C, the next offset, and an epoch that does not decrease and that `table`, if given,
+/// allows. The bytes never override the table. After [`WalkStop::Incomplete`], call this again with more bytes.
 pub fn walk(builder: &mut IndexBuilder, bytes: &[u8], table: Option<&EpochTable>) -> WalkStop {
     let mut rest = bytes;
     while !rest.is_empty() {

@@ -1,8 +1,8 @@
 //! The `.index` file: blocks of [`BLOCK`] bytes. Block `n` holds the intervals from `n * BLOCK_ENTRIES` on; the block
 //! after the last one of a sealed segment is its seal.
 //!
-//! A block that is not full yet may be written again with more entries: it is derived data, a torn write of it costs
-//! a walk. Invariant: reading never fails; it yields the intervals before the first doubt.
+//! A partly filled block may be rewritten with more entries. The index is derived data, so a torn write only costs a
+//! scan. Invariant: reading never fails; it returns the intervals before the first fault.
 
 use super::{Entry, Seal, SegmentIndex, SegmentKey};
 use crate::formats::codec::{Put, Reader};
@@ -145,7 +145,7 @@ fn block_crc(block: &[u8]) -> u32 {
     crc.finalize()
 }
 
-/// Kind, number of entries and fields of block `number` of this segment; `None` when it is not exactly that.
+/// Verifies block `number` of this segment's index, and returns its kind, its entry count and a reader of its fields.
 fn open_block(key: SegmentKey, number: usize, block: &[u8; BLOCK]) -> Option<(Kind, usize, Reader<'_>)> {
     let mut head = Reader::new(&block[..HEAD_BYTES]);
     let magic: [u8; 4] = head.array()?;
@@ -164,8 +164,8 @@ fn open_block(key: SegmentKey, number: usize, block: &[u8; BLOCK]) -> Option<(Ki
     good.then(|| (kind, count, Reader::new(&block[HEAD_BYTES..])))
 }
 
-/// Reads a seal block by itself: block `number` of the index, usually the last of the file. It tells what a whole
-/// segment holds without its intervals. `None` when the block is not exactly that.
+/// Decodes the seal in block `number`, usually the file's last, which summarizes the segment without its intervals.
+/// Returns `None` if the block is not a valid seal.
 #[must_use]
 pub fn decode_seal(key: SegmentKey, number: usize, block: &[u8]) -> Option<Seal> {
     let (Kind::Seal, 1, mut fields) = open_block(key, number, block.try_into().ok()?)? else {
@@ -190,11 +190,11 @@ pub fn decode_seal(key: SegmentKey, number: usize, block: &[u8]) -> Option<Seal>
 /// What an index file holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IndexRead {
-    /// The intervals before the first doubt.
+    /// The intervals before the first fault.
     pub index: SegmentIndex,
     /// The seal, when the file is whole and agrees with it.
     pub seal: Option<Seal>,
-    /// Something in the file is not what it should be: write it again from here ([`SegmentIndex::full_blocks`]) on.
+    /// The file is faulty, and should be rewritten from block [`SegmentIndex::full_blocks`] on.
     pub rewrite: bool,
 }
 

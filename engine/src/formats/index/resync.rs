@@ -1,62 +1,61 @@
-//! Where good batches begin again behind bytes that do not continue a segment.
+//! Finds the first valid batch after damage in a segment.
 //!
-//! Bytes behind damage are believed only when nothing else can explain them. A value may itself hold record batches
-//! (somebody's backup of a log), whose offsets may fit by chance; what is found behind damage must therefore
-//! either be where the damaged batch's own header leads to, or lead on, batch by batch, to a place that is known
-//! otherwise, or be longer than any batch that could hold it.
+//! A record's value may itself hold record batches, such as a backup of a log, whose offsets fit by chance. So a batch
+//! after damage is trusted only if the damaged batch's own header points to it, or if it starts a run of batches that
+//! reaches a known boundary or is longer than any batch that could contain it.
 
 use crate::formats::batch::{self, BatchHeader, HEADER_BYTES};
 use crate::formats::epochs::EpochTable;
 use crate::limits::MAX_BATCH_BYTES;
 use crate::types::Offset;
 
-/// No window is larger: a run longer than any batch fits behind the largest damaged batch.
+/// The largest search window. It holds the largest damaged batch, followed by a run longer than any batch.
 const MAX_WINDOW: u64 = 2 * MAX_BATCH_BYTES as u64 + (1 << 20);
 
-/// A stretch of a segment whose first bytes are damaged.
+/// A range of a segment whose first bytes are damaged.
 #[derive(Debug, Clone, Copy)]
 pub struct Stretch<'a> {
-    /// Offset that its first byte should begin.
+    /// The offset expected at its first byte.
     pub first: Offset,
-    /// Offset behind its last byte.
+    /// The offset after its last record.
     pub next: Offset,
-    /// Bytes up to there.
+    /// Its length in bytes.
     pub len: u64,
-    /// What epochs its offsets have.
+    /// The epochs of its offsets.
     pub epochs: &'a EpochTable,
 }
 
-/// What a search found.
+/// The result of a search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Resync {
-    /// So many bytes are damaged; behind them `next` begins (or the stretch ends).
+    /// The damage ends after `skip` bytes, where offset `next` begins or the range ends.
     At {
         /// Bytes damaged.
         skip: u64,
-        /// First offset behind them.
+        /// The first offset after the damage.
         next: Offset,
     },
-    /// It cannot be told without at least so many bytes from the stretch's start on.
+    /// The search needs more bytes.
     More {
-        /// Bytes.
+        /// The minimum number of bytes, counted from the start of the range.
         needed: u64,
     },
-    /// Nothing in the stretch can be believed.
+    /// No batch in the range can be trusted.
     Nothing,
 }
 
 /// How a run of batches ends.
 enum Run {
-    /// At the end of the stretch.
+    /// At the end of the range.
     Whole,
-    /// Here, where bytes follow that are no header that continues it.
+    /// At bytes that are not a header that continues the run.
     Broken { at: usize },
-    /// Here, where the window ends first; what follows goes up to `needed`.
+    /// At the end of the window. Continuing requires the bytes up to `needed`.
     Cut { at: usize, needed: usize },
 }
 
 impl Stretch<'_> {
-    /// Looks for the first batch to be believed in `bytes`, which begin where the stretch does.
+    /// Finds the first trustworthy batch in `bytes`, which begin at the start of the range.
     #[must_use]
     pub fn resync(&self, bytes: &[u8]) -> Resync {
         let bytes = &bytes[..bytes.len().min(self.len as usize)];
@@ -66,7 +65,7 @@ impl Stretch<'_> {
         }
     }
 
-    /// The damaged batches may still say where they end; the first good batch there proves it.
+    /// Follows the headers of the damaged batches, which may be intact. A valid batch at their end confirms them.
     fn behind_header(&self, bytes: &[u8]) -> Resync {
         let (mut at, mut next) = (0, self.first);
         loop {
@@ -97,7 +96,7 @@ impl Stretch<'_> {
         }
     }
 
-    /// Any good batch that leads on to the stretch's end, or further than a batch can be long.
+    /// Searches for a valid batch whose run reaches the end of the range, or is longer than the largest batch.
     fn search(&self, bytes: &[u8]) -> Resync {
         for at in 1..bytes.len().saturating_sub(HEADER_BYTES - 1) {
             let Some(header) = self.candidate(&bytes[at..], at) else {
@@ -128,11 +127,11 @@ impl Stretch<'_> {
                 },
             }
         }
-        // Larger steps: each look begins at the front again.
+        // Grow the window quickly, because each search restarts from the beginning.
         self.wants(bytes.len().saturating_mul(4), bytes)
     }
 
-    /// Follows batches from `at` on, damaged ones by what their headers say.
+    /// Follows batch headers from `at` on, without checking CRCs.
     fn run(&self, bytes: &[u8], mut at: usize, mut next: Offset) -> Run {
         loop {
             if at as u64 == self.len {
@@ -157,7 +156,7 @@ impl Stretch<'_> {
         }
     }
 
-    /// A header at `at` that may stand behind damage.
+    /// The header at `at`, if its offsets allow it to follow the damage.
     fn candidate(&self, bytes: &[u8], at: usize) -> Option<BatchHeader> {
         let base = Offset(u64::from_be_bytes(bytes.first_chunk().copied()?));
         (base > self.first && base < self.next)
@@ -165,7 +164,7 @@ impl Stretch<'_> {
             .flatten()
     }
 
-    /// The header at `at`, if it begins at `next` and stays in the stretch.
+    /// The header at `at`, if its base offset is `next` and the batch lies within the range.
     fn head(&self, bytes: &[u8], at: usize, next: Offset) -> Option<BatchHeader> {
         let header = batch::peek(bytes)?;
         let epoch = header.leader_epoch?;

@@ -286,7 +286,7 @@ fn a_doubtful_file_yields_the_blocks_before_the_doubt() {
         &[good[..3 * BLOCK].to_vec(), intervals(240).encode_seal()].concat(),
         250,
     );
-    // Bytes after the seal do not matter but for a rewrite.
+    // Bytes after the seal only cause a rewrite.
     let read = decode(key(), &[good.clone(), vec![0; BLOCK]].concat());
     assert!(read.rewrite && read.seal == Some(index.seal()));
     let foreign = SegmentKey {
@@ -440,7 +440,7 @@ proptest! {
         prop_assert_eq!(walked.index(), builder.index());
         prop_assert_eq!((walked.open_start(), walked.max_timestamp()), (builder.open_start(), builder.max_timestamp()));
 
-        // Cut anywhere, then walk what the index lost.
+        // Truncate anywhere, then rescan what the index lost.
         let mut index = builder.index().clone();
         let end = cut.index(bytes.len() + 1);
         index.truncate(Pos(end as u64));
@@ -520,7 +520,7 @@ proptest! {
     }
 }
 
-/// Walks a segment of which a bit is flipped; returns where the walk stopped and what is found behind.
+/// Scans a segment with a flipped bit. Returns where the scan stopped and the result of the search after it.
 fn walk_and_resync(bytes: &[u8], end: Offset, window: usize) -> Option<(Pos, Resync)> {
     let mut builder = IndexBuilder::new(key());
     builder.set_limit(end);
@@ -568,7 +568,7 @@ fn every_bit_of_a_segment_costs_one_batch() {
                 .rposition(|(_, pos)| pos.0 as usize <= bit / 8)
                 .unwrap();
             let Some((at, found)) = walk_and_resync(&flipped, end, window) else {
-                // Without a table the epoch of a batch is free: nothing else can tell.
+                // Without an epoch table, a corrupt epoch cannot be detected.
                 assert!(
                     (12..16).contains(&(bit / 8 - headers[hit].1.0 as usize)),
                     "bit {bit}"
@@ -581,7 +581,7 @@ fn every_bit_of_a_segment_costs_one_batch() {
                 assert_eq!(at, headers[hit].1, "bit {bit}");
                 let (header, pos) = headers[hit];
                 let (skip, next) = (header.size as u64, header.next_offset());
-                // Behind the last one nothing begins.
+                // No batch follows the last one.
                 let last = next == end && found == Resync::Nothing;
                 assert!(
                     last || found == Resync::At { skip, next },
@@ -592,7 +592,7 @@ fn every_bit_of_a_segment_costs_one_batch() {
     }
 }
 
-/// A value that holds batches whose offsets fit: they must not pass for the log's.
+/// Batches inside a record's value must not be taken for the log's, even if their offsets fit.
 #[test]
 fn batches_inside_a_damaged_batch_are_not_believed() {
     let (inner, _) = segment(&[spec(40, 5), spec(40, 5), spec(40, 5)]);
@@ -605,7 +605,7 @@ fn batches_inside_a_damaged_batch_are_not_believed() {
     (0..2).for_each(|_| builder.push(record).unwrap());
     let mut outer = builder.finish().unwrap();
     let mut header = validate(&outer).unwrap();
-    // The offsets inside begin one behind its own.
+    // The inner offsets begin right after the outer batch's.
     stamp(&mut outer, &mut header, Offset(BASE - 1), LeaderEpoch(1), None);
     let (tail, headers) = segment(&[spec(40, 5), spec(40, 5)]);
     let shift = |bytes: &[u8]| {

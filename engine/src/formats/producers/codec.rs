@@ -1,7 +1,6 @@
 //! Two forms of a producer table: an entry of a snapshot, and a `.producers` file of its own.
 //!
-//! Invariant: a form that decodes is a table that fulfils the table's invariants; nothing is allocated beyond what the
-//! bytes can hold.
+//! Invariant: a decoded table satisfies the table's invariants, and allocations are bounded by the size of the input.
 
 use thiserror::Error;
 
@@ -17,7 +16,7 @@ const HEAD_BYTES: usize = 28;
 /// id, epoch, batches, padding, last_ms.
 const PRODUCER_BYTES: usize = 20;
 
-/// Why a `.producers` file is not usable. It is then built again from the log.
+/// Why a `.producers` file is not usable. The table is then rebuilt from the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum ProducersError {
     #[error("the file is truncated")]
@@ -33,9 +32,9 @@ pub enum ProducersError {
 }
 
 impl ProducerTable {
-    /// Appends the snapshot form: u32 count, then per producer (by id) i64 id, i16 epoch, u8 batches, u8 1 when short,
-    /// i64 last_ms, and per batch i32 first sequence, i32 last sequence, u64 base, u64 end. The snapshot's checksum
-    /// covers it.
+    /// Appends the snapshot form: u32 count, then per producer (by id) i64 id, i16 epoch, u8 batches, u8 1 if
+    /// incomplete, i64 last_ms, and per batch i32 first sequence, i32 last sequence, u64 base, u64 end. The snapshot's
+    /// checksum covers it.
     pub fn encode_into(&self, out: &mut Vec<u8>) {
         // max_producers bounds the count
         out.put_u32(self.len() as u32);
@@ -53,8 +52,8 @@ impl ProducerTable {
         }
     }
 
-    /// Reads the snapshot form from the front of `bytes`; the table and the bytes after it. `None` when it is none.
-    /// All producers are kept, also beyond `max_producers`.
+    /// Decodes the snapshot form at the start of `bytes`. Returns the table and the remaining bytes, or `None` if it is
+    /// malformed. All producers are kept, even beyond `max_producers`.
     #[must_use]
     pub fn decode(bytes: &[u8], max_producers: usize) -> Option<(ProducerTable, &[u8])> {
         let mut reader = Reader::new(bytes);

@@ -96,7 +96,7 @@ fn a_new_epoch_forgets_the_old_batches() {
     assert_eq!(table.check(&header(7, 2, 20, 10)), Verdict::Fenced { current: 3 });
 }
 
-/// Replay meets batches of which the table was built in memory, from the log.
+/// Replay can meet batches that were checked against a table rebuilt in memory only.
 #[test]
 fn whose_first_batch_is_in_the_middle_is_short() {
     let mut table = ProducerTable::default();
@@ -109,7 +109,7 @@ fn whose_first_batch_is_in_the_middle_is_short() {
         let mut table = with_batches(3, 0);
         table.record(&header(7, 3, sequence, 10), Offset(500), 0);
         assert_eq!(table.is_stale(), stale, "a new epoch at {sequence}");
-        // A cut took all of epoch 2; what is left of the producer is of an older one.
+        // A truncation removed all of epoch 2, so the producer's remaining batches have an older epoch.
         let mut table = with_batches(3, 0);
         table.truncate(Offset(100));
         table.record(&header(7, 1, sequence, 10), Offset(100), 0);
@@ -129,7 +129,7 @@ fn silent_producers_expire() {
     assert_eq!(table.expire(i64::MIN, life), 0);
     assert_eq!(table.expire(1000 + life as i64, life), 1);
     assert!(table.is_empty());
-    // What expired must not be taken for new.
+    // An expired producer must not be taken for a new one.
     assert_eq!(table.check(&header(7, 2, 10, 1)), Verdict::Unknown);
 }
 
@@ -227,7 +227,7 @@ fn damaged_files_are_told_apart() {
     );
 }
 
-/// Appends by a few producers, retries and cuts, against a log that is replayed from its start.
+/// Appends by a few producers, retries and truncations, compared with a replay of the whole log.
 #[derive(Debug, Clone)]
 enum Step {
     Append { id: i64, raise: bool, records: u32 },
@@ -282,7 +282,7 @@ proptest! {
                 }
                 Step::Retry(at) if !log.is_empty() => {
                     let (header, base) = log[at.index(log.len())];
-                    // Never appended a second time; when known, its own offsets.
+                    // A retry is never appended again. If it is cached, it gets the original offsets.
                     match table.check(&header) {
                         Verdict::Append => prop_assert!(false, "appended twice"),
                         Verdict::Duplicate { base: found, .. } => prop_assert_eq!(found, base),
@@ -293,7 +293,7 @@ proptest! {
                     log.truncate(at.index(log.len() + 1));
                     let full = replay(&log);
                     table.truncate(log_end(&log));
-                    // Also in a snapshot it is known that something is missing.
+                    // The table is still stale after a round trip through a snapshot.
                     let mut bytes = Vec::new();
                     table.encode_into(&mut bytes);
                     let (decoded, _) = ProducerTable::decode(&bytes, DEFAULT_MAX_PRODUCERS).unwrap();
@@ -301,7 +301,7 @@ proptest! {
                     if table.is_stale() {
                         table = full.clone();
                     }
-                    // Without a rebuild, what is left is the whole truth.
+                    // A table that needs no rebuild equals a full replay.
                     prop_assert_eq!(&table, &full);
                 }
                 Step::Retry(_) => {}

@@ -1,14 +1,17 @@
-//! Damaged ranges restored from another replica: the owner brings the bytes, the store judges them and puts them where they were.
+//! Repairs damaged ranges in place. The owner fetches the bytes from another replica; the store verifies and writes
+//! them.
 //!
-//! Above what compaction has changed, replicas of a log hold the same batches byte for byte, so what was damaged has its exact place. Only bytes that fit it are
-//! taken: whole batches with good checksums, unbroken from the first damaged offset on, of epochs that this log has there, and as
-//! long as what they replace. They may come in pieces, from the front. Of damage that begins below the log start no replica serves the front:
-//! the rest comes in one piece, and is placed from the end.
+//! Above the compaction horizon, replicas hold the same batches byte for byte, so a copy has an exact position. It is
+//! accepted only if it consists of complete batches with valid checksums, is contiguous from the first damaged offset,
+//! has the epochs that this log has there, and matches the length of the damage. It may arrive in pieces, in order. If
+//! the damage begins below the log start, no replica serves its beginning: the rest must arrive in one piece, and is
+//! aligned to the end of the range.
 //!
-//! Order of effects: the bytes are durable in the segment file, then the damage is forgotten. A crash in between leaves right
-//! bytes that count as damaged until the scrub looks at them or they are brought again. The blocks at both ends hold other
-//! batches, too, which are written as they were: through the page cache, since direct I/O knows whole blocks only, and the file
-//! must not grow. Bytes that are still in memory are replaced there; write-back and snapshots take them from it.
+//! Order of effects: the bytes are durable in the segment file, then the damage is cleared. After a crash in between,
+//! the correct bytes count as damaged until the scrub checks them or they are repaired again. The write goes through
+//! the page cache, because direct I/O writes only whole blocks, the blocks at both ends hold other batches too, and the
+//! file must not grow. Bytes that are still in memory are replaced there, and reach the disk by write-back and
+//! snapshots.
 
 use std::ops::Range;
 
@@ -24,25 +27,25 @@ use crate::partition::log::Log;
 use crate::partition::task::{Purpose, Task};
 use crate::types::{Now, Offset, Pos};
 
-/// Damage that copies from another replica can replace.
+/// A damaged range that a copy from another replica can repair.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Wound {
-    /// What is wanted, from the front; the first of them begins a batch, or is the log start.
+    /// The offsets to fetch, in order. The first is the base offset of a batch, or the log start.
     pub offsets: Range<u64>,
-    /// Bytes of it, where that is known; at the log start, an upper bound.
+    /// The size in bytes, if known. At the log start it is an upper bound.
     pub bytes: Option<u64>,
-    /// The log itself may still have what is wanted next: the device does not read other bytes of the same file.
+    /// The local log may still have the next batches, because only other parts of the same file are unreadable.
     pub ask_yourself: bool,
 }
 
-/// What it waits for.
+/// The operation that an in-place repair is waiting for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
     Open,
     Write,
 }
 
-/// Bytes on their way to their place.
+/// An in-place repair in progress.
 #[derive(Debug)]
 pub struct Restoring {
     token: u64,
@@ -50,11 +53,11 @@ pub struct Restoring {
     step: Step,
     copy: Placed,
     batches: BufSlice,
-    /// So many of their bytes are in the file; the rest is in memory only.
+    /// How many bytes of the copy go to the file. The rest of the range is only in memory.
     in_file: usize,
 }
 
-/// A copy that fits the damage.
+/// The offsets and position of a verified copy.
 #[derive(Debug, Clone)]
 struct Placed {
     segment: Offset,
@@ -65,9 +68,10 @@ struct Placed {
 }
 
 impl Log {
-    /// Damaged ranges that a copy can replace where they are: their place is known, and nobody was led past them. Not beside sectors that
-    /// the device cannot read: the page cache has to read a block before it writes a part of it, and a write that fails there makes the
-    /// next sync of the whole file system fail, which ends the shards. Such a segment gets a new file.
+    /// The damaged ranges that can be repaired in place: their position is known, and they are not given up.
+    ///
+    /// A segment with unreadable sectors gets a new file instead. The page cache must read a block before it writes
+    /// part of it, and a write that fails there fails the next sync of the whole file system, which fences the shards.
     fn restorable(&self) -> impl Iterator<Item = &Damage> {
         self.damage.iter().filter(|damage| {
             let is_beside = |other: &Damage| other.segment == damage.segment;
@@ -79,7 +83,7 @@ impl Log {
         })
     }
 
-    /// What copies from another replica can replace.
+    /// The ranges to fetch from another replica.
     pub(crate) fn wounds(&self) -> impl Iterator<Item = Wound> {
         let spliced = match &self.compaction.wanted {
             Some(wanted) => vec![wanted.clone()],
@@ -118,7 +122,8 @@ impl Log {
         in_place.chain(self.wanted_for_refill())
     }
 
-    /// The tables of producers were built without what a start had lost: whose batches are restored, they are built again.
+    /// Marks the producer state as stale if `restored` has batches that recovery had lost, because it was built without
+    /// them.
     pub(crate) fn tell_producers(&mut self, restored: &[u8], now: Now) {
         for (header, _) in batch::batches(restored).map_while(Result::ok) {
             let damage = self.damage_at(header.base_offset);
@@ -132,7 +137,7 @@ impl Log {
         }
     }
 
-    /// Whether `bytes` are what stood at the beginning of a damaged range, or all of it.
+    /// Verifies that `bytes` are a copy of a damaged range, or of its beginning, and returns where they belong.
     fn judge_copy(&self, bytes: &[u8]) -> Option<Placed> {
         let first = batch::peek(bytes)?;
         let damage = self
@@ -142,7 +147,7 @@ impl Log {
         let mut last = first;
         for item in batch::batches(bytes) {
             last = item.ok()?.0;
-            // Where it was given up an empty batch stands in its place.
+            // The source may have given the range up, and then serves an empty batch for it.
             if last.count == 0 {
                 return None;
             }
@@ -155,7 +160,7 @@ impl Log {
             std::cmp::Ordering::Equal => first.base_offset <= self.log_start && len < room,
             std::cmp::Ordering::Greater => false,
         };
-        // Below the table's bound the batches around it still say between which epochs it lies.
+        // Even if the epoch table has dropped these epochs, the neighbouring batches bound them.
         let before = first.base_offset.0.checked_sub(1).map(Offset);
         let before = before.filter(|before| *before >= self.log_start);
         let above = before.and_then(|before| self.epoch_of(before).ok());
@@ -178,7 +183,7 @@ impl Log {
         })
     }
 
-    /// The copy is where it belongs: forgets what was said against it. Whether the whole range is.
+    /// Clears the damage that a written copy covers. Returns whether the whole range is repaired.
     fn is_restored(&mut self, copy: &Placed) -> bool {
         let is_it = |d: &Damage| d.segment == copy.segment && d.offsets.contains(&copy.first.0);
         let Some(at) = self.damage.iter().position(is_it) else {
@@ -186,7 +191,7 @@ impl Log {
         };
         let damage = &mut self.damage[at];
         if damage.offsets.start < copy.first.0 {
-            // What is left lies below the log start.
+            // The remaining damage lies below the log start.
             (damage.offsets.end, damage.bytes.end) = (copy.first.0, copy.from.0);
             return true;
         }
@@ -215,7 +220,7 @@ impl Repair<'_> {
         let segment = self.log.segment_mut(copy.segment).ok_or(CommandError::NoCopy)?;
         let is_writing = !segment.in_flight.is_empty() || !segment.extents.is_empty();
         if (copy.to > segment.written && is_writing) || segment.is_loading() {
-            // What is on its way to the file, or from it to the index, has the old bytes.
+            // A write-back or an index scan in flight still has the old bytes.
             return Err(CommandError::Busy);
         }
         let before = segment.tail.memory();
@@ -308,8 +313,8 @@ impl Repair<'_> {
                 self.tasks
                     .extend([Task::InvalidateIndex(copy.segment), Task::LoadIndex(copy.segment)]);
             }
-            // Until a snapshot forgets the damage too, a start would refuse these offsets again. Each piece asks for one, because the
-            // last piece may never come: the rest can be truncated or given up.
+            // Until a snapshot clears the damage too, a restart would refuse these offsets again. Each piece requests a
+            // checkpoint, because the last piece may never come: the rest can be truncated or given up.
             self.tasks.push(Task::Checkpoint);
         }
         self.tasks.push(Task::Done(token, result));

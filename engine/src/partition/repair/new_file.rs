@@ -1,16 +1,17 @@
-//! Replaces segment files: those that are gone, and those that the device cannot read in places. The owner brings the batches, of
-//! another replica or what is left of its own, from the front and in pieces.
+//! Replaces segment files that are missing or partly unreadable. The owner supplies the batches in order and in pieces,
+//! from another replica or from the readable part of the local file.
 //!
-//! The new file grows beside the old one under a name of its own (`<base offset>.refill`) and replaces it when it is whole, so nothing
-//! that can still be read is let go before. Sectors that cannot be read are left alone: a write into them would have to read the rest
-//! of their block.
+//! The new file is written as `<base offset>.refill` and replaces the old one only when it is complete, so no readable
+//! data is dropped early. Unreadable sectors are never written, because that would require reading the rest of their
+//! block.
 //!
-//! Order of effects: the bytes and the length are durable, then the name, then the damage is forgotten. A crash before leaves a file that
-//! the next listing sets aside; a crash behind, a whole segment. One that recovery may still write to, since its records are in the
-//! journal, gets exactly the bytes that it had: it must begin where it began, and be as long.
+//! Order of effects: the bytes and the length are durable, then the name, then the damage is cleared. A crash before
+//! the rename leaves a file that the next listing deletes; a crash after it leaves a complete segment. Recovery may
+//! still write to a segment whose records are in the journal, so such a segment must get exactly its old bytes, with
+//! the same base offset and length.
 //!
-//! No replica serves what lies below the log start. So a segment in which the log starts is replaced by a shorter one, which begins with the
-//! batch that holds the log start.
+//! No replica serves offsets below the log start. So the segment that contains the log start is replaced by a shorter
+//! one, which begins with the batch that holds the log start.
 
 use super::Repair;
 use super::in_place::Wound;
@@ -29,7 +30,7 @@ use crate::partition::task::{Purpose, Task};
 use crate::types::{LeaderEpoch, Now, Offset, Pos};
 
 const B: usize = BLOCK;
-/// A segment that takes the place of several ends when it spans so many offsets.
+/// A new segment that replaces several missing ones ends when it spans this many offsets.
 const MOST_OFFSETS: u64 = 1 << 31;
 
 /// A segment that needs a new file.
@@ -40,59 +41,59 @@ struct Lost {
     next: Offset,
     /// Its base and length, where the segment is known.
     known: Option<(Offset, u64)>,
-    /// Its file is there, and the rest of it can be read.
+    /// The file exists and is partly readable.
     is_there: bool,
 }
 
 impl Lost {
-    /// The length that a new file must have which begins at `base`, if that is known.
+    /// The required length of a new file that begins at `base`, if known.
     fn len_from(self, base: Offset) -> Option<u64> {
         self.known.filter(|known| known.0 == base).map(|known| known.1)
     }
 }
 
-/// What a piece waits for.
+/// The operation that a piece is waiting for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
     Open,
-    /// What an earlier try left is cut off.
+    /// Discards what an earlier attempt left in the file.
     Empty,
     Write,
-    /// The last block was written whole.
+    /// Removes the padding of the last block.
     Cut,
     Sync,
     Rename,
     SyncDir,
 }
 
-/// A piece on its way into the file.
+/// A piece of the new file that is being written.
 #[derive(Debug)]
 struct Piece {
     token: u64,
     file: FileId,
     step: Step,
-    /// Whole blocks, to be written where the file has its last whole one.
+    /// Whole blocks, to be written after the file's last whole block.
     blocks: BufSlice,
-    /// Bytes behind them, for the next piece.
+    /// The bytes after `blocks`, which are written with the next piece.
     rest: Vec<u8>,
     next: Offset,
     epoch: Option<LeaderEpoch>,
     end: Pos,
-    /// With it the file is whole.
+    /// This piece completes the file.
     is_last: bool,
 }
 
-/// A segment file on its way.
+/// A segment file that is being rebuilt.
 #[derive(Debug)]
 pub struct Refill {
     lost: Lost,
     /// Base offset of the new file.
     base: Offset,
-    /// Offset, epoch and place of what is wanted next.
+    /// The next offset, last epoch and end position of the batches accepted so far.
     next: Offset,
     epoch: Option<LeaderEpoch>,
     end: Pos,
-    /// Bytes behind the last whole block.
+    /// The bytes after the last whole block.
     rest: Vec<u8>,
     piece: Option<Piece>,
 }
@@ -110,7 +111,7 @@ impl Refill {
         }
     }
 
-    /// Whether a piece is on its way into the file.
+    /// Whether a piece is being written.
     #[must_use]
     pub fn is_busy(&self) -> bool {
         self.piece.is_some()
@@ -118,7 +119,7 @@ impl Refill {
 }
 
 impl Log {
-    /// Segments that need a new file: gone, or with ranges that the device does not read.
+    /// The segments that need a new file, because theirs is missing or partly unreadable.
     fn lost_segments(&self) -> impl Iterator<Item = Lost> {
         let missing = self.damage.iter().filter(|damage| damage.cause == Cause::Missing);
         let unreadable = self.unreadable.chunk_by(|a, b| a.segment == b.segment);
@@ -133,12 +134,12 @@ impl Log {
         })
     }
 
-    /// A known segment, which must become what it was from the log start on.
+    /// Describes a known segment, whose bytes must be restored exactly from the log start on.
     fn lost_segment(&self, base: Offset, is_there: bool) -> Option<Lost> {
         let segment = self.segment(base)?;
         let is_whole = segment.state() == SegmentState::Sealed
             && (self.log_start <= base || self.log_start == self.durable_start);
-        // Behind its last batch another file may be missing.
+        // The file after its last batch may be missing too.
         let gap = |d: &&Damage| d.cause == Cause::Missing && d.segment == base && d.offsets.start > base.0;
         let gap = self
             .damage
@@ -161,7 +162,7 @@ impl Log {
         {
             return self.lost_segment(segment.base, false);
         }
-        // No listing found a file between its neighbours: only its offsets are known.
+        // The listing found no file between the neighbouring segments, so only the offsets are known.
         Some(Lost {
             first: self.log_start.max(Offset(damage.offsets.start)),
             next: Offset(damage.offsets.end),
@@ -174,7 +175,7 @@ impl Log {
         self.refill.as_deref().into_iter().chain(&self.waiting_refills)
     }
 
-    /// What is wanted next for each segment that needs a new file.
+    /// The next range to fetch for each segment that needs a new file.
     pub(crate) fn wanted_for_refill(&self) -> impl Iterator<Item = Wound> {
         self.lost_segments().map(|lost| {
             let under_way = self.refills().find(|refill| refill.lost == lost);
@@ -190,7 +191,7 @@ impl Log {
         })
     }
 
-    /// Whether `bytes` are what is wanted next for `refill`: its next offset, epoch and end then.
+    /// Verifies that `bytes` continue `refill`. Returns the next offset, epoch and end position after them.
     fn judge_piece(&self, refill: &Refill, bytes: &[u8]) -> Option<(Offset, Option<LeaderEpoch>, Pos)> {
         let headers: Vec<BatchHeader> = batch::batches(bytes)
             .map_while(Result::ok)
@@ -215,7 +216,7 @@ impl Log {
 }
 
 impl Log {
-    /// Goes on with this file, or begins it; the one before it waits.
+    /// Resumes or starts the rebuild of `lost`, and pauses the current one.
     fn take_up_refill(&mut self, lost: Lost, first: Offset) {
         self.waiting_refills
             .extend(self.refill.take().map(|refill| *refill));
@@ -225,7 +226,8 @@ impl Log {
         self.refill = Some(Box::new(begun.unwrap_or_else(|| Refill::new(lost, first))));
     }
 
-    /// Moves the offsets from `base` on out of the segment at `old`, which then lies below the log start, into a new one that holds them up to `next`.
+    /// Moves the offsets from `base` on out of the segment at `old` into a new segment, whose file holds them up to
+    /// `next`. The old segment then lies below the log start.
     fn replace_segment(&mut self, old: Offset, base: Offset, next: Offset, end: Pos) {
         let Some(at) = self.segment_at(old) else { return };
         let behind = std::mem::replace(&mut self.segments[at].next, base);
@@ -238,7 +240,7 @@ impl Log {
         }
     }
 
-    /// Puts a segment where no listing had found one; what is still missing behind it stays so.
+    /// Inserts a segment where the listing found none. Offsets after it that are still missing remain damaged.
     fn add_found_segment(&mut self, lost: Lost, base: Offset, next: Offset, end: Pos) {
         let is_it = |d: &Damage| {
             d.cause == Cause::Missing && d.offsets.end == lost.next.0 && d.offsets.start <= lost.first.0
@@ -267,7 +269,7 @@ impl Log {
     }
 }
 
-/// The whole blocks of `rest` and `more` together, and what is behind them; of the last piece everything, with zeros up to a block.
+/// Splits `rest` followed by `more` into whole blocks and a remainder. The last piece is padded with zeros instead.
 fn whole_blocks(rest: &[u8], more: &[u8], is_last: bool) -> (BufSlice, Vec<u8>) {
     let len = rest.len() + more.len();
     let whole = if is_last {
@@ -325,7 +327,7 @@ impl Piece {
 }
 
 impl Repair<'_> {
-    /// Takes the next batches of a segment that is being replaced. `None` when they are for none.
+    /// Accepts the next batches of a segment that is being replaced. Returns `None` if they belong to no such segment.
     pub(crate) fn begin_new_file(
         &mut self,
         now: Now,
@@ -343,7 +345,7 @@ impl Repair<'_> {
             _ => lost.first == first,
         };
         let lost = log.lost_segments().find(is_next)?;
-        // What an earlier try left may be on its way out under the same name.
+        // A file of the same name from an earlier attempt may be in the middle of a rename for deletion.
         if log.refill.as_ref().is_some_and(|refill| refill.is_busy()) || log.renaming > 0 {
             return Some(Err(CommandError::Busy));
         }
@@ -359,14 +361,14 @@ impl Repair<'_> {
             .ok_or(CommandError::NoCopy)?;
         let most = self.log.settings.segment_bytes.min(MAX_SEGMENT_BYTES / 2);
         let is_full = end.0 >= most || next.0 - refill.base.0 >= MOST_OFFSETS;
-        // Its bytes end before its offsets when the next file is missing too. Loading its index finds that gap.
+        // The file ends before `lost.next` if the next file is missing too. Loading its index finds that gap.
         let has_length = refill.lost.len_from(refill.base) == Some(end.0);
         let is_last = next == refill.lost.next || has_length || (refill.lost.known.is_none() && is_full);
         let path = self.log.refill_path(refill);
         if is_last && !self.close_replaced() {
             return Err(CommandError::Busy);
         }
-        // Producers of what a start had lost were not in their table.
+        // The producer table was built without the batches that recovery lost.
         self.log.tell_producers(batches, now);
         let refill = self.log.refill.as_deref_mut().ok_or(CommandError::Busy)?;
         let (file, (blocks, rest)) = (self.files.take(), whole_blocks(&refill.rest, batches, is_last));
@@ -393,7 +395,7 @@ impl Repair<'_> {
         Ok(())
     }
 
-    /// Closes the file that is about to be replaced; readers wait from now on. Whether that can be.
+    /// Closes the file that is about to be replaced; readers wait from now on. Returns `false` if it is in use.
     fn close_replaced(&mut self) -> bool {
         let Some(segment) = self.replaced_segment() else {
             return true;
@@ -408,7 +410,8 @@ impl Repair<'_> {
         true
     }
 
-    /// The segment that is being replaced, when the log knows it; or one whose file is there and empty.
+    /// The segment that is being replaced if the log knows it, or else a segment with an empty file at the same base
+    /// offset.
     fn replaced_segment(&mut self) -> Option<&mut Segment> {
         let refill = self.log.refill.as_ref()?;
         self.log
@@ -426,7 +429,7 @@ impl Repair<'_> {
         else {
             return;
         };
-        // Somebody took away what was written so far.
+        // The file was deleted or shortened since the last piece.
         let is_short = matches!(&result, Ok(Done::Opened { len }) if Pos(*len) < end.floor(B as u64));
         let result = if is_short {
             Err(DiskError::NotFound)
@@ -452,7 +455,7 @@ impl Repair<'_> {
         ));
     }
 
-    /// A piece is in the file, or failed: then it may be brought again.
+    /// Completes a piece. If it failed, the owner may supply it again.
     fn end_piece(&mut self, result: Result<(), DiskError>) {
         let Some(refill) = self.log.refill.as_deref_mut() else {
             return;
@@ -468,7 +471,7 @@ impl Repair<'_> {
                 Ok(()) => self.adopt_new_file(),
                 Err(_) => self.reopen_replaced(),
             }
-            // What a failed sync left of the file is not known: it starts over.
+            // After a failed sync the file's contents are unknown, so the rebuild starts over.
             if result.is_ok() || matches!(piece.step, Step::Sync | Step::Rename | Step::SyncDir) {
                 self.log.refill = None;
             }
@@ -480,7 +483,7 @@ impl Repair<'_> {
             .push(Task::Done(piece.token, result.map_err(CommandError::Disk)));
     }
 
-    /// The new file is where it belongs: the log has the segment again.
+    /// Adds the segment to the log once its new file has the final name.
     fn adopt_new_file(&mut self) {
         let log = &mut *self.log;
         let Some((lost, base, next, end)) = log.refill.as_ref().map(|r| (r.lost, r.base, r.next, r.end))
@@ -489,7 +492,7 @@ impl Repair<'_> {
         };
         let replaced = lost.known.map(|(old, _)| old).filter(|old| *old < base);
         if log.segment(replaced.unwrap_or(base)).is_none() && log.log_start >= next {
-            // Nobody wants it any more, and retention does not know of it.
+            // The segment is below the log start by now, and retention does not know its file.
             return self.tasks.push(Task::SetAside(log.path(base, "log")));
         }
         match lost.known {
@@ -519,13 +522,13 @@ impl Repair<'_> {
         self.tasks.push(Task::Checkpoint);
     }
 
-    /// Readers of a segment whose file was closed may go on, with whatever is there.
+    /// Reopens the segment whose file was closed, so that its readers continue with the old or the new file.
     fn reopen_replaced(&mut self) {
         let base = self.replaced_segment().map(|segment| segment.base);
         self.tasks.extend(base.map(Task::OpenSegment));
     }
 
-    /// Sets unfinished files aside that are no longer wanted.
+    /// Renames unfinished files for deletion once they are no longer needed.
     pub(crate) fn discard_stale_files(&mut self) {
         let log = &mut *self.log;
         if log.refill.is_none() && log.waiting_refills.is_empty() {
