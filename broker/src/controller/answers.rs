@@ -1,7 +1,7 @@
-//! What brokers in session are told, and when.
+//! Responses to heartbeats, which carry the metadata to the brokers.
 //!
-//! Each has one question open: what changed since the revision it has? It is answered when something did, when its time is up,
-//! or when the broker asks again.
+//! Each broker has one parked heartbeat, which asks for the changes since its revision. It completes when there is a
+//! change, when its wait expires, or when the broker sends the next one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,22 +13,22 @@ use super::{Controller, MS, Outbox, answer, history};
 use crate::metadata::ControllerEpoch;
 use crate::native::{Response, SessionAnswer, SessionRequest, TopicGone, TopicState};
 
-/// In which what a leader saw before a decision has come to the controller.
+/// Time for ISR requests that leaders sent before a decision to reach the controller.
 const CALM_NS: u64 = 100_000_000;
-/// Most records of partitions in one answer: well within a frame.
+/// Most records in one response: well within a frame.
 const PAGE: usize = 5_000;
-/// A broker is asked again how far its replicas go when it has not said so.
+/// The delay before an unanswered request for a log report is repeated.
 const ASK_AGAIN_NS: u64 = 500 * MS;
 
 #[derive(Debug)]
 struct Question {
     call: u64,
-    /// Revision that the broker has; `None` when it has nothing of this term.
+    /// The broker's revision; `None` if it has no metadata of this term.
     known: Option<u64>,
     until: u64,
 }
 
-/// Questions of brokers.
+/// Parked heartbeats, and what each broker has been sent.
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
     open: BTreeMap<u32, Question>,
@@ -36,46 +36,46 @@ pub(super) struct Sessions {
     asked: BTreeMap<(u32, PartitionId), (u64, Option<Offset>)>,
     /// Brokers that keep a [copy of the metadata](crate::metadata::copy).
     pub(super) stamped: BTreeSet<u32>,
-    /// Brokers that have records of this term, and the revision at which each began to hear all that there is.
+    /// The revision at which each broker's last full update of this term began.
     told: BTreeMap<u32, u64>,
     /// The revision for which each was last sent a full update. It names that again if the response was lost.
     outdated: BTreeMap<u32, u64>,
-    /// The revision up to which each said that it has them.
+    /// The revision that each broker has acknowledged.
     heard: BTreeMap<u32, u64>,
 }
 
 impl Sessions {
-    /// A broker is gone. Its open question ends soon, should the connection live on.
+    /// Drops the report requests for a dead broker. Its parked heartbeat expires by itself.
     pub(super) fn forget(&mut self, node: u32) {
         self.asked.retain(|(asked, _), _| *asked != node);
     }
 
-    /// Whether a broker has heard of this term from it.
+    /// Whether a broker has been sent metadata in this term.
     pub(super) fn has_told(&self, node: u32) -> bool {
         self.told.contains_key(&node)
     }
 
-    /// Whether no broker has heard of this term from it.
+    /// Whether no broker has been sent metadata in this term.
     pub(super) fn has_told_nobody(&self) -> bool {
         self.told.is_empty()
     }
 
-    /// A broker shall tell how far a replica goes.
+    /// Requests a report on a replica's log.
     pub(super) fn ask(&mut self, node: u32, at: PartitionId) {
         self.asked.entry((node, at)).or_default().1 = None;
     }
 
-    /// A broker shall raise a replica's log start, and report again.
+    /// Requests that a broker raise a replica's log start and report again.
     pub(super) fn demand_start(&mut self, node: u32, at: PartitionId, start: Offset) {
         self.asked.insert((node, at), (0, Some(start)));
     }
 
-    /// It did, or need not any more.
+    /// Removes the request for a report that has arrived.
     pub(super) fn told(&mut self, node: u32, at: PartitionId) {
         self.asked.remove(&(node, at));
     }
 
-    /// What a broker is to be asked now.
+    /// The report requests that are due for a broker.
     fn questions(&mut self, node: u32, now: u64) -> Vec<PartitionId> {
         let first = PartitionId {
             topic: TopicId([0; 16]),
@@ -96,10 +96,11 @@ impl Sessions {
 }
 
 impl Controller {
-    /// Whether every broker but `me` has heard all that was decided, and nothing was for a moment. The controller's own process must not stop
-    /// before. *It gives its partitions to others, and is gone; nobody knows who leads them until the next controller speaks, a third of a
-    /// second later. Or one of the new leaders saw its copies in step a moment ago and asks for it to be in sync: until somebody refuses
-    /// that, acknowledgements wait for it.*
+    /// Whether every broker but `me` has acknowledged all decisions, and none was made for a moment.
+    ///
+    /// A controlled shutdown of the controller's own broker waits for this. Otherwise its partitions' new leaders would
+    /// stay unknown until the next controller takes over. A new leader may also just have proposed this broker for the
+    /// ISR, and acknowledgements wait for it until a controller refuses that.
     #[must_use]
     pub fn has_told_all(&self, me: u32) -> bool {
         let last = self.changes.last();
@@ -108,7 +109,7 @@ impl Controller {
         self.stepped_at >= self.changed.1 + CALM_NS && others.all(|node| node == me || has(node))
     }
 
-    /// Keeps the question of a broker until there is something to tell. One it asked before is over.
+    /// Parks a heartbeat until there is something to send, and completes the broker's previous one.
     pub(super) fn park(&mut self, now: u64, call: u64, request: &SessionRequest, out: &mut Outbox) {
         let question = Question {
             call,
@@ -125,7 +126,7 @@ impl Controller {
 
     fn nothing_new(&self, known: Option<u64>) -> SessionAnswer {
         SessionAnswer {
-            // Who has nothing of this term still has nothing.
+            // Epoch 0 makes a broker without metadata of this term ask for a full update again.
             controller_epoch: known.map_or(ControllerEpoch(0), |_| self.epoch),
             store: known.map_or(0, |_| self.latest.0),
             revision: known.unwrap_or(0),
@@ -139,7 +140,7 @@ impl Controller {
         }
     }
 
-    /// Answers the brokers that have something to hear, or waited long enough.
+    /// Completes the parked heartbeats that have something to carry or have expired.
     pub(super) fn answer_sessions(&mut self, now: u64, out: &mut Outbox) {
         let nodes: Vec<u32> = self.sessions.open.keys().copied().collect();
         for node in nodes {
@@ -177,7 +178,7 @@ impl Controller {
         }
     }
 
-    /// What changed since `known`, as much as fits.
+    /// One page of the changes since `known`.
     fn news(&mut self, node: u32, known: Option<u64>) -> SessionAnswer {
         if known.is_none() {
             self.sessions.told.insert(node, self.changes.last());

@@ -1,6 +1,6 @@
-//! Preferred leaders get their partitions back by themselves, when they have been in sync for a while.
+//! Automatic preferred leader election, once the preferred replica has been in the ISR for a while.
 //!
-//! Not at once: a broker that comes and goes would move its partitions, and all their clients, each time.
+//! Without the delay, a flapping broker would move its partitions and their clients each time.
 
 use std::collections::BTreeMap;
 
@@ -10,19 +10,19 @@ use super::election::Wanted;
 use super::{Controller, MS, chunk_of};
 use crate::metadata::records::PartitionRecord;
 
-/// So often in the time that a preferred leader waits it is looked whether that is over.
+/// Checks per rebalance delay.
 const LOOKS: u64 = 16;
 
-/// Partitions whose preferred replica is in sync while another one leads.
+/// Partitions whose preferred replica is in the ISR but not the leader.
 #[derive(Debug, Default)]
 pub(super) struct Balance {
-    /// Since when, in monotonic nanoseconds.
+    /// When each entered that state, in monotonic nanoseconds.
     since: BTreeMap<PartitionId, u64>,
     look_at: u64,
 }
 
 impl Balance {
-    /// The record of a partition is this from now on.
+    /// Tracks a partition's new record.
     pub(super) fn saw(&mut self, now: u64, at: PartitionId, record: &PartitionRecord) {
         let preferred = record.replicas.first();
         let waits = record.leader.is_some() && record.leader.as_ref() != preferred;
@@ -33,12 +33,12 @@ impl Balance {
         }
     }
 
-    /// A topic is gone.
+    /// Stops tracking a deleted topic.
     pub(super) fn forget(&mut self, topic: TopicId) {
         self.since.retain(|at, _| at.topic != topic);
     }
 
-    /// Partitions that have waited for `pause`. Should nothing come of it, they wait as long again.
+    /// Returns the partitions that have waited for `pause`, and restarts their wait in case the election fails.
     fn due(&mut self, now: u64, pause: u64) -> Vec<PartitionId> {
         if now < self.look_at {
             return Vec::new();
@@ -54,7 +54,7 @@ impl Balance {
 }
 
 impl Controller {
-    /// Gives preferred leaders their partitions back.
+    /// Requests the preferred elections that are due.
     pub(super) fn rebalance(&mut self, now: u64) {
         let pause = self.settings.rebalance_ms * MS;
         if !self.settled || pause == 0 {

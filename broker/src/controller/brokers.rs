@@ -1,7 +1,7 @@
-//! The brokers of a cluster as its controller knows them: who lives, in which life, on which disk, and who may lead.
+//! The controller's registry of brokers: their liveness, incarnation and disk, and which of their replicas may lead.
 //!
-//! A broker is in one [`Standing`]; [`Broker::enter`] is the one place that changes it. What a new life has lost is known only
-//! while it arrives: when it is admitted, the records of its partitions say all that is left to know.
+//! Only [`Broker::enter`] changes a broker's [`Standing`]. What a new incarnation has lost is tracked only until its
+//! admission; from then on the partition records reflect it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,27 +14,27 @@ use crate::metadata::Version;
 use crate::metadata::records::BrokerRecord;
 use crate::native::{BrokerInfo, DiskId, NodeId, SessionRequest};
 
-/// How a broker stands.
+/// A broker's state in the controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Standing {
-    /// The records speak of it; this controller has not heard of it.
+    /// Registered in the store, but without a heartbeat in this term.
     Known,
-    /// A new life: its partitions are looked through before it hears anything.
+    /// A new incarnation. It receives no metadata until its partitions' records are updated.
     Arriving,
     /// In session.
     Live,
-    /// In session, and about to stop.
+    /// In session, and in a controlled shutdown.
     Leaving,
-    /// Silent for too long, or its process has ended.
+    /// Its session timed out, or its process has ended.
     Gone,
-    /// Its record is being removed: until then nothing counts that it says, and nothing is given to it.
+    /// Its record is being removed. Meanwhile its heartbeats are refused and it is assigned nothing.
     Forgotten,
 }
 
-/// What a new life does not have any more.
+/// What the partition records must reflect before a new incarnation is admitted.
 #[derive(Debug, Default)]
 struct Arrival {
-    /// It has another disk than the one that its places were earned with.
+    /// Its data directory is not the one with which it joined its ISRs.
     wiped: bool,
     /// Partitions that may have lost their last records.
     suspect: BTreeSet<PartitionId>,
@@ -44,30 +44,30 @@ struct Arrival {
     void: BTreeSet<PartitionId>,
 }
 
-/// One of them.
+/// A registered broker.
 #[derive(Debug)]
 pub(super) struct Broker {
     pub(super) info: BrokerInfo,
     pub(super) disk: DiskId,
-    /// Random number of this life; 0 when an earlier version wrote the record.
+    /// The random id of this incarnation; 0 if an earlier release wrote the record.
     life: u64,
     pub(super) standing: Standing,
-    /// Of its record; 0 before it has one.
+    /// The version of its record; 0 before it has one.
     pub(super) version: Version,
-    /// Monotonic nanoseconds.
+    /// The last heartbeat, in monotonic nanoseconds.
     heard_at: u64,
     /// The first heartbeat of this incarnation in this term.
     first_heard_at: Option<u64>,
     /// Its session's connection closed after its last heartbeat.
     disconnected: bool,
-    /// The records of its partitions were right once in this life. Until then what it has lost must not be forgotten, though it
-    /// falls silent or starts again: *it arrives with an empty disk, restarts, and its places would be those of the full one*.
+    /// The partition records reflect this incarnation's start. Until then its losses must survive a timeout or another
+    /// restart. Otherwise a broker that starts twice on an empty disk would keep the ISR memberships of the full one.
     admitted: bool,
     arrival: Arrival,
     /// Partitions that it has neither caught up in nor won a [comparison](super::comparison) of since an unclean shutdown.
     unverified: BTreeSet<PartitionId>,
     fenced: Vec<ShardId>,
-    /// Copies that take no records, and the latest epochs in which they may have told a leader how far they go.
+    /// Failed replicas, each with the latest epoch in which it may have reported its offset to a leader.
     suspect: BTreeMap<PartitionId, LeaderEpoch>,
 }
 
@@ -77,7 +77,8 @@ impl Broker {
         self.standing = standing;
     }
 
-    /// Whether the data directory of who speaks has what this life left there. One that was put back to an earlier state counts as another.
+    /// Whether `request` comes from this incarnation's data directory. One that was rolled back counts as another
+    /// directory.
     fn is_on_disk_of(&self, request: &SessionRequest) -> bool {
         self.disk == request.disk && (self.life == 0 || request.lives.contains(&self.life))
     }
@@ -105,12 +106,12 @@ impl Broker {
         )
     }
 
-    /// Whether the shard that has the partition takes no writes any more.
+    /// Whether the partition's shard is fenced.
     fn is_fenced(&self, at: PartitionId) -> bool {
         !self.fenced.is_empty() && self.fenced.contains(&at.shard(self.info.shards))
     }
 
-    /// Whether its copy takes records.
+    /// Whether its replica accepts writes.
     fn takes(&self, at: PartitionId) -> bool {
         !self.is_fenced(at) && !self.suspect.contains_key(&at)
     }
@@ -130,20 +131,20 @@ impl Broker {
     }
 }
 
-/// What a sign of life means.
+/// How the controller classifies a heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Heard {
-    /// The life that the records know goes on; this controller had not heard of it.
+    /// The first heartbeat in this term from a registered incarnation.
     Known,
-    /// A life goes on; whether it came back, or how it stands changed.
+    /// A further heartbeat. `changed` is set if the broker came back or reports a new state.
     Again { changed: bool },
-    /// A new life.
+    /// A new incarnation.
     New,
-    /// A process that must not be in the cluster, or not now, and why.
+    /// The process may not join the cluster, at least for now.
     Refused(WireError, String),
 }
 
-/// All of them.
+/// All registered brokers.
 #[derive(Debug, Default)]
 pub(super) struct Brokers {
     all: BTreeMap<u32, Broker>,
@@ -159,7 +160,7 @@ impl Brokers {
             .map(|(node, _)| *node)
     }
 
-    /// Takes a broker from its record.
+    /// Adds a broker from its stored record.
     pub(super) fn know(&mut self, node: u32, record: BrokerRecord, version: Version) {
         let disk = u128::from_str_radix(&record.disk, 16).unwrap_or_default();
         let broker = Broker {
@@ -189,7 +190,7 @@ impl Brokers {
         self.all.insert(node, broker);
     }
 
-    /// Takes a sign of life at `now`, in monotonic nanoseconds. `session` is how long a broker lives without one.
+    /// Handles a heartbeat. `now` and the timeout `session` are in monotonic nanoseconds.
     pub(super) fn hear(&mut self, now: u64, session: u64, request: &SessionRequest) -> Heard {
         let node = request.broker.node.0;
         if let Some(known) = self.all.get_mut(&node) {
@@ -274,7 +275,7 @@ impl Brokers {
         Some(&broker.info)
     }
 
-    /// Whether who speaks was taken for gone in this very life.
+    /// Whether the incarnation that sent `request` had been declared dead.
     pub(super) fn is_gone(&self, request: &SessionRequest) -> bool {
         let known = self.all.get(&request.broker.node.0);
         known.is_some_and(|known| {
@@ -298,7 +299,7 @@ impl Brokers {
         }
     }
 
-    /// A new epoch of a partition has begun.
+    /// Notes that a new leader epoch of the partition is committed.
     pub(super) fn led_anew(&mut self, at: PartitionId) {
         for broker in self.all.values_mut() {
             broker.arrival.void.remove(&at);
@@ -312,12 +313,12 @@ impl Brokers {
         }
     }
 
-    /// The records of its partitions are right: it is in the cluster.
+    /// Admits a broker, now that its partitions' records and its registration are committed.
     pub(super) fn admit(&mut self, node: u32, version: Version) {
         let Some(broker) = self.all.get_mut(&node) else {
             return;
         };
-        // The record is there, though the broker may be gone since.
+        // The record is committed even if the broker has died since.
         broker.version = version;
         if broker.standing == Standing::Arriving {
             broker.arrival = Arrival::default();
@@ -326,14 +327,14 @@ impl Brokers {
         }
     }
 
-    /// The record of an earlier life than the present one was written.
+    /// Notes that a previous incarnation's record was committed.
     pub(super) fn recorded(&mut self, node: u32, version: Version) {
         if let Some(broker) = self.all.get_mut(&node) {
             broker.version = version;
         }
     }
 
-    /// A broker's process has ended. Whether that is news.
+    /// Declares an incarnation dead. Returns whether it was alive.
     pub(super) fn lose(&mut self, node: u32, generation: u64) -> bool {
         let broker = self.all.get_mut(&node);
         let there = |broker: &&mut Broker| broker.info.generation == generation && broker.is_there();
@@ -343,7 +344,7 @@ impl Brokers {
         })
     }
 
-    /// Brokers that have said nothing since `before`, in monotonic nanoseconds.
+    /// Brokers without a heartbeat since `before`, in monotonic nanoseconds.
     pub(super) fn silent(&self, before: u64) -> Vec<(u32, u64)> {
         let silent = self.all.iter().filter(|(_, broker)| {
             broker.is_there() && broker.standing != Standing::Known && broker.heard_at < before
@@ -353,8 +354,8 @@ impl Brokers {
             .collect()
     }
 
-    /// Whether any broker that lives has spoken in this term. A refused one counts: if all were restored or moved, all are refused until the
-    /// controller gives up on their previous incarnations.
+    /// Whether any live broker has sent a heartbeat in this term. A refused one counts: if all were restored or moved,
+    /// all are refused until the controller gives up on their previous incarnations.
     pub(super) fn is_anyone_heard(&self) -> bool {
         let heard = |broker: &Broker| broker.is_there() && broker.standing != Standing::Known;
         self.contested || self.all.values().any(heard)
@@ -368,37 +369,37 @@ impl Brokers {
         heard.count() * 2 < there().count() + lost.count()
     }
 
-    /// Nobody could be heard for a while, because nobody listened: that is not held against them.
+    /// Extends all sessions by the time for which the controller was paused.
     pub(super) fn excuse(&mut self, nanos: u64) {
         for broker in self.all.values_mut() {
             broker.heard_at += nanos;
         }
     }
 
-    /// Whether somebody is missing.
+    /// Whether any registered broker is considered dead.
     pub(super) fn is_anyone_gone(&self) -> bool {
         self.all.values().any(|broker| broker.standing == Standing::Gone)
     }
 
-    /// Those that this controller has not heard of.
+    /// Registered brokers that have neither sent a heartbeat in this term nor been declared dead.
     pub(super) fn unheard(&self) -> impl Iterator<Item = &Broker> {
         self.all
             .values()
             .filter(|broker| broker.standing == Standing::Known)
     }
 
-    /// All that were ever in the cluster, but for those that are being forgotten.
+    /// All registered brokers, except those that are being removed.
     pub(super) fn nodes(&self) -> impl Iterator<Item = u32> {
         let known = |(_, broker): &(&u32, &Broker)| broker.standing != Standing::Forgotten;
         self.all.iter().filter(known).map(|(node, _)| *node)
     }
 
-    /// Whether the records speak of a broker.
+    /// Whether a broker is registered.
     pub(super) fn knows(&self, node: u32) -> bool {
         self.all.contains_key(&node)
     }
 
-    /// The record of a broker that is gone is being removed; or stays after all, with `false`.
+    /// Marks a dead broker as being removed, or undoes that with `false`.
     pub(super) fn begin_to_forget(&mut self, node: u32, forget: bool) {
         if let Some(broker) = self.all.get_mut(&node) {
             broker.enter(if forget {
@@ -409,7 +410,7 @@ impl Brokers {
         }
     }
 
-    /// There is no record of a broker any more: should it come back, it is a new one.
+    /// Removes a broker whose record is deleted. If it returns, it registers as a new one.
     pub(super) fn forget(&mut self, node: u32) {
         self.all.remove(&node);
     }
@@ -418,7 +419,7 @@ impl Brokers {
         self.all.get(&node)
     }
 
-    /// Those that clients and others can talk to.
+    /// Brokers that are admitted and in session.
     pub(super) fn live(&self) -> impl Iterator<Item = &Broker> {
         let live = |broker: &&Broker| matches!(broker.standing, Standing::Live | Standing::Leaving);
         self.all.values().filter(live)
@@ -432,12 +433,12 @@ impl Brokers {
         self.all.get(&node).filter(|broker| broker.is_there())
     }
 
-    /// Whether a broker lives.
+    /// Whether a broker is registered and not considered dead.
     pub(super) fn is_alive(&self, node: u32) -> bool {
         self.alive(node).is_some()
     }
 
-    /// Whether a replica can be in sync.
+    /// Whether a replica can be in the ISR: its broker is alive and it accepts writes.
     pub(super) fn is_there(&self, node: u32, at: PartitionId) -> bool {
         self.there(node, at).is_some()
     }
@@ -464,17 +465,17 @@ impl Brokers {
             .is_some_and(|broker| broker.unverified.contains(&at))
     }
 
-    /// The same of any of its replicas.
+    /// Whether a broker has any unverified replica.
     pub(super) fn is_in_doubt(&self, node: u32) -> bool {
         self.get(node).is_some_and(|broker| !broker.unverified.is_empty())
     }
 
-    /// The latest epoch in which a copy that shall begin anew may have told a leader how far it goes.
+    /// The latest epoch in which a failed replica may have reported its offset to a leader.
     pub(super) fn spoke_in(&self, node: u32, at: PartitionId) -> Option<LeaderEpoch> {
         self.get(node)?.suspect.get(&at).copied()
     }
 
-    /// Whether a replica can be in sync, in this life of its broker; 0 is any.
+    /// Whether a replica can be in the ISR and its broker has this boot generation; 0 matches any.
     pub(super) fn lives_as(&self, node: u32, generation: u64, at: PartitionId) -> bool {
         let broker = self.there(node, at);
         broker.is_some_and(|broker| [0, broker.info.generation].contains(&generation))
@@ -496,36 +497,36 @@ impl Brokers {
         })
     }
 
-    /// Whether a replica can at least serve what it has.
+    /// Whether a replica can at least serve reads.
     pub(super) fn may_serve(&self, node: u32, at: PartitionId) -> bool {
         self.alive(node)
             .is_some_and(|broker| broker.standing == Standing::Live && !broker.is_fenced(at))
     }
 
-    /// Whether a leader can go on. One whose copy takes no records has to, until another one can lead.
+    /// Whether a leader can keep its leader epoch. One with a failed replica keeps leading until it has a successor.
     pub(super) fn may_stay(&self, node: u32, at: PartitionId) -> bool {
         self.alive(node)
             .is_some_and(|broker| !broker.arrival.void.contains(&at))
     }
 
-    /// Whether a new life is on its way in.
+    /// Whether a new incarnation awaits admission.
     pub(super) fn is_arriving(&self, node: u32) -> bool {
         self.get(node)
             .is_some_and(|broker| broker.standing == Standing::Arriving)
     }
 
-    /// Whether it wants to stop.
+    /// Whether a broker is in a controlled shutdown.
     pub(super) fn is_leaving(&self, node: u32) -> bool {
         self.get(node)
             .is_some_and(|broker| broker.standing == Standing::Leaving)
     }
 
-    /// Whether a broker arrives with an empty disk, or another one.
+    /// Whether a broker awaits admission with an empty or different disk.
     pub(super) fn is_wiped(&self, node: u32) -> bool {
         self.get(node).is_some_and(|broker| broker.arrival.wiped)
     }
 
-    /// Whether a broker that arrives has lost what its place in the in-sync set of a partition stands for.
+    /// Whether a broker that awaits admission has lost records of the partition that an ISR member must have.
     pub(super) fn has_lost(&self, node: u32, at: PartitionId) -> bool {
         let arriving = self
             .get(node)
@@ -540,7 +541,7 @@ fn suspects(request: &SessionRequest) -> BTreeMap<PartitionId, LeaderEpoch> {
 }
 
 impl Broker {
-    /// The same life says how it stands now. Whether that changes anything for its partitions.
+    /// Applies a heartbeat of the same incarnation. Returns whether the broker's partitions must be recomputed.
     fn go_on(&mut self, request: &SessionRequest) -> bool {
         let moved = self.info != request.broker;
         let suspect = suspects(request);

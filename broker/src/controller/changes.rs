@@ -1,21 +1,21 @@
-//! What brokers have to hear: for each record the revision of its last change, and nothing else of the past.
+//! The change index from which brokers are updated: the revision of each record's last change, and no other history.
 //!
-//! A broker names the revision it has and gets what changed since, each record once and in its latest form. So a slow broker
-//! costs no memory, and nothing stale is ever sent.
+//! A broker names its revision and gets each record that changed since, once and in its latest form. A slow broker
+//! therefore costs no memory, and nothing stale is sent.
 //!
-//! A deletion is told until it is over; then only its revision counts. *Node 4 has no replica of a topic, and cannot be reached while nodes 1 to 3
-//! delete it. When it is back nothing is left that would take the topic from it.* So who has not heard of the latest deletion that is over,
-//! and may know its topic, is told everything anew, and lets go of what is not named.
+//! A deletion stays in the index until it completes. A broker without a replica of the topic is not waited for and can
+//! miss it. So a broker whose revision predates the last completed deletion gets a full update, and forgets the topics
+//! that it omits.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
 
 use ringfence_engine::types::{PartitionId, TopicId};
 
-/// Something that brokers hear of.
+/// A unit of metadata that brokers receive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Item {
-    /// Who lives, and where.
+    /// The live brokers and their addresses.
     Brokers,
     /// Name, settings and size of a topic.
     Topic(TopicId),
@@ -25,13 +25,13 @@ pub(super) enum Item {
     Gone(TopicId),
 }
 
-/// The revisions.
+/// The index.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
     last: u64,
     by_revision: BTreeMap<u64, Item>,
     by_item: HashMap<Item, u64>,
-    /// Of the latest deletion that is not told any more.
+    /// The revision of the latest deletion that has left the index.
     buried: u64,
 }
 
@@ -41,7 +41,7 @@ impl Changes {
         self.last
     }
 
-    /// Something changed.
+    /// Gives an item the next revision.
     pub(super) fn note(&mut self, item: Item) {
         self.last += 1;
         self.by_revision.insert(self.last, item);
@@ -50,21 +50,22 @@ impl Changes {
         }
     }
 
-    /// Something need not be told any more.
+    /// Removes an item from the index.
     pub(super) fn forget(&mut self, item: Item) {
         if let Some(revision) = self.by_item.remove(&item) {
             self.by_revision.remove(&revision);
         }
     }
 
-    /// The deletion of a topic is over.
+    /// Removes a completed deletion from the index.
     pub(super) fn bury(&mut self, topic: TopicId) {
         let revision = self.by_item.get(&Item::Gone(topic));
         self.buried = self.buried.max(revision.copied().unwrap_or(0));
         self.forget(Item::Gone(topic));
     }
 
-    /// Whether a broker that knows what changed up to `known`, and began with all that there was at `since`, can go on from there.
+    /// Whether an incremental update is enough for a broker at revision `known` whose last full update began at
+    /// `since`.
     pub(super) fn leads_on_from(&self, known: u64, since: u64) -> bool {
         known.max(since) >= self.buried
     }

@@ -51,8 +51,8 @@ impl History {
         (last.max(self.accepted).unwrap_or_default(), end)
     }
 
-    /// Whether this log starts at or after the end of `other`, and ends later. Without an accepted epoch nothing else shows that when
-    /// this one is empty.
+    /// Whether this log starts at or after the end of `other`, and ends later. Without an accepted epoch, nothing else
+    /// shows that an empty log is the newer one.
     fn is_past(&self, other: &History) -> bool {
         let (_, end) = other.end();
         self.accepted.is_none() && self.positions.len() > 1 && self.start() >= end && self.end().1 > end
@@ -65,8 +65,8 @@ impl History {
         self.end().1 > end && (epoch.is_none() || has_last_record() || self.start() >= end)
     }
 
-    /// How much of this log the start of `other` deletes. Records of epochs that `other` never accepted stay: an unclean election may
-    /// have reused their offsets.
+    /// The offset up to which the log start of `other` applies to this log. Records of epochs that `other` never
+    /// accepted stay: an unclean election may have reused their offsets.
     fn start_by(&self, other: &History) -> Offset {
         let known = self
             .positions
@@ -83,7 +83,7 @@ impl History {
 /// The result of a comparison.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Verdict {
-    /// The leaderless epoch that it is valid in.
+    /// The verdict is valid only in this leader epoch.
     pub(super) leader_epoch: u32,
     /// The replicas with the most complete log.
     pub(super) isr: Vec<u32>,
@@ -203,7 +203,7 @@ mod tests {
         reports
     }
 
-    /// Of nodes 1 and 2.
+    /// Compares the logs of nodes 1 and 2.
     fn verdict(eligible: &[u32], logs: [Log<'_>; 2]) -> Option<Vec<u32>> {
         let record = PartitionRecord {
             isr: Vec::new(),

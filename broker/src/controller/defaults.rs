@@ -30,7 +30,7 @@ const DIFFERENT: &str = "brokers differ in a topic default, and all use this val
 struct Rule {
     key: &'static str,
     get: fn(&TopicSettings) -> u64,
-    /// Raises it to a value above the present one.
+    /// Raises the setting to a value above the present one.
     set: fn(&mut TopicSettings, u64),
 }
 
@@ -94,7 +94,7 @@ const RULES: &[Rule] = &[
 ];
 
 const PARTITIONS: &str = "num.partitions";
-/// The defaults that are no [`TopicSettings`]; the largest wins too. They have the positions from [`FIRST_EXTRA`] on.
+/// The defaults outside [`TopicSettings`], at the positions from [`FIRST_EXTRA`] on. The largest wins here too.
 const EXTRAS: [&str; 7] = [
     compaction::DELETE_RETENTION,
     compaction::MIN_LAG,
@@ -104,7 +104,7 @@ const EXTRAS: [&str; 7] = [
     OFFSETS_FACTOR,
     PARTITIONS,
 ];
-/// So many of them are settings of compacted topics.
+/// The first this many [`EXTRAS`] are settings of compacted topics.
 const COMPACTION_EXTRAS: usize = 4;
 const FIRST_EXTRA: u32 = 100;
 /// Carries a topic's [`ReplicaGoal`] among its settings, to brokers that report the extras.
@@ -133,7 +133,7 @@ fn entry((index, value): (u32, u64)) -> ReplicaEnd {
 /// The rest of a broker's [`report`], from the settings that it was given.
 pub(crate) fn report_extras(given: &BTreeMap<String, String>) -> impl Iterator<Item = ReplicaEnd> {
     let policy = compaction::defaults(given);
-    // The bits of positive numbers are ordered as they are.
+    // Non-negative floats sort like their bit patterns.
     let ratio = policy.min_dirty_ratio.abs().to_bits();
     let compaction = [
         policy.delete_retention_ms,
@@ -156,7 +156,7 @@ fn show_extra(key: &str, value: u64) -> String {
     }
 }
 
-/// Removes what [`ClusterDefaults::complete`] has added to a topic's settings although it is none.
+/// Removes and returns the goal that [`ClusterDefaults::complete`] has added to a topic's settings.
 pub(super) fn take_goal(settings: &mut Vec<Setting>) -> Option<ReplicaGoal> {
     let at = settings.iter().position(|setting| setting.key == GOAL)?;
     serde_json::from_str(&settings.remove(at).value).ok()
@@ -201,7 +201,7 @@ struct WithProfile<T> {
 /// The profiles of all brokers, and the defaults that follow from them.
 #[derive(Debug)]
 pub(super) struct ClusterDefaults {
-    /// Those of the controller's own broker.
+    /// The defaults of the controller's own broker.
     own: TopicSettings,
     agreed: TopicSettings,
     profiles: BTreeMap<u32, Profile>,
@@ -220,7 +220,7 @@ impl ClusterDefaults {
         &self.agreed
     }
 
-    /// Takes a broker's profile; returns whether the settings of topics may have changed.
+    /// Sets a broker's profile. Returns whether the settings of topics may have changed.
     pub(super) fn set(&mut self, node: u32, profile: Profile) -> bool {
         if self.profiles.get(&node).unwrap_or(&Profile::default()) == &profile
             || Mutant::BrokersKeepOwnDefaults.is_on()
@@ -264,7 +264,8 @@ impl ClusterDefaults {
         (own != agreed).then(|| show_extra(key, agreed))
     }
 
-    /// They must not depend on which broker is the controller when a topic is created; `own` is its default factor.
+    /// The default replication factors, which must not depend on which broker is the controller. `own` is this broker's
+    /// default.
     pub(super) fn factors(&self, own: u16) -> Factors {
         let agreed = |key| self.largest(key).unwrap_or(0) as u16;
         Factors {
@@ -278,7 +279,7 @@ impl ClusterDefaults {
         own.max(self.largest(PARTITIONS).unwrap_or(0) as u32)
     }
 
-    /// Names the brokers whose defaults are not used.
+    /// Logs the brokers whose defaults are overruled.
     pub(super) fn warn_of_differences(&self) {
         for (node, profile) in &self.profiles {
             for (setting, value) in EXTRAS

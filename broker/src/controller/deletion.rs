@@ -1,11 +1,10 @@
-//! The deletion of a topic: its name is free at once, its files go broker by broker.
+//! Topic deletion: the name is free at once, and each broker then deletes its files.
 //!
-//! The tombstone is all that the store has of it. What the brokers have done so far is asked again by the next controller: a
-//! topic that is gone already is deleted with success. A broker that was forgotten holds up no deletion.
+//! The store holds only the tombstone, not the progress. A new controller asks all brokers again, and deleting a topic
+//! that is already gone succeeds. A forgotten broker holds up no deletion.
 //!
-//! When all brokers with files have deleted them durably, the tombstone goes, and with it all that is known here. Nobody needs it any more: each
-//! node that could have files was in the tombstone, and was waited for, however long it was away. Others may know the topic all the same, without
-//! files: one that had no time to hear of the deletion hears everything anew ([`super::changes`]).
+//! The tombstone lists every broker that could have files, and is removed once all have deleted them durably, however
+//! long that takes. A broker without files that missed the deletion gets a full update ([`super::changes`]).
 
 use std::collections::BTreeMap;
 
@@ -16,17 +15,16 @@ use super::{Controller, chunk_of};
 use crate::metadata::records::Tombstone;
 use crate::native::{NodeId, PartitionsDropped, TopicDeletion};
 
-/// A deletion that is not over.
+/// A deletion in progress.
 #[derive(Debug)]
 pub(super) struct Deletion {
     /// How many partitions the topic had.
     pub(super) partitions: u32,
-    /// The name that it had.
     name: String,
     /// Milliseconds since 1970.
     deleted_ms: i64,
     replicas: BTreeMap<u32, ReplicaStage>,
-    /// Transitions that are not allowed; a fault of ours.
+    /// The number of illegal transitions, which would be controller bugs.
     refused: u64,
     /// Its tombstone is being removed.
     burial: bool,
@@ -48,7 +46,7 @@ impl Deletion {
         }
     }
 
-    /// Moves a broker's part on, if it may go there.
+    /// Changes the state of a broker's replicas, if the transition is legal.
     fn enter(&mut self, node: u32, stage: ReplicaStage) {
         let Some(present) = self.replicas.get_mut(&node) else {
             return;
@@ -65,7 +63,7 @@ impl Deletion {
         self.replicas.get(&node).copied()
     }
 
-    /// A broker was told to delete its part. It is told again whenever it may not have heard it.
+    /// Notes that the deletion was sent to a broker. It is sent again whenever it may have been lost.
     pub(super) fn told(&mut self, node: u32) {
         use ReplicaStage::{DeletionStarted, DeletionSuccessful};
         if !matches!(self.stage(node), Some(DeletionStarted | DeletionSuccessful)) {
@@ -73,14 +71,15 @@ impl Deletion {
         }
     }
 
-    /// A broker has deleted its part. Only what it was told here counts: what an earlier controller told it comes again.
+    /// Notes that a broker has deleted its replicas. This counts only after this controller has sent the deletion; an
+    /// earlier controller's is repeated.
     fn dropped(&mut self, node: u32) {
         if self.stage(node) == Some(ReplicaStage::DeletionStarted) {
             self.enter(node, ReplicaStage::DeletionSuccessful);
         }
     }
 
-    /// A broker is gone, and can delete nothing that it has not deleted yet.
+    /// Suspends the deletion on a dead broker.
     pub(super) fn broker_left(&mut self, node: u32) {
         use ReplicaStage::{DeletionIneligible, DeletionSuccessful};
         if !matches!(self.stage(node), Some(DeletionIneligible | DeletionSuccessful)) {
@@ -88,7 +87,7 @@ impl Deletion {
         }
     }
 
-    /// A broker is back. Whether it has to be told again.
+    /// Resumes the deletion on a broker that is back. Returns whether it must be sent again.
     pub(super) fn broker_came(&mut self, node: u32) -> bool {
         let away = self.stage(node) == Some(ReplicaStage::DeletionIneligible);
         if away {
@@ -97,30 +96,30 @@ impl Deletion {
         away
     }
 
-    /// Transitions that were asked for and are not allowed.
+    /// The number of illegal transitions.
     pub(super) fn refused(&self) -> u64 {
         self.refused
     }
 
-    /// Only these brokers have a part in it.
+    /// Stops waiting for brokers that are not known.
     pub(super) fn keep(&mut self, is_known: impl Fn(u32) -> bool) {
         self.replicas.retain(|node, _| is_known(*node));
     }
 
-    /// Whether every broker has deleted its part.
+    /// Whether every broker has deleted its replicas.
     pub(super) fn is_done(&self) -> bool {
         let mut stages = self.replicas.values();
         stages.all(|stage| *stage == ReplicaStage::DeletionSuccessful)
     }
 
-    /// Whether its tombstone can go now; true once.
+    /// Starts the removal of the tombstone. Returns false if it has already started.
     pub(super) fn begin_burial(&mut self) -> bool {
         !std::mem::replace(&mut self.burial, true)
     }
 }
 
 impl Controller {
-    /// Topics that brokers still have files of, and which brokers those are.
+    /// The unfinished deletions, with the brokers that still have files.
     pub(super) fn deletions_left(&self) -> Vec<TopicDeletion> {
         let open = self.deletions.iter().filter(|(_, deletion)| !deletion.is_done());
         let told = open.map(|(id, deletion)| {
@@ -147,7 +146,7 @@ impl Controller {
         }
     }
 
-    /// A broker has deleted a topic, or partitions that were moved away from it.
+    /// Handles a broker's report that it has deleted a topic, or replicas that were reassigned away.
     pub(super) fn on_dropped(&mut self, node: u32, dropped: &PartitionsDropped) {
         if let Some(deletion) = self.deletions.get_mut(&dropped.topic) {
             deletion.dropped(node);
@@ -165,7 +164,7 @@ impl Controller {
         }
     }
 
-    /// The tombstone of a deletion is gone.
+    /// Drops a deletion whose tombstone has been removed.
     pub(super) fn on_buried(&mut self, id: TopicId) {
         if let Some(deletion) = self.deletions.remove(&id) {
             self.figures.illegal_transitions += deletion.refused;
@@ -173,7 +172,7 @@ impl Controller {
         self.changes.bury(id);
     }
 
-    /// The store had no room for the removal of a tombstone.
+    /// Retries the removal of a tombstone that a full store rejected.
     pub(super) fn put_off_burial(&mut self, id: TopicId) {
         if let Some(deletion) = self.deletions.get_mut(&id) {
             deletion.burial = false;
@@ -199,7 +198,7 @@ mod tests {
         deletion
     }
 
-    /// What happens to a broker's part, whatever stage it is in: repetitions and late words change nothing, and are no fault.
+    /// Repeated and late events change nothing and do not count as illegal transitions.
     #[test]
     fn every_event_leads_from_every_stage_to_an_allowed_one() {
         use ReplicaStage::{DeletionIneligible, DeletionStarted, DeletionSuccessful, Offline};
@@ -243,7 +242,7 @@ mod tests {
         }
     }
 
-    /// Who is away cannot be told.
+    /// A deletion cannot start on a broker that is down.
     #[test]
     fn a_transition_that_is_not_allowed_is_refused_and_counted() {
         let mut deletion = deletion(ReplicaStage::DeletionIneligible);

@@ -1,7 +1,8 @@
-//! Who leads and who is in sync, as functions of a partition's record and of who lives (`docs/internals/controller.md`).
+//! Leader election and ISR changes, as pure functions of a partition's record and the brokers' states
+//! (`docs/internals/controller.md`).
 //!
-//! [`settled`] is all of it: whatever happened, it tells what a record should be now. So nothing has to be remembered of an event
-//! but what it left behind.
+//! `settled` computes the next record from the present state, whichever event changed it. The controller therefore
+//! keeps no history of events.
 
 use ringfence_engine::types::{LeaderEpoch, PartitionId};
 
@@ -13,31 +14,33 @@ use crate::canary::{self, Canary};
 use crate::config::{Durability, TopicSettings};
 use crate::metadata::records::PartitionRecord;
 
-/// Another in-sync set that a leader asks for.
+/// A leader's request to change the ISR, or a follower's [withdrawal](Wish::is_withdrawal).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Wish {
     pub(super) from: u32,
     pub(super) leader_epoch: LeaderEpoch,
     pub(super) partition_epoch: u32,
-    /// Nodes, and the life that each was heard of in; 0 is any.
+    /// Each member with the boot generation that the leader saw; 0 matches any.
     pub(super) isr: Vec<(u32, u64)>,
 }
 
 impl Wish {
-    /// Whether it speaks of the present record.
+    /// Whether the request comes from the current leader and names the current leader epoch and partition epoch.
     fn is_about(&self, record: &PartitionRecord) -> bool {
         let present = (record.leader, record.leader_epoch, record.partition_epoch);
         present == (Some(self.from), self.leader_epoch.0, self.partition_epoch)
     }
 
-    /// Whether it comes from a follower that gives up its eligibility: its log is damaged where it diverges from the present leader's, and only
-    /// a replica that no clean election chooses may truncate below the damage.
+    /// Whether a follower asks to be removed, which an empty ISR denotes. One whose log is damaged where it diverges
+    /// from the leader's gives up its eligibility: only a replica that no clean election can choose may truncate below
+    /// the damage. An [exhausted](super::exhaustion) one leaves the ISR.
     fn is_withdrawal(&self, record: &PartitionRecord) -> bool {
         self.isr.is_empty()
             && (self.leader_epoch.0, self.partition_epoch) == (record.leader_epoch, record.partition_epoch)
     }
 
-    /// The set that it gets: who comes has to live as it says, and to want to stay. One that may not come keeps no other out.
+    /// The requested ISR without the new members that may not join. A new member must be alive in the named generation
+    /// and not shutting down.
     fn granted(&self, record: &PartitionRecord, brokers: &Brokers, at: PartitionId) -> Vec<u32> {
         let may_be = |(node, generation): &&(u32, u64)| {
             record.isr.contains(node)
@@ -49,33 +52,33 @@ impl Wish {
     }
 }
 
-/// An election that somebody asked for.
+/// A requested election.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Wanted {
-    /// The first assigned replica shall lead, if it is in sync.
+    /// Elect the first assigned replica, if it is in the ISR.
     Preferred,
-    /// This replica shall lead, though others may have had more.
+    /// Elect this replica, although it may lack committed records.
     Unclean(u32),
 }
 
-/// What else is known of a partition.
+/// The pending inputs for one partition.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Causes<'a> {
     pub(super) wish: Option<&'a Wish>,
     pub(super) wanted: Option<Wanted>,
-    /// Nodes that deleted their copy.
+    /// Brokers that have deleted their replica.
     pub(super) dropped: &'a [u32],
     /// Brokers that have not been heard since a restore, registered or not.
     pub(super) awaited: Option<&'a std::collections::BTreeSet<u32>>,
     /// Records below this leader epoch are from a backup.
     pub(super) floor: u32,
-    /// The replicas that it shall have; none takes an unfinished move back.
+    /// The target of a reassignment. An empty one cancels the reassignment in progress.
     pub(super) target: Option<&'a [u32]>,
     /// The result of comparing the replicas' logs.
     pub(super) fullest: Option<&'a Verdict>,
 }
 
-/// What the record of a partition should be.
+/// Computes the next record of a partition.
 #[must_use]
 pub(super) fn settled(
     record: &PartitionRecord,
@@ -89,8 +92,8 @@ pub(super) fn settled(
     }
     let least = settings.min_insync_replicas;
     let mut next = record.clone();
-    // Where the minimum was lowered the watermark moves again, and who left before lacks what it passes: *in sync {1}, eligible {2}, the
-    // minimum 2; with 1 node 1 commits alone, dies, and node 2 would lead without that*.
+    // Once the minimum is lowered to the ISR's size, the high watermark advances again, past the eligible replicas.
+    // With ISR {1}, eligible {2} and the minimum lowered from 2 to 1, node 1 commits alone; node 2 must not succeed it.
     if next.isr.len() as u32 >= least && !canary::has(Canary::EligibleBelowMinimum) {
         next.eligible.clear();
     }
@@ -106,7 +109,7 @@ pub(super) fn settled(
         set_isr(&mut next, winners.copied().collect(), least);
     }
     keep_who_is_there(&mut next, &record.isr, at, settings, brokers);
-    // Without the leader a damaged copy is better than none.
+    // A withdrawal needs a live leader. Without one, a damaged replica is better than none.
     if let Some(wish) = causes.wish.filter(|wish| wish.is_withdrawal(record))
         && next
             .leader
@@ -126,16 +129,17 @@ pub(super) fn settled(
     let withdrawal = causes.wish.filter(|wish| wish.is_withdrawal(record));
     super::exhaustion::relieve(&mut next, at, brokers, withdrawal.map(|wish| wish.from), least);
     let_go(&mut next, brokers, least);
-    // However many things happened, it is one change. A wish that is refused is one, too: until the leader hears of a newer record it
-    // counts who it asked for. *Node 3 leaves, is in step and asked for, and stops: no acknowledgement would come any more.*
+    // All changes share one partition epoch. A refused ISR request raises it too, because the leader counts the
+    // proposed members until it sees a newer record. If one of them had stopped, no write would be acknowledged any
+    // more.
     if next != *record || wish.is_some() {
         next.partition_epoch = record.partition_epoch + 1;
     }
     next
 }
 
-/// Whether the replica that has most shall lead a partition, as nobody is known to have everything: its newest records were acknowledged from
-/// memory, and every replica that had them started anew; or the store was restored, and has a `floor`.
+/// Whether no replica is known to be complete, so that the longest log must lead. Either all candidates restarted and
+/// lost records acknowledged from memory, or the store was restored and has a `floor`.
 pub(super) fn has_lost_tail(record: &PartitionRecord, settings: &TopicSettings, floor: u32) -> bool {
     record.has_nobody() && (settings.durability == Durability::Memory || floor > 0)
 }
@@ -151,7 +155,8 @@ fn applies(verdict: &Verdict, record: &PartitionRecord, at: PartitionId, brokers
     verdict.leader_epoch == record.leader_epoch && verdict.isr.iter().all(may_lead)
 }
 
-/// Whether a replica needs a new epoch: to be refilled ([`super::suspects`]), or to fence its previous incarnation.
+/// Whether a replica needs a new leader epoch: to be resynced ([`super::suspects`]), or to fence its previous
+/// incarnation.
 fn is_epoch_awaited(record: &PartitionRecord, at: PartitionId, brokers: &Brokers) -> bool {
     record.replicas.iter().any(|node| {
         let spoke = brokers.spoke_in(*node, at);
@@ -169,12 +174,12 @@ fn keep_who_is_there(
     brokers: &Brokers,
 ) {
     let only = record.replicas.len() == 1;
-    // A damaged copy is better than none: of the only one, what is whole is served.
+    // A damaged sole replica stays in the ISR and serves its intact records.
     let lost = |node: u32| brokers.has_lost(node, at) && (!only || brokers.is_wiped(node));
     // A replica that joins with this change has caught up or won a comparison.
     let joins = |node: u32| !stored_isr.contains(&node) && !brokers.is_arriving(node);
     let is_complete = |node: u32| !lost(node) && (!brokers.is_unverified(node, at) || joins(node));
-    // A leader whose copy takes no records serves what it has until another one can lead.
+    // A leader with a failed replica keeps serving reads until it has a successor.
     let heir = record
         .isr
         .iter()
@@ -185,7 +190,8 @@ fn keep_who_is_there(
         let serves = only || tired == Some(*node);
         is_complete(*node) && (brokers.is_there(*node, at) || (serves && brokers.is_alive(*node)))
     });
-    // What was acknowledged from memory is gone with the process. When that happened to all, they are asked ([`has_lost_tail`]).
+    // A restart loses records acknowledged from memory. If all candidates restarted, the logs are compared
+    // ([`has_lost_tail`]).
     let mut places = record.isr.iter().chain(&record.eligible).copied();
     let last = places.next_back().filter(|_| canary::has(Canary::LastBackLeads));
     let forgot = |node: u32| {
@@ -200,7 +206,8 @@ fn keep_who_is_there(
     record.eligible.retain(|node| !lost(*node));
 }
 
-/// Who wants to stop leaves the in-sync set where others are enough: else every acknowledgement would wait for it until it is missed.
+/// Removes followers in controlled shutdown from the ISR, down to the minimum. Otherwise acknowledgements would wait
+/// for them until they time out.
 fn let_go(record: &mut PartitionRecord, brokers: &Brokers, least: u32) {
     let goes = |node: &u32| brokers.is_leaving(*node) && record.leader != Some(*node);
     let mut isr = record.isr.clone();
@@ -214,8 +221,8 @@ fn let_go(record: &mut PartitionRecord, brokers: &Brokers, least: u32) {
     }
 }
 
-/// Gives a partition another in-sync set. While that is smaller than `least` the watermark stands, so whoever left since has
-/// everything below it and may lead again.
+/// Replaces the ISR. While it is smaller than `least` the high watermark stands still, so replicas that leave have
+/// every committed record and become eligible.
 pub fn set_isr(record: &mut PartitionRecord, isr: Vec<u32>, least: u32) {
     let old = std::mem::replace(&mut record.isr, isr);
     if record.isr.len() as u32 >= least {
@@ -231,9 +238,10 @@ pub fn set_isr(record: &mut PartitionRecord, isr: Vec<u32>, least: u32) {
     record.eligible.retain(|node| !isr.contains(node));
 }
 
-/// The replicas of `target` are added, then the others removed. Without a target all is to be as it was, and those that were to be added go again: at once,
-/// but for those that have what others may lack. *In sync is only node 4, which was being added, and the move is taken back: its copy
-/// is the last that has everything.*
+/// Starts a reassignment: the replicas of `target` are added, and the others are removed once those are in the ISR.
+///
+/// An empty `target` cancels the reassignment. Replicas that were being added are dropped at once, unless they are in
+/// the ISR or eligible: such a replica may be the last with every committed record.
 pub fn begin_reassignment(record: &mut PartitionRecord, target: &[u32]) {
     let before = record
         .replicas
@@ -277,7 +285,7 @@ pub fn begin_reassignment(record: &mut PartitionRecord, target: &[u32]) {
     (record.replicas, record.adding, record.removing) = (replicas, adding, removing);
 }
 
-/// When all replicas that a partition shall have are in sync, the others go. Whether that happened.
+/// Removes the old replicas once all target replicas are in the ISR. Returns whether the reassignment finished.
 fn finish_reassignment(record: &mut PartitionRecord) -> bool {
     let moving = !record.adding.is_empty() || !record.removing.is_empty();
     let target = target_of(record);
@@ -296,7 +304,7 @@ fn finish_reassignment(record: &mut PartitionRecord) -> bool {
     true
 }
 
-/// The replicas that a partition shall have in the end.
+/// The replicas that remain when the reassignment finishes.
 pub(super) fn target_of(record: &PartitionRecord) -> Vec<u32> {
     let stays = record
         .replicas
@@ -330,18 +338,19 @@ fn choose_leader(
         (stays, _) => {
             let mut unverified = record.eligible.clone();
             unverified.retain(|node| brokers.is_unverified(*node, at));
-            // Who has only just come needs a moment more than the others.
+            // A broker that awaits admission is elected only if no ISR member is ready, because it needs longer to
+            // start serving.
             let live = |node: u32| brokers.may_lead(node, at) || (only && brokers.may_serve(node, at));
             let arriving = |node: u32| brokers.is_arriving(node) && !brokers.has_lost(node, at);
             let ready = record.isr.iter().any(|node| live(*node));
             let able = |node: u32| !unverified.contains(&node) && (live(node) || (!ready && arriving(node)));
-            // A leader that wants to leave goes on until a replica in sync can take over.
+            // A leader in controlled shutdown stays until an ISR member can take over.
             if stays.is_none() || record.isr.iter().any(|node| able(*node)) {
                 elect(record, able, least);
             }
         }
     }
-    // Only when nobody can lead who has everything. The one with most may have been taken off the partition since it was asked.
+    // An unclean election is the last resort. Its winner may have been reassigned away since it reported.
     if let Some(Wanted::Unclean(node)) = wanted
         && record.leader.is_none()
         && record.replicas.contains(&node)
@@ -354,8 +363,8 @@ fn choose_leader(
     }
 }
 
-/// Elects the first able replica in sync; else one that is eligible, which is then the only one in sync; else nobody. But for
-/// the last of a leaderless partition a new epoch begins.
+/// Elects the first `able` ISR member in assignment order; else the first `able` eligible replica, which becomes the
+/// whole ISR; else no leader. The leader epoch rises unless the partition was and stays leaderless.
 pub fn elect(record: &mut PartitionRecord, able: impl Fn(u32) -> bool, least: u32) {
     let first = |nodes: &[u32]| {
         let mut assigned = record.replicas.iter().copied();
@@ -372,7 +381,7 @@ pub fn elect(record: &mut PartitionRecord, able: impl Fn(u32) -> bool, least: u3
     }
 }
 
-/// A new epoch begins.
+/// Sets the leader and starts a new leader epoch.
 fn lead(record: &mut PartitionRecord, leader: Option<u32>) {
     record.leader = leader;
     record.leader_epoch += 1;

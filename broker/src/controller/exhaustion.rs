@@ -3,7 +3,8 @@
 //! Unlike a fenced replica, an exhausted one can still lead: it serves reads and deletions, with which the operator makes room. So it
 //! only yields to an ISR member that can write. It stays in the ISR until it fails to copy a batch, and then asks to leave.
 //!
-//! A heartbeat lists exhausted shards among the fenced ones, with their highest bit set. Older controllers know no such shard.
+//! A heartbeat lists exhausted shards among the fenced ones, with the highest bit of the id set. Older controllers
+//! match no shard to such an id.
 
 use ringfence_engine::types::{PartitionId, ShardId};
 
@@ -43,7 +44,7 @@ pub(super) fn relieve(
         }
     } else if let Some(node) = withdrawing.filter(|node| *node != leader && record.isr.contains(node))
         && can_write(leader)
-        // Below the minimum the high watermark would stand still, so it would be in sync again at once.
+        // Below the minimum the high watermark would stand still, so the replica would rejoin the ISR at once.
         && record.isr.len() as u32 > min_isr
     {
         let others = record

@@ -1,27 +1,27 @@
-//! What the controller counts in its term.
+//! The controller's metrics.
 
 use ringfence_engine::types::PartitionId;
 
 use super::brokers::Brokers;
 use crate::metadata::records::PartitionRecord;
 
-/// Why an epoch with a leader began.
+/// The cause of a leader election.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Occasion {
-    /// Nobody led, or who did could not go on.
+    /// The partition had no leader, or lost it.
     Offline,
     /// The preferred replica leads again.
     Preferred,
-    /// The partition has moved.
+    /// A reassignment changed the replicas.
     Reassignment,
-    /// The leader wants to stop.
+    /// The leader is shutting down.
     ControlledShutdown,
-    /// Nobody was left who is known to have everything.
+    /// No available replica was known to have every committed record.
     Unclean,
 }
 
 impl Occasion {
-    /// All of them.
+    /// All causes.
     pub const ALL: [Occasion; 5] = [
         Occasion::Offline,
         Occasion::Preferred,
@@ -30,7 +30,7 @@ impl Occasion {
         Occasion::Unclean,
     ];
 
-    /// Its name in metrics.
+    /// The label in metrics.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -42,7 +42,8 @@ impl Occasion {
         }
     }
 
-    /// Why `next` has another epoch than the present record; `None` when it has the same, or nobody leads.
+    /// The cause of the election from `present` to `next`; `None` if the leader epoch is unchanged or `next` has no
+    /// leader.
     pub(super) fn of(
         present: &PartitionRecord,
         next: &PartitionRecord,
@@ -65,22 +66,22 @@ impl Occasion {
     }
 }
 
-/// Counts since the term began.
+/// The controller's metrics. Counters start with the term.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Figures {
-    /// Epochs that began with a leader, in the order of [`Occasion::ALL`].
+    /// Elections by cause, in the order of [`Occasion::ALL`].
     pub elections: [u64; Occasion::ALL.len()],
-    /// Brokers that were taken for gone.
+    /// Brokers that were declared dead.
     pub lost_brokers: u64,
-    /// Brokers that were taken for gone, and lived: their partitions went to others for nothing.
+    /// Brokers that were declared dead but were still running, so that their partitions failed over needlessly.
     pub returned_brokers: u64,
     /// Partitions without a leader.
     pub offline_partitions: u64,
     /// Deletions that wait for a broker.
     pub deletions_pending: u64,
-    /// Transactions under way.
+    /// Transactions in flight.
     pub commits_in_flight: u64,
-    /// Transitions that were asked for and are not allowed; a fault of ours.
+    /// Transitions that the state machines refused. Each is a controller bug.
     pub illegal_transitions: u64,
 }
 

@@ -1,6 +1,7 @@
 //! What a replica reports about its log when the controller compares replicas, and how the controller demands a log start.
 //!
-//! Protocol version 1 has fields for neither an accepted epoch nor a demand. Both travel as list entries that older releases pass over.
+//! Protocol version 1 has fields for neither an accepted epoch nor a demand. Both travel as list entries that older
+//! releases ignore.
 
 use ringfence_engine::store::Store;
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
@@ -47,7 +48,8 @@ pub(crate) fn report(
     ends
 }
 
-/// Follows a partition among those that a broker is asked about: its log is to start at `start` first.
+/// An entry that follows a partition in a report request, and demands that the replica first raise its log start to
+/// `start`.
 pub(super) fn demand(start: Offset) -> PartitionId {
     PartitionId {
         topic: carrier_id(DEMAND, start.0),
@@ -55,7 +57,7 @@ pub(super) fn demand(start: Offset) -> PartitionId {
     }
 }
 
-/// The [`demand`]s in what a broker is asked about.
+/// The [`demand`]s in a report request.
 pub(crate) fn demanded_starts(asked: &[PartitionId]) -> impl Iterator<Item = (PartitionId, Offset)> {
     let demand = |pair: &[PartitionId]| Some((pair[0], Offset(carried(DEMAND, pair[1].topic)?)));
     asked.windows(2).filter_map(demand)

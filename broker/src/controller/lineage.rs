@@ -1,7 +1,8 @@
 //! The terms that the metadata in etcd descends from. A broker's [`Stamp`] that they do not cover reveals a restore.
 //!
-//! Revisions alone do not: a restored etcd catches up, or is told to skip ahead. But a term ends at the revision of its last write, which
-//! is part of every backup, and a term that the backup lacks has an id that no later one repeats.
+//! Revisions alone cannot reveal it: a restored etcd catches up, or is told to skip ahead. But a term ends at the
+//! revision of its last write, which is part of every backup, and a term that the backup lacks has an id that no later
+//! one repeats.
 
 use std::collections::VecDeque;
 
@@ -14,7 +15,7 @@ use crate::metadata::{ControllerEpoch, MetadataError, Transaction, Versioned};
 const KEY: &str = "lineage";
 /// Older terms count as known.
 const MAX_TERMS: usize = 256;
-/// The end of the term that is not over.
+/// The end revision of the current term.
 const OPEN: u64 = u64::MAX;
 
 /// The value of [`LAST_WRITE`]. It differs in every transaction, so that reading it back shows whether one was applied.
@@ -26,7 +27,7 @@ pub(super) struct LastWrite {
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Lineage {
-    /// The last stamp of each, oldest first.
+    /// The last stamp of each term, oldest first.
     terms: VecDeque<Stamp>,
     /// All stamps up to this one count as known: it left the list, or its copy was merged.
     covered: Stamp,
@@ -88,7 +89,7 @@ impl Lineage {
         self.terms.iter().rev().any(includes) || stamp.position() <= self.covered.position()
     }
 
-    /// The copy with this stamp is merged.
+    /// Notes that the copy with this stamp has been merged.
     pub(super) fn cover(&mut self, stamp: Stamp) {
         if stamp.is_import() {
             self.imports.push(stamp.term);
@@ -103,7 +104,7 @@ impl Lineage {
         transaction
     }
 
-    /// No broker may hear of the present term before.
+    /// Whether the current term is committed. No broker may receive its metadata before that.
     pub(super) fn is_stored(&self) -> bool {
         self.is_stored
     }

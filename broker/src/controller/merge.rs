@@ -1,7 +1,7 @@
 //! Merges a broker's copy of the metadata into records that etcd has from a backup.
 //!
-//! The copy is newer, so its topics, settings and assignments win. Nothing is removed for being absent from it. A copy that comes *late*,
-//! after an earlier one was merged, leaves alone what has been decided since.
+//! The copy is newer, so its topics, settings and assignments win. Nothing is removed for being absent from it. A
+//! *late* copy, which arrives after another was merged, does not override what has been decided since.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -23,7 +23,7 @@ pub(super) struct Merge<'a> {
     controller: &'a Controller,
     /// The recovery that the copy is late for.
     late: Option<&'a Recovery>,
-    /// As they are after `steps`.
+    /// Topic names as they are after `steps`.
     names: BTreeMap<String, TopicId>,
     steps: VecDeque<Transaction>,
 }
@@ -84,7 +84,8 @@ impl<'a> Merge<'a> {
         self.steps.push_back(transaction);
     }
 
-    /// Adds a topic. Of two with one name the older gets another; returns a known topic that did.
+    /// Adds a topic. If its name is taken, one of the two topics is renamed. Returns the stored topic if that was the
+    /// one.
     fn create(&mut self, id: TopicId, copied: &CopiedTopic, is_partial: bool) -> Option<TopicId> {
         let rival = self.names.get(&copied.name).copied();
         // A partial copy may have stray logs of a deleted topic.
@@ -206,8 +207,8 @@ fn reassigned(record: &PartitionRecord, assignment: &Assignment) -> PartitionRec
     }
 }
 
-/// Adds the broker of a partial copy to the replicas if it has the partition. One that nobody has yet gets that broker as a stand-in, which
-/// `before` marks.
+/// Adds the broker of a partial copy to the replicas if it has the partition. A partition without any known replica
+/// gets that broker as a placeholder, marked in `before`.
 fn add_holder(record: &mut PartitionRecord, assignment: &Assignment, broker: Option<u32>) {
     if record.replicas.is_empty() && assignment.replicas.is_empty() {
         (record.replicas, record.before) = (Vec::from_iter(broker), Vec::from_iter(broker));

@@ -1,13 +1,12 @@
-//! The controller of a cluster: it decides which broker leads what, and nobody else does.
+//! The cluster's controller: it alone decides the leader and ISR of each partition.
 //!
-//! Plain code: [`Controller::step`] takes an [`Event`] and leaves [`Effect`]s. It is the only writer of the cluster's records while
-//! its term lasts; each transaction is guarded by the term, so a controller that was replaced without knowing changes nothing.
+//! The controller is sans-IO: [`Controller::step`] takes an [`Event`] and emits [`Effect`]s. During its term it is the
+//! only writer of the cluster's records. The term guards every transaction, so a deposed controller changes nothing.
 //!
-//! - Records of partitions are never changed step by step. What happened marks the chunks that it concerns; [`election`] tells what
-//!   their records should be, and that is written. While a chunk is on its way to the store it waits, and everything that
-//!   happens meanwhile is one change.
-//! - Only what the store holds is told: a broker never hears of a decision that could be lost.
-//! - A commit whose outcome is not known ends the term. The next one begins with what the store says.
+//! - An event only marks the affected chunks of partition records as dirty. [`election`] computes their new records,
+//!   which are then written. Events that arrive while a chunk is being written merge into its next write.
+//! - Brokers receive only committed metadata, never a decision that could be lost.
+//! - A commit with an unknown outcome ends the term. The next controller starts from the store.
 
 mod answers;
 mod balance;
@@ -69,27 +68,27 @@ use unclean::Survey;
 use writes::{Waiter, Write, Writes};
 
 const MS: u64 = 1_000_000;
-/// The broker of the last controller has so long to speak, and so has one that nothing depends on.
+/// How long a new controller waits for the previous controller's broker, and for brokers that could lead nothing.
 pub(crate) const HASTE_NS: u64 = 500 * MS;
-/// A controller that was not stepped for longer could not hear anybody.
+/// A longer gap between steps means that the controller was paused and could not receive heartbeats.
 const DEAF_NS: u64 = 500 * MS;
 
-/// What a controller goes by.
+/// The controller's configuration.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// A broker that says nothing for so long is gone.
+    /// The session timeout: a broker without a heartbeat for this long is considered dead.
     pub session_ms: u64,
     /// Defaults of topics.
     pub defaults: TopicSettings,
     /// Partitions of a topic created without a count.
     pub partitions: u32,
-    /// What topics may have at most.
+    /// Upper limits for topics.
     pub limits: TopicLimits,
-    /// Replicas of a topic created without a number; 0 is three, or as many as there are brokers.
+    /// The default replication factor; 0 means three, or the number of brokers if that is lower.
     pub replication_factor: u16,
-    /// A partition whose newest records were lost everywhere waits so long for the rest of its replicas.
+    /// How long a partition waits for its remaining replicas when no live one is known to have its newest records.
     pub recovery_wait_ms: u64,
-    /// Preferred leaders get their partitions back when they have been in sync for so long; 0 is never.
+    /// How long a preferred replica must be in the ISR before it gets the leadership back; 0 disables this.
     pub rebalance_ms: u64,
 }
 
@@ -107,25 +106,25 @@ impl Default for Settings {
     }
 }
 
-/// What happens to a controller.
+/// An input to the controller.
 #[derive(Debug)]
 pub enum Event {
-    /// Time passed. It has to come several times in a session's time.
+    /// Time passed. Must be delivered several times per session timeout.
     Tick,
-    /// A broker or a client asks. `fresh` is a random id for what the request may create.
+    /// A request from a broker or client. `fresh` is a random id for a topic that it may create.
     Request {
         call: u64,
         request: Box<Request<BufSlice>>,
         fresh: TopicId,
     },
-    /// The connection with the session of a broker ended.
+    /// The connection of a broker's session closed.
     Hung { node: u32, generation: u64 },
-    /// The answer to [`Effect::Probe`]: nobody listens where this life of the broker did.
+    /// The result of [`Effect::Probe`]: the port of this broker incarnation refuses connections.
     Refused { node: u32, generation: u64 },
     /// The store has lost writes of this term: it was restored from a backup. The driver checks [`LAST_WRITE`](crate::metadata::records::LAST_WRITE)
     /// before each commit, and from now on discards the transactions that write it.
     Restored,
-    /// The answer to [`Effect::Commit`].
+    /// The result of [`Effect::Commit`].
     Committed {
         write: u64,
         result: Result<Commit, MetadataError>,
@@ -135,44 +134,44 @@ pub enum Event {
 /// What the driver must do.
 #[derive(Debug)]
 pub enum Effect {
-    /// Answer a request.
+    /// Send the response to a request.
     Answer {
         call: u64,
         response: Box<Response<BufSlice>>,
     },
     /// Commit a transaction, guarded by this term.
     Commit { write: u64, transaction: Transaction },
-    /// Find out whether the process of a broker is there at all.
+    /// Check whether a broker's process is still running.
     Probe { broker: BrokerInfo },
-    /// The term is over: begin another one from the records.
+    /// End the term. The next one starts from the stored records.
     Resign { why: String },
-    /// The same, but others first: they may hear more brokers than this node does.
+    /// End the term and let other nodes campaign first, because they may reach more brokers.
     StandBack { why: String },
 }
 
-/// In the order they were decided.
+/// Effects in the order in which they were decided.
 pub type Outbox = Vec<Effect>;
 
-/// Place of a record with up to [`CHUNK`] partitions.
+/// Identifies a stored record of up to [`CHUNK`] partitions.
 type ChunkId = (TopicId, u32);
 
 fn chunk_of(at: PartitionId) -> ChunkId {
     (at.topic, at.index / CHUNK)
 }
 
-/// A topic as the store has it.
+/// A topic as committed in the store.
 #[derive(Debug, Clone)]
 struct Held {
     topic: Topic,
     created_ms: i64,
     version: Version,
-    /// Versions of its partitions' records.
+    /// The version of each chunk of partitions.
     chunks: Vec<Version>,
-    /// A change of the topic's own record is on its way.
+    /// A write of the topic's own record is in flight.
     busy: bool,
 }
 
-/// A controller in its term.
+/// The state of the controller during one term.
 #[derive(Debug)]
 pub struct Controller {
     settings: Settings,
@@ -184,57 +183,57 @@ pub struct Controller {
     deletions: BTreeMap<TopicId, Deletion>,
     changes: Changes,
     sessions: Sessions,
-    /// Chunks whose records may not be what they should be.
+    /// Chunks whose records must be recomputed.
     dirty: BTreeSet<ChunkId>,
     wishes: BTreeMap<PartitionId, Wish>,
     wanted: BTreeMap<PartitionId, Wanted>,
     dropped: BTreeMap<PartitionId, Vec<u32>>,
-    /// Where partitions shall be; nowhere takes a move back.
+    /// Requested reassignment targets. An empty target cancels the reassignment.
     moves: BTreeMap<PartitionId, Vec<u32>>,
     surveys: BTreeMap<PartitionId, Survey>,
     /// Results of log comparisons that are not written yet.
     fullest: BTreeMap<PartitionId, Verdict>,
-    /// Partitions that nobody leads though their topic would have anybody, and when that comes to pass.
+    /// Leaderless partitions that may need a log comparison, and when the wait for missing replicas ends.
     leaderless: BTreeMap<PartitionId, u64>,
     writes: Writes,
     waiters: Vec<Waiter>,
-    /// Requests for topics that something is being written of.
+    /// Admin requests that wait for the takeover to complete or for a conflicting write.
     delayed: Vec<(u64, Request<BufSlice>, TopicId)>,
     figures: Figures,
     began_at: u64,
     stepped_at: u64,
-    /// Until all known brokers were heard, or had their chance, nothing is decided.
+    /// The takeover is complete: every registered broker has sent a heartbeat or timed out. Nothing is decided before.
     settled: bool,
     /// See [`Controller::doubt`].
     doubted: Option<u32>,
-    /// Revision of the last change, and the mono time when it was new.
+    /// The revision of the last change, and its monotonic time.
     changed: (u64, u64),
-    /// A broker goes on in the life that the records know: not everybody was down.
+    /// Some broker still runs its registered incarnation, so the whole cluster was not down.
     warm: bool,
-    /// One does, but may have lost something with its power, and nobody has led that since.
+    /// Such a broker has unverified replicas: it may have lost records in a power cut.
     in_doubt: bool,
-    /// Brokers that lead, or could lead, something by the records that the term began with.
+    /// Brokers that were a leader, an ISR member or an eligible replica when the term began.
     placed: BTreeSet<u32>,
     balance: Balance,
     shortfalls: shortfall::Shortfalls,
-    /// Nothing is written before: the store has no room.
+    /// The store is full; writes pause until this time.
     paused_until: u64,
-    /// Bytes per second that each broker sends to replicas outside the in-sync sets; 0 leaves it to them.
+    /// Bytes per second that each broker may send to replicas outside the ISR; 0 leaves it to the broker's setting.
     throttle: u64,
-    /// What is known of a restored store.
+    /// The stored epoch floors from the last restore.
     restored: RestoredRecord,
-    /// Revisions of the store: at which this term began, and of its latest write.
+    /// The store's revisions at the start of this term and at its latest write.
     since: Version,
     latest: Version,
     lineage: Lineage,
     recovery: Recovery,
-    /// A restore was noticed in this term, which decides nothing more.
+    /// Set once a restore is detected. This term then only reconciles the metadata and resigns.
     restore: Option<Restore>,
-    /// It happened in this term.
+    /// The restore happened during this term.
     has_lost_writes: bool,
     /// Records from the backup still name leaders, so brokers get no metadata.
     has_restored_records: bool,
-    /// Changes that the last step saw committed.
+    /// Changes whose commit completed in the last step.
     decisions: Vec<(PartitionId, crate::timeline::Change)>,
     over: bool,
 }
@@ -347,7 +346,7 @@ impl Controller {
         self.changes.note(Item::Brokers);
         let gone: Vec<TopicId> = self.deletions.keys().copied().collect();
         gone.into_iter().for_each(|id| self.changes.note(Item::Gone(id)));
-        // What a topic that was being made, or a deletion that was being finished, left behind.
+        // Chunks left by an interrupted topic creation or tombstone removal.
         let orphans = chunks
             .into_iter()
             .filter(|((id, _), _)| !self.deletions.contains_key(id));
@@ -397,7 +396,7 @@ impl Controller {
         Ok(())
     }
 
-    /// A topic is there from now on.
+    /// Adds a committed topic.
     fn hold(&mut self, mut held: Held) {
         // The defaults may have changed while it was written.
         held.topic.settings = held.topic.config.over(self.defaults.agreed());
@@ -412,46 +411,47 @@ impl Controller {
         self.topics.insert(id, held);
     }
 
-    /// Brokers can reach it from now on: loading the records does not count against their time to be heard.
+    /// Starts the takeover's timeouts now, so that the time spent loading records does not count against the brokers.
     pub(crate) fn listens_from(&mut self, now: Now) {
         (self.began_at, self.stepped_at) = (now.mono, now.mono);
     }
 
-    /// The last controller ran on this broker, and is gone or silent: it has less time to speak than the others.
+    /// Names the previous controller's broker. It is probably dead, so the takeover waits only briefly for it.
     pub fn doubt(&mut self, node: u32) {
         self.doubted = Some(node);
     }
 
-    /// Where the store stood when this term began: whatever later revision a broker heard of before it heard of this term, the store has forgotten.
+    /// Sets the store's revision at the start of this term. A broker that saw a later one before this term reveals a
+    /// restore.
     pub fn begins_at(&mut self, revision: Version) {
         (self.since, self.latest) = (revision, revision);
     }
 
-    /// Its epoch.
+    /// The controller epoch.
     #[must_use]
     pub fn epoch(&self) -> ControllerEpoch {
         self.epoch
     }
 
-    /// The record of a partition, as the store has it.
+    /// The committed record of a partition.
     #[must_use]
     pub fn record(&self, at: PartitionId) -> Option<&PartitionRecord> {
         let held = self.topics.get(&at.topic)?;
         held.topic.partitions.get(at.index as usize)
     }
 
-    /// Every topic, as the store has it.
+    /// All committed topics.
     pub fn topics(&self) -> impl Iterator<Item = &Topic> {
         self.topics.values().map(|held| &held.topic)
     }
 
-    /// Whether it decides: all known brokers were heard, or had their chance.
+    /// Whether the takeover is complete: every registered broker has sent a heartbeat or timed out.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         self.settled
     }
 
-    /// Brokers that have not been heard since the metadata was restored.
+    /// The number of brokers that have not reported since the metadata was restored.
     pub(crate) fn unreconciled(&self) -> u32 {
         self.notice().unreconciled
     }
@@ -461,12 +461,12 @@ impl Controller {
         self.brokers.live().map(|broker| &broker.info)
     }
 
-    /// Elections and ISR changes that the last step saw committed, without their time.
+    /// Elections and ISR changes whose commit completed in the last step, without timestamps.
     pub(crate) fn take_decisions(&mut self) -> Vec<(PartitionId, crate::timeline::Change)> {
         std::mem::take(&mut self.decisions)
     }
 
-    /// Counts of this term.
+    /// The metrics of this term.
     #[must_use]
     pub fn figures(&self) -> Figures {
         let partitions = self.topics.values().flat_map(|held| &held.topic.partitions);
@@ -484,7 +484,7 @@ impl Controller {
         }
     }
 
-    /// Takes an event.
+    /// Handles an event.
     pub fn step(&mut self, now: Now, event: Event, out: &mut Outbox) {
         self.decisions.clear();
         if self.over {
@@ -590,7 +590,7 @@ impl Controller {
             }
             Heard::Known => {
                 if request.rebooted {
-                    // The controller before may have ended while it compared them.
+                    // The previous controller may have failed before it finished comparing these logs.
                     self.doubt_places(node, |record| {
                         record.eligible.contains(&node)
                             || (record.leader.is_none() && is_candidate(record, node))
@@ -648,7 +648,8 @@ impl Controller {
         }
     }
 
-    /// A new life of a broker: what the last one led has to begin anew, and what it lost must be known first.
+    /// Handles a new incarnation. It is admitted only after the partitions that it led have new leader epochs and it
+    /// has left every ISR for which it may lack data.
     fn arrive(&mut self, node: u32) {
         let hosted = self.partitions_where(|record| record.replicas.contains(&node));
         self.discard_comparisons(&hosted);
@@ -683,7 +684,7 @@ impl Controller {
         found.collect()
     }
 
-    /// A broker is in session again, or stands otherwise than before.
+    /// Handles a broker that is in session again or has reported a new state.
     pub(in crate::controller) fn came_back(&mut self, node: u32) {
         self.changes.note(Item::Brokers);
         self.touch(node);
@@ -694,7 +695,7 @@ impl Controller {
         }
     }
 
-    /// Something is different with a broker: its partitions are looked at.
+    /// Marks the chunks that involve a broker as dirty, and returns them.
     fn touch(&mut self, node: u32) -> BTreeSet<ChunkId> {
         let mut chunks = BTreeSet::new();
         for held in self.topics.values() {
@@ -735,7 +736,7 @@ impl Controller {
         }
     }
 
-    /// Loses brokers that say nothing.
+    /// Declares brokers dead whose session has timed out, or resigns if this controller may be the one that is cut off.
     fn look_who_is_silent(&mut self, now: u64, out: &mut Outbox) {
         let silent = self.brokers.silent(now.saturating_sub(self.session_ns()));
         if silent.is_empty() {
@@ -750,37 +751,39 @@ impl Controller {
             .for_each(|(node, generation)| self.lose(node, generation));
     }
 
-    /// Whether fewer than half of the brokers are heard that should be there. Those who fall silent together do so within the time between two
-    /// signs of life, so who has said nothing for half a session's time counts as silent.
+    /// Whether fewer than half of the expected brokers are sending heartbeats. Brokers that are cut off together stop
+    /// within one heartbeat interval of each other, so half a session timeout of silence is enough here.
     fn is_cut_off(&self, now: u64) -> bool {
         let since = now.saturating_sub(self.session_ns() / 2);
         self.brokers.hears_few(since, &self.away()) && !canary::has(Canary::DecidesAlone)
     }
 
-    /// Leaves the decision to a node that hears more brokers, if there is one. *The switch port of the controller's host fails, but not its way to the store. It
-    /// would give all partitions to its own broker, and whoever wants two copies could write no more, though the others are all there.* Nothing
-    /// is held against those that were not heard: the next term begins with time for everybody. It goes on with those that speak then, however few,
-    /// so the office is not passed round.
+    /// Resigns in favor of a node that may reach more brokers.
+    ///
+    /// A controller that reaches only the store would otherwise move all partitions to its own broker, and writes that
+    /// need two replicas would fail although the other brokers are healthy. No broker is evicted: the next term gives
+    /// each a new timeout. That term proceeds with the brokers that it hears, however few, so the role does not keep
+    /// rotating.
     fn stand_back(&mut self, out: &mut Outbox) {
         self.over = true;
         let why = "no heartbeats from most brokers; resigning".to_owned();
         out.push(Effect::StandBack { why });
     }
 
-    /// A term begins with a look at who lives. When everybody was down, those who come later have a moment to do so: else the
-    /// first one would lead everything.
+    /// Completes the takeover once it is known which brokers are alive. After a full outage it waits up to a session
+    /// timeout for missing brokers; otherwise the first one back would lead everything.
     ///
-    /// A host that is gone without a word neither speaks nor refuses, and costs a session's time. It is waited for because its partitions
-    /// would go to others though it may live. One that leads nothing, and is neither in sync nor eligible anywhere, has none: whether it
-    /// lives changes no record. *Node 4 burned down last week and was replaced; each new controller would leave the partitions of the last
-    /// one's host without a leader for 3 s.* So it gets no more than the time in which everybody who lives speaks; should it be late, it is
-    /// taken in as one that was away. It leads nothing that the records do not know of: they are read after the last term's last write.
+    /// A dead host neither sends heartbeats nor refuses connections, so it costs a session timeout. The controller
+    /// waits because the broker may be alive and would lose its partitions. A broker that is no leader, ISR member or
+    /// eligible replica has none to lose, and gets only [`HASTE_NS`]. Otherwise one long-dead host would delay every
+    /// controller failover. If it is merely late, it rejoins like any returning broker. It cannot lead anything that
+    /// the records omit, because they are read after the previous term's last write.
     fn look_whether_settled(&mut self, now: u64, out: &mut Outbox) {
         if self.settled || !self.lineage.is_stored() || self.over {
             return;
         }
-        // Where the power went everywhere, those may be on their way back that have more: *node 3 lost what its disk had promised, and speaks; the others
-        // just start again; it leads alone*.
+        // After a cluster-wide power cut, the first broker back may have lost records that its disk had acknowledged.
+        // It must not lead alone while brokers with longer logs are still starting.
         let warm = self.warm && !self.in_doubt;
         let hasty = now >= self.began_at + HASTE_NS;
         let has_place = |node: u32| !warm || self.placed.contains(&node);
@@ -792,7 +795,8 @@ impl Controller {
         if !late && !(all_heard && (warm || !self.brokers.is_anyone_gone())) {
             return;
         }
-        // Not even this host's own broker has found its new controller: each partition would lose its leader.
+        // Not even the local broker has reached this controller. Proceeding would leave every partition without a
+        // leader.
         if !self.brokers.is_anyone_heard() {
             if late {
                 self.stand_back(out);

@@ -1,22 +1,22 @@
-//! States of a partition, and which may follow which.
+//! The partition state machine.
 
 use crate::metadata::records::PartitionRecord;
 
-/// How a partition stands in the eyes of the controller.
+/// A partition's state in the controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum PartitionStage {
-    /// Not there yet, or deleted.
+    /// Not created yet, or deleted.
     NonExistent,
-    /// It has replicas; nobody ever led it.
+    /// It has replicas but has never had a leader.
     New,
-    /// Somebody leads it.
+    /// It has a leader.
     Online,
-    /// Nobody leads it now.
+    /// It has lost its leader.
     Offline,
 }
 
 impl PartitionStage {
-    /// All of them.
+    /// All states.
     pub const ALL: [PartitionStage; 4] = [
         PartitionStage::NonExistent,
         PartitionStage::New,
@@ -24,7 +24,7 @@ impl PartitionStage {
         PartitionStage::Offline,
     ];
 
-    /// The stage that a record stands for.
+    /// The state that a record represents.
     #[must_use]
     pub fn of(record: &PartitionRecord) -> PartitionStage {
         match (record.leader, record.leader_epoch) {
@@ -34,7 +34,7 @@ impl PartitionStage {
         }
     }
 
-    /// Whether a partition may go from here to `next`.
+    /// Whether the transition to `next` is legal.
     #[must_use]
     pub fn may_become(self, next: PartitionStage) -> bool {
         use PartitionStage::{New, NonExistent, Offline, Online};

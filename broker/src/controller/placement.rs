@@ -11,9 +11,9 @@ pub(super) type Home<'a> = (u32, &'a str);
 pub(super) struct Placement<'a> {
     live: Vec<Home<'a>>,
     offline: Vec<Home<'a>>,
-    /// Live replicas that a partition needs to take writes, which comes before racks.
+    /// Live replicas that a partition needs to accept writes. This takes priority over rack balance.
     min_isr: usize,
-    /// Moves the pattern, so that small topics do not all begin at the same broker.
+    /// Rotates the placement, so that small topics do not all begin at the same broker.
     start: usize,
 }
 
@@ -37,7 +37,7 @@ impl<'a> Placement<'a> {
         self.complete(Vec::new(), partition, factor)
     }
 
-    /// Adds to `replicas` until they are `factor`, or all brokers.
+    /// Extends `replicas` to `factor` brokers, or to all if there are fewer.
     pub(super) fn complete(&self, mut replicas: Vec<u32>, partition: u32, factor: usize) -> Vec<u32> {
         let candidates = self.in_turn(partition);
         while replicas.len() < factor {
@@ -75,7 +75,7 @@ impl<'a> Placement<'a> {
     }
 }
 
-/// Brokers so that neighbours are on different racks, as far as that goes.
+/// Orders brokers so that neighbours are on different racks where possible.
 fn alternate_racks<'a>(brokers: &[(u32, &'a str)]) -> Vec<(u32, &'a str)> {
     let mut racks: BTreeMap<&str, Vec<(u32, &'a str)>> = BTreeMap::new();
     for broker in brokers {

@@ -1,6 +1,6 @@
-//! The records of a cluster's controller, as one of its brokers has them.
+//! A broker's view of the cluster metadata, built from heartbeat responses.
 //!
-//! They come in pieces, each record in its latest form. The shards hear of them when nothing newer is left.
+//! An update arrives in pages, with each record in its latest form. The shards receive it after the last page.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,42 +14,42 @@ use crate::metadata::catalog::Topic;
 use crate::metadata::stamp::{Notice, Stamp};
 use crate::native::{BrokerInfo, PartitionsDropped, SessionAnswer, TopicGone};
 
-/// What a broker knows of its cluster.
+/// The cluster metadata as one broker has it.
 #[derive(Debug, Default)]
 pub struct Records {
     epoch: ControllerEpoch,
-    /// A controller that was too old, and that this was said.
+    /// The last stale controller epoch that was logged.
     refused: ControllerEpoch,
     brokers: Vec<BrokerInfo>,
     throttle: u64,
-    /// What the shards have heard of it.
+    /// The throttle last sent to the shards.
     told_throttle: u64,
     topics: BTreeMap<TopicId, Arc<Topic>>,
-    /// Topics that the shards have not heard of in their latest form.
+    /// Topics that changed since the last update to the shards.
     changed: BTreeSet<TopicId>,
     gone: Vec<TopicGone>,
-    /// Topics that an earlier controller knew and the present one has not named.
+    /// Known topics that the full update in progress has not listed yet.
     unnamed: BTreeSet<TopicId>,
-    /// Of the last update.
+    /// The notice in the last complete update.
     notice: Notice,
     revision: u64,
 }
 
-/// What the shards have to hear.
+/// Metadata changes for the shards.
 #[derive(Debug, Default)]
 pub struct Update {
     /// Topics in their latest form.
     pub topics: Vec<Arc<Topic>>,
-    /// Deleted: their files go.
+    /// Deleted topics, whose files must be removed.
     pub gone: Vec<TopicGone>,
-    /// Not there any more; nobody ordered their files away.
+    /// Topics that left the metadata without a deletion. Their files stay.
     pub forgotten: Vec<TopicId>,
-    /// What [`Records::throttle`] is now, if it is another one.
+    /// The new [`Records::throttle`], if it changed.
     pub throttle: Option<u64>,
 }
 
 impl Update {
-    /// Partitions whose copies a node has to delete.
+    /// The replicas that a node must delete because they were reassigned away.
     #[must_use]
     pub fn moved_away(&self, node: u32) -> Vec<PartitionsDropped> {
         let moved = self.topics.iter().map(|topic| {
@@ -65,7 +65,7 @@ impl Update {
 }
 
 impl Records {
-    /// Of a broker that followed a controller of this epoch, and obeys no older one.
+    /// Empty metadata for a broker that has followed this controller epoch, and ignores older ones.
     #[must_use]
     pub fn after(followed: ControllerEpoch) -> Records {
         Records {
@@ -74,13 +74,13 @@ impl Records {
         }
     }
 
-    /// The latest controller that is followed.
+    /// The highest controller epoch that the broker has followed.
     #[must_use]
     pub fn epoch(&self) -> ControllerEpoch {
         self.epoch
     }
 
-    /// Takes what the controller said; with an update when that is all there is to hear.
+    /// Applies a heartbeat response. Returns the update once its last page has arrived.
     pub fn take(&mut self, mut answer: SessionAnswer, defaults: &TopicSettings) -> Option<Update> {
         if answer.controller_epoch < self.epoch {
             if answer.controller_epoch != self.refused {
@@ -133,7 +133,7 @@ impl Records {
         }
     }
 
-    /// Which state of the metadata the last update had.
+    /// The stamp of the last complete update.
     pub(crate) fn stamp(&self) -> Stamp {
         Stamp {
             epoch: self.epoch.0,
@@ -164,8 +164,8 @@ impl Records {
         }
     }
 
-    /// Whether nothing that a node has is in doubt: each replica is either in sync with a leader, or cannot be elected. The controller tells its
-    /// records to nobody whose arrival they do not take into account.
+    /// Whether all of a node's replicas are verified: each is in the ISR of a partition with a leader, or cannot be
+    /// elected. The controller sends a broker no records until they reflect its restart.
     #[must_use]
     pub fn vouch_for(&self, node: u32) -> bool {
         let mut records = self.topics.values().flat_map(|topic| &topic.partitions);
@@ -174,8 +174,8 @@ impl Records {
         })
     }
 
-    /// Whether nobody has to wait when a node stops: it leads nothing that another replica in sync could lead, and is in sync only
-    /// where the others are too few.
+    /// Whether a node's controlled shutdown is complete: it leads nothing that another ISR member could lead, and
+    /// follows in an ISR only where the others are too few.
     #[must_use]
     pub fn may_go(&self, node: u32) -> bool {
         !self.topics().any(|topic| {
@@ -194,7 +194,7 @@ impl Records {
         &self.brokers
     }
 
-    /// Bytes per second that each broker may send to replicas outside the in-sync sets; 0 leaves it to them.
+    /// Bytes per second that each broker may send to replicas outside the ISR; 0 leaves it to the broker's setting.
     #[must_use]
     pub fn throttle(&self) -> u64 {
         self.throttle

@@ -1,31 +1,31 @@
-//! States of a replica on one broker, and which may follow which.
+//! The replica state machine.
 //!
-//! Of a partition's replica the record tells the stage, and no change is written that takes one where it may not go. The replicas of a deleted
-//! topic have no record: [`super::deletion`] moves them.
+//! A replica's state is derived from its partition's record, and a record with an illegal transition is not written.
+//! The replicas of a deleted topic have no record; [`super::deletion`] tracks their states.
 
 use crate::metadata::records::PartitionRecord;
 
-/// How a copy stands in the eyes of the controller.
+/// A replica's state in the controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ReplicaStage {
-    /// Not there yet, or deleted for good.
+    /// Not assigned yet, or fully deleted.
     NonExistent,
-    /// Assigned just now.
+    /// Just assigned.
     New,
-    /// In sync.
+    /// In the ISR.
     Online,
-    /// Not in sync: it is behind, its broker is gone, or it was told to stop.
+    /// Outside the ISR: it lags, its broker is down, or it was told to stop.
     Offline,
     /// Its broker was told to delete it.
     DeletionStarted,
     /// Its broker has deleted it, durably.
     DeletionSuccessful,
-    /// It shall be deleted, but its broker is away.
+    /// It must be deleted, but its broker is down.
     DeletionIneligible,
 }
 
 impl ReplicaStage {
-    /// All of them.
+    /// All states.
     pub const ALL: [ReplicaStage; 7] = [
         ReplicaStage::NonExistent,
         ReplicaStage::New,
@@ -36,7 +36,7 @@ impl ReplicaStage {
         ReplicaStage::DeletionIneligible,
     ];
 
-    /// The stage that a record gives the copy of a node.
+    /// The state of a node's replica according to a record.
     #[must_use]
     pub fn of(record: &PartitionRecord, node: u32) -> ReplicaStage {
         match record.replicas.contains(&node) {
@@ -47,7 +47,7 @@ impl ReplicaStage {
         }
     }
 
-    /// Whether one change of a record may take a copy from here to `next`. It may pass other stages, which are not written down.
+    /// Whether one write may move a replica to `next`, possibly through intermediate states that are not stored.
     #[must_use]
     pub fn may_pass_to(self, next: ReplicaStage) -> bool {
         use ReplicaStage::{DeletionStarted, DeletionSuccessful, New, NonExistent, Offline, Online};
@@ -56,7 +56,7 @@ impl ReplicaStage {
             (NonExistent, Offline) => &[New, Offline],
             (Online, DeletionStarted) => &[Offline, DeletionStarted],
             (DeletionStarted, NonExistent) => &[DeletionSuccessful, NonExistent],
-            // Wanted again: its broker ends the deletion first.
+            // Assigned again: its broker completes the deletion first.
             (DeletionStarted, Offline) => &[DeletionSuccessful, NonExistent, New, Offline],
             _ => return self.may_become(next),
         };
@@ -64,7 +64,7 @@ impl ReplicaStage {
         from.zip(way).all(|(from, to)| from.may_become(*to))
     }
 
-    /// Whether a replica may go from here to `next`.
+    /// Whether the direct transition to `next` is legal.
     #[must_use]
     pub fn may_become(self, next: ReplicaStage) -> bool {
         use ReplicaStage::{
@@ -90,10 +90,10 @@ mod tests {
         use ReplicaStage::{DeletionStarted, NonExistent, Offline, Online};
         let written = [NonExistent, Online, Offline, DeletionStarted];
         let refused = [
-            // It has nothing yet.
+            // A new replica has no records yet.
             (NonExistent, Online),
             (DeletionStarted, Online),
-            // Nobody would delete its files.
+            // Its files would never be deleted.
             (Online, NonExistent),
             (Offline, NonExistent),
             (NonExistent, DeletionStarted),

@@ -25,12 +25,12 @@ use crate::native::{Refusal, SessionRequest};
 
 /// Key of the [`Recovery`].
 pub(super) const RECOVERY: &str = "recovery";
-/// Leader epochs that a cluster has between a backup and its use, at most.
+/// An upper bound on the leader epochs that pass between a backup and its restore.
 pub(crate) const STEP: u32 = 1_000_000;
 /// The same for controller epochs that only missing brokers have seen.
 const CONTROLLER_STEP: u32 = 1_000;
 
-/// The last reconciliation, as etcd has it.
+/// The stored state of the last reconciliation.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Recovery {
     /// Partitions with a lower leader epoch have not been elected since.
@@ -43,11 +43,12 @@ pub(super) struct Recovery {
     pub(super) merged_at: u64,
     /// Ids of topics that an operator changed before that.
     pub(super) altered: BTreeSet<String>,
-    /// Only partial copies were merged. Nobody knows how many replicas are still missing, so the operator starts the elections.
+    /// Only partial copies were merged. The number of missing replicas is unknown, so the operator starts the
+    /// elections.
     is_manual: bool,
 }
 
-/// What a controller does that has noticed a restore.
+/// The phase of a controller that has detected a restore.
 #[derive(Debug)]
 pub(super) enum Restore {
     /// Waits for a broker's copy, but not beyond `until`, and for the writes in flight.
@@ -56,16 +57,16 @@ pub(super) enum Restore {
         until: u64,
         copy: Option<MetadataCopy>,
     },
-    /// Commits these one by one, and resigns.
+    /// Commits these transactions one by one, then resigns.
     Writing(VecDeque<Transaction>),
 }
 
-/// What is left of a record from before the floor.
+/// Resets a record from before the floor: no leader, no ISR, and epochs above all earlier ones.
 pub(super) fn begin_again(record: &PartitionRecord, floor: u32) -> PartitionRecord {
     PartitionRecord {
         leader: None,
         leader_epoch: floor,
-        // Clients and brokers believe the highest one.
+        // Clients and brokers keep the record with the highest partition epoch.
         partition_epoch: record.partition_epoch.max(floor) + 1,
         isr: Vec::new(),
         eligible: Vec::new(),
@@ -115,7 +116,7 @@ impl Controller {
             Some(stamp) if self.recovery.pending.contains(&node) && stamp.epoch <= self.recovery.epoch => {
                 !self.lineage.covers(stamp) || request.followed > self.epoch
             }
-            // Earlier releases leave only epochs and revisions to go by.
+            // Brokers of earlier releases report only epochs and revisions.
             _ if request.followed.0 <= self.restored.forgotten => false,
             _ => {
                 let later = request.followed >= self.epoch || request.seen >= self.since.0;
@@ -124,7 +125,7 @@ impl Controller {
         }
     }
 
-    /// Stops deciding, and keeps the newest copy that comes.
+    /// Suspends decisions, and keeps the newest copy that brokers send.
     fn collect(&mut self, now: u64, request: &SessionRequest, has_copy: bool) {
         self.settled = false;
         let patience = if has_copy { self.session_ns() } else { 0 };
@@ -140,7 +141,8 @@ impl Controller {
         }
     }
 
-    /// The store has lost writes of this term. What is known here does not describe it, so the next term merges the copies.
+    /// Handles a store that has lost writes of this term. The state in memory no longer matches it, so the next term
+    /// merges the copies.
     pub(super) fn on_restored(&mut self, out: &mut Outbox) {
         if self.has_lost_writes {
             return;
@@ -174,7 +176,8 @@ impl Controller {
         self.restore = Some(Restore::Writing(steps));
     }
 
-    /// The transactions that merge a copy. The floor comes first and the copy counts as merged last, so they may stop anywhere.
+    /// The transactions that merge a copy. The first sets the floor and the last marks the copy as merged, so an
+    /// interruption anywhere is safe.
     fn plan(&mut self, followed: ControllerEpoch, copy: &MetadataCopy) -> VecDeque<Transaction> {
         let is_late = self.recovery.floor > 0 && followed.0 <= self.recovery.epoch;
         if is_late {
@@ -205,7 +208,7 @@ impl Controller {
         steps
     }
 
-    /// Distrusts all partition records and all brokers.
+    /// Starts a recovery: the floor rises above all known leader epochs, and every broker must report again.
     fn begin_recovery(&mut self, followed: ControllerEpoch, leader_epoch: u32) {
         let epochs = self
             .topics()
@@ -253,7 +256,7 @@ impl Controller {
         transaction
     }
 
-    /// The floor, while the controller elects by itself the partitions that lost their ISR to it.
+    /// The floor if the controller itself elects the partitions whose ISR the restore emptied; 0 if the operator must.
     pub(super) fn survey_floor(&self) -> u32 {
         if self.recovery.is_manual {
             0
@@ -274,7 +277,7 @@ impl Controller {
         self.restored.floor > 0 && records.any(|record| record.leader_epoch < self.restored.floor)
     }
 
-    /// Notes the brokers that were heard since the restore.
+    /// Stops waiting for the brokers that have reported since the restore.
     pub(super) fn count_reconciled(&mut self, out: &mut Outbox) {
         if self.recovery.pending.is_empty() || !self.settled {
             return;

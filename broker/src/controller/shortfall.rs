@@ -12,7 +12,8 @@ use crate::metadata::catalog::Topic;
 
 const LOOK_NS: u64 = 1_000 * MS;
 
-/// When to look for shortfalls: once the live brokers have stayed the same for a moment, since brokers tend to start together.
+/// Times the check for shortfalls. It waits until the set of live brokers is stable, since brokers tend to start
+/// together.
 #[derive(Debug, Default)]
 pub(super) struct Shortfalls {
     look_at: u64,
@@ -30,7 +31,7 @@ impl Shortfalls {
     }
 }
 
-/// The replicas that every partition has, without those that are still being added.
+/// The smallest replica count of any partition, without replicas that are still being added.
 fn settled_factor(topic: &Topic) -> u16 {
     let counts = topic
         .partitions
@@ -63,14 +64,14 @@ impl Controller {
         }
     }
 
-    /// The topic's goal and minimum ISR, given the replicas that it has by now.
+    /// The topic's configuration with the goal and minimum ISR that fit its present replicas.
     fn config_due(&self, topic: &Topic) -> TopicConfig {
         let (mut config, factor) = (topic.config.clone(), settled_factor(topic));
         let (min_isr, derived) = (topic.settings.min_insync_replicas, self.derived_min_isr(factor));
         let goal = match config.goal {
             Some(goal) if goal.replicas == 0 => return config,
             Some(goal) if topic.name != OFFSETS_TOPIC => goal,
-            // It follows the settings, also if an earlier release has created it.
+            // The offsets topic's goal follows the settings, even if an earlier release created the topic.
             stored => ReplicaGoal {
                 derives_min_isr: stored.map_or(min_isr == derived, |goal| goal.derives_min_isr),
                 ..self.factors().goal(&topic.name)

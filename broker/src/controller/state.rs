@@ -1,4 +1,4 @@
-//! Topics on their way from the controller to the brokers.
+//! Conversion between topics and their form in heartbeat responses.
 
 use ringfence_engine::types::LeaderEpoch;
 
@@ -8,7 +8,7 @@ use crate::metadata::records::PartitionRecord;
 use crate::native::{NodeId, PartitionState, Setting, TopicState};
 
 impl TopicState {
-    /// What a broker is told of a topic, without its partitions.
+    /// The wire form of a topic, without its partitions.
     #[must_use]
     pub fn of(topic: &Topic) -> TopicState {
         let settings = topic.config.overrides().map(|(key, value)| Setting {
@@ -42,7 +42,7 @@ impl TopicState {
         });
     }
 
-    /// The topic, over the defaults of the broker that was told. `known` has the partitions that this does not speak of.
+    /// Builds the topic over the receiving broker's `defaults`. Partitions that this update omits come from `known`.
     #[must_use]
     pub fn into_topic(mut self, known: Option<&Topic>, defaults: &TopicSettings) -> Topic {
         let goal = super::defaults::take_goal(&mut self.settings);
@@ -50,7 +50,7 @@ impl TopicState {
             .settings
             .iter()
             .map(|setting| (&*setting.key, &*setting.value));
-        // A controller of another version may know settings that are unknown here: the defaults stay.
+        // A controller of another release may send unknown settings. The defaults apply then.
         let mut config = TopicConfig::new(pairs).unwrap_or_else(|error| {
             tracing::warn!(topic = %self.name, %error, "invalid topic settings from the controller");
             TopicConfig::default()

@@ -1,10 +1,12 @@
-//! Copies of partitions that take no records, as the broker that has them knows them: the start found them damaged, or writing their
-//! files failed. The controller hears of each, and has another replica lead. When there is one that has everything, the copy begins
-//! anew: it is dropped, and filled by its leader.
+//! A broker's list of its failed replicas: those that recovery found damaged, or whose files could not be written.
 //!
-//! **Why only in an epoch in which it never spoke.** A leader remembers how far its followers got. *Node 2 has everything, and nothing is
-//! written. Its copy is dropped. Before the leader hears of that it asks for node 2 to be in sync, and dies: node 2 leads, and has nothing.* What a leader
-//! knows ends with its epoch, so the controller begins one for every copy that waits for it.
+//! The broker reports them to the controller, which moves their leadership. Once another replica leads, a failed one is
+//! resynced: it is deleted and fetched again from the leader.
+//!
+//! **A resync needs a leader epoch in which the replica never reported its offset.** A leader remembers its followers'
+//! offsets. On an idle partition it could otherwise add the emptied replica to the ISR and die, and that replica would
+//! lead with no records. The leader's knowledge ends with its epoch, so the controller starts a new epoch for each
+//! replica that awaits a resync.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,18 +18,18 @@ use crate::metadata::catalog::Topic;
 use crate::metadata::records::PartitionRecord;
 use crate::native::{PartitionsDropped, SuspectCopy};
 
-/// How often a copy begins anew in one life of its broker: a disk that fails again and again shall not be filled for ever.
+/// Resyncs per replica and broker incarnation, so that a failing disk is not refilled for ever.
 const MOST: u32 = 3;
 
 #[derive(Debug, Default)]
 struct Copy {
-    /// The latest epoch in which it may have told a leader how far it goes.
+    /// The latest epoch in which the replica may have reported its offset to a leader.
     spoke: u32,
-    /// It is being dropped.
+    /// The replica is being deleted.
     goes: bool,
 }
 
-/// See the module.
+/// The failed replicas of one broker, and how often each was resynced.
 #[derive(Debug, Default)]
 pub struct Suspects {
     copies: BTreeMap<PartitionId, Copy>,
@@ -35,25 +37,25 @@ pub struct Suspects {
 }
 
 impl Suspects {
-    /// A copy takes no records since this epoch, or an earlier one.
+    /// Notes that a replica failed in this leader epoch or an earlier one.
     pub fn found(&mut self, at: PartitionId, epoch: u32) {
         let copy = self.copies.entry(at).or_default();
         copy.spoke = copy.spoke.max(epoch);
     }
 
-    /// It takes records again.
+    /// Notes that a replica accepts writes again.
     pub fn sound(&mut self, at: PartitionId) {
         self.copies.remove(&at);
     }
 
-    /// Copies were dropped; without partitions those of the whole topic.
+    /// Notes that replicas were deleted. An empty partition list means the whole topic.
     pub fn dropped(&mut self, dropped: &PartitionsDropped) {
         let PartitionsDropped { topic, partitions } = dropped;
         self.copies
             .retain(|at, _| at.topic != *topic || !(partitions.is_empty() || partitions.contains(&at.index)));
     }
 
-    /// Which copies node `me` has to drop now that these are the records of `topics`.
+    /// Returns the replicas that node `me` must delete for a resync, given the new records of `topics`.
     pub fn begin_anew(&mut self, me: u32, topics: &[Arc<Topic>]) -> Vec<PartitionsDropped> {
         if self.copies.is_empty() {
             return Vec::new();
@@ -81,7 +83,7 @@ impl Suspects {
             .collect()
     }
 
-    /// What the controller has to know.
+    /// The failed replicas to report in heartbeats. Epoch 0 means that one needs no new leader epoch.
     #[must_use]
     pub fn told(&self) -> Vec<SuspectCopy> {
         let waits = |at: &PartitionId, copy: &Copy| {
@@ -95,7 +97,8 @@ impl Suspects {
     }
 }
 
-/// Whether nobody may need what a node has of a partition: another replica leads it, and has everything.
+/// Whether a node's replica can be discarded: another broker leads, and this replica is neither in the ISR nor
+/// eligible.
 pub(super) fn is_replaceable(record: &PartitionRecord, me: u32) -> bool {
     let others = record.leader.is_some_and(|leader| leader != me);
     others && record.replicas.contains(&me) && !record.isr.contains(&me) && !record.eligible.contains(&me)

@@ -1,4 +1,4 @@
-//! Timelines of a controller, with a store in memory.
+//! Controller scenarios on an in-memory store.
 
 mod deletion;
 mod exhausted;
@@ -67,11 +67,11 @@ fn a_new_topic_is_led_and_whole_and_everybody_knows() {
     );
 }
 
-/// What became of it is written down, and is no fault of the controller: nobody led it before either.
+/// The record is written and the transition is legal, because the partition never had a leader.
 #[test]
 fn a_new_partition_may_lose_its_only_broker_before_it_is_led() {
     let mut rig = Rig::new(3);
-    // A shard that takes no writes leads nothing new.
+    // A fenced shard is not elected.
     rig.brokers.get_mut(&1).unwrap().fenced = true;
     rig.run(2);
     let id = rig.create_on("t", &[&[1]]);
@@ -109,7 +109,7 @@ fn a_killed_leader_is_replaced_at_once() {
     rig.check_all_told();
 }
 
-/// It has none of the records that its place stands for.
+/// The broker has none of the records that an ISR member must have.
 #[test]
 fn a_broker_on_another_disk_leaves_the_sets_before_it_hears_anything() {
     let mut rig = Rig::new(3);
@@ -143,7 +143,7 @@ fn a_wish_that_speaks_of_an_earlier_life_is_refused() {
     );
 }
 
-/// What was acknowledged from memory is gone with the process. When all of them lost it, the one that has most leads.
+/// A restart loses records acknowledged from memory. If all replicas restarted, the longest log leads.
 #[test]
 fn a_restart_costs_the_place_where_memory_was_enough() {
     for least in ["1", "2"] {
@@ -166,7 +166,7 @@ fn a_restart_costs_the_place_where_memory_was_enough() {
     }
 }
 
-/// The store says that node 1 leads and knows nothing of what came since.
+/// The restored store names node 1 as leader and lacks all later changes.
 #[test]
 fn an_old_store_is_noticed_and_the_longest_log_leads() {
     let mut rig = Rig::new(3);
@@ -199,7 +199,7 @@ fn an_old_store_is_noticed_and_the_longest_log_leads() {
     assert_eq!(rig.resigned, None, "once is enough");
 }
 
-/// Who is still away may have more; not for ever.
+/// A missing replica may have a longer log, but the wait for it is limited.
 #[test]
 fn a_tail_that_is_lost_everywhere_is_waited_for() {
     let mut rig = Rig::new(3);
@@ -229,7 +229,7 @@ fn a_tail_that_is_lost_everywhere_is_waited_for() {
     assert!(record.leader.is_some() && record.unclean, "{record:?}");
 }
 
-/// Its first life on the empty disk ended before the records could say that it lost everything.
+/// The first incarnation on the empty disk ended before the records reflected the loss.
 #[test]
 fn what_a_life_lost_is_not_forgotten_before_it_is_admitted() {
     let mut rig = Rig::new(3);
@@ -245,7 +245,7 @@ fn what_a_life_lost_is_not_forgotten_before_it_is_admitted() {
         !record.isr.contains(&2) && !record.eligible.contains(&2),
         "{record:?}"
     );
-    // Nor when the same life comes back from a silence.
+    // The same holds when an incarnation returns after a timeout.
     rig.kill(3);
     rig.start(3, 78);
     rig.speak(3);
@@ -260,7 +260,7 @@ fn what_a_life_lost_is_not_forgotten_before_it_is_admitted() {
     rig.check_all_told();
 }
 
-/// Else it would have its replicas on the brokers that spoke first.
+/// Otherwise its replicas would be on the brokers that reported first.
 #[test]
 fn a_topic_waits_until_it_is_known_who_lives() {
     let mut rig = Rig::new(3);
@@ -275,7 +275,7 @@ fn a_topic_waits_until_it_is_known_who_lives() {
     assert_eq!(rig.record(made.id, 0).replicas.len(), 3);
 }
 
-/// Else whoever makes a topic during a rolling restart has a copy less for ever.
+/// Otherwise a topic created during a rolling restart would lack a replica for good.
 #[test]
 fn who_is_away_gets_replicas_too() {
     let mut rig = Rig::new(3);
@@ -290,7 +290,7 @@ fn who_is_away_gets_replicas_too() {
     rig.start(2, 2);
     rig.run(3);
     assert_eq!(rig.record(id, 0).replicas[2], 2);
-    // One that was emptied before it went is not waited for.
+    // A broker that was drained before it stopped is not expected back.
     for index in 0..12 {
         rig.answer(reassign(index, &[1, 3]));
     }
@@ -358,7 +358,7 @@ fn who_stops_politely_leads_nothing_any_more() {
         .figures()
         .elections_for(Occasion::ControlledShutdown);
     assert_eq!(led, 10, "it led a third");
-    // The last one has nobody to leave to.
+    // The last replica has no successor.
     let alone = rig.create("alone", 1, &[]);
     rig.kill(2);
     for node in [1, 3] {
@@ -382,7 +382,7 @@ fn who_stops_with_the_office_waits_until_all_have_heard() {
     assert!(rig.controller.has_told_all(2));
 }
 
-/// A leader counts whom it asked for until it hears of a newer record, which therefore has to come.
+/// A leader counts the proposed ISR members until it sees a newer record, so one must be written.
 #[test]
 fn a_wish_that_is_refused_is_answered_too() {
     let mut rig = Rig::new(3);
@@ -400,7 +400,7 @@ fn a_wish_that_is_refused_is_answered_too() {
         (&before.isr, before.leader_epoch)
     );
     assert_eq!(refused.partition_epoch, before.partition_epoch + 1);
-    // So is one that only takes another back.
+    // So is a request that only retracts an earlier one.
     let present: Vec<(u32, u64)> = before.isr.iter().map(|node| (*node, 0)).collect();
     rig.wish(id, &present);
     assert_eq!(rig.record(id, 0).partition_epoch, before.partition_epoch + 2);
@@ -502,7 +502,7 @@ fn a_partition_moves_when_the_new_replicas_are_in_sync() {
     );
     assert!(matches!(rig.answer(reassign(0, &[])), Response::Refused(refusal)
         if refusal.error == Some(WireError::NoReassignmentInProgress)));
-    // A move that nobody wants any more.
+    // A cancelled reassignment.
     rig.answer(reassign(0, &before.replicas));
     rig.answer(reassign(0, &[]));
     rig.run(3);
@@ -556,7 +556,7 @@ fn where_the_topic_says_so_an_unclean_election_comes_by_itself_but_not_at_once()
         "{record:?}"
     );
     assert_eq!(rig.controller.figures().elections_for(Occasion::Unclean), 1);
-    // Who has everything comes first, when he comes in time.
+    // A complete replica wins if it returns in time.
     rig.start(leader, leader as u8);
     rig.run(3);
     let id = rig.create("u", 1, &settings);
@@ -568,7 +568,7 @@ fn where_the_topic_says_so_an_unclean_election_comes_by_itself_but_not_at_once()
     rig.run(2 * session);
     let record = rig.record(id, 0);
     assert!(!record.unclean && record.leader == Some(leader), "{record:?}");
-    // And has as long the next time, though the first loss is longer ago.
+    // The next loss of the leader starts a new wait.
     rig.wish(id, &[(leader, 0)]);
     rig.kill(leader);
     rig.run(session / 2);
@@ -601,7 +601,7 @@ fn preferred_leaders_lead_again_when_asked() {
     assert_eq!(rig.controller.figures().elections_for(Occasion::Preferred), 2);
 }
 
-/// Who comes and goes does not get its partitions, and their clients, each time.
+/// A flapping broker must not move its partitions and their clients each time.
 #[test]
 fn preferred_leaders_lead_again_by_themselves_when_they_were_in_sync_for_a_while() {
     const WHILE: usize = 100;
@@ -629,7 +629,7 @@ fn preferred_leaders_lead_again_by_themselves_when_they_were_in_sync_for_a_while
     assert_eq!(rig.controller.figures().elections_for(Occasion::Preferred), 1);
 }
 
-/// Whatever a controller was doing when it died: the next one leaves nothing half done.
+/// Wherever a controller dies, the next one leaves nothing half done.
 #[test]
 fn a_take_over_at_every_step_of_everything() {
     for commits in 0..14 {
@@ -760,7 +760,7 @@ fn damaged(partition: PartitionId) -> SuspectCopy {
     SuspectCopy { partition, epoch }
 }
 
-/// One failed write to its files stops a copy until it begins anew; the others have everything.
+/// One failed write stops a replica until it is resynced; the others are complete.
 #[test]
 fn a_copy_that_takes_no_records_is_replaced() {
     let mut rig = Rig::new(3);
@@ -794,7 +794,7 @@ fn a_copy_that_takes_no_records_is_replaced() {
     assert!(after.leader.is_some_and(|node| node != leader) && !after.isr.contains(&leader));
 }
 
-/// It still has everything, and the others can copy it.
+/// The leader still has every record, and the followers can fetch them.
 #[test]
 fn the_last_leader_goes_on_though_its_copy_takes_no_records() {
     let mut rig = Rig::new(3);
@@ -817,13 +817,13 @@ fn the_last_leader_goes_on_though_its_copy_takes_no_records() {
     assert_eq!((record.leader, &record.isr[..]), (Some(others[0]), &others[..1]));
 }
 
-/// Every disk had promised to keep record 10; that of node 1 did not.
+/// Every disk acknowledged record 10, but node 1's lost it.
 #[test]
 fn after_a_power_cut_everywhere_who_has_most_leads() {
     let mut rig = Rig::new(3);
     let id = rig.create("t", 3, &[]);
     (1..=3).for_each(|node| rig.kill(node));
-    // The controller went with them.
+    // The controller lost power too.
     rig.take_over();
     for node in 1..=3 {
         rig.start(node, node as u8);
@@ -832,7 +832,7 @@ fn after_a_power_cut_everywhere_who_has_most_leads() {
     }
     rig.run(2);
     assert_eq!(rig.record(id, 0).leader, None, "they are being compared");
-    // Should the controller end in the middle of it, the next one knows no less.
+    // A controller failover during the comparison loses no information.
     rig.take_over();
     rig.run(10);
     for index in 0..3 {
@@ -860,7 +860,7 @@ fn who_lost_its_power_alone_catches_up_first() {
     assert!(record.leader.is_some_and(|node| node != leader) && !record.isr.contains(&leader));
     rig.wish(id, &[(1, 0), (2, 0), (3, 0)]);
     assert_eq!(rig.record(id, 0).isr.len(), 3);
-    // Nothing of it is held against it for ever.
+    // The replicas do not stay unverified for ever.
     (1..=3)
         .filter(|node| *node != leader)
         .for_each(|node| rig.kill(node));
@@ -868,7 +868,7 @@ fn who_lost_its_power_alone_catches_up_first() {
     assert_eq!(rig.record(id, 0).leader, Some(leader));
 }
 
-/// A snapshot of the machine was put back: the disk does not know what it lacks.
+/// A machine snapshot was restored, so the broker cannot tell what it lacks.
 #[test]
 fn a_disk_put_back_to_an_earlier_state_counts_as_another() {
     let mut rig = Rig::new(3);
@@ -881,7 +881,7 @@ fn a_disk_put_back_to_an_earlier_state_counts_as_another() {
     rig.kill(2);
     rig.start(2, 2);
     let mind = rig.brokers.get_mut(&2).unwrap();
-    // Its counter says that the last life goes on.
+    // Its boot generation equals that of the last incarnation.
     (mind.generation, mind.lives) = (generation, vec![lives[0], 99]);
     rig.run(3);
     let record = rig.record(id, 0);
@@ -929,7 +929,7 @@ fn a_full_store_refuses_people_and_keeps_the_controller() {
     rig.check_all_told();
 }
 
-/// Only what was being added is in sync: taking the move back must not delete the last copy that has everything.
+/// Only the added replica is in the ISR. Cancelling the reassignment must not delete the last complete replica.
 #[test]
 fn a_move_taken_back_keeps_a_copy_that_others_need() {
     let mut rig = Rig::new(4);
@@ -963,7 +963,7 @@ fn a_move_taken_back_keeps_a_copy_that_others_need() {
     );
 }
 
-/// With a lower minimum the leader commits alone: who left before lacks that.
+/// With a lower minimum the leader commits alone, and replicas that left the ISR lack those records.
 #[test]
 fn a_lower_minimum_ends_what_was_eligible() {
     let mut rig = Rig::new(3);

@@ -1,7 +1,7 @@
-//! What people change in topics: made, grown, altered, deleted, moved, led by others.
+//! Admin requests: creating, growing, altering and deleting topics, elections and reassignments.
 //!
-//! A change that needs several transactions ends with the one that names it: what a controller leaves undone is without a name,
-//! and the next one sweeps it away.
+//! An operation of several transactions writes the topic's record last. An interrupted one leaves only orphaned chunks,
+//! which the next controller removes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -33,19 +33,19 @@ use crate::native::{
     Refusal, Request, Response, TopicCreated,
 };
 
-/// So many chunks fit into the transaction that names them.
+/// Fewer chunks than this share a transaction with the topic's record.
 const SMALL: usize = 8;
 
-/// A change of a topic on its way to the store.
+/// An admin operation that is being written to the store.
 #[derive(Debug)]
 pub(super) struct Job {
     /// `None` for a change that the controller makes by itself.
     call: Option<u64>,
-    /// Transactions that are left, and the chunks in each; the last one makes the change.
+    /// The remaining transactions and the chunks in each. The last one makes the change visible.
     rest: VecDeque<(Transaction, Vec<u32>)>,
-    /// Chunks in the one under way.
+    /// Chunks in the transaction in flight.
     flying: Vec<u32>,
-    /// Versions of chunks that are written.
+    /// Versions of the committed chunks.
     written: BTreeMap<u32, Version>,
     finish: Finish,
 }
@@ -59,14 +59,14 @@ enum Finish {
         id: TopicId,
         tombstone: Tombstone,
     },
-    /// Of a broker, which is no topic.
+    /// Removes a broker.
     Forget(u32),
-    /// Of all brokers.
+    /// Sets the cluster's replication throttle.
     Throttle(u64),
 }
 
 impl Finish {
-    /// The topic that is changed, if it is one.
+    /// The affected topic, if any.
     fn topic(&self) -> Option<TopicId> {
         match self {
             Finish::Create(held) => Some(held.topic.id),
@@ -77,13 +77,13 @@ impl Finish {
     }
 }
 
-/// What came of a request at once.
+/// The immediate result of an admin request.
 enum Outcome {
-    /// It is answered when the store has it.
+    /// The response follows the commit.
     Begun,
-    /// It needs no more.
+    /// The response is ready.
     Answered(Response<BufSlice>),
-    /// Something else is being written of the same topic: later.
+    /// A conflicting write is pending; the request is retried later.
     Busy,
 }
 
@@ -102,7 +102,7 @@ fn nodes(homes: &[(u32, &str)]) -> Vec<u32> {
 }
 
 impl Controller {
-    /// Serves a request of people.
+    /// Handles an admin request.
     pub(super) fn administer(
         &mut self,
         now: Now,
@@ -112,7 +112,7 @@ impl Controller {
         out: &mut Outbox,
     ) {
         if !self.settled {
-            // Who lives is not known yet: *a topic made now would have its replicas where the first broker is*.
+            // The live brokers are not known yet. A topic created now would have all replicas on the first to report.
             return self.delayed.push((call, request, fresh));
         }
         let outcome = match &request {
@@ -160,8 +160,8 @@ impl Controller {
             .collect()
     }
 
-    /// Brokers that take no partitions now but are expected back: *a topic made while one restarts would have a copy less for ever*. Who
-    /// holds nothing while others do was emptied, to be taken away.
+    /// Brokers that are unavailable but expected back. Without them, a topic created during a restart would lack a
+    /// replica for good. A broker without replicas, while others have some, is taken to be decommissioned.
     pub(super) fn away(&self) -> Vec<u32> {
         let homes = nodes(&self.homes());
         let mut away: Vec<u32> = self
@@ -177,7 +177,7 @@ impl Controller {
         away
     }
 
-    /// Brokers that new partitions can have; none while nobody can lead them.
+    /// How many brokers can get replicas of new partitions; 0 while none could lead them.
     fn size(&self) -> u16 {
         match self.homes().len() {
             0 => 0,
@@ -185,7 +185,7 @@ impl Controller {
         }
     }
 
-    /// Where the replicas of a topic go.
+    /// The replica placement for a topic.
     pub(super) fn placement(&self, topic: &Topic) -> Placement<'_> {
         let rack = |node| Some((node, self.brokers.get(node)?.info.rack.as_str()));
         let offline = self.away().into_iter().filter_map(rack).collect();
@@ -277,8 +277,8 @@ impl Controller {
         }
     }
 
-    /// Partitions and replicas of each: what the request says, else the defaults. A configured factor that cannot be met is refused, but
-    /// not for the offsets topic: no client could choose another.
+    /// The partition count and replication factor from the request, or else the defaults. A configured factor that
+    /// cannot be met is refused later, except for the offsets topic, for which no client could choose another.
     fn usual_shape(&self, request: &CreateTopic) -> (u32, u16) {
         let count = match request.partitions {
             0 => self.defaults.partitions(self.settings.partitions),
@@ -300,14 +300,15 @@ impl Controller {
         configured.max(usual).min(u32::from(factor).max(1))
     }
 
-    /// Everybody has to go by the same minimum, whatever defaults his broker has: it is written down.
+    /// Stores `min.insync.replicas` with the topic, so that all brokers use the same value whatever their defaults.
     fn name_minimum(&self, config: &mut TopicConfig, factor: u16) {
         if config.overrides().all(|(key, _)| key != MIN_ISR) {
             config.derive_min_isr(self.derived_min_isr(factor));
         }
     }
 
-    /// Gives a topic partitions up to `total`, each on the brokers of the assignment or else on any `factor` that live, and led at once.
+    /// Adds partitions up to `total` and elects their leaders. Without an `assignment`, each is placed on `factor`
+    /// brokers.
     fn extend(&self, topic: &mut Topic, total: u32, factor: u16, assignment: &[Vec<NodeId>]) {
         let first = topic.partitions.len() as u32;
         let placement = self.placement(topic);
@@ -348,7 +349,7 @@ impl Controller {
         if request.validate_only {
             return Ok(Outcome::Answered(Response::AddPartitions));
         }
-        // The chunk that is not full is written again with the new ones in it.
+        // A partial last chunk is rewritten to include new partitions.
         let partial = (!present.is_multiple_of(CHUNK)).then_some((id, present / CHUNK));
         if held.busy || partial.is_some_and(|chunk| self.writes.has(chunk)) {
             return Ok(Outcome::Busy);
@@ -392,7 +393,7 @@ impl Controller {
         )
     }
 
-    /// Begins to write a topic's settings, unless something else of it is being written; returns whether it did.
+    /// Starts to write a topic's settings, unless another write of the topic is pending. Returns whether it started.
     pub(super) fn store_config(
         &mut self,
         call: Option<u64>,
@@ -401,7 +402,8 @@ impl Controller {
         out: &mut Outbox,
     ) -> bool {
         let held = &self.topics[&id];
-        // The records of its partitions have to follow the last change first: a minimum that is lowered and raised again leaves its trace there.
+        // The partition records must reflect the previous change first: lowering the minimum ISR clears the eligible
+        // set, even if it is raised again.
         let mut chunks = (0..held.chunks.len() as u32).map(|chunk| (id, chunk));
         if held.busy || chunks.any(|chunk| self.dirty.contains(&chunk) || self.writes.has(chunk)) {
             return false;
@@ -431,7 +433,8 @@ impl Controller {
         }
         let chunks = (0..held.chunks.len() as u32).map(|chunk| (topic.id, chunk));
         let chunks: Vec<ChunkId> = chunks.collect();
-        // A replica that is just being added has to be in the tombstone, and none may be added after it: nobody would delete its files.
+        // The tombstone must list replicas that are just being added, and none may be added later. Otherwise their
+        // files would never be deleted.
         if held.busy || chunks.iter().any(|chunk| self.writes.has(*chunk)) {
             return Ok(Outcome::Busy);
         }
@@ -448,7 +451,7 @@ impl Controller {
     }
 
     fn forget(&mut self, call: u64, node: u32, out: &mut Outbox) -> Result<Outcome> {
-        // What is on its way may give it a replica.
+        // A pending write may assign it a replica.
         if !self.is_quiet() {
             return Ok(Outcome::Busy);
         }
@@ -459,7 +462,7 @@ impl Controller {
     }
 
     fn pace(&mut self, call: u64, bytes_per_second: u64, out: &mut Outbox) -> Outcome {
-        // Of two that are on their way nobody knows which the store takes last.
+        // Concurrent writes could commit in either order.
         if !self.is_quiet() {
             return Outcome::Busy;
         }
@@ -488,7 +491,7 @@ impl Controller {
         self.next_step(job, out);
     }
 
-    /// Sends the next transaction of a change, or finishes it with the last one's version.
+    /// Commits the next transaction of an operation.
     fn next_step(&mut self, mut job: Job, out: &mut Outbox) {
         if let Some((transaction, chunks)) = job.rest.pop_front() {
             job.flying = chunks;
@@ -558,7 +561,7 @@ impl Controller {
         }
     }
 
-    /// A change that the store has no room for: everything is as before.
+    /// Fails an operation that a full store rejected, and releases what it had reserved.
     pub(super) fn give_up(&mut self, job: Job, error: &MetadataError, out: &mut Outbox) {
         let Job { call, finish, .. } = job;
         match &finish {
@@ -566,7 +569,7 @@ impl Controller {
                 self.names.remove(&held.topic.name);
             }
             Finish::Grow(topic) => {
-                // Its last chunk may have been held for this.
+                // Its last chunk may have been reserved.
                 self.writes.release((topic.id, self.count_of(topic.id) / CHUNK));
             }
             Finish::Delete { id, .. } => self.writes.release_topic(*id),
@@ -588,7 +591,7 @@ impl Controller {
             .map_or(0, |held| held.topic.partitions.len() as u32)
     }
 
-    /// Who lives may have changed while something was written: all partitions of a topic are looked at.
+    /// Marks all chunks of a topic as dirty, because the live brokers may have changed during a write.
     fn look_again(&mut self, id: TopicId) {
         let chunks = self.topics.get(&id).map_or(0, |held| held.chunks.len() as u32);
         self.dirty.extend((0..chunks).map(|chunk| (id, chunk)));
@@ -641,7 +644,7 @@ impl Controller {
         self.changes.note(Item::Gone(id));
     }
 
-    /// Nothing is wanted of a topic's partitions any more.
+    /// Discards the pending requests and elections of a topic's partitions.
     fn forget_wishes(&mut self, id: TopicId) {
         self.wishes.retain(|at, _| at.topic != id);
         self.wanted.retain(|at, _| at.topic != id);
@@ -693,7 +696,7 @@ impl Controller {
         }
         self.named(&request.topic, &indexes)?;
         let held = self.find(&request.topic)?;
-        // Its minimum may just be changing.
+        // Its minimum ISR may be changing.
         if held.busy {
             return Ok(Outcome::Busy);
         }
@@ -713,7 +716,7 @@ impl Controller {
                 copies => copies,
             };
             check_count(copies, least)?;
-            // Who has a copy may keep it, though it is away just now.
+            // An existing replica may stay even if its broker is down.
             let able = [&homes[..], &record.replicas].concat();
             check_brokers(&wanted.replicas, &able).map_err(|error| refuse(&error))?;
             let at = PartitionId {
@@ -726,7 +729,7 @@ impl Controller {
             target.len() < topic.partitions[at.index as usize].copies().into()
         };
         if moves.iter().any(reduces) && topic.config.goal != shortfall::overruled(topic) {
-            // First, or the replicas would be added again.
+            // Store the goal first, or the replicas would be added again.
             let mut config = topic.config.clone();
             config.goal = shortfall::overruled(topic);
             self.store_config(None, id, config, out);
@@ -740,7 +743,7 @@ impl Controller {
     }
 }
 
-/// Else acknowledgements of all would be refused from then on.
+/// With fewer replicas than `min.insync.replicas`, every `acks=all` write would be refused.
 fn check_count(replicas: usize, least: usize) -> Result<()> {
     if replicas >= least {
         return Ok(());
@@ -770,7 +773,7 @@ pub(super) fn steps_of(held: &Held, first: u32) -> VecDeque<(Transaction, Vec<u3
     for (chunk, records) in all.skip(first as usize) {
         let (key, bytes) = (partitions_key(id, chunk), chunk_bytes(records));
         match held.chunks.get(chunk as usize) {
-            // What is seen already changes together with the number of partitions.
+            // An existing chunk must change atomically with the partition count.
             Some(version) => {
                 last.guard(key.as_str(), *version);
                 last.put(key, bytes);

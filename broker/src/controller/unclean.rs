@@ -12,23 +12,24 @@ use crate::config::Durability;
 use crate::metadata::records::{CHUNK, PartitionRecord};
 use crate::native::ReplicaEnd;
 
-/// Replicas have so long to answer.
+/// How long replicas have to report.
 const PATIENCE_NS: u64 = 2_000 * MS;
 /// A comparison that can do without a replica waits at most this many session timeouts for it.
 const GRACE_SESSIONS: u64 = 3;
 
-/// Who is asked, and whose word counts.
+/// Which replicas are asked, and which must respond.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Among {
-    /// All live replicas; that of those who answer in time.
+    /// All live replicas are asked; those that respond in time take part.
     Present,
-    /// All live replicas; only that of all of them.
+    /// All live replicas are asked and must respond.
     Everybody,
-    /// All that can lead, for a [`comparison`]; every candidate among them must respond.
+    /// All replicas that can lead are asked. Every candidate among them must respond, or all of them if there is only
+    /// one candidate.
     Electable,
 }
 
-/// Ends of replicas, as far as they are known.
+/// A log comparison in progress.
 #[derive(Debug)]
 pub(super) struct Survey {
     among: Among,
@@ -66,7 +67,7 @@ impl Survey {
 }
 
 impl Controller {
-    /// Asks the live replicas of a partition without a leader how far they go.
+    /// Requests log reports from the live replicas of a leaderless partition.
     pub(super) fn survey(&mut self, now: u64, at: PartitionId, among: Among) {
         let Some(record) = self.record(at).filter(|record| record.leader.is_none()) else {
             return;
@@ -90,7 +91,7 @@ impl Controller {
         self.surveys.insert(at, survey);
     }
 
-    /// Looks for leaders where the topic would have anybody, and nobody who has everything came back.
+    /// Starts surveys for leaderless partitions whose wait has expired or whose required replicas are available.
     pub(super) fn survey_leaderless(&mut self, now: u64) {
         if !self.settled || self.leaderless.is_empty() {
             return;
@@ -105,7 +106,7 @@ impl Controller {
                 let lost_tail = has_lost_tail(record, &topic.settings, self.survey_floor());
                 match topic.settings.unclean || lost_tail {
                     _ if self.is_comparison_due(at) => Some(Among::Electable),
-                    // Who has to be there for it is there only now and then.
+                    // Without a deadline, no replica may be left out, even one that fails again during the survey.
                     true if due == u64::MAX => Some(Among::Everybody),
                     true => Some(Among::Present),
                     false => None,
@@ -145,7 +146,7 @@ impl Controller {
         (GRACE_SESSIONS * self.session_ns()).min(self.settings.recovery_wait_ms * MS)
     }
 
-    /// Whether all who may have the newest records of a partition can say how far they go.
+    /// Whether a survey can start early, because the replicas that may have the newest records are available.
     fn is_tail_to_be_found(&self, at: PartitionId) -> bool {
         let settings = self.topics.get(&at.topic).map(|held| &held.topic.settings);
         let Some((record, settings)) = self.record(at).zip(settings) else {
@@ -181,7 +182,7 @@ impl Controller {
         }
     }
 
-    /// A broker told how far its replicas go.
+    /// Handles a broker's log reports.
     pub(super) fn on_ends(&mut self, node: u32, ends: &[ReplicaEnd]) {
         for report in ends.chunk_by(|a, b| a.partition == b.partition) {
             let at = report[0].partition;
@@ -196,7 +197,7 @@ impl Controller {
         }
     }
 
-    /// Ends the surveys that have a result, or took too long.
+    /// Ends the surveys that are complete or have timed out.
     pub(super) fn end_surveys(&mut self, now: u64) {
         let ended = self
             .surveys
@@ -211,7 +212,7 @@ impl Controller {
         }
     }
 
-    /// Whether the survey is over, with or without a result.
+    /// Acts on a survey's reports. Returns whether it is over, with or without a winner.
     fn conclude(&mut self, now: u64, at: PartitionId, survey: &mut Survey) -> bool {
         let record = self
             .record(at)
@@ -227,7 +228,7 @@ impl Controller {
                 survey.until = now + PATIENCE_NS;
                 self.sessions.demand_start(winner, at, start);
             }
-            // An unclean election goes ahead without the start.
+            // Only an unclean election goes ahead if the winner fails to adopt the log start in time.
             if now < survey.until || survey.among != Among::Present {
                 return now >= survey.until;
             }

@@ -1,8 +1,8 @@
-//! What people change in the cluster itself, and in no topic: a broker that is gone for good is forgotten, copies are paced.
+//! Admin requests about the cluster itself: forgetting a broker, and the replication throttle.
 //!
-//! A broker that is away counts as one that comes back: deletions wait for it, and new topics get replicas on it. Forgetting it takes its
-//! record away, in one transaction, and with it whatever it had to do. It must hold no replica then, so no copy that others may need is
-//! given up. Should it come back after all it is a new broker: what it has of topics that nobody gives it is neither served nor deleted.
+//! A broker that is down is expected back: deletions wait for it, and new topics may get replicas on it. Forgetting it
+//! removes its record in one transaction, and with it its pending deletions. It must hold no replica, so no data is
+//! given up. If it returns, it is a new broker, and its files of unassigned topics are neither served nor deleted.
 
 use super::brokers::Standing;
 use super::changes::Item;
@@ -18,12 +18,12 @@ fn refuse<T>(message: String) -> Result<T, Refusal> {
 }
 
 impl Controller {
-    /// Whether nothing is being written or has to be: then the records at hand are all that will be of what was asked for so far.
+    /// Whether no write is pending or in flight, so that the records in memory reflect all earlier requests.
     pub(super) fn is_quiet(&self) -> bool {
         self.dirty.is_empty() && self.writes.in_flight() == 0
     }
 
-    /// What removes a broker from the records.
+    /// The transaction that removes a broker's record.
     pub(super) fn way_to_forget(&self, node: u32) -> Result<Transaction, Refusal> {
         let broker = self.brokers.get(node);
         if broker.is_none() && !self.recovery.pending.contains(&node) {
@@ -62,18 +62,18 @@ impl Controller {
         Some((held.len(), format!("{topic} partition {index}")))
     }
 
-    /// The store has no record of a broker any more.
+    /// Applies the committed removal of a broker.
     pub(super) fn on_forgotten(&mut self, node: u32, out: &mut Outbox) {
         tracing::info!(node, "broker forgotten");
         self.brokers.forget(node);
         self.take_profile(node, Profile::default());
         self.stop_awaiting(node, out);
         self.exempt_former_members();
-        // It may have had copies to delete of partitions that were moved away.
+        // Partitions may be waiting for it to delete replicas that were reassigned away.
         self.touch(node);
     }
 
-    /// What writes down how fast copies may be.
+    /// The transaction that stores the replication throttle.
     pub(super) fn way_to_throttle(bytes_per_second: u64) -> Transaction {
         let mut transaction = Transaction::default();
         match bytes_per_second {
@@ -83,11 +83,11 @@ impl Controller {
         transaction
     }
 
-    /// The store has it.
+    /// Applies a committed throttle.
     pub(super) fn on_throttled(&mut self, bytes_per_second: u64) {
         tracing::info!(bytes_per_second, "replication throttle changed");
         self.throttle = bytes_per_second;
-        // It is told with them.
+        // The throttle is sent with the broker list.
         self.changes.note(Item::Brokers);
     }
 }

@@ -1,6 +1,7 @@
-//! Records on their way to the store.
+//! Writing records to the store, and applying them once they are committed.
 //!
-//! A chunk of partitions is in at most one transaction at a time; others go on. Transactions stay within what etcd takes.
+//! A chunk of partitions is in at most one transaction at a time; other chunks proceed. Transactions stay within etcd's
+//! limits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -23,9 +24,9 @@ use crate::metadata::{Commit, MetadataError, Transaction, Version};
 use crate::native::{ElectionKind, ElectionResult, NodeId, Refusal, Response};
 use crate::timeline;
 
-/// Operations of one transaction; etcd takes 128.
+/// Operations per transaction; etcd allows 128.
 const MOST_OPS: usize = 100;
-/// Bytes of one transaction; etcd takes 1.5 MiB.
+/// Bytes per transaction; etcd allows 1.5 MiB.
 const MOST_BYTES: usize = 900 << 10;
 
 /// Most chunks decided in one step; heartbeats and the lease wait meanwhile.
@@ -33,35 +34,35 @@ pub(super) const CHUNKS_PER_STEP: usize = 50 * MOST_OPS;
 /// More chunks in flight than this are a burst.
 const BURST_CHUNKS: usize = 10 * MOST_OPS;
 
-/// A store without room is tried again after so long.
+/// The delay before writes to a full store are retried.
 const PAUSE_NS: u64 = 1_000 * MS;
 
 /// New records of a chunk of partitions.
 #[derive(Debug)]
 pub(super) struct Change {
     chunk: ChunkId,
-    /// What they were decided on.
+    /// The version that the new records were computed from.
     version: Version,
     records: Vec<PartitionRecord>,
-    /// New leaders.
+    /// The cause of each election in it.
     elections: Vec<Occasion>,
     decisions: Vec<(PartitionId, timeline::Change)>,
-    /// Copies that brokers have deleted. They say it once.
+    /// Replicas that brokers have deleted. They report that only once, so it must survive a rejected write.
     dropped: Vec<(PartitionId, Vec<u32>)>,
 }
 
-/// What is done when a transaction is in the store.
+/// What to do when a transaction is committed.
 #[derive(Debug)]
 pub(super) enum Write {
     /// Partitions have new records.
     Chunks(Vec<Change>),
-    /// A broker is in the cluster.
+    /// A broker is registered.
     Broker { node: u32, generation: u64 },
-    /// A step of a change of topics.
+    /// One transaction of an admin operation.
     Step(Box<Job>),
-    /// The tombstone of a deletion that is over is gone.
+    /// The tombstone of a completed deletion is removed.
     Buried(TopicId),
-    /// Nothing: something without a use was removed.
+    /// Nothing: the write was only housekeeping.
     Sweep,
     /// This term is in the [lineage](super::lineage). These orphaned chunks are removed next: an earlier write would extend the last term.
     Lineage(Vec<ChunkId>),
@@ -69,24 +70,24 @@ pub(super) enum Write {
     Reconcile,
 }
 
-/// Brokers wait at most so long for the rest of a decision.
+/// How long metadata updates are held back for the rest of a decision.
 const TOGETHER_NS: u64 = 50 * MS;
-/// And so long for the first one of a term. Until then they go on as the term before had it.
+/// The same for the first decision of a term. Meanwhile brokers keep the previous term's metadata.
 const FIRST_NS: u64 = 300 * MS;
 
-/// A decision that takes several transactions. Brokers hear of it as a whole, so that the epochs it begins need not wait for separate
-/// writes of a journal.
+/// A decision that spans several transactions. Brokers receive it as a whole, so that its new leader epochs share one
+/// journal write.
 ///
-/// The first of a term is one in any case: what it changes would be told twice else, to brokers that have all partitions to go through,
-/// while those that have no leader wait.
+/// The first decision of a term is held back even if it is one transaction. Otherwise brokers would process a full
+/// update and then the same partitions again, while the leaderless ones wait.
 #[derive(Debug)]
 struct Batch {
     writes: Range<u64>,
-    /// Mono time until which brokers wait for the rest; 0 while nothing of it is done.
+    /// The monotonic time until which updates are held back; 0 until the first transaction completes.
     until: u64,
 }
 
-/// Transactions under way.
+/// Transactions in flight.
 #[derive(Debug, Default)]
 pub(super) struct Writes {
     /// Id of the controller's term.
@@ -94,9 +95,9 @@ pub(super) struct Writes {
     next: u64,
     open: BTreeMap<u64, Write>,
     batches: Vec<Batch>,
-    /// Mono time of the first decision of the term.
+    /// Monotonic time of the term's first decision.
     began_at: Option<u64>,
-    /// Chunks in them.
+    /// Chunks with a write in flight.
     flying: BTreeSet<ChunkId>,
 }
 
@@ -108,7 +109,7 @@ impl Writes {
         }
     }
 
-    /// The outcomes of the transactions in flight do not matter any more.
+    /// Ignores the outcomes of the transactions in flight.
     pub(super) fn abandon(&mut self) {
         self.open.clear();
     }
@@ -117,7 +118,7 @@ impl Writes {
         self.open.len()
     }
 
-    /// The writes from `first` on belong together; `until` is 0, or when brokers do not wait for them any more.
+    /// Groups the writes from `first` on into a [`Batch`], with the given [`Batch::until`].
     fn belong_together(&mut self, first: u64, until: u64) {
         let writes = first..self.next + 1;
         let least = if until == 0 { 2 } else { 1 };
@@ -138,7 +139,7 @@ impl Writes {
         Some(write)
     }
 
-    /// Whether a part of a decision is done, and the rest will be in a moment.
+    /// Whether metadata updates are held back for the rest of a decision.
     pub(super) fn is_halfway(&self, now: u64) -> bool {
         self.batches.iter().any(|batch| batch.until > now)
     }
@@ -160,7 +161,7 @@ impl Writes {
         self.flying.remove(&chunk);
     }
 
-    /// None of a topic's chunks is held any more.
+    /// Releases all chunks of a topic.
     pub(super) fn release_topic(&mut self, topic: TopicId) {
         self.flying.retain(|(id, _)| *id != topic);
     }
@@ -172,7 +173,7 @@ impl Writes {
         self.commit_unmarked(transaction, then, out);
     }
 
-    /// For a store that has lost writes of this term: the mark would hide that.
+    /// Commits without updating `LAST_WRITE`, which would hide that the store has lost writes of this term.
     pub(super) fn commit_unmarked(&mut self, transaction: Transaction, then: Write, out: &mut Outbox) {
         self.next += 1;
         self.open.insert(self.next, then);
@@ -182,7 +183,7 @@ impl Writes {
         });
     }
 
-    /// Removes chunks that no topic has.
+    /// Removes chunks that belong to no topic.
     pub(super) fn sweep(&mut self, chunks: impl Iterator<Item = ChunkId>, out: &mut Outbox) {
         let mut parcel = Parcel::default();
         for (id, chunk) in chunks {
@@ -194,7 +195,7 @@ impl Writes {
     }
 }
 
-/// Cuts many changes into transactions that the store takes.
+/// Splits writes into transactions within the store's limits.
 #[derive(Debug, Default)]
 pub(super) struct Parcel {
     full: Vec<Transaction>,
@@ -203,7 +204,7 @@ pub(super) struct Parcel {
 }
 
 impl Parcel {
-    /// Whether another value begins a new transaction.
+    /// Whether a write of this size needs a new transaction.
     fn is_full(&self, bytes: usize) -> bool {
         self.open.writes.len() >= MOST_OPS || (self.bytes > 0 && self.bytes + bytes > MOST_BYTES)
     }
@@ -216,7 +217,7 @@ impl Parcel {
         self.bytes += bytes;
     }
 
-    /// Adds a new value of a record that has this version. Whether it is the first of a transaction.
+    /// Adds a write that is guarded by `version`. Returns whether it starts a new transaction.
     pub(super) fn put(&mut self, key: String, version: Version, value: Vec<u8>) -> bool {
         self.make_room(key.len() + value.len());
         self.open.guard(key.as_str(), version);
@@ -224,7 +225,7 @@ impl Parcel {
         self.open.writes.len() == 1
     }
 
-    /// Adds the removal of a record, whatever it holds.
+    /// Adds an unguarded removal.
     pub(super) fn remove(&mut self, key: String) {
         self.make_room(key.len());
         self.open.remove(key);
@@ -238,14 +239,14 @@ impl Parcel {
     }
 }
 
-/// The bytes of a chunk.
+/// Encodes a chunk.
 pub(super) fn chunk_bytes(records: &[PartitionRecord]) -> Vec<u8> {
     encode(PartitionChunk {
         partitions: records.to_vec(),
     })
 }
 
-/// Something that goes on when the records of some chunks are what they should be.
+/// An action that waits until the records of some chunks are up to date and committed.
 #[derive(Debug)]
 pub(super) struct Waiter {
     chunks: BTreeSet<ChunkId>,
@@ -254,15 +255,15 @@ pub(super) struct Waiter {
 
 #[derive(Debug)]
 enum Then {
-    /// A broker that arrives is let in.
+    /// Register and admit a new incarnation.
     Admit { node: u32 },
-    /// Who asked for elections hears what came of them.
+    /// Respond to an election request.
     Elected {
         call: u64,
         kind: ElectionKind,
         partitions: Vec<PartitionId>,
     },
-    /// Who moved partitions hears that it has begun.
+    /// Respond that a reassignment has started.
     Moved { call: u64, partitions: Vec<PartitionId> },
 }
 
@@ -298,7 +299,7 @@ impl Waiter {
 }
 
 impl Controller {
-    /// Writes the records that are not what they should be.
+    /// Recomputes the dirty chunks and writes those that changed.
     pub(super) fn write_records(&mut self, out: &mut Outbox) {
         if !self.settled || self.over || self.stepped_at < self.paused_until {
             return;
@@ -334,7 +335,7 @@ impl Controller {
             .belong_together(first, if is_first { began_at + FIRST_NS } else { 0 });
     }
 
-    /// The records that a chunk should have; `None` when it has them.
+    /// Computes the new records of a chunk; `None` if they are unchanged.
     fn settle_chunk(&mut self, (id, chunk): ChunkId) -> Option<Change> {
         let held = self.topics.get(&id)?;
         let topic = &held.topic;
@@ -368,18 +369,18 @@ impl Controller {
             let lost_tail = has_lost_tail(&next, &topic.settings, self.survey_floor());
             let doubtful = is_doubtful(&next, at, &self.brokers);
             if next.leader.is_none() && (topic.settings.unclean || lost_tail || doubtful) {
-                // Who has everything, or more than the others, may come back in this time.
+                // A replica with a more complete log may return before this deadline.
                 let due = match topic.settings.durability {
                     _ if topic.settings.unclean => self.stepped_at + self.settings.session_ms * MS,
-                    // Only to tell the operator, unless a comparison comes first.
+                    // The deadline only triggers a warning, unless a comparison comes first.
                     _ if doubtful => self.stepped_at + self.grace_ns(),
                     Durability::Memory => self.stepped_at + self.settings.recovery_wait_ms * MS,
-                    // What is synced is not given up for somebody's absence.
+                    // Synced records are never given up because a replica is missing.
                     Durability::Sync => u64::MAX,
                 };
                 self.leaderless.entry(at).or_insert(due);
             } else {
-                // It has this time again when it loses the next one.
+                // The next loss of the leader starts a new wait.
                 self.leaderless.remove(&at);
             }
             if let Some(wrong) = forbidden(record, &next) {
@@ -409,7 +410,7 @@ impl Controller {
         (change.records != old).then_some(change)
     }
 
-    /// Lets go on what waited for records.
+    /// Runs the actions whose chunks are committed.
     pub(super) fn finish_waiters(&mut self, out: &mut Outbox) {
         if !self.settled || self.stepped_at < self.paused_until {
             return;
@@ -418,7 +419,7 @@ impl Controller {
         let busy = |chunk: &ChunkId| {
             self.dirty.contains(chunk) || self.writes.has(*chunk) || self.is_surveyed(*chunk)
         };
-        // The record of a broker's earlier life may be on its way.
+        // The record of a broker's previous incarnation may be in flight.
         let written = |waiter: &Waiter| {
             let mut open = self.writes.open.values();
             open.any(|write| matches!(write, Write::Broker { node, .. } if waiter.admits(*node)))
@@ -440,7 +441,7 @@ impl Controller {
                     answer(call, Response::Elect(results.collect()), out);
                 }
                 Then::Moved { call, partitions } => {
-                    // It may have been deleted meanwhile.
+                    // The topic may have been deleted meanwhile.
                     let there = partitions.iter().all(|at| self.record(*at).is_some());
                     let gone = || Response::Refused(Refusal::of(WireError::UnknownTopicOrPartition));
                     answer(call, if there { Response::Reassign } else { gone() }, out);
@@ -523,7 +524,7 @@ impl Controller {
         }
     }
 
-    /// The store has no room: nothing was changed, and what has to be written is tried again later.
+    /// Handles a write that a full store rejected. Nothing was changed; required writes are retried later.
     fn put_off(&mut self, now: Now, write: Write, error: &MetadataError, out: &mut Outbox) {
         tracing::error!(%error, "the controller cannot write its decisions");
         self.paused_until = now.mono + PAUSE_NS;
@@ -540,14 +541,15 @@ impl Controller {
             Write::Buried(id) => self.put_off_burial(id),
             Write::Broker { node, .. } => self.waiters.push(Waiter::admission(node, BTreeSet::new())),
             Write::Step(job) => self.give_up(*job, error, out),
-            // The next controller does it.
+            // The next controller repeats the cleanup.
             Write::Sweep => {}
             Write::Lineage(_) | Write::Reconcile => self.resign(error.to_string(), out),
         }
     }
 
-    /// People who wait for changes of these chunks hear that there is no room for them, and none of it is done later: *an election that loses
-    /// records, hours after it was refused*. What else was decided comes of itself when it is decided again.
+    /// Fails and cancels the elections and reassignments that wait for these chunks. Otherwise an unclean election
+    /// could lose records hours after it was refused. The controller's own decisions recur when the chunks are
+    /// recomputed.
     fn refuse_waiters(&mut self, chunks: &BTreeSet<ChunkId>, error: &MetadataError, out: &mut Outbox) {
         let waits =
             |waiter: &Waiter| matches!(waiter.then, Then::Admit { .. }) || waiter.chunks.is_disjoint(chunks);
@@ -581,12 +583,12 @@ impl Controller {
             self.defaults.warn_of_differences();
             self.came_back(node);
         } else {
-            // Another life came meanwhile; it has its own record to write, over this one.
+            // A newer incarnation has arrived. Its own record will overwrite this one.
             self.brokers.recorded(node, version);
         }
     }
 
-    /// The store has these records now.
+    /// Applies committed partition records.
     fn take_records(&mut self, change: Change, version: Version) {
         let (id, chunk) = change.chunk;
         let Some(held) = self.topics.get_mut(&id) else {
@@ -608,7 +610,8 @@ impl Controller {
             for node in &record.replicas {
                 let in_sync = record.isr.contains(node);
                 let joined = in_sync && !old.isr.contains(node);
-                // Without a place there is none to doubt: it has to catch up.
+                // A replica that joined the ISR is verified. One that is no candidate needs no mark: it must catch up
+                // first.
                 if joined || !(in_sync || record.eligible.contains(node)) {
                     self.brokers.trust(*node, at);
                 }
@@ -623,7 +626,7 @@ impl Controller {
         }
     }
 
-    /// Removes the tombstones of deletions that all have finished, and what is left of the topics' records.
+    /// Removes the tombstones and remaining chunks of deletions that all brokers have completed.
     pub(super) fn bury(&mut self, out: &mut Outbox) {
         if self.stepped_at < self.paused_until {
             return;
@@ -644,13 +647,13 @@ impl Controller {
     }
 }
 
-/// What of a change is not allowed; a fault of ours.
+/// Describes a transition that the state machines forbid, which would be a controller bug.
 fn forbidden(record: &PartitionRecord, next: &PartitionRecord) -> Option<String> {
     if record == next {
         return None;
     }
     let (from, to) = (PartitionStage::of(record), PartitionStage::of(next));
-    // *The only broker of a new partition is gone before it led*: that is written down, and it stays new.
+    // A new partition stays `New` if its only broker dies before the first election; that record must still be written.
     if from != to && !from.may_become(to) {
         return Some(format!("from {from:?} to {to:?}"));
     }

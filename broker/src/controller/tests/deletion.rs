@@ -1,4 +1,4 @@
-//! What is left of a deletion when it is over: nothing.
+//! A completed deletion leaves no state behind.
 
 use super::*;
 
@@ -11,7 +11,7 @@ fn left(rig: &Rig) -> (usize, bool) {
     (rig.controller.deletions.len(), told)
 }
 
-/// Else every event would walk through all deletions of the term, and every broker that starts would delete them all.
+/// Otherwise every event would scan all deletions of the term, and every starting broker would repeat them.
 #[test]
 fn a_deletion_that_is_over_is_forgotten() {
     let mut rig = Rig::new(3);
@@ -30,7 +30,7 @@ fn a_deletion_that_is_over_is_forgotten() {
     rig.check_all_told();
 }
 
-/// Node 4 has no replica, so nobody waits for it; it knows the topic all the same.
+/// Node 4 knows the topic but has no replica, so the deletion does not wait for it.
 #[test]
 fn who_could_not_hear_of_a_deletion_lets_go_of_the_topic_later() {
     let mut rig = Rig::new(4);
@@ -42,7 +42,7 @@ fn who_could_not_hear_of_a_deletion_lets_go_of_the_topic_later() {
     rig.run(5);
     assert_eq!(left(&rig), (0, false));
     assert!(rig.brokers[&4].topics.contains_key(&id));
-    // The same life goes on: before it was missed, and after that.
+    // The same incarnation returns, before or after its session timed out.
     rig.brokers.get_mut(&4).unwrap().up = true;
     rig.run(2);
     rig.check_all_told();
@@ -69,7 +69,7 @@ fn a_tombstone_that_a_full_store_keeps_goes_when_there_is_room() {
     assert!(rig.store.list(TOMBSTONES).unwrap().is_empty());
 }
 
-/// A replica that is being added while the topic is deleted: somebody has to know that it has files.
+/// A replica that is being added while the topic is deleted must be in the tombstone.
 #[test]
 fn a_deletion_knows_of_replicas_that_were_just_added() {
     let mut rig = Rig::new(4);
@@ -77,7 +77,7 @@ fn a_deletion_knows_of_replicas_that_were_just_added() {
     let moved = rig.ask(reassign(0, &[1, 2, 4]));
     let deleted = rig.ask(delete("t"));
     let late = rig.ask(reassign(0, &[1, 2, 3]));
-    // It dies before it has told anybody.
+    // The broker dies before it has reported anything.
     rig.brokers.get_mut(&4).unwrap().up = false;
     rig.run(3);
     assert!(matches!(

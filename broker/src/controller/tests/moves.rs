@@ -1,4 +1,4 @@
-//! Partitions on the move: how many copies count, and what becomes of a move that the store has no room for.
+//! Reassignments: the replication factor, and requests that a full store rejects.
 
 use super::*;
 use crate::native::{AlterTopic, Setting};
@@ -28,7 +28,7 @@ fn check_done(rig: &mut Rig, request: Request<BufSlice>) {
     assert!(!matches!(answer, Response::Refused(_)), "{answer:?}");
 }
 
-/// Replicas of the topic, as every broker tells it.
+/// The topic's replication factor, on which all brokers must agree.
 fn told_factor(rig: &Rig, id: TopicId) -> u16 {
     let mut factors = rig
         .brokers
@@ -39,7 +39,7 @@ fn told_factor(rig: &Rig, id: TopicId) -> u16 {
     factor
 }
 
-/// What was said when the topic was made counts no more.
+/// The factor given at creation no longer matters.
 #[test]
 fn a_topic_has_as_many_copies_as_its_partitions() {
     let mut rig = Rig::new(3);
@@ -65,7 +65,7 @@ fn a_topic_has_as_many_copies_as_its_partitions() {
     rig.catch_up(id);
     assert_eq!(told_factor(&rig, id), 3);
     check_done(&mut rig, set_minimum(2));
-    // Fewer than have to be in sync would take no acknowledged record any more.
+    // With fewer replicas than `min.insync.replicas`, no write would be acknowledged.
     check_refused(&mut rig, reassign(0, &[1]), WireError::InvalidReplicaAssignment);
     check_done(&mut rig, reassign(0, &[1, 2]));
     rig.run(3);
@@ -90,7 +90,7 @@ fn a_move_is_not_taken_back_to_fewer_copies_than_have_to_be_in_sync() {
     assert_eq!(rig.record(id, 0).replicas, [1]);
 }
 
-/// Who moved it would wait for ever, or be told that it had begun.
+/// Otherwise the client would wait for ever, or be told that the operation had started.
 #[test]
 fn a_full_store_refuses_moves_and_elections_and_none_comes_later() {
     let mut rig = Rig::new(4);
@@ -113,7 +113,7 @@ fn a_full_store_refuses_moves_and_elections_and_none_comes_later() {
     assert_eq!(rig.resigned, None);
 }
 
-/// Brokers say it once.
+/// Brokers report a deleted replica only once.
 #[test]
 fn a_full_store_does_not_forget_which_copies_were_deleted() {
     let mut rig = Rig::new(4);
@@ -133,7 +133,7 @@ fn a_full_store_does_not_forget_which_copies_were_deleted() {
     rig.check_all_told();
 }
 
-/// Node 4 has most, and is told to delete its copy while it is asked: it must not lead.
+/// Node 4 has the longest log, but is reassigned away during the comparison and must not lead.
 #[test]
 fn who_is_no_replica_any_more_is_not_elected() {
     let mut rig = Rig::new(4);

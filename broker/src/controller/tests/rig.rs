@@ -1,4 +1,4 @@
-//! A cluster around a controller: a store in memory, and brokers that only keep their sessions.
+//! A test cluster for the controller: an in-memory store, and brokers that only send heartbeats.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::native::{
     SuspectCopy,
 };
 
-/// What a broker has heard and has to say.
+/// A simulated broker: what it has received and what it will report.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Mind {
     pub(super) generation: u64,
@@ -23,16 +23,16 @@ pub(super) struct Mind {
     pub(super) exhausted: bool,
     pub(super) suspect: Vec<SuspectCopy>,
     pub(super) rebooted: bool,
-    /// Of this disk.
+    /// The incarnation ids on this disk.
     pub(super) lives: Vec<u64>,
     pub(super) up: bool,
-    /// Its host is gone: not even a connection is refused.
+    /// Its host is down, so connections are not even refused.
     mute: bool,
     /// Responses to its heartbeats are lost.
     pub(super) deaf: bool,
-    /// Deletions that it was told of.
+    /// The number of deletions that it has received.
     pub(super) deletions: usize,
-    /// Of the controller that it heard last.
+    /// The last controller epoch that it received.
     pub(super) epoch: ControllerEpoch,
     pub(super) followed: ControllerEpoch,
     known: u64,
@@ -40,13 +40,13 @@ pub(super) struct Mind {
     pub(super) wanted: Vec<IsrWanted>,
     dropped: Vec<PartitionsDropped>,
     ends: Vec<ReplicaEnd>,
-    /// Length of all its logs, for elections that ask.
+    /// The end offset that it reports for all its logs in a comparison.
     pub(super) end: u64,
     /// Their start, if it reports that and an accepted epoch.
     pub(super) start: Option<u64>,
 }
 
-/// What a broker keeps that has a copy of the metadata.
+/// The state of a broker that keeps a copy of the metadata.
 #[derive(Debug, Default)]
 pub(super) struct Keeper {
     pub(super) records: records::Records,
@@ -62,11 +62,11 @@ pub(super) struct Rig {
     pub(super) keepers: BTreeMap<u32, Keeper>,
     pub(super) answers: BTreeMap<u64, Response<BufSlice>>,
     pub(super) resigned: Option<String>,
-    /// The store has no room.
+    /// The store is full.
     pub(super) full: bool,
-    /// Commits that the store takes before the controller dies.
+    /// Commits that succeed before the controller dies.
     pub(super) commits_left: usize,
-    /// The store takes one more, of which nobody hears.
+    /// The store applies one more commit, whose result is lost.
     pub(super) last_is_lost: bool,
     commits: Vec<(u64, Transaction)>,
     calls: u64,
@@ -113,7 +113,7 @@ impl Rig {
         rig
     }
 
-    /// A new life of a broker, on this disk.
+    /// Starts a new incarnation of a broker on this disk.
     pub(super) fn start(&mut self, node: u32, disk: u8) {
         if let Some(mind) = self.brokers.get(&node).filter(|mind| !mind.mute) {
             // The previous process closes its connection; the probe finds the new one listening.
@@ -145,7 +145,7 @@ impl Rig {
         self.step(Event::Hung { node, generation });
     }
 
-    /// A broker's host is gone without a word.
+    /// A broker's host fails silently.
     pub(super) fn vanish(&mut self, node: u32) {
         let mind = self.brokers.get_mut(&node).unwrap();
         (mind.up, mind.mute) = (false, true);
@@ -184,7 +184,7 @@ impl Rig {
         call
     }
 
-    /// Asks, and lets time pass until the answer.
+    /// Sends a request, and runs until its response arrives.
     pub(super) fn answer(&mut self, request: Request<BufSlice>) -> Response<BufSlice> {
         let call = self.ask(request);
         for _ in 0..200 {
@@ -203,7 +203,7 @@ impl Rig {
         }
     }
 
-    /// The same with the replicas of each partition.
+    /// Creates a topic with an explicit assignment.
     pub(super) fn create_on(&mut self, name: &str, replicas: &[&[u32]]) -> TopicId {
         match self.answer(create_on(name, replicas)) {
             Response::CreateTopic(made) => made.id,
@@ -294,7 +294,7 @@ impl Rig {
         }
     }
 
-    /// So many rounds: every live broker asks, the store commits.
+    /// Runs rounds in which every live broker sends a heartbeat and the store commits.
     pub(super) fn run(&mut self, rounds: usize) {
         for _ in 0..rounds {
             self.now.mono += 50 * MS;
@@ -361,7 +361,7 @@ impl Rig {
         while !self.commits.is_empty() {
             for (write, transaction) in std::mem::take(&mut self.commits) {
                 if self.commits_left == 0 {
-                    // Nobody is there to hear of it.
+                    // The controller has died and never sees the result.
                     if std::mem::take(&mut self.last_is_lost) {
                         let commit = self.store.commit(transaction).unwrap();
                         assert!(matches!(commit, Commit::Applied(_)));
@@ -385,13 +385,13 @@ impl Rig {
             .clone()
     }
 
-    /// The leader of a topic's first partition asks for another in-sync set.
+    /// The leader of a topic's first partition requests an ISR change.
     pub(super) fn wish(&mut self, topic: TopicId, isr: &[(u32, u64)]) {
         self.want(topic, 0, isr);
         self.run(2);
     }
 
-    /// All replicas are in step: the leaders of a topic ask for those that are not in sync.
+    /// All replicas have caught up, so the topic's leaders request to expand their ISRs.
     pub(super) fn catch_up(&mut self, topic: TopicId) {
         let partitions = self.controller.topics.get(&topic);
         let partitions = partitions.map_or_else(Vec::new, |held| held.topic.partitions.clone());
@@ -427,7 +427,7 @@ impl Rig {
             .push(wanted);
     }
 
-    /// Every broker that lives knows what the store says.
+    /// Checks that every live broker has the store's metadata.
     pub(super) fn check_all_told(&self) {
         for (node, mind) in self.brokers.iter().filter(|(_, mind)| mind.up) {
             let told: Vec<Topic> = mind.topics.values().cloned().collect();
@@ -467,7 +467,7 @@ pub(super) fn create(name: &str, partitions: u32, settings: &[(&str, &str)]) -> 
     })
 }
 
-/// The same with the replicas of each partition.
+/// A creation request with an explicit assignment.
 pub(super) fn create_on(name: &str, replicas: &[&[u32]]) -> Request<BufSlice> {
     let Request::CreateTopic(mut topic) = create(name, 0, &[]) else {
         panic!()

@@ -1,12 +1,12 @@
-//! Controllers that die at every step of everything, and the first moments of the next one.
+//! Controller failover at every step of each operation, and the next controller's takeover.
 
 use super::*;
 
-/// Something that happens to a cluster of four nodes, of which 1 to 3 have the topic `t`.
+/// An operation on a cluster of four nodes, of which 1 to 3 have the topic `t`.
 struct Story {
     name: &'static str,
     begin: fn(&mut Rig, TopicId),
-    /// What it must have come to, be it done or not begun.
+    /// Checks that the operation either completed or never began.
     check: fn(&Rig, TopicId) -> bool,
 }
 
@@ -53,7 +53,7 @@ const STORIES: [Story; 9] = [
             rig.controller.deletions.is_empty() && left == if count(rig, "t").is_some() { 2 } else { 0 }
         },
     },
-    // Node 4 is added, copies everything, and node 1 goes, which leads.
+    // Node 4 is added and catches up; node 1, the leader, is removed.
     Story {
         name: "reassignment",
         begin: |rig, id| {
@@ -72,7 +72,7 @@ const STORIES: [Story; 9] = [
         begin: |rig, id| {
             rig.ask(reassign(0, &[4, 2, 3]));
             rig.run(2);
-            // It has everything, so it goes when the others are in step.
+            // The added replica is complete, so it is removed only once the others have caught up.
             rig.wish(id, &[(1, 0), (4, 0)]);
             rig.ask(reassign(0, &[]));
             rig.run(2);
@@ -81,7 +81,7 @@ const STORIES: [Story; 9] = [
         },
         check: |rig, id| {
             let mut record = rig.record(id, 0);
-            // Who was to go stands last.
+            // Replicas that were to be removed are listed last.
             record.replicas.sort_unstable();
             [[1, 2, 3], [2, 3, 4]]
                 .iter()
@@ -114,7 +114,7 @@ const STORIES: [Story; 9] = [
             rig.run(2);
             rig.ask(elect(ElectionKind::Unclean));
             rig.run(2);
-            // Who has everything is back, should nobody have been elected.
+            // The complete replica returns, in case no leader was elected.
             rig.start(1, 1);
         },
         check: |rig, id| rig.record(id, 0).isr.len() == 3,
@@ -126,7 +126,7 @@ const STORIES: [Story; 9] = [
     },
 ];
 
-/// The controller dies after so many commits of a story. Whether the story was over before.
+/// Kills the controller after `commits` commits of the operation. Returns whether it had already finished.
 fn tell(story: &Story, commits: usize, last_is_lost: bool) -> bool {
     let mut rig = Rig::new(4);
     let id = rig.create_on("t", &[&[1, 2, 3], &[2, 3, 1]]);
@@ -168,7 +168,7 @@ fn tell(story: &Story, commits: usize, last_is_lost: bool) -> bool {
     over
 }
 
-/// Whatever it was doing, and whether or not it heard of its last commit: the next one leaves nothing half done.
+/// Whether or not a controller saw its last commit succeed, the next one leaves nothing half done.
 #[test]
 fn a_take_over_at_every_step_of_every_operation() {
     for story in &STORIES {
@@ -179,11 +179,11 @@ fn a_take_over_at_every_step_of_every_operation() {
     }
 }
 
-/// Rounds in which a broker that lives is heard, and a session's time, in rounds.
+/// The short takeover wait and the session timeout, in rounds.
 const HASTE: usize = 12;
 const SESSION: usize = 60;
 
-/// It was in no in-sync set any more when the last controller died: whether it lives changes nothing.
+/// The broker was in no ISR when the last controller died, so its liveness changes no record.
 #[test]
 fn a_host_that_is_gone_for_good_holds_up_no_controller() {
     let mut rig = Rig::new(4);
@@ -195,7 +195,7 @@ fn a_host_that_is_gone_for_good_holds_up_no_controller() {
     rig.take_over();
     rig.run(HASTE);
     assert_eq!(rig.record(id, 0).leader, Some(2));
-    // Should it live after all, it is taken in.
+    // If it is alive after all, it is admitted.
     rig.start(4, 4);
     rig.run(2);
     rig.catch_up(id);
@@ -203,7 +203,7 @@ fn a_host_that_is_gone_for_good_holds_up_no_controller() {
     rig.check_all_told();
 }
 
-/// It is in sync, or leads, by the records: it may live, and only be slow.
+/// The records name it as a leader or ISR member, and it may only be slow.
 #[test]
 fn a_silent_host_with_a_place_is_waited_for() {
     let mut rig = Rig::new(3);
@@ -218,7 +218,7 @@ fn a_silent_host_with_a_place_is_waited_for() {
     assert_eq!((record.leader, &record.isr[..]), (Some(2), &[2, 3][..]));
 }
 
-/// With many partitions, telling all that there is and then all that changed took twice as long.
+/// With many partitions, a full update followed by the failover's changes takes twice as long.
 #[test]
 fn a_new_controller_speaks_when_the_dead_are_replaced_or_the_store_is_slow() {
     for slow in [false, true] {
@@ -243,14 +243,14 @@ fn a_new_controller_speaks_when_the_dead_are_replaced_or_the_store_is_slow() {
     }
 }
 
-/// etcd is put back to a backup that this controller was in office at, too: nothing refuses its writes.
+/// etcd is restored to a backup from this controller's own term, so its writes still pass the guard.
 #[test]
 fn a_store_that_goes_back_within_a_term_is_not_believed() {
     let mut rig = Rig::new(3);
     let id = rig.create("t", 1, &[]);
     let backup = rig.store.clone();
     let old = rig.record(id, 0);
-    // Since then one replica alone has taken records, and led.
+    // Since the backup, one replica has led and accepted records alone.
     rig.wish(id, &[(3, 0)]);
     for node in [1, 2] {
         rig.kill(node);
@@ -274,7 +274,7 @@ fn a_store_that_goes_back_within_a_term_is_not_believed() {
     assert!(new.leader_epoch >= 1_000_000, "{new:?}");
 }
 
-/// Its host reaches the store, and few of the others: they may reach each other.
+/// The controller reaches the store but few brokers, which may still reach each other.
 #[test]
 fn a_controller_that_does_not_hear_most_brokers_stands_back() {
     for (count, silent, leaves) in [
@@ -289,7 +289,7 @@ fn a_controller_that_does_not_hear_most_brokers_stands_back() {
         let id = rig.create("t", count, &[]);
         let before = rig.record(id, 0);
         for node in 0..silent {
-            // Not at one time: each spoke last at another.
+            // The brokers' last heartbeats are at different times.
             rig.vanish(count - node);
             rig.run(3);
         }
@@ -326,12 +326,12 @@ fn a_controller_that_hears_nobody_takes_no_leader_away() {
     assert_eq!(rig.record(id, 0), before);
 }
 
-/// The power went everywhere, and the controller with it after it had written that nobody leads. The next one hears first of a node whose disk lost what it
-/// had promised, while the others start once more.
+/// After a cluster-wide power cut, the controller marks the partition leaderless and dies. The next one first hears a
+/// broker whose disk lost acknowledged records, while the others restart again.
 #[test]
 fn a_new_controller_waits_for_all_who_lost_their_power() {
     let mut rig = Rig::new(4);
-    // Node 4 has no part in this, and hurries nobody.
+    // Node 4 has no replica and must not shorten the wait.
     let id = rig.create_on("t", &[&[1, 2, 3]]);
     (1..=4).for_each(|node| rig.kill(node));
     rig.take_over();

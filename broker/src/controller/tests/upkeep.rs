@@ -1,4 +1,4 @@
-//! Brokers that go for good, or come twice; copies that are paced.
+//! Forgotten brokers, duplicate node ids and the replication throttle.
 
 use super::rig::Rig;
 use super::{delete, reassign};
@@ -19,7 +19,7 @@ fn refusal(answer: Response<BufSlice>) -> Refusal {
     }
 }
 
-/// What a broker that speaks now is refused with.
+/// The error with which a broker's heartbeat is refused now.
 #[track_caller]
 fn refused(rig: &mut Rig, node: u32) -> Option<WireError> {
     rig.answers.clear();
@@ -54,7 +54,7 @@ fn a_broker_that_is_gone_for_good_is_forgotten_with_all_that_it_had_to_do() {
     rig.answer(reassign(0, &[1, 2]));
     rig.run(3);
     assert_eq!(rig.record(stays, 0).dropping, [3]);
-    // Without room in the store all stays as it is.
+    // With a full store nothing changes.
     rig.full = true;
     assert_eq!(
         refusal(rig.answer(forget(3))).error,
@@ -63,7 +63,7 @@ fn a_broker_that_is_gone_for_good_is_forgotten_with_all_that_it_had_to_do() {
     rig.full = false;
     rig.run(25);
     assert_eq!(rig.controller.figures().deletions_pending, 1);
-    // It comes back in just that moment: nothing counts until its record is gone.
+    // The broker returns just then, and is refused until its record is removed.
     let call = rig.ask(forget(3));
     rig.start(3, 3);
     assert_eq!(refused(&mut rig, 3), Some(WireError::NotController));
@@ -84,7 +84,7 @@ fn a_broker_that_is_gone_for_good_is_forgotten_with_all_that_it_had_to_do() {
     rig.check_all_told();
 }
 
-/// The next controller reads the tombstone, which names it still.
+/// The next controller reads the tombstone, which still lists the forgotten broker.
 #[test]
 fn a_deletion_that_waits_for_others_too_waits_for_no_forgotten_broker() {
     let mut rig = Rig::new(4);
@@ -106,7 +106,7 @@ fn a_deletion_that_waits_for_others_too_waits_for_no_forgotten_broker() {
     assert_eq!(rig.controller.figures().deletions_pending, 0);
 }
 
-/// It speaks before the one whose number it has: the place would go to an empty disk.
+/// The duplicate reports before the owner of the node id, whose ISR memberships must not go to an empty disk.
 #[test]
 fn a_take_over_gives_no_place_to_a_second_process() {
     let mut rig = Rig::new(3);
@@ -121,7 +121,7 @@ fn a_take_over_gives_no_place_to_a_second_process() {
         (rig.controller.live().count(), rig.record(id, 0).isr.len()),
         (3, 3)
     );
-    // A later life of its own comes, and the earlier one wakes up.
+    // A newer incarnation starts, and then the previous one resumes.
     rig.start(2, 2);
     rig.run(3);
     *rig.brokers.get_mut(&2).unwrap() = first;

@@ -1,7 +1,7 @@
-//! The control thread's decisions: topic administration, producer ids, reports, readiness.
+//! The admin service: topic administration, metadata updates for the shards, producer ids, reports and readiness.
 //!
-//! Plain code: news of shards in, orders to shards out. Every change is durable in the metadata before a shard hears
-//! of it, and every answer waits until each shard has made its part durable.
+//! It is sans-IO: it takes shard events and emits control commands. A change is durable in the metadata before a shard
+//! learns of it, and its response waits until every shard has made its part durable.
 
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
@@ -35,23 +35,23 @@ use crate::native::{
 use crate::shard::NodeInfo;
 use crate::shell::http::UNRECONCILED;
 
-/// What is done when every shard has answered an order.
+/// What to do when every shard has completed a command.
 #[derive(Debug)]
 enum Job {
-    /// The start: topics are served, old drops done.
+    /// Startup: the stored topics are served.
     Start,
-    /// The shards do what the controller's records say.
+    /// The shards have applied a metadata update from the controller.
     Records,
-    /// A request is answered.
+    /// Respond to a request.
     Answer {
         asker: Asker,
         response: Box<Response<BufSlice>>,
     },
-    /// A deletion is finished: its tombstone goes; then a request, if any, is answered.
+    /// Remove a deleted topic's tombstone, then respond to the request, if any.
     Drop { topic: TopicId, asker: Option<Asker> },
-    /// The controller hears that these files are gone.
+    /// Report these deleted replicas to the controller.
     Clear(PartitionsDropped),
-    /// A report is put together.
+    /// Assemble the cluster report.
     Report {
         asker: Asker,
         shards: Vec<ShardStanding>,
@@ -61,36 +61,36 @@ enum Job {
 
 #[derive(Debug)]
 struct Open {
-    /// Shards whose answer is missing.
+    /// Shards that have not completed the command.
     left: usize,
     failed: Vec<(PartitionId, CommandError)>,
     job: Job,
 }
 
-/// The control thread's state.
+/// The admin service's state.
 #[derive(Debug)]
 pub(super) struct Desk<S> {
-    /// Topics of a node that is its own; of one in a cluster only what concerns itself.
+    /// The local metadata. It has the topics on a single node; in a cluster, only this broker's own records.
     catalog: Catalog<S>,
-    /// What the controller said, on a member of a cluster.
+    /// The metadata from the controller; `None` on a single node.
     records: Option<Records>,
     joined: bool,
-    /// Who that is.
+    /// The controller with which this broker has a session.
     controller: Option<NodeId>,
-    /// What this data directory followed last, as it is written down.
+    /// The stored controller epoch and store revision that this data directory last followed.
     followed: FollowedRecord,
     /// Shared with the session, which sends it.
     copy: Rc<RefCell<MetadataCopy>>,
     /// Metrics that name why the cluster cannot fail over.
     blockers: Vec<String>,
-    /// What the controller has to hear of.
+    /// Deleted replicas that the controller must be told of.
     dropped: Vec<PartitionsDropped>,
     suspects: Suspects,
-    /// The cluster vouches for what this node has, and that is written down.
+    /// All local replicas are verified, and that is stored.
     is_settled: bool,
     /// Chosen when the first block is needed.
     producer_ids: Option<ProducerIds>,
-    /// New topics whose makers are answered when the shards here serve them.
+    /// Topic creations whose response waits until the local shards serve the topic.
     made: Vec<(Asker, TopicCreated)>,
     node: NodeInfo,
     epoch: LeaderEpoch,
@@ -101,7 +101,7 @@ pub(super) struct Desk<S> {
     serving: bool,
 }
 
-/// Orders to shards, in order.
+/// Control commands for the shards, in order.
 pub(super) type Orders = Vec<(ShardId, Order)>;
 
 impl<S: MetadataStore> Desk<S> {
@@ -155,7 +155,7 @@ impl<S: MetadataStore> Desk<S> {
         self.next_token
     }
 
-    /// The first orders: serve every topic, finish every deletion.
+    /// Emits the startup commands: serve every topic, and finish every pending deletion.
     ///
     /// # Errors
     /// When the metadata cannot be read.
@@ -202,7 +202,7 @@ impl<S: MetadataStore> Desk<S> {
         }));
     }
 
-    /// What this data directory followed last.
+    /// The controller epoch and store revision that this data directory last followed.
     pub(super) fn followed(&self) -> FollowedRecord {
         self.followed
     }
@@ -215,7 +215,7 @@ impl<S: MetadataStore> Desk<S> {
         self.blockers = metrics;
     }
 
-    /// The node is a member of a cluster from now on.
+    /// Switches to cluster mode.
     ///
     /// # Errors
     /// When its metadata cannot be read.
@@ -240,11 +240,11 @@ impl<S: MetadataStore> Desk<S> {
         }
     }
 
-    /// The controller's records changed: the shards shall follow them.
+    /// Applies a metadata update from the controller and passes it to the shards.
     ///
     /// # Errors
-    /// When it cannot be written down who is followed. The node must not go on then: *it would say that it lives, be made leader of this and
-    /// that, and never hear of it*.
+    /// When the controller epoch or the replicas' verification cannot be stored. The node must then stop: its
+    /// heartbeats would get it elected leader of partitions that it never learns of.
     pub(super) fn on_records(
         &mut self,
         controller: NodeId,
@@ -269,7 +269,8 @@ impl<S: MetadataStore> Desk<S> {
         let Some(records) = &mut self.records else {
             return Ok(());
         };
-        // Durable before it is obeyed: should etcd forget this controller, the broker will tell the next one.
+        // The epoch is durable before the broker obeys it, so that the broker can reveal a restore that loses this
+        // controller's term.
         if answer.controller_epoch > records.epoch() {
             let (epoch, seen) = (answer.controller_epoch.0, answer.store);
             self.followed = FollowedRecord { epoch, seen };
@@ -316,7 +317,7 @@ impl<S: MetadataStore> Desk<S> {
             tracing::warn!(%topic, ?partitions, "resyncing failed replicas from their leaders");
         }
         let moved = update.moved_away(me).into_iter().chain(renewed);
-        // First: what goes must not speak in the new epoch.
+        // Deletions go first: a replica that is resynced must not report its old offset in the new epoch.
         for dropped in moved {
             let (topic, partitions) = (dropped.topic, dropped.partitions.clone());
             self.order_drop(Job::Clear(dropped), topic, partitions, orders);
@@ -345,12 +346,12 @@ impl<S: MetadataStore> Desk<S> {
         Ok(())
     }
 
-    /// Copies that take no records, as the controller has to know.
+    /// The failed replicas to report to the controller.
     pub(super) fn suspects(&self) -> Vec<SuspectCopy> {
         self.suspects.told()
     }
 
-    /// There is no controller to be heard of.
+    /// Notes that the session with the controller has ended.
     pub(super) fn is_alone(&mut self) {
         self.controller = None;
     }
@@ -365,14 +366,14 @@ impl<S: MetadataStore> Desk<S> {
         }));
     }
 
-    /// What was deleted since this was asked last.
+    /// The replicas deleted since the last call.
     pub(super) fn take_dropped(&mut self) -> Vec<PartitionsDropped> {
         std::mem::take(&mut self.dropped)
     }
 
-    /// Files are gone.
+    /// Handles replicas whose files have been deleted.
     fn on_cleared(&mut self, dropped: PartitionsDropped, orders: &mut Orders) {
-        // Should a partition have come back meanwhile, the shards were busy with the drop: they hear of it again.
+        // A partition may have been assigned again during the deletion, so the shards get the topic again.
         let topic = self
             .records
             .as_ref()
@@ -384,14 +385,15 @@ impl<S: MetadataStore> Desk<S> {
         self.dropped.push(dropped);
     }
 
-    /// The epoch of a partition by the controller's last word; 0 before it spoke.
+    /// A partition's leader epoch in the latest metadata; 0 if it is unknown.
     fn epoch_of(&self, at: PartitionId) -> u32 {
         let topic = self.records.as_ref().and_then(|records| records.topic(at.topic));
         let record = topic.and_then(|topic| topic.partitions.get(at.index as usize));
         record.map_or(0, |record| record.leader_epoch)
     }
 
-    /// The controller answered a client. Who made a topic will use it at once, so it must be served here first.
+    /// Relays the controller's response. A client uses a new topic at once, so that response waits until the topic is
+    /// served here.
     pub(super) fn on_answered(&mut self, asker: Asker, response: Response<BufSlice>, orders: &mut Orders) {
         match response {
             Response::CreateTopic(made) if made.id != TopicId::default() => {
@@ -416,7 +418,7 @@ impl<S: MetadataStore> Desk<S> {
         });
     }
 
-    /// Whether the shards have done what the controller said first.
+    /// Whether the shards have applied the first metadata from the controller.
     pub(super) fn has_joined(&self) -> bool {
         self.joined
     }
@@ -444,12 +446,12 @@ impl<S: MetadataStore> Desk<S> {
         leader.map_or(self.node.shards, |broker| broker.shards)
     }
 
-    /// Whether every topic of the start is served.
+    /// Whether the shards have opened all topics stored at startup.
     pub(super) fn is_serving(&self) -> bool {
         self.serving
     }
 
-    /// Whether nobody has to wait when this node stops.
+    /// Whether this node has handed over all that it can for a controlled shutdown.
     pub(super) fn may_go(&self) -> bool {
         let records = self.records.as_ref();
         records.is_none_or(|records| records.may_go(self.node.node.0))
@@ -468,7 +470,7 @@ impl<S: MetadataStore> Desk<S> {
         ))
     }
 
-    /// Takes news of a shard. `fresh_id` is a random id for what the news may create.
+    /// Handles a shard event. `fresh_id` is a random id for anything that it creates.
     pub(super) fn on_news(
         &mut self,
         shard: ShardId,
@@ -483,7 +485,7 @@ impl<S: MetadataStore> Desk<S> {
             }
             News::Ordered { token, failed } => self.on_ordered(token, failed, orders),
             News::ProducerIdsWanted => orders.push((shard, self.producer_block(fresh_id))),
-            // A node that is its own has nobody to follow, and nobody who could come or go.
+            // A single node has no replication.
             News::Dial { .. } | News::AlterIsr { .. } | News::Ends(_) => {
                 tracing::error!(?news, "unexpected cluster event on a single node");
             }
@@ -534,7 +536,7 @@ impl<S: MetadataStore> Desk<S> {
             Request::AddPartitions(request) => {
                 let topic = self.catalog.add_partitions(&request);
                 topic.map(|topic| {
-                    // One that was only checked is ordered as it is: nothing changes.
+                    // With `validate_only` the topic is unchanged, so the command has no effect.
                     let response = Box::new(Response::AddPartitions);
                     self.order_topics(Job::Answer { asker, response }, vec![topic], orders);
                 })
@@ -656,7 +658,7 @@ impl<S: MetadataStore> Desk<S> {
         Ok(Response::ListTopics(topics.iter().map(listed).collect()))
     }
 
-    /// Deletions whose files could not all go: the next start tries again.
+    /// Deletions that have files left. The next start retries them.
     fn deletions(&self) -> Result<Response<BufSlice>, TopicError> {
         let tombstones = self.catalog.tombstones()?.into_iter();
         let left = tombstones.map(|(id, tombstone)| TopicDeletion {
@@ -726,7 +728,7 @@ impl<S: MetadataStore> Desk<S> {
         }
     }
 
-    /// A shard answered; the last one closes the job.
+    /// Counts one shard's completion. The last one closes the job.
     fn one_less(&mut self, token: u64, orders: &mut Orders) {
         let Some(open) = self.open.get_mut(&token) else {
             return;
@@ -753,11 +755,11 @@ impl<S: MetadataStore> Desk<S> {
             }
             Job::Answer { asker, response } => answer(asker, *response, orders),
             Job::Clear(dropped) if open.failed.is_empty() => self.on_cleared(dropped, orders),
-            // It stays in the controller's records, which this node hears again when it comes back.
+            // The deletion stays in the controller's records, and is sent again when this node restarts.
             Job::Clear(dropped) => tracing::error!(topic = %dropped.topic, "files could not be deleted"),
             Job::Drop { topic, asker } => {
                 if open.failed.is_empty() {
-                    // Should this fail, the next start drops what is gone already and tries again.
+                    // If this fails, the next start repeats the deletion, which is harmless.
                     if let Err(error) = self.catalog.deletion_finished(topic) {
                         tracing::error!(%topic, %error, "cannot remove the tombstone of a completed deletion");
                     }
@@ -784,7 +786,7 @@ impl<S: MetadataStore> Desk<S> {
         }
     }
 
-    /// Partitions of the cluster that have no replica here, as the controller told of them.
+    /// Partitions without a local replica, as the controller's metadata describes them.
     fn elsewhere(&self, here: &[PartitionStanding]) -> Vec<PartitionStanding> {
         let here: BTreeSet<PartitionId> = here.iter().map(|standing| standing.partition).collect();
         let topics = self.records.iter().flat_map(|records| records.topics());

@@ -1,4 +1,4 @@
-//! The way into a cluster: its metadata in etcd, and whether they are the ones that this node belongs to.
+//! Joining a cluster: connects to etcd, and checks that it holds the metadata of this node's cluster.
 
 use std::time::{Duration, Instant};
 
@@ -9,12 +9,12 @@ use crate::metadata::records::{CLUSTER, ClusterRecord, decode, encode, topic_id}
 use crate::metadata::{Commit, MetadataError, Transaction, Version};
 use crate::native::ClusterId;
 
-/// A node that joins for the first time waits so long for etcd.
+/// How long a node that joins for the first time waits for etcd.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Between two attempts.
+/// The delay between two attempts.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Connects to etcd, however long that takes, or until `deadline`; each failed attempt goes to `report`.
+/// Connects to etcd, retrying until `deadline` if there is one. Each failed attempt goes to `report`.
 async fn connect(
     config: &EtcdConfig,
     deadline: Option<Instant>,
@@ -33,10 +33,10 @@ async fn connect(
     }
 }
 
-/// Whose metadata are in etcd; `None` when there are none.
+/// The id of the cluster whose metadata is in etcd, if any.
 ///
 /// # Errors
-/// When it does not answer.
+/// When etcd does not respond, or the record is damaged.
 pub(super) async fn cluster(store: &Etcd) -> Result<Option<ClusterId>, MetadataError> {
     let Some(found) = store.read(CLUSTER).await? else {
         return Ok(None);
@@ -55,10 +55,10 @@ pub(in crate::shell) enum Founding {
     Wait,
 }
 
-/// The cluster whose metadata are in etcd, after `founding` if there were none.
+/// The id of the cluster in etcd. If there is none, `founding` applies first.
 ///
 /// # Errors
-/// When etcd does not answer in time, or still has no cluster then.
+/// When etcd does not respond in time, or still has no cluster by then.
 pub(in crate::shell) fn found_or_join(
     config: &EtcdConfig,
     founding: Founding,
@@ -114,7 +114,7 @@ pub(in crate::shell) fn other_cluster(found: ClusterId, own: ClusterId) -> Strin
 /// Connects to the metadata of `own`, the cluster that this node belongs to. Each failed attempt goes to `report`.
 ///
 /// # Errors
-/// What is there instead.
+/// When etcd holds another cluster, or none.
 pub(super) async fn enter(
     config: &EtcdConfig,
     own: ClusterId,

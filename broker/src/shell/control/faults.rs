@@ -1,8 +1,8 @@
-//! The fault desk: rules of the fault plan, given to every shard's disk driver and asked back.
+//! The fault injection service: distributes the fault plan's rules to every shard's disk driver, and collects their
+//! counts.
 //!
-//! Plain code: requests and counts in, orders and answers out. Orders go to the drivers, not to the shards' machines,
-//! which must not know. A rule is known here first and listed with what each shard has counted; an answer waits until
-//! every shard has carried its order out.
+//! It is sans-IO: it takes requests and counts, and emits commands and responses. Commands go to the drivers, so that
+//! the shards' logic stays unaware of injected faults. A response waits until every shard has executed its command.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -19,24 +19,24 @@ use crate::native::{
     Refusal, Request, Response,
 };
 
-/// A rule under its number.
+/// A rule with its id.
 pub(in crate::shell) type Numbered = (u32, PlannedFault);
 
-/// What a shard's driver does with its injector.
+/// A command for a shard's fault injector.
 #[derive(Debug, Clone)]
 pub(in crate::shell) enum FaultOrder {
-    /// Takes rules in, after starting its random stream anew if there is a seed.
+    /// Adds rules, after reseeding the injector if there is a seed.
     Add {
         seed: Option<u64>,
         faults: Arc<[Numbered]>,
     },
-    /// Takes rules out.
+    /// Removes rules.
     Clear(Arc<[u32]>),
-    /// Nothing but to tell.
+    /// Only reports the counts.
     Tell,
 }
 
-/// Matched and struck operations of a rule on one shard.
+/// How many operations a rule has matched, and how many faults it has injected, on one shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::shell) struct RuleCount {
     pub(in crate::shell) id: u32,
@@ -44,7 +44,7 @@ pub(in crate::shell) struct RuleCount {
     pub(in crate::shell) fired: u64,
 }
 
-/// Carries an order out; what the rules have counted, as the answer.
+/// Executes a command, and returns the counts of all rules.
 pub(in crate::shell) fn carry_out(
     injector: &mut Injector,
     shard: ShardId,
@@ -72,19 +72,19 @@ pub(in crate::shell) fn carry_out(
     injector.rules().iter().map(count).collect()
 }
 
-/// What the control thread does for the desk.
+/// An effect for the control thread to execute.
 #[derive(Debug)]
 pub(super) enum Act {
-    /// Gives the order to every shard.
+    /// Sends the command to every shard.
     Order { token: u64, order: FaultOrder },
-    /// Answers a request.
+    /// Responds to a request.
     Answer {
         asker: Asker,
         response: Box<Response<BufSlice>>,
     },
 }
 
-/// What is done when every shard has answered.
+/// What to do when every shard has reported.
 #[derive(Debug)]
 enum Job {
     Answer(Box<Response<BufSlice>>),
@@ -116,13 +116,13 @@ struct Known {
     next_id: u32,
 }
 
-/// Numbers of a start's plan: 1 and up.
+/// Numbers the rules of the startup plan from 1.
 pub(in crate::shell) fn numbered(faults: &[PlannedFault]) -> Arc<[Numbered]> {
     (1..).zip(faults.iter().cloned()).collect()
 }
 
 impl FaultDesk {
-    /// The desk of a broker with `shards`; `plan` holds on the shards already.
+    /// The shards have already applied `plan`.
     pub(super) fn new(plan: Option<&Plan>, shards: u16) -> FaultDesk {
         let known = |plan: &Plan| Known {
             seed: plan.seed,
@@ -140,7 +140,7 @@ impl FaultDesk {
         }
     }
 
-    /// Whether the desk answers this request.
+    /// Whether this is a fault injection request.
     pub(super) fn takes(request: &Request<BufSlice>) -> bool {
         matches!(
             request,
@@ -148,7 +148,7 @@ impl FaultDesk {
         )
     }
 
-    /// Takes a request; see [`FaultDesk::takes`].
+    /// Handles a request that [`FaultDesk::takes`] accepts.
     pub(super) fn on_request(&mut self, asker: Asker, request: Request<BufSlice>) -> Act {
         let result = match (&mut self.plan, request) {
             (None, _) => Err(Refusal::of(WireError::FaultInjectionOff)),
@@ -185,7 +185,7 @@ impl FaultDesk {
         }
     }
 
-    /// A shard has carried its order out; the last one brings the answer.
+    /// Handles a shard's counts. Returns the response after the last shard.
     pub(super) fn on_counts(&mut self, shard: ShardId, token: u64, counts: &[RuleCount]) -> Option<Act> {
         let open = self.open.get_mut(&token)?;
         for RuleCount { id, seen, fired } in counts.iter().copied() {
@@ -314,7 +314,7 @@ mod tests {
             Drivers((0..2).map(|shard| Injector::new(shard, 1)).collect())
         }
 
-        /// Every shard carries the order out; the answer.
+        /// Executes the command on every shard, and returns the response.
         fn done(&mut self, desk: &mut FaultDesk, act: Act) -> Response<BufSlice> {
             let Act::Order { token, order } = act else {
                 panic!("{act:?}")

@@ -1,9 +1,9 @@
-//! A node of a cluster: its session with the controller, and connections to the other brokers.
+//! A broker's session with the controller, and its connections to other brokers.
 //!
-//! The controller decides who leads what; this thread only carries its records to the shards, and the shards' wishes to it.
-//! The session is one request after another: each says that this life of the node goes on, and is answered when the records
-//! change, or a moment later. Who has more to say asks again at once. What is lost on the way does no harm: the next answer has the
-//! latest records, and a leader that hears nothing of its in-sync set asks again.
+//! The session carries metadata from the controller to the shards, and the shards' ISR change requests back. It is a
+//! series of long-polling heartbeats, each of which completes when the metadata changes or after a short wait. A broker
+//! with something to report sends the next one at once. Lost messages do no harm: the next response has the latest
+//! records, and a leader repeats an ISR request that has no result.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -39,35 +39,36 @@ use crate::native::{
 use crate::shell::tls::Gateway;
 use std::sync::Arc;
 
-/// How long the controller may wait for a change; also how often it hears of this node.
+/// How long the controller may park a heartbeat, and so the heartbeat interval.
 const WAIT_MS: u32 = 300;
-/// An answer that takes longer is none.
+/// The session is reconnected after this long without a response.
 const SILENCE: Duration = Duration::from_secs(2);
-/// What a client asked of the controller may take so long: its host may be gone without a word.
+/// The timeout of a forwarded admin request, since the controller's host may fail silently.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Pause before the controller is dialed again.
+/// The delay before the controller is dialed again.
 const PAUSE: Duration = Duration::from_millis(50);
-/// A second process with this node's number is told from the end of an earlier one by so many times the session's time.
+/// A broker that is refused as a duplicate for this many session timeouts exits. A previous incarnation would have
+/// expired by then.
 const SESSIONS_OF_DOUBT: u32 = 3;
-/// Another broker has so long to take a connection.
+/// The timeout of a connection to another broker.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What comes of it, for the control thread.
+/// An event for the control loop.
 pub(super) enum Happening {
-    /// The cluster's metadata are there; or why the node cannot be in it.
+    /// The connection to the cluster's etcd, or why this node cannot join.
     Entered(Result<Etcd, String>),
-    /// The controller's records changed.
+    /// A metadata update from the controller.
     Records {
         controller: NodeId,
         answer: SessionAnswer,
     },
     /// The session ended.
     Alone,
-    /// There is none, and why.
+    /// The broker has no session, for this reason.
     Waiting(String),
-    /// The cluster has no place for this process, and will have none.
+    /// The cluster has rejected this process for good.
     Expelled(String),
-    /// The controller waits for this node until then, in monotonic nanoseconds.
+    /// The controller considers this broker alive until this time, in monotonic nanoseconds.
     InSession { until: u64 },
     /// Another broker was dialed for a shard.
     Dialed {
@@ -76,14 +77,14 @@ pub(super) enum Happening {
         shard: ShardId,
         socket: Option<Socket>,
     },
-    /// The controller answered a client's request.
+    /// The controller's response to a forwarded admin request.
     Answered {
         asker: Asker,
         response: Box<Response<BufSlice>>,
     },
 }
 
-/// What the node has to tell the controller.
+/// The content of the next heartbeat, and a signal to send it at once.
 #[derive(Debug, Default)]
 struct Voice {
     news: RefCell<Telling>,
@@ -101,7 +102,7 @@ struct Telling {
     suspect: Vec<SuspectCopy>,
 }
 
-/// Who joins, and where the others are.
+/// What a session starts with.
 pub(super) struct Joining {
     pub(super) gateway: Arc<Gateway>,
     pub(super) store: Etcd,
@@ -109,7 +110,7 @@ pub(super) struct Joining {
     pub(super) cluster: ClusterId,
     pub(super) broker: BrokerInfo,
     pub(super) disk: DiskId,
-    /// What this disk followed in an earlier life.
+    /// The controller epoch and store revision that this data directory last followed.
     pub(super) followed: FollowedRecord,
     pub(super) copy: Rc<RefCell<MetadataCopy>>,
     /// See [`Boot`](crate::metadata::catalog::Boot).
@@ -117,25 +118,24 @@ pub(super) struct Joining {
     pub(super) lives: Vec<u64>,
     /// See [`crate::controller::defaults`].
     pub(super) profile: Vec<ReplicaEnd>,
-    /// The controller waits so long for a broker.
+    /// The session timeout.
     pub(super) session_ns: u64,
     /// See [`Office`](super::office::Office::heard).
     pub(super) heard: Rc<Cell<Instant>>,
 }
 
-/// The node's part in its cluster.
+/// The control loop's handle to the session.
 pub(super) struct Member {
     gateway: Arc<Gateway>,
     happenings: UnboundedSender<Happening>,
     voice: Rc<Voice>,
-    /// Who the controller is.
     seats: Seats,
     /// Addresses of the brokers.
     brokers: BTreeMap<u32, String>,
 }
 
 impl Member {
-    /// Begins the session of a broker, which listens already.
+    /// Starts the session. The broker must already be listening.
     pub(super) fn join(joining: Joining, happenings: UnboundedSender<Happening>) -> Member {
         let member = Member {
             gateway: Arc::clone(&joining.gateway),
@@ -160,7 +160,7 @@ impl Member {
         member
     }
 
-    /// Whether news are about the cluster.
+    /// Whether a shard's event is handled here in a cluster.
     pub(super) fn takes(news: &News) -> bool {
         match news {
             News::Dial { .. } | News::AlterIsr { .. } | News::Ends(_) => true,
@@ -169,7 +169,7 @@ impl Member {
         }
     }
 
-    /// Takes note of who lives where.
+    /// Updates the brokers' addresses.
     pub(super) fn know(&mut self, brokers: &[BrokerInfo]) {
         let address = |broker: &BrokerInfo| HostPort {
             host: broker.host.clone(),
@@ -181,43 +181,44 @@ impl Member {
             .collect();
     }
 
-    /// Asks the controller for another in-sync set.
+    /// Requests an ISR change.
     pub(super) fn want(&self, wanted: IsrWanted) {
         self.tell(|news| {
             news.wanted.insert(wanted.partition, wanted);
         });
     }
 
-    /// Tells the controller what was deleted here.
+    /// Reports deleted replicas.
     pub(super) fn dropped(&self, dropped: Vec<PartitionsDropped>) {
         if !dropped.is_empty() {
             self.tell(|news| news.dropped.extend(dropped));
         }
     }
 
-    /// Tells it how far replicas go.
+    /// Sends log reports for a comparison.
     pub(super) fn ends(&self, ends: Vec<ReplicaEnd>) {
         self.tell(|news| news.ends.extend(ends));
     }
 
-    /// Others shall lead what this node leads.
+    /// Requests a controlled shutdown.
     pub(super) fn leave(&self) {
         self.tell(|news| news.leaving = true);
     }
 
-    /// Every replica here is verified: a later controller need not doubt them again.
+    /// Notes that all local replicas are verified, so that heartbeats stop reporting the unclean shutdown to later
+    /// controllers.
     pub(super) fn verified(&self) {
         self.voice.news.borrow_mut().verified = true;
     }
 
-    /// These shards take no writes.
+    /// Reports the shards that accept no writes.
     pub(super) fn fenced(&self, shards: Vec<ShardId>) {
         if self.voice.news.borrow().fenced != shards {
             self.tell(|news| news.fenced = shards);
         }
     }
 
-    /// These copies take no records.
+    /// Reports the failed replicas.
     pub(super) fn suspect(&self, copies: Vec<SuspectCopy>) {
         if self.voice.news.borrow().suspect != copies {
             self.tell(|news| news.suspect = copies);
@@ -239,7 +240,7 @@ impl Member {
                 Some(address) => connect(&gateway, address, node).await,
                 None => None,
             };
-            // Nobody listens any more when the thread is on its way down.
+            // Fails only while the thread shuts down.
             let _ = happenings.send(Happening::Dialed {
                 asker,
                 node,
@@ -249,8 +250,8 @@ impl Member {
         });
     }
 
-    /// Has the controller answer a client's request on topics. Each has a connection of its own: answers keep their order, and a
-    /// slow one must keep neither another nor the session waiting.
+    /// Forwards an admin request to the controller. Each uses its own connection: responses are ordered, and a slow one
+    /// must delay neither other requests nor heartbeats.
     pub(super) fn forward(&self, asker: Asker, request: Request<BufSlice>) {
         let mut seats = self.seats.clone();
         let gateway = Arc::clone(&self.gateway);
@@ -259,7 +260,7 @@ impl Member {
             let seat = seats.borrow().clone();
             let answer = match (seat, without_records(request)) {
                 (Some(seat), Some(request)) => {
-                    // One that is frozen says nothing more, and the next one knows nothing of the request.
+                    // A frozen controller never responds, and its successor does not know the request.
                     let replaced = seats.wait_for(|now| now.as_ref() != Some(&seat));
                     tokio::select! {
                         biased;
@@ -314,7 +315,7 @@ async fn connect(gateway: &Gateway, address: String, node: u32) -> Option<Socket
     secured.inspect_err(|error| gateway.report(&address, error)).ok()
 }
 
-/// Whether the controller answers a request of a client.
+/// Whether an admin request must be forwarded to the controller.
 fn is_for_controller(request: &Request<BufSlice>) -> bool {
     matches!(
         request,
@@ -330,7 +331,7 @@ fn is_for_controller(request: &Request<BufSlice>) -> bool {
     )
 }
 
-/// The requests that the controller answers, as the client library sends them.
+/// Converts a request for the controller to the client library's buffer type.
 fn without_records(request: Request<BufSlice>) -> Option<Request<Bytes>> {
     Some(match request {
         Request::Elect(request) => Request::Elect(request),
@@ -346,7 +347,7 @@ fn without_records(request: Request<BufSlice>) -> Option<Request<Bytes>> {
     })
 }
 
-/// The answers to these.
+/// Converts the controller's response back.
 fn of_topics(response: Response<Bytes>) -> Response<BufSlice> {
     match response {
         Response::CreateTopic(answer) => Response::CreateTopic(answer),
@@ -376,21 +377,21 @@ fn refused(error: ClientError) -> Response<BufSlice> {
     })
 }
 
-/// The session, as a task.
+/// The task that sends heartbeats.
 struct Session {
     joining: Joining,
     voice: Rc<Voice>,
     happenings: UnboundedSender<Happening>,
-    /// Whose records the node has, and which revision of them.
+    /// The controller epoch and revision of the metadata that this broker has.
     epoch: ControllerEpoch,
     known: u64,
     /// The controller is in this process.
     is_own: bool,
-    /// When the open questions were asked, in monotonic nanoseconds.
+    /// When each unanswered heartbeat was sent, in monotonic nanoseconds.
     asked_at: VecDeque<u64>,
-    /// The shards know that the session lasts until then.
+    /// The session deadline last sent to the shards.
     told_until: u64,
-    /// Since when the controller says that the node's number is another's.
+    /// Since when the controller has refused this node id as a duplicate.
     refused_since: Option<Instant>,
     is_copy_wanted: bool,
 }
@@ -418,7 +419,7 @@ impl Session {
             let is_over = self.is_refused_for_good(&error);
             let error = error.to_string();
             if is_over {
-                // Nobody listens any more when the thread is on its way down.
+                // Fails only while the thread shuts down.
                 let _ = self.happenings.send(Happening::Expelled(error));
                 return;
             }
@@ -436,7 +437,7 @@ impl Session {
         }
     }
 
-    /// A session with a controller, until something goes wrong.
+    /// Connects to a controller and sends heartbeats until the session fails.
     async fn meet(&mut self, seat: &Seat, told: &mut String) -> ClientError {
         let Seat { holder, .. } = seat;
         if !holder.is_within_reach() {
@@ -447,7 +448,7 @@ impl Session {
             );
             return not_now(&message);
         }
-        // A host that is gone takes no connection, and its successor waits for us.
+        // A connection to a dead host hangs, while the next controller waits for this broker.
         let greeted = tokio::select! {
             greeted = self.greet(&holder.address, holder.node) => greeted,
             () = replaced(self.joining.seats.clone(), seat) => Err(replaced_error()),
@@ -455,7 +456,7 @@ impl Session {
         match greeted {
             Ok(connection) => {
                 let error = self.talk(seat, &connection, told).await;
-                // Nobody listens any more when the thread is on its way down.
+                // Fails only while the thread shuts down.
                 let _ = self.happenings.send(Happening::Alone);
                 error
             }
@@ -463,8 +464,8 @@ impl Session {
         }
     }
 
-    /// Whether the controller will never take this process: its number is another's. An earlier process with the number may have ended
-    /// just now, and counts as there for a session's time.
+    /// Whether another process has this node id for good. A previous incarnation that has just ended still counts as
+    /// alive for one session timeout.
     fn is_refused_for_good(&mut self, error: &ClientError) -> bool {
         if error.wire() != Some(WireError::DuplicateBrokerRegistration) {
             self.refused_since = None;
@@ -475,7 +476,7 @@ impl Session {
         since.elapsed() > session * SESSIONS_OF_DOUBT
     }
 
-    /// Whether the controller's process has ended: twice nobody listens where it did.
+    /// Whether the controller's process has ended: its port refuses two connections in a row.
     async fn is_gone(&self, seat: &Seat) -> bool {
         if !seat.holder.is_within_reach() || !is_refused(seat.holder.address.clone()).await {
             return false;
@@ -484,7 +485,7 @@ impl Session {
         is_refused(seat.holder.address.clone()).await
     }
 
-    /// Frees the office of a controller that is gone, so that nobody has to wait for the end of its lease.
+    /// Deletes the key of a dead controller, so that the election need not wait for its lease to expire.
     async fn depose(&self, seat: &Seat) {
         match self.joining.store.depose(seat.since).await {
             Ok(true) => tracing::info!(
@@ -525,14 +526,14 @@ impl Session {
             })
     }
 
-    /// Asks until something goes wrong, or somebody else is in office. *Its host is cut off, and who leads something has more and more to tell it:
-    /// nothing that is said keeps the session alive, only what is answered.*
+    /// Sends heartbeats until an error occurs or the controller changes. Only responses extend the timeout. Otherwise a
+    /// leader that keeps sending ISR requests would never notice an unreachable controller.
     async fn talk(&mut self, seat: &Seat, connection: &Connection, told: &mut String) -> ClientError {
         let (sender, mut answers) = unbounded_channel();
         let mut replaced = pin!(replaced(self.joining.seats.clone(), seat));
         let mut patience = Instant::now();
         self.asked_at.clear();
-        // What was deleted is said again when nobody confirmed it.
+        // Deleted replicas are reported again if the session fails.
         let mut said: Vec<PartitionsDropped> = Vec::new();
         let mut open = 0;
         let error = loop {
@@ -565,7 +566,7 @@ impl Session {
         error
     }
 
-    /// Asks what changed, and says what there is to say; what was deleted of that.
+    /// Sends a heartbeat with all pending reports. Returns the deleted replicas among them.
     fn ask(&mut self, connection: &Connection, answers: &UnboundedSender<Answer>) -> Vec<PartitionsDropped> {
         self.asked_at.push_back(now().mono);
         let mut news = self.voice.news.borrow_mut();
@@ -577,7 +578,8 @@ impl Session {
             seen: self.joining.followed.seen,
             controller_epoch: self.epoch,
             known: self.known,
-            // Its own broker has a shorter session ([`Session::prolong`]), which must not lapse between two answers.
+            // The controller's own broker has a shorter session ([`Session::prolong`]), which must not lapse between
+            // two responses.
             max_wait_ms: if self.is_own { WAIT_MS / 3 } else { WAIT_MS },
             leaving: news.leaving,
             fenced: news.fenced.clone(),
@@ -597,16 +599,18 @@ impl Session {
         connection.send(
             &request,
             Box::new(move |answer| {
-                // Nobody listens any more when the session ended.
+                // Fails only after the session has ended.
                 let _ = answers.send(answer);
             }),
         );
         dropped
     }
 
-    /// The controller has heard the oldest open question, so it waits from then on. The shards hear of it now and then.
+    /// Extends the session after a response. It counts from when the heartbeat was sent, so it expires here no later
+    /// than at the controller. The shards are updated only every eighth of a session.
     fn prolong(&mut self) {
-        // Cut off from the rest, a controller still hears its own broker; the next one waits for that as long as this.
+        // A partitioned controller still responds to its own broker, for which the next controller waits only
+        // `HASTE_NS`.
         let session_ns = match self.is_own {
             true => self.joining.session_ns.min(HASTE_NS),
             false => self.joining.session_ns,
@@ -614,7 +618,7 @@ impl Session {
         let until = self.asked_at.pop_front().unwrap_or(0) + session_ns;
         if until > self.told_until + session_ns / 8 {
             self.told_until = until;
-            // Nobody listens any more when the thread is on its way down.
+            // Fails only while the thread shuts down.
             let _ = self.happenings.send(Happening::InSession { until });
         }
     }
@@ -628,10 +632,10 @@ impl Session {
         self.joining.heard.set(Instant::now());
         self.prolong();
         if answer.controller_epoch > self.epoch || answer.store > self.joining.followed.seen {
-            // With another controller it may be another store, whose revisions begin further down.
+            // A new controller may use a restored store, whose revisions are lower.
             self.joining.followed.seen = answer.store;
         }
-        // Without an epoch it says only that it heard.
+        // Epoch 0 only acknowledges the heartbeat.
         if answer.controller_epoch == ControllerEpoch(0) {
             return Ok(());
         }
@@ -658,11 +662,11 @@ impl Session {
     }
 }
 
-/// Until somebody else than in `seat` is in office.
+/// Completes when a controller other than `seat` is elected.
 async fn replaced(mut seats: Seats, seat: &Seat) {
     let other = |now: &Option<Seat>| now.as_ref().is_some_and(|now| now != seat);
     if seats.wait_for(other).await.is_err() {
-        // Nobody tells it any more: the thread is on its way down.
+        // The watch has ended, because the thread is shutting down.
         std::future::pending::<()>().await;
     }
 }

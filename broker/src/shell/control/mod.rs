@@ -1,7 +1,7 @@
 //! The control thread: one tokio runtime for metadata, topic administration, admin HTTP and signals.
 //!
-//! It drives the [`desk`]: mail of shards in, orders out. Metadata commits block it for the milliseconds of a synced
-//! write; nothing on the data path waits for it but administration.
+//! It drives the [`desk`], which turns shard events into control commands. A metadata commit blocks the thread for the
+//! milliseconds of a synced write, but only admin requests wait for that, not the data path.
 
 mod desk;
 pub(in crate::shell) mod entry;
@@ -69,13 +69,13 @@ use seat::{Holder, own_loopback};
 use security::{SecurityService, Task};
 use tokio::sync::mpsc;
 
-/// How often mail that found a full mailbox is tried again.
+/// The retry interval for messages to a full mailbox.
 const RETRY: Duration = Duration::from_millis(1);
-/// Others have so long to take over what a node leads that stops.
+/// The longest wait for a controlled shutdown.
 const LEAVE_PATIENCE: Duration = Duration::from_secs(10);
-/// How often a node that leaves looks whether they have.
+/// How often a controlled shutdown checks whether it is complete.
 const LOOK: Duration = Duration::from_millis(10);
-/// How often the space of the data directory is looked at.
+/// How often the data directory's free space is measured.
 const LOOK_AT_SPACE: Duration = Duration::from_secs(1);
 /// Between attempts to replace a failed metadata file.
 const RECOVER_EVERY: Duration = Duration::from_secs(1);
@@ -88,17 +88,17 @@ pub(super) struct Setup {
     pub(super) default_partitions: u32,
     pub(super) endpoint: Endpoint<Post>,
     pub(super) stats: Vec<Arc<ShardStats>>,
-    /// Where shards shall listen: for native clients, then for those of Kafka, if at all.
+    /// The shards' listen addresses: the native one, then the Kafka one if it is enabled.
     pub(super) listeners: Vec<SocketAddr>,
     pub(super) advertised: ListenersRecord,
     pub(super) gateway: Arc<Gateway>,
-    /// Bound already.
+    /// Already bound.
     pub(super) admin: std::net::TcpListener,
-    /// The cluster that the node belongs to; `None` when it is its own.
+    /// `None` on a single node.
     pub(super) membership: Option<Membership>,
-    /// The fault plan that holds on the shards from their start; `None` without fault injection.
+    /// The fault plan that the shards started with; `None` without fault injection.
     pub(super) faults: Option<Plan>,
-    /// Comes when every shard has recovered.
+    /// Completes when every shard has recovered.
     pub(super) recovered: oneshot::Receiver<()>,
 }
 
@@ -110,12 +110,12 @@ pub(in crate::shell) struct Membership {
     /// See [`Boot`](crate::metadata::catalog::Boot).
     pub(in crate::shell) rebooted: bool,
     pub(in crate::shell) lives: Vec<u64>,
-    /// The control port, bound already, and where others reach it.
+    /// The control port, already bound, and its advertised address.
     pub(in crate::shell) port: std::net::TcpListener,
     pub(in crate::shell) address: HostPort,
-    /// What the controller goes by, should it be this node.
+    /// Used if this node becomes the controller.
     pub(in crate::shell) settings: controller::Settings,
-    /// Whether others take over before this node stops.
+    /// Whether to hand over leadership before stopping.
     pub(in crate::shell) polite: bool,
 }
 
@@ -131,36 +131,36 @@ pub(super) fn run(setup: Setup) -> Result<(), ServeError> {
     })?
 }
 
-/// A request at a shard that waits for an answer.
+/// Identifies an admin request that waits for its response at a shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Asker {
     shard: ShardId,
     call: u64,
 }
 
-/// How far the node is.
+/// The node's lifecycle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// Shards take their topics over.
+    /// Shards open their topics.
     Opening,
-    /// Shards bind their listeners; how many are missing.
+    /// Shards bind their listeners; this many are outstanding.
     Listening(usize),
-    /// The node waits for its first orders of the controller.
+    /// The node waits for its first metadata from the controller.
     Joining,
     /// Serving.
     Ready,
-    /// Others take over what this node leads, until then at most.
+    /// A controlled shutdown, with its deadline.
     Leaving(Instant),
-    /// Shards end.
+    /// Shards are stopping.
     Stopping,
 }
 
-/// Looks now and then how much space the data directory has.
+/// Measures the data directory's free space periodically.
 async fn watch_space(node: NodeInfo) {
     loop {
         for (name, usage) in [(LOGS, &node.space.segments), (JOURNAL, &node.space.journal)] {
             let data = node.data_dir.clone();
-            // On a network file system it may wait for long, and this thread must not.
+            // On a network file system this can block for a long time.
             let look = move || rustix::fs::statvfs(layout::home_of(data.as_ref(), name));
             if let Ok(Ok(stat)) = tokio::task::spawn_blocking(look).await {
                 usage.update(name, &stat);
@@ -200,7 +200,7 @@ fn own_broker(node: &NodeInfo, gateway: Arc<Gateway>, dialer: LocalDialer) -> Ow
 struct Control {
     gateway: Arc<Gateway>,
     guard: Rc<http::Guard>,
-    /// Until the metadata store is there.
+    /// Held until the metadata store is available.
     security: Option<(SecurityService, mpsc::Receiver<SecurityCall>)>,
     security_calls: mpsc::Sender<SecurityCall>,
     /// Clients cannot be served before users and ACLs are loaded.
@@ -219,9 +219,9 @@ struct Control {
     phase: Phase,
     /// Shards whose thread has not ended.
     alive: u16,
-    /// Whether others take over before this node stops.
+    /// Whether to hand over leadership before stopping.
     polite: bool,
-    /// Why the cluster has no place for this process.
+    /// Why the cluster rejected this process.
     expelled: Option<String>,
     /// See [`Office::untold`].
     untold: Rc<Cell<bool>>,
@@ -269,7 +269,7 @@ impl Control {
                 .map_err(io("starting a thread"))?;
         }
         let rung = watch_bell(&setup.endpoint).map_err(io("watching the mailbox"))?;
-        // A closed channel means that the process is on its way down.
+        // A closed channel means that the process is shutting down.
         if setup.recovered.await.is_err() {
             return Ok(());
         }
@@ -494,7 +494,7 @@ impl Control {
                     Phase::Ready
                 }
                 (1, Some(membership)) => {
-                    // From now on others can fetch from it.
+                    // The listeners are bound, so followers can fetch from this broker.
                     self.desk.join()?;
                     self.health.not_ready("waiting for the cluster");
                     let (metadata, cluster) = (membership.metadata.clone(), self.node.cluster);
@@ -504,7 +504,7 @@ impl Control {
                             let _ = happenings.send(Happening::Waiting(error.to_string()));
                         });
                         let entered = entered.await;
-                        // Nobody listens any more when the thread is on its way down.
+                        // Fails only while the thread shuts down.
                         let _ = happenings.send(Happening::Entered(entered));
                     });
                     Phase::Joining
@@ -515,7 +515,7 @@ impl Control {
         Ok(())
     }
 
-    /// The cluster's metadata are there: the node takes part.
+    /// Joins the cluster once etcd is connected: starts the control port, the controller candidate and the session.
     fn enter(&mut self, store: Etcd) -> Result<(), ServeError> {
         let Some(membership) = self.membership.take() else {
             return Ok(());
@@ -577,7 +577,7 @@ impl Control {
         Ok(())
     }
 
-    /// What the shards did, and how they stand.
+    /// Passes the shards' state and deleted replicas to the session.
     fn tell_controller(&mut self) {
         let dropped = self.desk.take_dropped();
         if let Some(member) = &self.member {
@@ -590,12 +590,13 @@ impl Control {
         }
     }
 
-    /// Whether the node belongs to a cluster, also while that has not taken it in: topics are never made in its own records.
+    /// Whether the node belongs to a cluster, even before it has joined. Such a node never creates topics in its local
+    /// store.
     fn is_in_cluster(&self) -> bool {
         self.membership.is_some() || self.member.is_some()
     }
 
-    /// What shards want of the cluster.
+    /// Handles a shard event that concerns the cluster.
     fn on_members_news(&mut self, from: ShardId, news: News) {
         let Some(member) = &self.member else {
             if let News::Admin { call, .. } = news {
@@ -644,7 +645,7 @@ impl Control {
             Happening::Waiting(why) if self.phase == Phase::Joining => {
                 self.health.not_ready(format!("waiting for the cluster: {why}"));
             }
-            // Who serves already goes on.
+            // A broker that is already serving stays ready.
             Happening::Waiting(_) => {}
             Happening::Expelled(why) => {
                 tracing::error!(why, "the cluster rejected this broker; exiting");
@@ -688,7 +689,7 @@ impl Control {
         );
     }
 
-    /// Whether nobody has to wait when this node stops.
+    /// Whether a controlled shutdown has nothing left to wait for.
     fn may_go(&self) -> bool {
         self.desk.may_go() && !self.untold.get()
     }
@@ -704,7 +705,7 @@ impl Control {
                 self.send((0..self.node.shards).map(word).collect());
                 self.phase = Phase::Leaving(Instant::now() + LEAVE_PATIENCE);
             }
-            // Who says it twice means it.
+            // A second signal also cuts a controlled shutdown short.
             _ => {
                 tracing::info!(why, "stopping");
                 self.stop_shards();
@@ -723,7 +724,7 @@ impl Control {
     }
 }
 
-/// A socket that listens already, for this thread's runtime.
+/// Registers a listening socket with this thread's runtime.
 fn listen(socket: std::net::TcpListener) -> Result<TcpListener, ServeError> {
     let listener = socket
         .set_nonblocking(true)
@@ -734,7 +735,7 @@ fn listen(socket: std::net::TcpListener) -> Result<TcpListener, ServeError> {
     })
 }
 
-/// Turns rings of the mailbox's bell into notifications.
+/// Turns wakeups on the mailbox's event descriptor into notifications.
 fn watch_bell(endpoint: &Endpoint<Post>) -> std::io::Result<Rc<Notify>> {
     let bell = File::from(endpoint.event().try_clone_to_owned()?);
     rustix::io::ioctl_fionbio(&bell, true)?;
@@ -758,7 +759,7 @@ fn watch_bell(endpoint: &Endpoint<Post>) -> std::io::Result<Rc<Notify>> {
     Ok(rung)
 }
 
-/// Sixteen random bytes of the kernel.
+/// Sixteen random bytes from the kernel, never all zero.
 pub(super) fn random_id() -> std::io::Result<[u8; 16]> {
     let mut id = [0; 16];
     while id == [0; 16] {

@@ -13,7 +13,7 @@ use crate::native::ClusterId;
 use crate::shard::NodeInfo;
 use crate::shell::http::{Blocker, Blockers, Health};
 
-/// Between two probes; each costs etcd one log entry.
+/// The delay between two probes; each costs etcd one log entry.
 const INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) struct Monitor {
@@ -55,7 +55,7 @@ impl Monitor {
                 Ok(_) => self.check_records().await,
                 Err(failure) => Some((blocker(failure), failure.to_string())),
             };
-            // An etcd without our records is not ours to compact.
+            // An etcd without this cluster's records must not be compacted.
             let revision = probe.ok().filter(|_| etcd.is_none());
             let blockers: Blockers = etcd.into_iter().chain(self.check_controller()).collect();
             self.health.metadata.set_blockers(blockers);
@@ -80,7 +80,8 @@ impl Monitor {
         })
     }
 
-    /// Heartbeats, not the controller key: its holder may be unreachable, or fail to load the records again and again.
+    /// Judges by heartbeat responses, not by the controller key: its holder may be unreachable, or keep failing to load
+    /// the records.
     fn check_controller(&self) -> Option<(Blocker, String)> {
         let silence = self.heard.get().elapsed();
         let detail = || format!("no controller has responded for {} s", silence.as_secs());

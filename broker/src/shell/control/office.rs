@@ -1,8 +1,8 @@
-//! The controller's office: this node stands for it whenever it is empty, and runs the controller while it holds it.
+//! Controller election: this node campaigns whenever there is no controller, and runs the controller if it wins.
 //!
-//! The controller itself is plain code; here its commits go to etcd, its answers to the control port. Time in office ends when the
-//! lease does, when etcd refuses a write because somebody else holds the office, or when the outcome of a write is not known. What
-//! brokers asked and was not answered is refused then; they ask the next one.
+//! This module drives the sans-IO controller: commits go to etcd, and responses to the control port. A term ends when
+//! the lease expires, when etcd refuses a write because another node is the controller, or when a write's outcome is
+//! unknown. Pending requests are then refused, and brokers retry at the next controller.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, HashMap};
@@ -27,22 +27,23 @@ use crate::metadata::{Commit, ControllerEpoch, MetadataError, Transaction, Versi
 use crate::native::{ClusterId, Response};
 use crate::shell::http::Seated;
 
-/// How often the controller looks at the clock.
+/// The interval of [`Event::Tick`].
 const TICK: Duration = Duration::from_millis(50);
 
-/// How often its figures are counted.
+/// How often the controller's metrics are computed.
 const FIGURES_EVERY: Duration = Duration::from_millis(500);
-/// Before the office is stood for again after a failure.
+/// The delay between two campaigns.
 const PAUSE: Duration = Duration::from_millis(200);
-/// Who may not reach the others leaves them so long to take the office.
+/// The head start that a node which may be partitioned gives the other candidates.
 const OTHERS_FIRST: Duration = Duration::from_secs(1);
-/// Who heard no controller for so many sessions' time may not reach the others. When one is gone, all others heard it a moment ago.
+/// A broker that has heard no controller for this many session timeouts may be partitioned. After an ordinary failure,
+/// all brokers have heard one recently.
 const OUT_OF_TOUCH: u32 = 3;
 
-/// Transactions at etcd at one time. A large failover has hundreds; queued at etcd they would run into their timeout.
+/// Concurrent etcd transactions. A large failover has hundreds, which would time out if they all queued at etcd.
 const CONCURRENT_COMMITS: usize = 32;
 
-/// What a candidate needs.
+/// This node as a candidate in controller elections.
 pub(super) struct Office {
     pub(super) store: Etcd,
     pub(super) seats: Seats,
@@ -52,21 +53,21 @@ pub(super) struct Office {
     pub(super) settings: Settings,
     /// For /metrics.
     pub(super) seated: Arc<Seated>,
-    /// Whether the controller runs here and others have not heard all that it decided.
+    /// Whether the controller runs here and has decisions that other brokers have not acknowledged.
     pub(super) untold: Rc<Cell<bool>>,
-    /// When this node left the office to others that may hear more brokers.
+    /// When this node last resigned in favor of nodes that may reach more brokers.
     pub(super) stood_back: Rc<Cell<Option<Instant>>>,
-    /// When its broker heard a controller last, or began to look for one.
+    /// When this broker last had a response from a controller, or began to look for one.
     pub(super) heard: Rc<Cell<Instant>>,
 }
 
 impl Office {
-    /// Stands for the office whenever it is empty, for as long as the thread lives.
+    /// Campaigns whenever there is no controller, for as long as the thread lives.
     pub(super) async fn stand(mut self) {
         tokio::task::spawn_local(self.reporter().run());
         let value = serde_json::to_vec(&self.holder).expect("numbers and text");
-        // Shorter than a session: the partitions that a dead controller's host led wait for the next one first, and then
-        // until that has heard who lives.
+        // Shorter than the session timeout: the partitions that a dead controller's broker led wait for the lease to
+        // expire, and then for the next controller's takeover.
         let lease = Duration::from_millis(self.settings.session_ms * 2 / 3);
         let (mut told, mut former) = (String::new(), None);
         loop {
@@ -109,7 +110,7 @@ impl Office {
                         tracing::info!(%error, "cannot release the controller key; waiting for its lease to expire");
                     }
                 }
-                // The news of it are on their way.
+                // The watch will report the winner.
                 Ok(Campaign::Lost(_)) => {}
                 Err(error) => {
                     let error = error.to_string();
@@ -134,15 +135,16 @@ impl Office {
         }
     }
 
-    /// Whether others should have the office, if they want it. *A host whose switch port has failed reaches only the store. When the controller dies, it is
-    /// the first to hear of that, and would decide alone.*
+    /// Whether to let other nodes campaign first. A host that reaches only etcd could otherwise win the election and
+    /// decide alone.
     fn yields(&self) -> bool {
         let while_ago = Duration::from_millis(self.settings.session_ms) * OUT_OF_TOUCH;
         let is_recent = |at: Instant| at.elapsed() < while_ago;
         !is_recent(self.heard.get()) || self.stood_back.get().is_some_and(is_recent)
     }
 
-    /// An earlier life of this node may be in office, as far as etcd knows. It is gone, for its port is ours now.
+    /// Deletes the controller key if a previous incarnation of this node holds it. That process has ended, since this
+    /// one has its port.
     async fn follow_oneself(&self) {
         let own = self
             .seats
@@ -156,7 +158,8 @@ impl Office {
         }
     }
 
-    /// An etcd that lost its records must not get a controller: it would know no topic, and its word would count.
+    /// An etcd that has lost its records must not get a controller, which brokers would obey although it knows no
+    /// topic.
     async fn check_records(&self) -> Result<(), MetadataError> {
         match cluster(&self.store).await? {
             Some(found) if found == self.cluster => Ok(()),
@@ -174,10 +177,10 @@ impl Office {
         }
     }
 
-    /// Runs the controller until its time is over; why it is.
+    /// Runs the controller until its term ends, and returns the reason.
     async fn hold(&self, leadership: &Leadership, former: Option<u32>) -> String {
         let lease = Lease::default();
-        // A slow etcd may have used up the first one with the election.
+        // With a slow etcd, the election may have used up the initial lease.
         if let Some(why) = lease.renew(&self.store, leadership, leadership.ttl).await {
             return why;
         }
@@ -245,10 +248,10 @@ impl Office {
     }
 }
 
-/// How long the office is surely ours. After that the controller does nothing more: *its host wakes up after an hour, and it answers what its own
-/// broker asked before; that one goes on leading for a moment what others lead*.
+/// The monotonic time, in nanoseconds, until which this node is certainly the controller.
 ///
-/// The value is when that ends, in monotonic nanoseconds.
+/// The controller takes no step after it. Otherwise a host that resumes from a long pause would respond to its own
+/// broker's old heartbeat, and that broker would briefly keep leading partitions that have failed over.
 #[derive(Debug, Clone, Default)]
 struct Lease(Rc<Cell<u64>>);
 
@@ -266,9 +269,9 @@ impl Lease {
         }
     }
 
-    /// Renews it; why it cannot be trusted any more, if so.
+    /// Renews the lease. Returns a reason if it must be considered lost.
     async fn renew(&self, store: &Etcd, leadership: &Leadership, patience: Duration) -> Option<String> {
-        // It counts from the moment of asking: etcd's clock began later.
+        // Counted from before the request, so that it expires here no later than in etcd.
         let asked = now().mono;
         match tokio::time::timeout(patience, store.renew(leadership)).await {
             Ok(Ok(Renewal::Renewed)) => self.0.set(asked + leadership.ttl.as_nanos() as u64),
@@ -279,7 +282,7 @@ impl Lease {
         None
     }
 
-    /// Renews it again and again; ends when it cannot be trusted any more.
+    /// Keeps renewing the lease until it is lost, and returns the reason.
     async fn keep(&self, store: &Etcd, leadership: &Leadership) -> String {
         loop {
             tokio::time::sleep(leadership.ttl / 4).await;
@@ -290,8 +293,8 @@ impl Lease {
     }
 }
 
-/// Notices when etcd loses writes of the present term, whose lease a quick restore from a backup keeps. Further writes would hide that from
-/// the next controller.
+/// Detects that etcd has lost writes of the current term, whose lease survives a quick restore from a backup. Further
+/// writes would hide the loss from the next controller.
 #[derive(Debug, Clone, Default)]
 struct Horizon {
     /// The revision of the term's last write.
@@ -345,7 +348,7 @@ impl Horizon {
     }
 }
 
-/// A controller in office.
+/// The driver of the controller during one term.
 struct Term {
     controller: Controller,
     store: Etcd,
@@ -362,7 +365,7 @@ struct Term {
     /// Brokers in session.
     live: Rc<RefCell<BTreeSet<u32>>>,
     me: u32,
-    /// When the term began, in monotonic nanoseconds, until the controller decides.
+    /// When the term began, in monotonic nanoseconds; `None` once the takeover is complete.
     unsettled_since: Option<u64>,
 }
 
@@ -393,7 +396,7 @@ impl Term {
                     Err(error) => return error.to_string(),
                 },
                 _ = clock.tick() => {
-                    // They count all partitions.
+                    // Computing the metrics scans all partitions.
                     if told.is_none_or(|at: Instant| at.elapsed() >= FIGURES_EVERY) {
                         self.seated.publish(Some(self.controller.figures()));
                         self.seated.unreconciled.set(self.controller.unreconciled().into());
@@ -439,12 +442,12 @@ impl Term {
         })
     }
 
-    /// Does what the controller decided; why it leaves, when it does.
+    /// Executes an effect. Returns the reason if it ends the term.
     fn execute(&mut self, effect: Effect) -> Option<String> {
         match effect {
             Effect::Answer { call, response } => {
                 if let Some(answer) = self.calls.remove(&call) {
-                    // Who asked may have gone.
+                    // The requester may have disconnected.
                     let _ = answer.send(*response);
                 }
             }

@@ -1,4 +1,4 @@
-//! The control port: where brokers reach the controller, when this node is it.
+//! The control port, where brokers reach this node while it is the controller.
 //!
 //! Connections are few and their requests small, so they are served on the control thread. Requests of one connection are
 //! answered in order; a broker may have several open.
@@ -30,19 +30,19 @@ use crate::shell::tls::Gateway;
 
 /// Connections served at once; more are closed.
 const MAX_CONNECTIONS: usize = 1_000;
-/// Largest request: wishes for the in-sync sets of many partitions.
+/// The largest request: ISR changes for many partitions.
 const MAX_FRAME: usize = 16 << 20;
-/// Requests of one connection that wait for an answer.
+/// Requests of one connection that await a response.
 const MAX_IN_FLIGHT: usize = 64;
-/// Bytes asked of a socket at once.
+/// Bytes per socket read.
 const READ_CHUNK: usize = 16 << 10;
-/// Time for the first request.
+/// The timeout of the TLS handshake, and of the first request.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What the controller hears from this port.
+/// An event from the control port for the controller.
 #[derive(Debug)]
 pub(super) enum Heard {
-    /// A request, and where its answer goes.
+    /// A request, and the channel for its response.
     Asked {
         request: Box<Request<BufSlice>>,
         answer: oneshot::Sender<Response<BufSlice>>,
@@ -51,10 +51,10 @@ pub(super) enum Heard {
     Hung { node: u32, generation: u64 },
 }
 
-/// The controller of this node, while it is in office.
+/// The channel to the controller, while this node is the controller.
 pub(super) type Desk = Rc<RefCell<Option<mpsc::UnboundedSender<Heard>>>>;
 
-/// What connections need to know.
+/// State shared by all connections.
 pub(super) struct Port {
     pub(super) gateway: std::sync::Arc<Gateway>,
     pub(super) node: NodeInfo,
@@ -122,7 +122,7 @@ impl Port {
         tokio::task::spawn_local(answer_in_order(writer, pending));
         let ended = self.ask_all(&hello, &mut incoming, &answers).await;
         if let (Role::Broker, Some(node), Some(desk)) = (hello.role, hello.node, &*self.desk.borrow()) {
-            // Fails when the controller has just left office.
+            // Fails if the term has just ended.
             let _ = desk.send(Heard::Hung {
                 node: node.0,
                 generation: hello.generation,
@@ -170,7 +170,7 @@ impl Port {
             if speaks_for_another(hello, &request) {
                 let why = "a heartbeat must come from the broker named in this connection's Hello";
                 let refusal = Refusal::because(WireError::InvalidRequest, why.to_owned());
-                // Its receiver is here.
+                // Cannot fail: the receiver is still in scope.
                 let _ = answer.send(Response::Refused(refusal));
             } else {
                 self.hand_over(request, answer);
@@ -187,7 +187,7 @@ impl Port {
         Ok(())
     }
 
-    /// Gives a request to the controller, or answers that it is not here.
+    /// Passes a request to the controller, or refuses it if this node is not the controller.
     fn hand_over(&self, request: Box<Request<BufSlice>>, answer: oneshot::Sender<Response<BufSlice>>) {
         let heard = Heard::Asked { request, answer };
         let desk = self.desk.borrow().clone();
@@ -196,7 +196,7 @@ impl Port {
             None => Some(heard),
         };
         if let Some(Heard::Asked { answer, .. }) = unheard {
-            // Its receiver is with the connection.
+            // The connection holds the receiver.
             let _ = answer.send(Response::Refused(self.not_controller()));
         }
     }
@@ -217,8 +217,8 @@ impl Port {
     }
 }
 
-/// Whether the request is a broker's word, but not that of the broker that greeted: *somebody who speaks for node 2 shrinks in-sync sets to
-/// copies that lack records, and has it lead*.
+/// Whether a heartbeat names another broker than the connection's `Hello`. An impostor could otherwise shrink an ISR to
+/// replicas that lack records, and have one of them elected.
 fn speaks_for_another(hello: &HelloRequest, request: &Request<BufSlice>) -> bool {
     let Request::Session(said) = request else {
         return false;
@@ -228,11 +228,11 @@ fn speaks_for_another(hello: &HelloRequest, request: &Request<BufSlice>) -> bool
         || hello.generation != said.broker.generation
 }
 
-/// A request that has no answer yet.
+/// A request that awaits its response.
 struct Pending {
     header: Header,
     receiver: oneshot::Receiver<Response<BufSlice>>,
-    /// When the controller leaves office without a word.
+    /// Sent if the term ends without a response.
     instead: Refusal,
 }
 
@@ -240,7 +240,7 @@ async fn answer_in_order(mut writer: WriteHalf<Box<dyn Stream>>, mut pending: mp
     while let Some(next) = pending.recv().await {
         let response = next.receiver.await.unwrap_or(Response::Refused(next.instead));
         if let Err(error) = write(&mut writer, encode(response, &next.header)).await {
-            // The reader learns it, too: of the socket, or with its next request.
+            // The reader notices too, from the socket or at its next request.
             tracing::debug!(error, "cannot send a response on the control port");
             return;
         }
@@ -266,11 +266,11 @@ async fn write(writer: &mut WriteHalf<Box<dyn Stream>>, answer: Encoded<BufSlice
     written.map_err(|error| error.to_string())
 }
 
-/// Cuts what comes into frames.
+/// Splits the incoming bytes into frames.
 struct Incoming {
     reader: ReadHalf<Box<dyn Stream>>,
     bytes: Vec<u8>,
-    /// Largest frame that is taken.
+    /// The largest accepted frame.
     limit: usize,
 }
 
@@ -383,7 +383,7 @@ mod tests {
                 "{hello:?}"
             );
         }
-        // Whoever administers topics may come from anywhere.
+        // Admin requests may come from any client.
         let other = Request::FaultList;
         assert!(!speaks_for_another(&hello(Role::Client, None, 0), &other));
     }
@@ -412,7 +412,7 @@ mod tests {
             let connection = Connection::open(&address, None, &ClientConfig::new(&address))
                 .await
                 .unwrap();
-            // Whoever the controller is, it never hears this.
+            // Refused at the port, whichever node is the controller.
             match connection.request(&session(1, 0)).await {
                 Err(ClientError::Refused { error, .. }) => assert_eq!(error, WireError::InvalidRequest),
                 other => panic!("a client spoke for a broker: {other:?}"),
@@ -423,7 +423,7 @@ mod tests {
                     seat(2, "10.0.0.2:9193"),
                     "the controller is node 2 at 10.0.0.2:9193",
                 ),
-                // Each answer is about the present one.
+                // Each response names the current controller.
                 (
                     seat(3, "10.0.0.3:9193"),
                     "the controller is node 3 at 10.0.0.3:9193",

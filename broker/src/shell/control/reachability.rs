@@ -69,7 +69,7 @@ pub(super) struct Reporter {
     pub(super) seats: Seats,
     pub(super) node: u32,
     pub(super) session: Duration,
-    /// The last response of a controller.
+    /// When a controller last responded to this broker.
     pub(super) heard: Rc<Cell<Instant>>,
     /// When this node last resigned for lack of brokers.
     pub(super) resigned: Rc<Cell<Option<Instant>>>,

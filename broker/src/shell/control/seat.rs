@@ -1,4 +1,4 @@
-//! Who the controller is: as etcd tells it, for everybody on this thread.
+//! Watches the controller key in etcd for the tasks of this thread, and probes whether a process has ended.
 
 use std::io;
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
@@ -11,55 +11,55 @@ use crate::config::is_loopback;
 use crate::metadata::Version;
 use crate::metadata::etcd::{Controller, Etcd};
 
-/// A process has so long to take a connection, or to refuse it.
+/// How long a probe waits for its connection to be accepted or refused.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
-/// Pauses before looks whether a process has ended, in milliseconds.
+/// The delay before each probe, in milliseconds.
 const LOOKS: [u64; 8] = [0, 10, 20, 40, 80, 160, 320, 640];
 
-/// What a controller says about itself in its key.
+/// The value of the controller key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Holder {
-    /// Its node.
+    /// The node id.
     pub(super) node: u32,
-    /// Where it listens for brokers.
+    /// The address of its control port.
     pub(super) address: String,
-    /// Whose loopback addresses its own are: [`own_loopback`].
+    /// Its [`own_loopback`].
     #[serde(default)]
     pub(super) loopback: String,
 }
 
 impl Holder {
-    /// Whether its address leads to it from here, too. 127.0.0.1 is another place on each host: *a node finds nobody there, and deposes a
-    /// controller that is well*.
+    /// Whether its address leads to it from here. A loopback address of another host does not: a probe of it would be
+    /// refused, and would depose a healthy controller.
     pub(super) fn is_within_reach(&self) -> bool {
         !is_loopback(&self.address) || self.loopback == own_loopback()
     }
 
-    /// Whether it is an earlier life of `other`: with its number, and its port.
+    /// Whether this is a previous incarnation of `other`, with the same node id and address.
     pub(super) fn was(&self, other: &Holder) -> bool {
         (self.node, &self.address) == (other.node, &other.address) && self.is_within_reach()
     }
 }
 
-/// Names what shares its loopback addresses with this process: one boot of a host, and a network namespace there.
+/// Identifies the scope of this process's loopback addresses: the host's boot id and the network namespace.
 pub(super) fn own_loopback() -> String {
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     let network = std::fs::read_link("/proc/self/ns/net").unwrap_or_default();
     format!("{} {}", boot.trim(), network.display())
 }
 
-/// A controller in office.
+/// The elected controller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Seat {
     pub(super) holder: Holder,
-    /// The name of its time in office.
+    /// The revision that created the controller key, which identifies the term.
     pub(super) since: Version,
 }
 
 /// The present controller; `None` while there is none.
 pub(super) type Seats = watch::Receiver<Option<Seat>>;
 
-/// Follows who the controller is.
+/// Starts to watch the controller key.
 pub(super) fn follow(store: &Etcd) -> Seats {
     let (sender, receiver) = watch::channel(None);
     let mut news = store.watch_controller();
@@ -86,7 +86,7 @@ fn seat(controller: Controller) -> Option<Seat> {
     }
 }
 
-/// Whether nobody listens at an address: then the process that did has ended.
+/// Whether an address refuses connections, which shows that the process that listened there has ended.
 pub(super) async fn is_refused(address: String) -> bool {
     let refused = move || {
         let refused = |target: SocketAddr| {
@@ -100,9 +100,10 @@ pub(super) async fn is_refused(address: String) -> bool {
     tokio::task::spawn_blocking(refused).await.unwrap_or(false)
 }
 
-/// Whether the process has ended that listened at an address, and whose connection did: then nobody listens there, now or in a moment. *Its
-/// connections close at once, and what an io_uring listens with only when the kernel has taken the ring apart. A single look finds somebody
-/// there, and the partitions of a killed broker wait for the end of its session.*
+/// Whether the process at an address has ended, after its connection closed.
+///
+/// Probes repeatedly: a killed broker's connections close at once, but its listener only when the kernel has torn down
+/// the io_uring. A single probe would still connect, and failover would wait for the session timeout.
 pub(super) async fn has_ended(address: &str) -> bool {
     for pause in LOOKS {
         tokio::time::sleep(Duration::from_millis(pause)).await;

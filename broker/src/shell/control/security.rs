@@ -23,7 +23,7 @@ use crate::security::scram::{self, Hash, Verifier};
 use crate::security::state::{ListenersRecord, PREFIX, Write, write_user};
 
 const POLL: Duration = Duration::from_millis(100);
-/// For a broker that enforces neither, and only keeps its copy.
+/// For a broker that enforces neither users nor ACLs, and only keeps its copy.
 const SLOW_POLL: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_millis(500);
 /// Within the limits of an etcd transaction.
@@ -31,7 +31,7 @@ const WRITES_AT_ONCE: usize = 100;
 const MAX_CONFLICTS: usize = 50;
 pub(super) const MAX_WAITING_CALLS: usize = 256;
 
-/// What the control loop is to do.
+/// Work for the control loop.
 pub(in crate::shell) enum Task {
     Publish(Arc<SecurityState>),
     Respond(ShardId, SecurityEvent),
@@ -160,7 +160,7 @@ impl SecurityService {
             Ok((event, 0)) => event,
             Ok((event, records)) => {
                 tracing::info!(principal = ?call.principal, api = call.header.key, records, "users or ACLs changed");
-                // Our command line sets both credentials.
+                // The `ringfence` command sets the credentials of both mechanisms.
                 if call.header.client.as_deref() != Some(CLIENT_ID) {
                     call.request.warn_of_remaining_credentials(&self.state);
                 }
@@ -175,7 +175,7 @@ impl SecurityService {
         let _ = self.tasks.send(Task::Respond(shard, event));
     }
 
-    /// Plans on the newest state, writes, and publishes the outcome.
+    /// Runs `plan` on the newest state, commits its writes and publishes the result. Retries after a conflict.
     async fn update<T: Send + 'static>(
         &mut self,
         plan: impl Fn(&SecurityState, &mut Vec<Write>) -> T + Clone + Send + 'static,

@@ -11,12 +11,13 @@ use crate::metadata::{MetadataError, MetadataStore, Transaction, Versioned};
 use crate::security::SecurityState;
 use crate::security::state::{LISTENERS, PREFIX, Write};
 
-/// Of the copy, in a broker's own store.
+/// The key prefix of the copy in a broker's own store.
 const COPY: &str = "copy/security/";
 /// Changes with every write, also by earlier releases, which leave [`SERIAL`] alone.
 pub(super) const VERSION: &str = "version";
 const SERIAL: &str = "serial";
-/// Below that of anything else: a new broker may create the bootstrap user in an empty etcd before another writes its copy back.
+/// Lower than any other serial number: a new broker may create the bootstrap user in an empty etcd before another
+/// writes its copy back.
 const BOOTSTRAP_SERIAL: u64 = 1;
 
 #[derive(Serialize, Deserialize)]
@@ -37,14 +38,15 @@ fn write_serial(serial: u64) -> Write {
     (SERIAL.to_owned(), Some(encode(SerialRecord { serial })))
 }
 
-/// The write that follows `writes` to records with this serial number, unless they set it.
+/// The write that raises the serial number from `serial`, if `writes` change copied records and do not set it
+/// themselves.
 fn next_serial(serial: u64, writes: &[Write]) -> Option<Write> {
     let keys = || writes.iter().map(|(key, _)| key.as_str());
     let is_needed = keys().any(is_copied) && keys().all(|key| key != SERIAL);
     is_needed.then(|| write_serial(serial.max(BOOTSTRAP_SERIAL) + 1))
 }
 
-/// Completes `writes` to records with this serial number. A [`first_serial`] among them holds only while there is none.
+/// Adds the next serial number to `writes`. A [`first_serial`] among them is kept only if the records have none yet.
 pub(super) fn raise_serial(serial: u64, writes: &mut Vec<Write>) {
     writes.retain(|(key, _)| key != SERIAL || serial == 0);
     writes.extend(next_serial(serial, writes));
@@ -79,7 +81,7 @@ impl SecurityRecords {
         record.map_or(0, |record| record.serial)
     }
 
-    /// What turns `other` into these; the serial number comes last.
+    /// The writes that turn `other` into these records. The serial number comes last.
     fn changes_from(&self, other: &SecurityRecords) -> Vec<Write> {
         let removed = other.0.keys().filter(|key| !self.0.contains_key(*key));
         let changed = self
@@ -92,7 +94,8 @@ impl SecurityRecords {
         writes
     }
 
-    /// Makes these, which etcd has, the copy in `store`. If the copy is newer, returns what to write to etcd instead.
+    /// Saves these records from etcd as the copy in `store`. If the copy is newer, returns what to write to etcd
+    /// instead.
     pub(super) fn reconcile(&self, store: &mut impl MetadataStore) -> Result<Vec<Write>, MetadataError> {
         let copy = SecurityRecords::of(COPY, &store.list(COPY)?);
         if copy.serial() > self.serial() {

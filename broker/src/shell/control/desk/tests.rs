@@ -1,4 +1,4 @@
-//! Administration on a real metadata file, with shards that only answer.
+//! Admin requests on a real metadata file, with shards that only acknowledge commands.
 
 use super::*;
 use crate::config::TopicSettings;
@@ -46,7 +46,7 @@ impl Bench {
         self.news(1, News::Admin { call: 9, request })
     }
 
-    /// Both shards did the order; what follows from that.
+    /// Completes a command on both shards, and returns the commands that follow.
     fn done(&mut self, orders: &Orders) -> Orders {
         let token = match &orders[0].1 {
             Order::Topics { token, .. } | Order::Drop { token, .. } => *token,
@@ -77,7 +77,7 @@ impl Bench {
     }
 }
 
-/// The answer among the orders; it must be for the call that asked.
+/// The response among the commands, which must be for the request's call.
 fn answered(orders: Orders) -> Response<BufSlice> {
     let mut answers = orders.into_iter().filter_map(|(shard, order)| match order {
         Order::Answer { call, response } => {
