@@ -1,4 +1,4 @@
-//! Records on their way in and out. They are encoded and decoded on the caller's thread.
+//! Batches to append, and the results of reads. Both are encoded and decoded on the caller's thread.
 
 use std::sync::OnceLock;
 

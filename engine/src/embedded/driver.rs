@@ -25,7 +25,7 @@ pub(super) enum Command {
     Close,
 }
 
-/// The way into the thread.
+/// Sends commands to the engine's thread.
 #[derive(Clone)]
 pub(super) struct Commands {
     sender: Sender<Command>,
@@ -53,7 +53,7 @@ impl Commands {
     }
 }
 
-/// Returns when the directory is recovered.
+/// Starts the engine's thread, and returns once the directory is recovered.
 pub(super) fn spawn(
     dir: &Path,
     options: Options,
@@ -187,7 +187,7 @@ impl Driver {
         }
     }
 
-    /// False at the close.
+    /// Returns false for `Command::Close`.
     fn execute(&mut self, command: Command) -> bool {
         match command {
             Command::Log(log, operation) => self.sequencer.submit(log, operation),

@@ -1,4 +1,4 @@
-//! What callers hold: a log, and the result of an operation on it.
+//! The handles that callers hold: for a log, and for the result of an operation.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -21,10 +21,10 @@ impl<T> Pending<T> {
         (Reply(sender), Pending(receiver))
     }
 
-    /// Blocks this thread until the result is there.
+    /// Blocks this thread until the operation completes.
     ///
     /// # Errors
-    /// The operation's.
+    /// The operation's error.
     pub fn wait(self) -> Result<T, EngineError> {
         pollster::block_on(self)
     }
@@ -49,7 +49,7 @@ impl<T> Reply<T> {
     }
 }
 
-/// The extent of a log.
+/// The offsets and epoch of a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LogStatus {

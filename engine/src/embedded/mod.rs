@@ -74,7 +74,7 @@ impl Engine {
     /// Completes everything submitted so far and unlocks the directory. Blocks. Handles fail from then on.
     ///
     /// # Errors
-    /// When the journal or the ring had failed. What was acknowledged is durable all the same.
+    /// If the journal or the ring had failed. Acknowledged records are still durable.
     pub fn close(mut self) -> Result<(), EngineError> {
         self.join()
     }

@@ -89,7 +89,7 @@ impl Options {
             memory_bytes: self.memory_bytes,
             dirty_bytes,
             burst_bytes: (dirty_bytes / 4 * 3).min(self.journal_bytes / 2),
-            // There is no other replica to turn to, so appends wait for a stalled disk.
+            // There is no other replica to fail over to, so appends wait for a stalled disk.
             stall_ns: 0,
             delete_delay_ms: 0,
             ..defaults

@@ -21,7 +21,7 @@ const TOPIC: TopicId = TopicId(*b"ringfence-embed\0");
 /// These keep the store from refusing anything as busy, which would reorder appends.
 const MAX_UNACCEPTED_BYTES: usize = 16 << 20;
 const MAX_CALLS: usize = 128;
-/// The device gets work while more is taken in.
+/// Append bytes per turn, so that the device gets work while more appends arrive.
 const TURN_BYTES: usize = 512 << 10;
 
 pub(super) type OnDone = Box<dyn FnOnce(Result<(), EngineError>) + Send>;
@@ -120,7 +120,7 @@ impl Sequencer {
         self.store.handle(now, completion, &mut self.out);
     }
 
-    /// Ends a turn of the loop; returns what the disk is to do.
+    /// Ends a turn of the loop, and returns the disk operations to submit.
     pub(super) fn turn_end(&mut self, now: Now) -> std::vec::Drain<'_, (OpId, DiskOp)> {
         self.handle_events(now);
         self.dispatch(now);
@@ -138,7 +138,7 @@ impl Sequencer {
         }
     }
 
-    /// Stops the store once every operation has completed; the outcome when it has stopped.
+    /// Stops the store once every operation has completed. Returns the outcome when it has stopped.
     pub(super) fn close(&mut self) -> Option<Result<(), EngineError>> {
         let is_done = |queue: &Queue| queue.waiting.is_empty() && queue.unsynced.is_empty();
         if self.calls.is_empty() && self.queues.values().all(is_done) {

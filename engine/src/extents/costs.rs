@@ -1,4 +1,4 @@
-//! Measures from which size a synced write to a segment costs the device less than writing the bytes twice.
+//! Measures the size above which a synced write to a segment costs the device less than writing the bytes twice.
 //!
 //! A streamed byte takes `b` of the device's time, and a synced write of new blocks another `a`. Writing `n` bytes once costs
 //! `a + n·b`, and through the journal `2·n·b`, so they break even at `n = a / b`.
@@ -7,7 +7,7 @@
 const SAMPLE_BYTES: u64 = 32 << 20;
 /// Weight of a new sample.
 const GAIN: f64 = 0.125;
-/// Per sample of the journal; it halves the estimate in about 4 GiB.
+/// Decay per journal sample; it halves the estimate in about 4 GiB.
 const DECAY: f64 = 0.995;
 
 /// The totals of one write path.
@@ -56,7 +56,7 @@ pub(crate) struct DeviceCosts {
 }
 
 impl DeviceCosts {
-    /// A write of `ceiling` bytes always pays.
+    /// `ceiling` is the size from which a direct write is always cheaper.
     pub(crate) fn new(ceiling: u64) -> DeviceCosts {
         let ceiling = ceiling as f64;
         DeviceCosts {

@@ -1,17 +1,19 @@
 //! Chooses between the journal and the segment for each batch.
 //!
-//! The journal acknowledges soonest, so it takes light load, bursts and small appends. A batch goes to its segment when load has lasted
-//! and the write is large enough to pay: by itself, or together with the batches that queue for the same partition.
+//! The journal acknowledges soonest, so it takes light load, bursts and small appends. A batch goes directly to its
+//! segment under sustained load, if the write is large enough: alone, or merged with the batches that queue for the
+//! same partition.
 
 use super::costs::{DeviceCosts, Progress};
 use crate::config::StoreConfig;
 use crate::journal::ExtentPlace;
 use crate::types::LogNo;
 
-/// Load has paused after this long without a candidate. A saturated disk that several replicas share stalls them for less.
+/// Load counts as paused after this long without an extent candidate. A saturated disk that several replicas share
+/// stalls them for less.
 const PAUSE_NS: u64 = 1_000_000_000;
-/// A pause earns a byte of the next burst in so many nanoseconds. If it earned a whole burst, each hiccup of the device or the
-/// producers would send that much through the journal again.
+/// Nanoseconds of pause that restore one byte of the burst allowance. If any pause restored all of it, each hiccup of
+/// the device or the producers would send a whole burst through the journal again.
 const NS_PER_BURST_BYTE: u64 = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,7 +30,7 @@ pub(crate) enum Route {
 pub(crate) struct Arrival {
     pub(crate) log: LogNo,
     pub(crate) bytes: u64,
-    /// Bytes before it that are not yet durable, in its partition and in the shard.
+    /// Earlier bytes that are not yet durable, in the partition and in the shard.
     pub(crate) log_backlog: u64,
     pub(crate) shard_backlog: u64,
     /// A producer waits for it.
@@ -52,7 +54,7 @@ impl Average {
 pub(crate) struct WritePolicy {
     large_bytes: u64,
     burst_bytes: u64,
-    /// How much of the burst candidates have used, and the time of the last one.
+    /// The burst allowance that extent candidates have used, and the time of the last candidate.
     load_bytes: u64,
     load_at: u64,
     shard_backlog: Average,
@@ -75,18 +77,19 @@ impl WritePolicy {
         }
     }
 
-    /// Whether so many bytes pay for a write of their own on any device.
+    /// Whether a write of `bytes` is worth a direct write on any device.
     pub(crate) fn is_large(&self, bytes: u64) -> bool {
         bytes >= self.large_bytes
     }
 
-    /// The backlog of a partition from which its batches are gathered. About half of it is in flight, so a run has the other half.
-    /// From a quarter of a large batch on, halving the device's wear is worth more than the time that the journal might save.
+    /// The partition backlog from which batches are merged. About half of it is in flight, so a run gets the other
+    /// half. From a quarter of a large batch on, halving the device's wear outweighs the latency that the journal might
+    /// save.
     fn min_backlog(&self) -> u64 {
         (2 * self.costs.break_even()).min(self.large_bytes / 4)
     }
 
-    /// A run that stays below this takes the journal after all.
+    /// A run that stays below this size falls back to the journal.
     pub(crate) fn min_run_bytes(&self) -> u64 {
         self.min_backlog() / 4
     }
@@ -123,7 +126,7 @@ impl WritePolicy {
         self.shard_backlog.0 >= self.large_bytes / 2
     }
 
-    /// Counts a candidate; whether the burst is used up.
+    /// Counts an extent candidate. Returns whether the burst allowance is used up.
     fn has_lasted(&mut self, now: u64, batch: Arrival) -> bool {
         let pause = now.saturating_sub(self.load_at).saturating_sub(PAUSE_NS);
         let earned = if batch.is_behind {
@@ -136,7 +139,7 @@ impl WritePolicy {
         used > self.burst_bytes
     }
 
-    /// To be called at the end of each turn.
+    /// Updates the cost estimate; called at the end of each turn.
     pub(crate) fn observe(&mut self, now: u64, mut streamed: Progress, direct: Progress) {
         streamed.is_busy &= self.is_loaded() && !direct.is_busy;
         self.costs.observe(now, streamed, direct);

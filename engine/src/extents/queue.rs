@@ -14,15 +14,16 @@ use crate::io::scheduler::IoClass;
 use crate::limits::BLOCK;
 use crate::types::{LogNo, Offset, Pos};
 
-/// Writes in flight, per shard. First writes of blocks are slower than the journal's overwrites, so there are more of them:
-/// 4, 8 and 16 of 512 KiB gave 1.0, 1.1 and 1.2 times what the journal and write-back did together (2 cores, ext4).
+/// Writes in flight per shard. Writes to new blocks are slower than the journal's overwrites, so they need a deeper
+/// queue. With 512 KiB writes, depths 4, 8 and 16 give 1.0, 1.1 and 1.2 times the throughput of journal plus write-back
+/// (2 cores, ext4).
 const DEPTH: usize = 16;
 /// Batches are not merged beyond this.
 const MAX_RUN_BYTES: u64 = 1 << 20;
-/// A run of less than the mean size stays open for up to so many waves. Each write also costs file system metadata, about 8 KiB on ext4,
-/// and this doubled their size with 160 batches of 16 KB in flight on 16 partitions.
+/// A run below the mean size stays open for up to this many waves. Each write also costs file system metadata, about 8
+/// KiB on ext4. With 160 batches of 16 KB in flight on 16 partitions, waiting doubles the write size.
 const MAX_SKIPPED_WAVES: u8 = 8;
-/// After this long the runs of a wave go on one by one, so that a file that hangs holds up no other.
+/// After this long, the runs of a wave are released individually, so that a hanging file blocks no other.
 const WAVE_LIMIT_NS: u64 = 50_000_000;
 
 /// Whole blocks of adjacent batches.
@@ -34,7 +35,7 @@ pub(crate) struct Run {
     pub(crate) to: Pos,
     pub(crate) batches: u64,
     pub(crate) class: IoClass,
-    /// One batch that the journal cannot take instead.
+    /// The run is a single batch that is too large to fall back to the journal.
     pub(crate) is_oversized: bool,
 }
 
@@ -43,7 +44,7 @@ impl Run {
         self.to.0 - self.from.0
     }
 
-    /// Whether the write makes the extent at this place durable.
+    /// Whether this run includes the extent that starts at `from` in `segment`.
     pub(crate) fn covers(&self, segment: Offset, from: Pos) -> bool {
         let is_inside = from < self.to || Mutant::RunCoversLaterBatches.is_on();
         self.segment == segment && self.from <= from && is_inside
@@ -90,7 +91,7 @@ pub(crate) struct RunQueue {
     urgent: Vec<LogNo>,
     closed: VecDeque<Entry>,
     in_flight: Vec<Entry>,
-    /// While a wave is under way, when it began.
+    /// The start time of the current wave, if any.
     wave_since: Option<u64>,
     /// Bytes of all runs.
     backlog: u64,
@@ -134,7 +135,7 @@ impl RunQueue {
         self.open.insert(extent.log, open);
     }
 
-    /// The log's open run does not wait for a wave.
+    /// Closes the log's open run at the end of this turn, without waiting for a wave.
     pub(crate) fn hurry(&mut self, log: LogNo) {
         self.urgent.push(log);
     }
@@ -145,7 +146,7 @@ impl RunQueue {
         }
     }
 
-    /// When the wave has taken too long; without a wave, open runs are due at once.
+    /// Returns the current wave's deadline. Without a wave, open runs are due immediately.
     pub(crate) fn next_wake(&self) -> Option<u64> {
         match self.wave_since {
             Some(since) => Some(since + WAVE_LIMIT_NS),
@@ -229,7 +230,7 @@ impl RunQueue {
             .position(|entry| key(&entry.run) == key(run))
     }
 
-    /// Another piece of a run is issued.
+    /// Records that another piece of a run was issued.
     pub(crate) fn touch(&mut self, now: u64, run: &Run) {
         if let Some(at) = self.position(run) {
             self.in_flight[at].issued_at = now;

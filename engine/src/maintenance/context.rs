@@ -64,7 +64,7 @@ impl<'a> Context<'a> {
         self.tasks.push((no, task));
     }
 
-    /// Deleted logs included: their numbers are not used again.
+    /// Includes deleted logs, because their numbers are not reused.
     pub(super) fn log_count(&self) -> usize {
         self.logs.len()
     }
@@ -87,7 +87,7 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// Returns how many damaged ranges these bytes were.
+    /// Clears the damage within `bytes`, and returns the number of ranges cleared.
     pub(super) fn mark_intact(&mut self, no: LogNo, segment: Offset, bytes: Range<u64>) -> u64 {
         self.log_mut(no).map_or(0, |log| log.heal(segment, bytes))
     }
@@ -102,7 +102,7 @@ impl<'a> Context<'a> {
         Some(&mut self.log_mut(no)?.compaction)
     }
 
-    /// A batch from another replica replaces a damaged one.
+    /// Records that a batch from another replica replaces a damaged one.
     pub(super) fn note_restored(&mut self, now: Now, no: LogNo, batch: &[u8]) {
         self.stats.restored_bytes += batch.len() as u64;
         let wall_ms = self.store.time.stamp();
@@ -111,12 +111,12 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// After so many checkpoints, both snapshots that recovery could use hold what is true now.
+    /// Returns the checkpoint count at which both snapshots that recovery could use reflect the current state.
     pub(super) fn checkpoints_from_now(&self) -> u64 {
         self.store.checkpoints_begun + 2
     }
 
-    /// Whether so many are complete; asks for the next one if not.
+    /// Returns whether `count` checkpoints are complete, and requests the next one if not.
     pub(super) fn has_checkpoints(&mut self, no: LogNo, count: u64) -> bool {
         let Conditions {
             checkpoints_begun: begun,

@@ -1,8 +1,9 @@
 //! Looks for missing segment files after a start. It runs in the background with one operation in flight, so that the time
 //! to restart does not depend on the number of segments.
 //!
-//! Per partition it lists the directory; per sealed segment it reads the last block of the index, which says where the next
-//! segment begins. It judges nothing itself: what looks wrong is opened or loaded as for a reader, which records the damage.
+//! It lists each partition's directory, and reads the last index block of each sealed segment, which gives the next
+//! segment's base. It records no damage itself: it has the store open or load a suspicious segment as for a read, which
+//! does.
 
 use std::collections::VecDeque;
 
@@ -23,7 +24,7 @@ enum Step {
     List,
     /// Compare the listing with the segments that recovery knows.
     Listed,
-    /// Have the store find the older ones.
+    /// Have the store discover the older segments.
     Discover,
     /// Check the first sealed segment at or above this offset.
     Next(Offset),
@@ -68,7 +69,7 @@ impl Inventory {
         self.result = Some(result);
     }
 
-    /// Takes one step; `None` while it waits. Everything that it waits for ends with a completion, so it needs no timer.
+    /// Takes one step, or returns `None` while waiting. Every wait ends with a completion, so no timer is needed.
     pub(crate) fn advance(
         &mut self,
         logs: &[Option<Box<Log>>],
@@ -127,7 +128,7 @@ impl Inventory {
         tasks
     }
 
-    /// The partition is checked, or deleted.
+    /// Finishes with a partition that is checked or deleted.
     fn leave(&mut self, files: &mut FileIds) -> Vec<Task> {
         self.queue.pop_front();
         match (std::mem::take(&mut self.step), self.result.take()) {
@@ -139,7 +140,7 @@ impl Inventory {
     }
 }
 
-/// Tasks to open what should be in `listing` and is not.
+/// Returns tasks that open the files missing from `listing`, so that the store records the damage.
 fn unlisted(log: &Log, listing: Option<Result<Done, DiskError>>) -> Vec<Task> {
     let entries = match listing.filter(|_| log.fenced.is_none()) {
         Some(Ok(Done::Listed(entries))) => entries,
@@ -158,7 +159,7 @@ fn unlisted(log: &Log, listing: Option<Result<Done, DiskError>>) -> Vec<Task> {
         .collect()
 }
 
-/// A segment whose index is loaded was checked by that load.
+/// Finds the next sealed segment to check. One whose index is loaded was checked by that load.
 fn next_unchecked(log: &Log, from: Offset) -> Option<Offset> {
     let first = log.segments.partition_point(|segment| segment.base < from);
     log.segments

@@ -1,9 +1,9 @@
 //! Setting files and directories aside under unique `-delete` names, and removing them later.
 //!
-//! A name set aside is removed only when two checkpoints that began after its rename have completed, so that no
-//! snapshot which recovery could use still counts on it, and when `file.delete.delay.ms` has passed. One file is
-//! removed at a time, a large one in steps: freeing gigabytes at once stalls the journal (see
-//! `docs/internals/storage.md`). The new name is unique, so a file made later under the old name is never meant.
+//! A renamed file is removed once `file.delete.delay.ms` has passed and two checkpoints that began after the rename
+//! have completed, so that no snapshot that recovery could use still refers to it. Files are removed one at a time, and
+//! large ones in steps, because freeing gigabytes at once stalls the journal (see `docs/internals/storage.md`). The new
+//! name is unique, so a file created later under the old name is never affected.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -12,20 +12,20 @@ pub use crate::names::DELETE_SUFFIX;
 use crate::names::is_partition_file;
 use crate::types::{LogNo, Now, PartitionId, Term};
 
-/// After so long a step that lacked space or a descriptor is tried again.
+/// Backoff for a step that lacked space or a descriptor.
 const RETRY_MS: u64 = 500;
 const DROPS_AT_ONCE: usize = 32;
-/// A name set aside.
+/// A renamed file or directory that awaits removal.
 #[derive(Debug)]
 struct Doomed {
     path: String,
     is_dir: bool,
     /// Checkpoints begun when it was renamed.
     begun: u64,
-    /// Mono time from which it may go.
+    /// The earliest monotonic time for its removal.
     not_before: u64,
-    /// Its time has come and the checkpoints it still needs were asked for: without them an idle shard, or one whose
-    /// disk is full, would never free the space.
+    /// The delay has passed, and the missing checkpoints were requested. Otherwise an idle shard, or one with a full
+    /// disk, would never free the space.
     asked: bool,
 }
 
@@ -43,7 +43,7 @@ enum Step {
 /// The token and partition of a drop that ends with a rename.
 pub(crate) type Waiter = (u64, PartitionId);
 
-/// A name on its way to its `-delete` name.
+/// A pending rename to a `-delete` name.
 #[derive(Debug)]
 pub(crate) struct Rename {
     from: String,
@@ -66,7 +66,7 @@ pub(crate) enum Need {
     Checkpoint,
 }
 
-/// Names on their way out. It knows paths, not logs.
+/// Renames and removes files and directories. It works on paths, not logs.
 #[derive(Debug, Default)]
 pub(crate) struct Removal {
     waiting: VecDeque<Doomed>,
@@ -84,12 +84,13 @@ pub(crate) struct Removal {
 }
 
 impl Removal {
-    /// Whether another partition may release its memory and files now. A thousand at once keep the core for 50 ms.
+    /// Whether another deleted partition may release its memory and files now. A thousand at once block the core for 50
+    /// ms.
     pub(crate) fn admits_drop(&self, is_gentle: bool) -> bool {
         self.directories < if is_gentle { 1 } else { DROPS_AT_ONCE }
     }
 
-    /// The drop continues when the rename of another directory ends.
+    /// Defers a drop until the rename of another directory completes.
     pub(crate) fn defer_drop(&mut self, no: LogNo) {
         self.due_drops.push_back(no);
     }
@@ -102,7 +103,7 @@ impl Removal {
         !self.due_drops.is_empty()
     }
 
-    /// Renames that have not ended; a checkpoint's sync waits for them.
+    /// The number of incomplete renames; a checkpoint's sync waits for them.
     pub(crate) fn renaming(&self) -> usize {
         self.under_way.len()
     }
@@ -112,7 +113,7 @@ impl Removal {
         !self.again.is_empty()
     }
 
-    /// When the store should be called although nothing happened.
+    /// Returns when removal must be polled even without an event.
     pub(crate) fn next_wake(&self) -> Option<u64> {
         let idle = self.stack.is_empty() && self.step.is_none();
         let removal = self
@@ -124,7 +125,8 @@ impl Removal {
         removal.into_iter().chain(again).min()
     }
 
-    /// `None` when the name is being renamed already: a truncation reopened a segment that another one, or the log start, takes.
+    /// Starts a rename. Returns `None` if the file is already being renamed, which happens when a truncation reopened a
+    /// segment that another truncation, or the log start, then removes.
     pub(crate) fn begin_rename(
         &mut self,
         from: String,
@@ -143,7 +145,7 @@ impl Removal {
         Some(Rename { from, to, is_dir })
     }
 
-    /// A rename found no space. All that waits for it goes on waiting.
+    /// Schedules the retry of a rename that found the disk full. Its waiters keep waiting.
     pub(crate) fn retry_later(&mut self, now: Now, no: LogNo, rename: Rename) {
         self.again.push_back((now.after_ms(RETRY_MS), no, rename));
     }
@@ -153,7 +155,7 @@ impl Removal {
         self.again.pop_front().map(|(_, no, rename)| (no, rename))
     }
 
-    /// Returns the drops that are done with it, and the new name with whether it is a directory.
+    /// Completes a rename. Returns the drops that waited for it, the new name, and whether it is a directory.
     pub(crate) fn end_rename(&mut self, rename: Rename) -> (Vec<Waiter>, String, bool) {
         self.directories -= usize::from(rename.is_dir);
         (
@@ -174,7 +176,7 @@ impl Removal {
         });
     }
 
-    /// Begins to remove the next name that may go after `checkpoints` completed ones.
+    /// Starts the next removal that is due, given the number of completed `checkpoints`.
     pub(crate) fn poll(&mut self, now: Now, checkpoints: u64, files: &mut FileIds) -> Option<Need> {
         if self.step.is_some() {
             return None;
@@ -213,7 +215,8 @@ impl Removal {
         Some(self.begin(Step::Open { file }, DiskOp::Open { file, path, how }))
     }
 
-    /// Takes the end of a step and returns the next. A failure leaves the name behind: it is met again when its directory is listed.
+    /// Handles a completed step and returns the next. A failure leaves the file behind, until the next listing of its
+    /// directory finds it.
     pub(crate) fn completed(
         &mut self,
         now: Now,
@@ -236,13 +239,13 @@ impl Removal {
                 self.unlink_top()
             }
             (Step::List, Ok(Done::Listed(entries))) => self.empty_top(entries, files),
-            // Its space must not stay in use until the next start.
+            // Retry, so that the space does not stay in use until the next restart.
             (Step::List, Err(DiskError::TooManyFiles)) => {
                 let (path, is_dir) = self.stack.drain(..).next()?;
                 self.doom(path, is_dir, now.after_ms(RETRY_MS), 0);
                 None
             }
-            // A link stood in for the directory.
+            // The directory is a symbolic link.
             (Step::RemoveDir, Err(DiskError::Io(libc::ENOTDIR))) => self.unlink_top(),
             (Step::Unlink | Step::RemoveDir, Ok(_)) => {
                 self.stack.pop();
@@ -255,7 +258,8 @@ impl Removal {
         }
     }
 
-    /// Deletes our files in the directory on top of the stack, then the directory, unless it holds somebody else's.
+    /// Deletes the partition's files in the directory on top of the stack, then the directory, unless it holds foreign
+    /// files.
     fn empty_top(&mut self, entries: Vec<DirEntry>, files: &mut FileIds) -> Option<DiskOp> {
         let (path, _) = self.stack.last().cloned()?;
         let (ours, foreign): (Vec<_>, Vec<_>) = entries

@@ -17,7 +17,7 @@ const PRODUCER_CHECK_MS: u64 = 600_000;
 pub(crate) struct Retention {
     next: usize,
     due: u64,
-    /// Whether this round expires producers, which walks every table; and when a round does so next.
+    /// Whether this round expires producers, which scans every table, and when that is next due.
     expires_producers: bool,
     producers_due: u64,
 }
@@ -60,7 +60,7 @@ impl Retention {
     }
 }
 
-/// Only the index of this segment can tell its age.
+/// The age of this segment is unknown until its index is loaded.
 pub(crate) struct NeedsIndex(pub(crate) Offset);
 
 /// A log to which retention applies now.
@@ -73,19 +73,19 @@ impl<'a> RetainedLog<'a> {
             .then_some(RetainedLog(log))
     }
 
-    /// Whether it has older segments than those that are known.
+    /// Whether the log has older segments that are not listed yet.
     pub(crate) fn needs_listing(&self) -> bool {
         self.0.listing != Listing::Known && self.0.oldest < self.0.segments[0].base
     }
 
-    /// After a restart an active segment's index is loaded on demand; retention is such a demand.
+    /// After a restart, the active segment's index is loaded on demand. Returns it if retention needs it.
     pub(crate) fn needs_active_index(&self, time: WallTime) -> Option<NeedsIndex> {
         self.0
             .active_age_is_unknown(time)
             .then(|| NeedsIndex(self.0.active().base))
     }
 
-    /// Only a sealed segment can be removed.
+    /// Whether the active segment has expired. It must be rolled, because only sealed segments are removed.
     pub(crate) fn needs_roll(&self, time: WallTime) -> bool {
         self.0.is_active_expired(time) && self.0.high_watermark == self.0.log_end()
     }
@@ -116,8 +116,8 @@ impl<'a> RetainedLog<'a> {
         let Some(keep) = log.settings.retention_ms else {
             return Ok(false);
         };
-        // Where not all times are known, or one is in the future, as a client's clock may be absurd, the last append tells. If that is
-        // not known, the segment goes when the one behind it goes: it is older.
+        // If a timestamp is missing, or lies in the future because of a client's clock, the time of the last append
+        // decides. If that is unknown too, the segment expires with the next one, which is newer.
         let mut newest = -1;
         for segment in log.segments.iter().filter(|s| s.base >= base) {
             let stated = segment.max_timestamp().ok_or(NeedsIndex(segment.base))?;

@@ -1,13 +1,12 @@
-//! Scrub: re-reads what is in segment files, so that rot is found before a reader meets it.
+//! Scrub: rereads segment files, so that corruption is found before a consumer hits it.
 //!
-//! Rounds go over all partitions at a bounded rate, one small read at a time; partitions that the owner asks for come
-//! first. It reads as a reader does: files, indexes and checks are the readers' own, and what fails them is judged like a
-//! reader's bytes: read again, then walked again, and only then remembered as damage. Bytes that are in memory too are
-//! written again from there instead. What is remembered as damaged is looked at again, and forgotten when the disk has
-//! the right bytes after all.
+//! Rounds cover all partitions at a bounded rate, one small read at a time. Partitions that the owner requests go
+//! first. The scrub uses the same files, indexes and checks as ordinary reads. Bytes that fail are read again, then
+//! rescanned, and only then recorded as damage. If they are still in memory, they are rewritten from there instead.
+//! Recorded damage is checked again, and cleared if the bytes turn out to be intact.
 //!
-//! Nobody waits for it longer than for one read: a cut or drop under way is left alone, and between two reads of it
-//! nothing of the partition is in flight. It leaves files and indexes as it found them.
+//! The scrub delays other work by one read at most: it leaves a partition alone during a truncation or deletion, and
+//! has no I/O in flight between two reads. It closes the files and unloads the indexes that it opened.
 
 mod scan;
 mod verify;
@@ -27,21 +26,21 @@ use crate::types::{LogNo, Now, Offset, Pos};
 use scan::{Look, Scan, look, on_disk};
 
 const B: u64 = BLOCK as u64;
-/// Bytes per second for partitions that the owner asked for; the setting counts when it is higher.
+/// Bytes per second for requested scrubs, unless the configured rate is higher.
 const ASKED_RATE: u64 = 256 << 20;
-/// A start has other things to do first.
+/// Delay before the first round, so that it does not compete with startup.
 const FIRST_ROUND_MS: u64 = 60_000;
-/// Pause before looking again at something that is not ready.
+/// Pause before polling a scan that is not ready.
 const WAIT_NS: u64 = 1_000_000;
-/// Partitions and segments without anything to read that are passed in one turn.
+/// Partitions and segments with nothing to read that are skipped per turn.
 const MOST_STEPS: usize = 64;
 
-/// How far the scrub of a partition has come.
+/// The progress of a partition's scrub.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ScrubView {
-    /// Everything that was on disk at the time asked for is checked.
+    /// Everything that was on disk at the requested time is checked.
     pub done: bool,
-    /// Bytes checked by the scan under way, of so many.
+    /// Bytes checked by the current scan, out of `total`.
     pub bytes: u64,
     pub total: u64,
 }
@@ -58,22 +57,22 @@ struct Round {
 #[derive(Debug, Default)]
 pub(crate) struct Scrub {
     scan: Option<Scan>,
-    /// The scan of the round, while the owner's come first.
+    /// The round's scan, suspended while requested scans run.
     aside: Option<Scan>,
     asked: VecDeque<LogNo>,
     round: Option<Round>,
-    /// When a round begins; not known before the first turn.
+    /// When the next round begins; unknown before the first turn.
     next_round: Option<u64>,
-    /// Nothing is read before.
+    /// The earliest time for the next read.
     due: u64,
-    /// A read or write of its own is in flight.
+    /// A scrub read or write is in flight.
     busy: bool,
-    /// The segment in which it met damage: what a walk finds there is its find.
+    /// The segment being rescanned for the scrub. Damage found there counts in the scrub's metrics.
     judged: Option<(LogNo, Offset)>,
 }
 
 impl Scrub {
-    /// When the store should be called although nothing happened.
+    /// Returns when the scrub must be polled even without an event.
     pub(crate) fn next_wake(&self) -> Option<u64> {
         let under_way =
             self.scan.is_some() || self.aside.is_some() || self.round.is_some() || !self.asked.is_empty();
@@ -84,19 +83,20 @@ impl Scrub {
         }
     }
 
-    /// Whether damage in this segment is its find.
+    /// Whether this damage counts as found by the scrub.
     pub(crate) fn found(&self, no: LogNo, damage: &Damage) -> bool {
         damage.cause == Cause::Unreadable || self.judged == Some((no, damage.segment))
     }
 
-    /// Takes the time that `bytes` may take at `rate`.
+    /// Delays the next read by the time that `bytes` take at `rate`.
     fn pay(&mut self, now: Now, bytes: u64, rate: u64) {
         let ns = u128::from(bytes) * 1_000_000_000 / u128::from(rate.max(1));
         let ns = u64::try_from(ns).unwrap_or(u64::MAX);
         self.due = self.due.max(now.mono).saturating_add(ns.max(1));
     }
 
-    /// One new segment has replaced those with these offsets, so positions in them mean nothing any more.
+    /// Restarts scans within `offsets`, because one new segment has replaced those segments and invalidated their
+    /// positions.
     pub(crate) fn restart_in(&mut self, no: LogNo, offsets: &Range<Offset>) {
         let scans = self.scan.iter_mut().chain(&mut self.aside);
         for scan in scans.filter(|scan| scan.log == no && offsets.contains(&scan.segment)) {
@@ -130,7 +130,7 @@ impl Scrub {
         ScrubView { done, bytes, total }
     }
 
-    /// Reads on when it is time.
+    /// Advances the scrub if it is due.
     pub(crate) fn poll(&mut self, now: Now, cx: &mut Context<'_>) {
         if self.busy || now.mono < self.due {
             return;
@@ -146,7 +146,7 @@ impl Scrub {
         self.due = now.mono.saturating_add(WAIT_NS);
     }
 
-    /// The scan to go on with: what the owner asked for, then the round.
+    /// Picks the scan to advance: requested ones first, then the round's.
     fn next_scan(&mut self, now: Now, cx: &mut Context<'_>) -> Option<Scan> {
         if let Some(mut scan) = self.scan.take() {
             if scan.asked || self.asked.is_empty() {
@@ -172,7 +172,7 @@ impl Scrub {
         if self.round.is_none() && now.mono < begins {
             return None;
         }
-        // A node that is often started again must not always begin with the same partitions.
+        // Vary the first partition, so that a broker that restarts often still covers all of them.
         let new = Round {
             began: now.mono,
             next: (cx.cfg.term.0 as usize).wrapping_mul(7919),
@@ -193,7 +193,7 @@ impl Scrub {
         Some(Scan::new(no, false, cx.store.time))
     }
 
-    /// Does one step of a scan. Whether there may be another one in this turn.
+    /// Does one step of a scan. Returns whether another may follow in this turn.
     fn step(&mut self, now: Now, mut scan: Scan, cx: &mut Context<'_>) -> bool {
         let (no, base) = (scan.log, scan.segment);
         let look = look(cx.log(no), &scan);
@@ -221,7 +221,7 @@ impl Scrub {
                 scan.loaded = true;
                 scan.loads += 1;
                 scan.unpaid = Some(cx.stats.read_bytes);
-                // Where a walk is needed, it meets the damage first.
+                // If the load scans the segment, it finds the damage first.
                 self.judged = Some((no, base));
                 note_opening(&mut scan, cx);
                 cx.push(no, Task::LoadIndex(base));
@@ -248,7 +248,7 @@ impl Scrub {
             .cfg
             .scrub_bytes_per_second
             .max(if scan.asked { ASKED_RATE } else { 0 });
-        // A walk for the index read as much as it had to: that counts.
+        // Bytes read to rebuild the index count against the rate too.
         let walked = scan
             .unpaid
             .take()
@@ -259,7 +259,7 @@ impl Scrub {
             return;
         };
         segment.readers += 1;
-        // Of a damaged batch the end may be in memory only.
+        // The end of a damaged batch may be in memory only.
         let (start, end) = (from.floor(B), to.min(segment.written).ceil(B));
         self.busy = true;
         let purpose = Purpose::ScrubRead {
@@ -275,7 +275,7 @@ impl Scrub {
         cx.push(scan.log, Task::Schedule(IoClass::Scrub, purpose, read));
     }
 
-    /// Leaves a segment as it was found: its file closed, its index not in memory.
+    /// Restores a segment's earlier state: closes its file and unloads its index, if the scan opened them.
     fn leave_segment(&mut self, scan: &mut Scan, cx: &mut Context<'_>) {
         let (no, base) = (scan.log, scan.segment);
         let (opened, loaded) = (scan.opened.take(), std::mem::take(&mut scan.loaded));
@@ -292,7 +292,8 @@ impl Scrub {
             segment.index_sealed = false;
             segment.index_blocks = 0;
         }
-        // What was written through a descriptor is synced before it closes; one through which space was allocated is counted on.
+        // Keep the file open if it was written, because it must be synced first, or if appends rely on its allocated
+        // space.
         let untouched = opened == Some(segment.submitted)
             && segment.allocating.is_none()
             && (segment.state() == SegmentState::Sealed || segment.allocated == Pos(0))
@@ -307,7 +308,7 @@ impl Scrub {
     }
 }
 
-/// Notes that the segment's file is closed, and may not be in a moment.
+/// Records that the scan is about to open the segment's file, so that it can close the file later.
 fn note_opening(scan: &mut Scan, cx: &Context<'_>) {
     if let Some(segment) = cx
         .segment(scan.log, scan.segment)

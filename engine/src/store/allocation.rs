@@ -1,7 +1,9 @@
-//! Placing: a partition's directory, its segment files and their allocation, made before bytes are accepted for them.
+//! Creates a partition's directory and segment files, and allocates their space, before any bytes are accepted for
+//! them.
 //!
-//! Level-triggered: `Store::advance_place` looks at what a segment has and issues the next missing step; every
-//! completion calls it again. So a full disk meets new produces, never acknowledged bytes (`docs/internals/storage.md`).
+//! Level-triggered: `Store::advance_place` inspects a segment and issues the next missing step, and every completion
+//! calls it again. A full disk therefore rejects new appends and never strands acknowledged bytes
+//! (`docs/internals/storage.md`).
 
 use crate::error::{AppendError, FenceReason};
 use crate::formats::meta::PartitionMeta;
@@ -18,15 +20,15 @@ use crate::types::{Now, Offset, Pos};
 const B: u64 = BLOCK as u64;
 /// Largest step by which a segment is allocated ahead of need.
 const MAX_STEP: u64 = 16 << 20;
-/// Smallest step.
+/// Smallest allocation step.
 const MIN_STEP: u64 = 64 << 10;
-/// How long a refused allocation is not tried again.
+/// Backoff after a failed allocation.
 const RETRY_MS: u64 = 100;
 
 /// What a segment needs next before it can take (or write back) its bytes.
 enum Need {
     Directory,
-    /// What the directory holds is not known, and a new segment must not meet an old file.
+    /// The directory must be listed first, so that a new segment does not reuse a stale file.
     Listing,
     File {
         create: bool,
@@ -39,7 +41,7 @@ enum Need {
 }
 
 impl Store {
-    /// Issues the next missing step for the active segment and whatever waits to be appended to it.
+    /// Issues the next missing step for the active segment and its waiting appends.
     pub(crate) fn advance_active_place(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
         if let Some(base) = self.log(no).map(|log| log.active().base) {
             self.advance_place(now, no, base, out);
@@ -68,7 +70,7 @@ impl Store {
             return Need::Nothing;
         };
         let waits = matches!(log.state, LogState::Cutting { .. }) && !log.is_sealing();
-        // Files are finished, and what follows them takes no more appends.
+        // A segment that the shutdown rolled to takes no appends, so it needs no file.
         let is_unused = self.stop.is_finishing() && segment.state() == SegmentState::Active;
         if log.is_dropping() || waits || self.fenced.is_some() || is_unused {
             return Need::Nothing;
@@ -81,9 +83,9 @@ impl Store {
             {
                 Need::Listing
             }
-            // A file of the same name may be on its way out.
+            // A file of the same name may be in the middle of a rename.
             (DirState::Made, FileState::Closed) if log.renaming > 0 => Need::Nothing,
-            // A segment with bytes in its file must be there; one without may be new.
+            // The file must exist if bytes were written to it; otherwise it may be created.
             (DirState::Made, FileState::Closed) => Need::File {
                 create: segment.written == Pos(0),
             },
@@ -119,23 +121,24 @@ impl Store {
         let node = self.cfg.node;
         let Some(log) = self.log_mut(no) else { return };
         match result {
-            // Snapshot or journal know files in it, and it was not there.
+            // The snapshot or journal refers to files in the directory, but it did not exist.
             Ok(_) if log.expects_dir => {
                 log.dir = DirState::Unknown;
                 self.fence_partition(no, FenceReason::FilesMissing, out);
             }
             Err(DiskError::Exists) if log.expects_dir => self.directory_ready(now, no, out),
-            // A crash may have left the directory without its name.
+            // A crash may have left the directory without `partition.meta`.
             Ok(_) | Err(DiskError::Exists) => {
                 if result.is_err() && log.listing == Listing::Known {
-                    // Of a life of which nothing became durable: its files must not pass for segments later.
+                    // An earlier run created the directory but made nothing durable. Its files must not be mistaken for
+                    // segments later.
                     log.listing = Listing::Unknown;
                     log.leftovers = true;
                     log.stale_indexes.extend(log.segments.iter().map(|s| s.base));
                     self.unsettled.leftovers.push(no);
                 }
                 let Some(log) = self.log_mut(no) else { return };
-                // The owner has not named a stray, or not yet; its bytes go to their place all the same.
+                // A stray partition has no topic name yet, but its bytes must still be written back.
                 let topic_name = match &*log.name {
                     "" => log.id.topic.to_string(),
                     name => name.to_owned(),
@@ -164,7 +167,7 @@ impl Store {
         }
     }
 
-    /// The directory exists and names its partition.
+    /// Continues once the directory and its `partition.meta` exist.
     pub(crate) fn directory_ready(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
         if let Some(log) = self.log_mut(no) {
             log.dir = DirState::Made;
@@ -214,7 +217,7 @@ impl Store {
     ) {
         let segment = self.log_mut(no).and_then(|log| log.segment_mut(base));
         let Some(segment) = segment else {
-            // The segment went away meanwhile (retention, truncation, drop).
+            // The segment was removed meanwhile by retention, truncation or deletion.
             match result {
                 Ok(_) => self.close_file(file, out),
                 Err(_) => self.ops.files.release(file),
@@ -256,18 +259,18 @@ impl Store {
         } else if error == DiskError::DANGLING_LINK {
             self.fence_partition(no, FenceReason::FilesMissing, out);
         } else if is_sealed && error != DiskError::TooManyFiles {
-            // That an old file cannot be read says nothing about writes.
+            // An unreadable sealed segment does not imply that writes fail, so no shortage begins.
             self.retry_place_later(now, no, error, out);
         } else {
             self.place_failed(now, no, error, out);
         }
     }
 
-    /// The file of a segment that is still written is gone, and its directory is not: it is made anew. What only the file held is damage,
-    /// which another replica may heal; what is in memory goes to its place.
+    /// Recreates the missing file of an unsealed segment whose directory still exists. Bytes that only the file held
+    /// become damage, which another replica may repair. Bytes in memory are written back again.
     fn remake_segment(&mut self, now: Now, no: LogNo, base: Offset, out: &mut Outbox) {
         let Some(log) = self.log(no) else { return };
-        // Who was told that it is gone may have cut it off, or opened it again.
+        // A reader that received the error may have truncated the segment, or reopened its file.
         let Some(segment) = log
             .segment(base)
             .filter(|segment| segment.file == FileState::Closed)
@@ -308,7 +311,7 @@ impl Store {
         out.ops.push((op, DiskOp::Open { file, path, how }));
     }
 
-    /// A step of that came to its end. The file is as long as it was before anybody reads it.
+    /// Handles a completed step of recreating a file. The file gets its former length before any read.
     pub(crate) fn remake_step(
         &mut self,
         now: Now,
@@ -325,7 +328,7 @@ impl Store {
             Ok(_) if is_open => {
                 segment.allocated = Pos(len);
                 self.segment_opened(now, no, base, file, Ok(Done::Opened { len }), out);
-                // So that the next start knows what is lost.
+                // Persist the damage, so that the next recovery knows about it.
                 self.request_checkpoint();
             }
             Ok(_) => {
@@ -401,9 +404,9 @@ impl Store {
                 self.file_became_ready(now, no, base, out);
             }
             Err(error) => {
-                // XFS wants free blocks for an allocation even where everything is allocated already. What was accepted
-                // before this start has its place: a file was never longer than what was allocated in it, and one that was
-                // cut to its exact end keeps its last block.
+                // XFS needs free blocks even to allocate a range that is already allocated. Bytes accepted before this
+                // restart have their space if the file is long enough: a file never extends beyond its allocation, and
+                // one that was truncated to its exact length keeps its last block.
                 let end = segment.end().ceil(B);
                 let has_place =
                     error == DiskError::NoSpace && segment.allocated < end && end <= segment.found.ceil(B);
@@ -419,7 +422,7 @@ impl Store {
         }
     }
 
-    /// A segment's file is open or has more room: whatever waited for that goes on.
+    /// Resumes the work that waited for a segment's file to be opened or extended.
     fn file_became_ready(&mut self, now: Now, no: LogNo, base: Offset, out: &mut Outbox) {
         self.queue_write_back(no);
         self.drain_waiting(now, no, out);
@@ -427,8 +430,8 @@ impl Store {
         self.resume_reads(now, no, base, out);
     }
 
-    /// Something of the log is no longer in flight: a cut, a drop or a removal may have waited for that. Called once
-    /// for every completion that belongs to a log, after it was handled.
+    /// Resumes a truncation, deletion, segment removal or producer rebuild that waited for the log's I/O. Called after
+    /// each of the log's completions is handled.
     pub(crate) fn something_ended(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
         self.truncate_may_go_on(now, no, out);
         self.drop_may_go_on(now, no, out);
@@ -436,7 +439,7 @@ impl Store {
         self.rebuild_producers(now, no, out);
     }
 
-    /// Placing failed: what waits to be appended is refused, what is already accepted waits for another try.
+    /// Handles a failure to get a directory, file or space. Waiting appends fail; accepted bytes wait for a retry.
     pub(crate) fn place_failed(&mut self, now: Now, no: LogNo, error: DiskError, out: &mut Outbox) {
         self.shortages.log_failed(now.mono, no, error);
         self.retry_place_later(now, no, error, out);
@@ -457,7 +460,7 @@ impl Store {
         self.write_back.retry.push(no);
     }
 
-    /// Tries again what is accepted but could not be placed.
+    /// Retries the failed allocations of logs that have accepted bytes.
     pub(crate) fn retry_places(&mut self, now: Now, out: &mut Outbox) {
         let due = std::mem::take(&mut self.write_back.retry);
         for no in due {
@@ -496,7 +499,8 @@ impl Store {
     }
 }
 
-/// How much of a segment only its file held: up to the first known end of a batch that is in memory, given with the offset behind it.
+/// Returns the position and offset up to which a missing file's data is lost: the first known batch boundary that is in
+/// memory.
 fn lost_with_file(log: &Log, segment: &Segment) -> (Pos, Offset) {
     let held = segment.tail.start();
     let indexed = match &segment.index {
@@ -506,7 +510,7 @@ fn lost_with_file(log: &Log, segment: &Segment) -> (Pos, Offset) {
             .map(|interval| (interval.end, interval.next)),
         _ => None,
     };
-    // Replay has reported the extents of a missing file, and their blocks may have left memory since.
+    // Replay has reported the extents of a missing file as damage, and their blocks may have been evicted since.
     let replayed = log
         .damage
         .iter()
@@ -519,7 +523,7 @@ fn lost_with_file(log: &Log, segment: &Segment) -> (Pos, Offset) {
         .fold((segment.end(), segment.next), Ord::min)
 }
 
-/// `to`, cut to what the segment can ever need, as a whole number of blocks.
+/// Rounds `to` up to whole blocks, and caps it at the segment size.
 fn step_to(from: Pos, to: Pos, segment_bytes: u64) -> Pos {
     let most = Pos(segment_bytes.min(MAX_SEGMENT_BYTES)).ceil(B);
     to.ceil(B).min(most.max(from))
@@ -533,7 +537,7 @@ fn room_need(segment: &Segment, waiting: u64, step: u64, segment_bytes: u64) -> 
     if segment.allocated >= needed {
         return Need::Nothing;
     }
-    // After a start the place below the written bytes is known to be there; the rest is made sure of.
+    // After a restart, only the space below the written bytes is known to be allocated.
     let from = segment.allocated.max(segment.written.floor(B));
     let ahead = if segment.state() == SegmentState::Active {
         from.plus(step)

@@ -1,8 +1,11 @@
-//! Appending: from a request through its checks, and a wait for place or room, to memory and the group of the journal.
+//! The append path: checks a request, waits for segment space and for room in the journal and memory, then adds the
+//! batch to the in-memory tail and the group commit.
 //!
-//! Invariants: what is checked is not changed afterwards but in the head that the leader stamps; appends of a partition
-//! are taken in the order in which they were asked; what is taken is never withdrawn, so everything that can refuse an
-//! append does so before.
+//! Invariants:
+//!
+//! - After its checks, a batch changes only in the header fields that the leader assigns.
+//! - The appends of a partition are accepted in request order.
+//! - An accepted append is never withdrawn, so every check that can reject it runs first.
 
 use crate::canary::Canary;
 use crate::error::AppendError;
@@ -23,11 +26,11 @@ use crate::store::{Outbox, Store, StoreEvent};
 use crate::types::LogNo;
 use crate::types::{LeaderEpoch, Now, Offset, PartitionId, Pos};
 
-/// Bytes of appends that may wait in the store; beyond it they are refused as busy.
+/// Limit on the bytes of waiting appends; beyond it, appends fail as busy.
 const MAX_WAITING_BYTES: u64 = 64 << 20;
 
 impl Store {
-    /// Appends one batch as the leader; answered by `Appended`, at once or when place and room are there.
+    /// Appends one batch as the leader. `Appended` follows immediately, or once space is available.
     ///
     /// The header of a compressed batch is trusted. Batches from clients go through [`crate::store::validation`] and
     /// [`Store::append_validated`] instead.
@@ -45,16 +48,18 @@ impl Store {
         self.take(now, request, false, checked, out);
     }
 
-    /// The checks of [`Store::append`] that do not read the batch, so that none is validated in vain.
+    /// Runs the checks of [`Store::append`] that do not read the batch, so that the caller can skip a useless
+    /// validation.
     ///
     /// # Errors
-    /// What the append would be refused with now.
+    /// The error that the append would fail with now.
     pub fn check_append(&self, request: &AppendRequest) -> Result<(), AppendError> {
         self.check_target(request, false).map(drop)
     }
 
-    /// Appends one batch as a follower: as it stands in the leader's log, whose offsets, epoch and time it has. Answered by
-    /// `Appended` like any other; refused when it does not continue the log. `is_awaited` unless the follower only catches up.
+    /// Appends one batch as a follower, keeping the leader's offsets, epoch and timestamp. The result is an `Appended`
+    /// event, which is an error if the batch does not start at the log end. `is_awaited` is false for a follower that
+    /// is catching up.
     pub fn copy(
         &mut self,
         now: Now,
@@ -111,7 +116,7 @@ impl Store {
         }
     }
 
-    /// Whether the partition takes such a batch now; nothing of the batch is read.
+    /// Checks whether the partition accepts this append now, without reading the batch.
     fn check_target(&self, request: &AppendRequest, copied: bool) -> Result<LogNo, AppendError> {
         if let Some(reason) = self.fenced {
             return Err(AppendError::Fenced(reason));
@@ -171,7 +176,7 @@ impl Store {
         self.watch_log(now, no);
         if let Some(log) = self.log_mut(no) {
             log.waiting.push_back(waiting);
-            // Behind a cut nothing may be in flight until that is done.
+            // During a truncation, no other I/O of the partition may start.
             if log.state == LogState::Open {
                 self.wait_for(now, no, verdict, out);
             }
@@ -195,7 +200,7 @@ impl Store {
         }
     }
 
-    /// Accepts what waits on a log, as far as place and room reach.
+    /// Accepts a log's waiting appends, as far as space allows.
     pub(crate) fn drain_waiting(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
         while let Some(log) = self.log_mut(no) {
             if log.state != LogState::Open || log.awaits_room {
@@ -205,7 +210,7 @@ impl Store {
                 return;
             };
             let bytes = waiting.request.batch.len() as u64;
-            // The epoch may have moved while it waited.
+            // The leader epoch may have changed during the wait.
             let checked = self.check_target(&waiting.request, waiting.copied);
             match checked.and_then(|_| self.try_accept(now, no, &waiting, out)) {
                 Ok(Verdict::Accepted) => self.waiting_bytes -= bytes,
@@ -231,7 +236,7 @@ impl Store {
         }
     }
 
-    /// Refuses everything that waits on a log.
+    /// Fails all waiting appends of a log.
     pub(crate) fn refuse_waiting(&mut self, no: LogNo, error: &AppendError, out: &mut Outbox) {
         let Some(log) = self.log_mut(no) else { return };
         let waiting = std::mem::take(&mut log.waiting);
@@ -256,14 +261,14 @@ impl Store {
     }
 
     pub(crate) fn has_room(&self, bytes: u64) -> bool {
-        // The group's directory and padding are small beside the reserve. A frame is never larger than a quarter of a
-        // file, so that what is asked for here is there once two checkpoints have freed the journal.
+        // The frame's directory and padding are small compared with the reserve. A frame is at most a quarter of a
+        // journal file, so two checkpoints always free enough room.
         let frame = self.cfg.frame_bytes.min(self.cfg.max_frame_bytes(self.grain));
         self.commit.data_room() > bytes + frame as u64 && self.has_dirty_room()
     }
 
-    /// Whether more may become dirty. The last block of a log is written when it is full, not before, so it does not
-    /// count: as many logs as the bound has blocks would else stop each other for ever.
+    /// Whether the dirty bytes are below their limit. Each log's last block is exempt, because it is written only when
+    /// full. Otherwise enough logs with partial blocks would block all appends forever.
     pub(crate) fn has_dirty_room(&self) -> bool {
         let last_blocks = (self.logs.len() * BLOCK) as u64;
         self.write_back.dirty < self.cfg.dirty_bytes.saturating_add(last_blocks)
@@ -353,7 +358,8 @@ impl Store {
         Ok(Verdict::Accepted)
     }
 
-    /// A follower learns its epochs from batches. The journal has each of them before the first batch of it.
+    /// Starts a new leader epoch that a follower sees in a batch. The `EpochStart` record precedes the batch in the
+    /// journal.
     fn learn_epoch(&mut self, now: Now, no: LogNo, epoch: LeaderEpoch) {
         let Some(log) = self
             .log_mut(no)
@@ -374,7 +380,7 @@ impl Store {
         self.journal(now, no, record, Body::None, Effect::None);
     }
 
-    /// Takes the batch into memory and into the group: from here on it is never withdrawn.
+    /// Adds the batch to memory and to the group commit. From here on the append cannot be withdrawn.
     fn accept(
         &mut self,
         now: Now,
@@ -456,7 +462,7 @@ impl Store {
     }
 }
 
-/// Whether a copy is what follows in the leader's log; its producers were looked at there.
+/// Checks that a replicated batch starts at the log end. The leader has already checked its producer sequence.
 fn continues(log: &Log, header: &BatchHeader) -> Result<(), AppendError> {
     let (base, log_end) = (header.base_offset, log.log_end());
     match base == log_end {
@@ -468,8 +474,8 @@ fn continues(log: &Log, header: &BatchHeader) -> Result<(), AppendError> {
 /// The verdict on a batch's sequence, and whether the producer table has no room for it.
 fn check_producer(log: &Log, header: &BatchHeader) -> (ProducerVerdict, bool) {
     match log.producers.check(header) {
-        // Its last batches were truncated and the earlier ones deleted. It resumes as on a replica that never had them, except that it
-        // cannot repeat its first batch.
+        // The producer's last batches were truncated and the earlier ones deleted. It resumes like an unknown producer,
+        // except that it cannot repeat its first batch.
         ProducerVerdict::OutOfOrder { expected: -1 }
             if header.base_sequence > 0 && log.log_start > Offset(0) && log.losses().is_empty() =>
         {
@@ -479,7 +485,7 @@ fn check_producer(log: &Log, header: &BatchHeader) -> (ProducerVerdict, bool) {
     }
 }
 
-/// What the producer table says of a batch: `None` when it is new, the original's place when it is a retry.
+/// Converts the producer table's verdict: `None` for a new batch, the original's offsets for a duplicate.
 fn refuse_or_repeat(
     verdict: ProducerVerdict,
     full: bool,
@@ -512,7 +518,7 @@ fn refuse_or_repeat(
     }
 }
 
-/// Whether an append was taken.
+/// Whether an append was accepted, or what it waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Verdict {
     Accepted,
@@ -521,7 +527,7 @@ enum Verdict {
     WaitForProducers,
 }
 
-/// A batch with its offset, epoch and time set: all that changes lies in the head, the rest are the producer's bytes.
+/// A batch with its offset, epoch and timestamp assigned. Only the header changes; `rest` shares the producer's bytes.
 struct Stamped {
     head: [u8; batch::HEADER_BYTES],
     rest: BufSlice,
@@ -552,7 +558,7 @@ fn stamped(
     }
 }
 
-/// Batches of at least this size go to the journal straight from the tail's blocks; smaller ones are copied.
+/// Batches of at least this size are journaled directly from the tail's blocks; smaller ones are copied.
 const BLOCK_BODY_BYTES: u64 = 32 << 10;
 
 /// The journal's view of the bytes `from..to` of a tail, as blocks.
@@ -560,7 +566,7 @@ fn block_body(tail: &Tail, from: Pos, to: Pos) -> Body {
     let first = from.floor(BLOCK as u64);
     let whole = to.floor(BLOCK as u64);
     let mut slices = tail.slices(first, whole);
-    // The last block still grows: the frame gets a copy of it.
+    // The last block is still growing, so the frame gets a copy.
     slices.extend(tail.partial_block());
     Body::Blocks(Blocks {
         slices,

@@ -1,9 +1,15 @@
 //! Fuzzy snapshots of a shard: they bound recovery to the journal after them, whatever the number of partitions.
 //!
-//! Order of effects: every captured partition's whole blocks are written; everything is synced (one syncfs) and the device's
-//! cache emptied (one fdatasync); the captured records are durable in the journal; the snapshot is written and synced; then files of the journal wholly
-//! below the **older** of the two newest snapshots are recycled. So the newest one may rot and the older one still finds
-//! its journal, also while the next one is being written over the third. Phases move in one place, `Checkpointer::set_phase`.
+//! Order of effects:
+//!
+//! 1. The whole blocks of every captured partition are written.
+//! 2. The file system is synced (one `syncfs`) and the device cache flushed (one `fdatasync`).
+//! 3. The captured records are durable in the journal.
+//! 4. The snapshot is written and synced.
+//! 5. Journal files entirely below the **older** of the two newest snapshots are recycled.
+//!
+//! If the newest snapshot is corrupt, the older one therefore still has its journal, even while the third file is being
+//! overwritten. Only `Checkpointer::set_phase` changes the phase.
 
 use crate::canary::Canary;
 use crate::error::FenceReason;
@@ -20,31 +26,31 @@ use crate::store::{Outbox, Pending, Store};
 use crate::types::LogNo;
 use crate::types::{Lsn, Now, Offset};
 
-/// What is new is in a snapshot after so long, however little it is. Journal records do not tell what is committed: *the only replica of three
-/// that came back served nothing of what had been read for hours*.
+/// Longest delay from new data to a checkpoint, however little was written. Journal records do not hold the high
+/// watermark, so otherwise a replica that restarts alone could not serve records that were committed hours ago.
 const LONGEST_NS: u64 = 60_000_000_000;
 /// Partitions captured in one slice.
 const SLICE: usize = 64;
 /// Bytes of one snapshot write.
 const PIECE: usize = 1 << 20;
-/// Place that each snapshot file has from the first start on.
+/// Space preallocated for each snapshot file at the first start.
 pub(crate) const FIRST_PLACE: u64 = 2 * PIECE as u64;
-/// A snapshot counts 16 times against the journal between two checkpoints.
+/// The journal bytes between two checkpoints should be at least this multiple of the snapshot size.
 const SNAPSHOT_WEIGHT: u64 = 16;
 
-/// Where a checkpoint stands.
+/// The phase of a checkpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
-    /// None is running.
+    /// No checkpoint is running.
     Idle,
-    /// Entries are taken, from this partition on.
+    /// Entries are being captured; `next` is the next partition.
     Capturing { next: usize },
-    /// Captured bytes are on their way to their segments.
+    /// Captured bytes are being written back to their segments.
     Draining,
     /// A sync of the whole file system is in flight.
     Syncing,
-    /// The device empties its cache: a file system with nothing to write down itself (XFS, after blocks that it knew were
-    /// written again) syncs without that.
+    /// The device cache is being flushed. `syncfs` skips the flush if the file system has no metadata to commit, as on
+    /// XFS after overwrites of existing blocks.
     Flushing,
     /// The snapshot is being allocated and written.
     Writing,
@@ -53,7 +59,7 @@ pub enum Phase {
 }
 
 impl Phase {
-    /// Phases that may come before this one.
+    /// Whether this phase may follow `before`.
     fn follows(self, before: Phase) -> bool {
         match self {
             Phase::Idle => true,
@@ -77,14 +83,14 @@ pub struct Checkpointer {
     newer: usize,
     number: u64,
     newer_lsn: Lsn,
-    /// lsn of the older valid snapshot: what the journal keeps.
+    /// LSN of the older valid snapshot. The journal is kept from here on.
     older_lsn: Lsn,
     /// Bytes of extents below the running checkpoint and below the newer snapshot.
     carried: u64,
     newer_carried: u64,
     phase: Phase,
     body: Vec<u8>,
-    /// These join `body` when all entries are captured.
+    /// Sections that are appended to `body` once all entries are captured.
     append_times: Vec<u8>,
     compaction: Vec<u8>,
     count: u32,
@@ -92,29 +98,29 @@ pub struct Checkpointer {
     applied: Lsn,
     /// Partitions whose write-back the running checkpoint waits for.
     pinned: usize,
-    /// About how far write-back (in bytes of this life) is when it ends: what was dirty at the capture is then written.
+    /// Approximate value of `written_back_bytes` at which the bytes that were dirty at the capture are written.
     drained_at: u64,
     outstanding: usize,
-    /// The snapshot file that is given more place, and how much it had.
+    /// The snapshot file that is being extended, and its previous allocation.
     growing: Option<(usize, u64)>,
-    /// There was no space for more than the snapshot itself.
+    /// The disk had no space to allocate ahead, so only this snapshot's file is extended.
     tight: bool,
-    /// A write of the snapshot found the disk full: it is given up when the others have ended.
+    /// A snapshot write found the disk full. The checkpoint is abandoned once the other writes complete.
     refused: bool,
-    /// The last one was given up for that.
+    /// The last checkpoint was abandoned because the disk was full.
     full: bool,
     submitted: usize,
     /// Bytes for replay ([`crate::journal::commit::Commit::volume`]) when the last checkpoint began.
     began_at: u64,
-    /// When the next one begins at the latest (mono time), once there is something new.
+    /// Monotonic deadline for the next checkpoint; set once there is new data.
     due_at: Option<u64>,
-    /// Asked for by the owner, whatever the amount of journal.
+    /// A checkpoint was requested, regardless of the journal volume.
     wanted: bool,
     failed_until: u64,
     /// Segments sealed since the last sync; their descriptors close after the next one.
     pub(crate) sealed: Vec<(LogNo, Offset)>,
     closing: Vec<(LogNo, Offset)>,
-    /// Number of the checkpoint that must be the older one before a deletion may unlink: see `Deletions`.
+    /// Checkpoints completed in this run; file removal waits on this count.
     completed: u64,
 }
 
@@ -134,7 +140,7 @@ impl Checkpointer {
             newer,
             number,
             newer_lsn: lsn,
-            // Which of the two the older one is matters only to what may be recycled: nothing, for now.
+            // The older snapshot's LSN only decides what may be recycled, which is nothing so far.
             older_lsn: Lsn(0),
             carried: 0,
             newer_carried: 0,
@@ -172,14 +178,13 @@ impl Checkpointer {
         self.phase = phase;
     }
 
-    /// Index of the file that the next snapshot goes to: the one that was written longest ago.
+    /// Index of the file for the next snapshot: the least recently written one.
     fn target(&self) -> usize {
         (self.newer + 1) % SNAPSHOT_FILES.len()
     }
 
-    /// The snapshot file that needs more place before this snapshot is written, and how much. All of them grow when one
-    /// must: on a disk that is full by the next time, a snapshot without its place would stop the journal, and nothing
-    /// that was deleted would ever go.
+    /// Returns the next snapshot file to extend before this snapshot is written, and its new size. All files grow
+    /// together: if the disk fills up later, a snapshot without space would block journal reuse and file removal.
     fn next_growth(&self) -> Option<(usize, u64)> {
         let least = (BLOCK + self.body.len()).next_multiple_of(PIECE) as u64;
         let small = |slot: &usize| self.allocated[*slot] < least;
@@ -193,15 +198,16 @@ impl Checkpointer {
         }
     }
 
-    /// Whether the snapshot has place for the bytes of a log that have none of their own.
+    /// Whether the log's dirty bytes lack segment space, and fit into the snapshot instead.
     fn can_carry(&self, log: &Log) -> bool {
         let with_it =
             (BLOCK + self.body.len() + self.append_times.len() + self.compaction.len()) as u64 + log.dirty();
         log.is_displaced && with_it < self.allocated[self.target()]
     }
 
-    /// There was no space for more place. Where not even this snapshot gets its own, it is written all the same: XFS
-    /// refuses to allocate on a full disk also what is there already, and a write says for sure.
+    /// Handles an extension that failed for lack of space. The snapshot is written even if its own file could not be
+    /// extended: on a full disk XFS also rejects ranges that are already allocated, so only a write gives a reliable
+    /// result.
     fn growth_refused(&mut self, slot: usize, before: u64) {
         if !self.tight || slot != self.target() {
             self.allocated[slot] = before;
@@ -209,12 +215,12 @@ impl Checkpointer {
         self.tight = true;
     }
 
-    /// One partition fewer to wait for.
+    /// Records that one more partition has finished its write-back.
     pub(crate) fn release_pin(&mut self) {
         self.pinned -= 1;
     }
 
-    /// About how many bytes the running checkpoint waits to see written back; `written` were in this life.
+    /// Estimates the write-back bytes that the running checkpoint still waits for. `written` is the total of this run.
     pub(crate) fn left_to_drain(&self, written: u64) -> u64 {
         match self.phase {
             Phase::Draining if self.pinned > 0 => self.drained_at.saturating_sub(written),
@@ -222,21 +228,21 @@ impl Checkpointer {
         }
     }
 
-    /// Whether the last one was given up because the disk is full.
+    /// Whether the last checkpoint was abandoned because the disk was full.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.full
     }
 
-    /// Where it stands.
+    /// The current phase.
     #[must_use]
     pub fn phase(&self) -> Phase {
         self.phase
     }
 
-    /// When work is due that no completion sets off, in monotonic ns. With a full journal nothing may be in flight: a
-    /// capture that waited for something to happen would then wait for the next retention check. So would a checkpoint
-    /// that was asked for at the end of a turn, or that waits until a full disk is tried again.
+    /// Returns the monotonic time (ns) of work that no completion triggers: the next capture slice, a checkpoint
+    /// requested at the end of a turn, or a retry on a full disk. With a full journal there may be no I/O in flight, so
+    /// that work would otherwise wait for the next retention check.
     pub(crate) fn next_wake(&self) -> Option<u64> {
         match self.phase {
             Phase::Capturing { .. } => Some(0),
@@ -245,19 +251,19 @@ impl Checkpointer {
         }
     }
 
-    /// Whether it takes down how the logs stand.
+    /// Whether partition state is being captured.
     pub(crate) fn is_capturing(&self) -> bool {
         matches!(self.phase, Phase::Capturing { .. })
     }
 
-    /// Checkpoints completed in this life. A record is below both snapshots once two checkpoints that began after it
+    /// Checkpoints completed in this run. A record is below both snapshots once two checkpoints that began after it
     /// have completed.
     #[must_use]
     pub fn completed(&self) -> u64 {
         self.completed
     }
 
-    /// Checkpoints begun in this life.
+    /// Checkpoints begun in this run.
     #[must_use]
     pub fn begun(&self) -> u64 {
         self.completed + u64::from(self.phase != Phase::Idle)
@@ -265,7 +271,7 @@ impl Checkpointer {
 }
 
 impl Store {
-    /// Asks for a checkpoint at the next opportunity.
+    /// Requests a checkpoint at the next opportunity.
     pub fn request_checkpoint(&mut self) {
         self.checkpoint.wanted = true;
     }
@@ -288,7 +294,7 @@ impl Store {
         }
     }
 
-    /// Syncs once what was captured is written; it may all have been before.
+    /// Starts the sync once the captured bytes are written, which may be the case immediately.
     fn end_draining(&mut self, out: &mut Outbox) {
         let checkpoint = &self.checkpoint;
         if checkpoint.phase == Phase::Draining && checkpoint.pinned == 0 && !self.clear_leftovers(out) {
@@ -302,7 +308,7 @@ impl Store {
         let due_at = is_new.then(|| due_at.unwrap_or(now.mono + LONGEST_NS));
         self.checkpoint.due_at = due_at;
         let checkpoint = &self.checkpoint;
-        // One during a stop would tell of the segments that the stop begins.
+        // A checkpoint during shutdown would record the empty segments that the shutdown rolls to.
         if now.mono < checkpoint.failed_until || self.stop.is_finishing() {
             return false;
         }
@@ -311,10 +317,10 @@ impl Store {
         // Two intervals and the one under way must fit beside the reserve.
         let most = self.commit.data_capacity() / 4;
         let full = self.commit.data_room() < self.commit.data_capacity() / 2;
-        // Two checkpoints free what lies before the first of them.
+        // It takes two checkpoints to free the journal before the first of them.
         let helps =
             self.commit.next_lsn() > checkpoint.newer_lsn || checkpoint.newer_lsn > checkpoint.older_lsn;
-        // Many logs may each hold less than is worth writing: only a checkpoint has all of it written.
+        // Many logs may each hold too little to trigger write-back; only a checkpoint forces it.
         let crowded = !self.has_dirty_room();
         checkpoint.wanted
             || crowded
@@ -367,11 +373,12 @@ impl Store {
             return;
         };
         if log.is_dropping() && self.commit.is_issued(log.drop_seq) {
-            // The snapshot counts only when that frame is durable. A Drop that is not in a frame yet will be replayed.
+            // The snapshot is written only after that frame is durable. A `Drop` that is not in a frame yet will be
+            // replayed.
             return;
         }
-        // A fenced partition's bytes are copied forward, so that it never pins the journal. So are those without a place
-        // on a full disk: nothing that is deleted goes before two checkpoints are done.
+        // The snapshot carries a fenced partition's dirty bytes, so that they never pin the journal. It also carries
+        // bytes without segment space on a full disk, because freeing space takes two checkpoints.
         let carry = log.fenced.is_some() || self.checkpoint.can_carry(log);
         let number = self.checkpoint.number + 1;
         let seed = entry_seed(&self.cfg, self.cfg.term, number);
@@ -389,7 +396,7 @@ impl Store {
         }
     }
 
-    /// Releases a checkpoint that waits for this log, when what was captured is written.
+    /// Stops a checkpoint from waiting for this log, if its captured bytes are written.
     pub(crate) fn unpin(&mut self, no: LogNo) {
         if let Some(log) = self.log_mut(no)
             && log.pin_satisfied()
@@ -410,7 +417,7 @@ impl Store {
         out.ops.push((op, sync));
     }
 
-    /// Takes in the end of a checkpoint operation.
+    /// Handles the completion of a checkpoint operation.
     pub(crate) fn checkpoint_step(&mut self, now: Now, result: Result<Done, DiskError>, out: &mut Outbox) {
         self.checkpoint.outstanding = self.checkpoint.outstanding.saturating_sub(1);
         let full = matches!(result, Err(DiskError::NoSpace));
@@ -444,8 +451,8 @@ impl Store {
             }
             (Phase::Writing, Ok(_)) => self.write_snapshot(out),
             (Phase::Closing, Ok(_)) => self.checkpoint_completed(),
-            // A failed sync may have lost anything written since the last one: the journal still has it all, so the
-            // shard stops here and the next start replays it (never retried).
+            // A failed sync may have lost any write since the last one, so it is never retried. The journal still has
+            // the data: the shard is fenced, and the next recovery replays it.
             (_, Err(_)) => self.fence_shard(FenceReason::SyncFailed, out),
             (Phase::Idle | Phase::Capturing { .. } | Phase::Draining, Ok(_)) => {}
         }
@@ -454,9 +461,9 @@ impl Store {
     fn abandon_checkpoint(&mut self, now: Now) {
         if self.checkpoint.outstanding == 0 {
             let target = self.checkpoint.target();
-            // Which part of the place is there is not known any more.
+            // The file's allocation is no longer known.
             self.checkpoint.allocated[target] = 0;
-            // Parts of it may be written.
+            // Skip this snapshot's number, because parts of it may be on disk.
             self.checkpoint.number += 1;
             self.checkpoint.refused = false;
             self.checkpoint.full = true;
@@ -466,8 +473,8 @@ impl Store {
         }
     }
 
-    /// A log that the running checkpoint waits for found no place for what it accepted: the checkpoint begins anew and
-    /// carries those bytes along, if it can.
+    /// Restarts the running checkpoint if it waits for a log that got no segment space, and the snapshot can carry that
+    /// log's dirty bytes.
     pub(crate) fn go_on_without_place(&mut self, no: LogNo) {
         if self
             .log(no)
@@ -477,9 +484,10 @@ impl Store {
         }
     }
 
-    /// What was captured of a log that the running checkpoint waits for will never be in its files: the checkpoint begins anew. A fenced log's
-    /// bytes are carried along then. A cut's are not needed, once it is durable: *the snapshot was done before, power went, and the log had its
-    /// old end again, without those bytes*.
+    /// Restarts the checkpoint because captured bytes that it waits for will never be written.
+    ///
+    /// The new snapshot carries a fenced log's bytes, and waits for a truncation to be durable. Otherwise, after a
+    /// power loss, recovery could restore the old log end without the bytes below it.
     pub(crate) fn restart_checkpoint(&mut self) {
         self.logs.iter_mut().flatten().for_each(|log| log.pin = None);
         self.checkpoint.pinned = 0;
@@ -487,7 +495,7 @@ impl Store {
         self.checkpoint.set_phase(Phase::Idle);
     }
 
-    /// Descriptors of segments sealed before the sync are no longer needed.
+    /// Closes the files of segments that were sealed before the sync.
     fn close_synced(&mut self, out: &mut Outbox) {
         for (no, base) in std::mem::take(&mut self.checkpoint.closing) {
             let Some(segment) = self.log_mut(no).and_then(|log| log.segment_mut(base)) else {
@@ -512,8 +520,8 @@ impl Store {
     fn write_snapshot(&mut self, out: &mut Outbox) {
         let durable = self.commit.durable_lsn();
         let checkpoint = &mut self.checkpoint;
-        // Bytes captured from frames that never became durable must not be skipped at replay of other frames that
-        // take their addresses after a crash.
+        // The captured frames must be durable. Otherwise other frames could reuse their LSNs after a crash, and replay
+        // would skip those.
         if checkpoint.outstanding > 0 || durable < checkpoint.applied {
             return;
         }
@@ -544,7 +552,7 @@ impl Store {
         out.ops.push((op, DiskOp::Sync { file }));
     }
 
-    /// Submits the next pieces of the body; with the last ones the header.
+    /// Submits the next pieces of the body, and the header with the last ones.
     fn write_pieces(&mut self, file: FileId, out: &mut Outbox) {
         const DEPTH: usize = 4;
         for _ in 0..DEPTH {
@@ -590,7 +598,7 @@ impl Store {
             body_bytes: checkpoint.body.len() as u64,
             body_crc: crc32fast::hash(&checkpoint.body),
         };
-        // An empty body has been submitted in full too.
+        // Marks an empty body as submitted too.
         checkpoint.submitted = checkpoint.submitted.max(1);
         checkpoint.outstanding += 1;
 
@@ -621,7 +629,7 @@ impl Store {
         checkpoint.set_phase(Phase::Idle);
         self.stats.checkpoints += 1;
         self.stats.snapshot_bytes = checkpoint.body.len() as u64;
-        // The next one is about as large: its memory is kept rather than touched anew.
+        // Keep the buffer: the next snapshot is about as large, and fresh memory costs page faults.
         checkpoint.body.clear();
         let freed = match self.cfg.has(Canary::FreedBelowNewer) {
             true => checkpoint.newer_lsn,

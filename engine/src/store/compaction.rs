@@ -22,7 +22,8 @@ pub enum MustResync {
 }
 
 impl Store {
-    /// Compacts a partition from the next retention check on, or no longer. Like its settings, this is not stored.
+    /// Enables or disables compaction of a partition from the next retention check on. Like the settings, the policy is
+    /// not persisted.
     pub fn set_compaction(&mut self, partition: PartitionId, policy: Option<CompactionPolicy>) {
         if let Some(log) = self.served_mut(partition) {
             log.compaction.policy = policy;
@@ -34,7 +35,7 @@ impl Store {
         self.cleaner.set_memory(bytes);
     }
 
-    /// Keeps the tombstones from `limit` on, for a follower that would otherwise have to start over.
+    /// Keeps the tombstones from `limit` on, for a follower that would otherwise need a full resync.
     pub fn limit_purge(&mut self, partition: PartitionId, limit: Option<Offset>) {
         if let Some(log) = self.served_mut(partition) {
             log.compaction.purge_limit = limit;
@@ -49,7 +50,7 @@ impl Store {
             .unwrap_or_default()
     }
 
-    /// Walks the partitions.
+    /// Returns the cleaner's metrics. Iterates over all partitions.
     #[must_use]
     pub fn cleaner_stats(&self) -> CleanerStats {
         let logs = (0..).map(LogNo).zip(&self.logs);
@@ -60,7 +61,7 @@ impl Store {
     /// Whether a partition may continue with batches that the leader of `epoch` read at the horizon `source`.
     ///
     /// # Errors
-    /// Why it may not.
+    /// The reason why the follower must resync.
     pub fn check_source(
         &self,
         partition: PartitionId,
@@ -80,10 +81,11 @@ impl Store {
         }
     }
 
-    /// To be called before such batches are [copied](Store::copy). The journal keeps the order.
+    /// Adopts the leader's horizon. Call it before [copying](Store::copy) batches read at `source`; the journal keeps
+    /// the order.
     ///
     /// # Errors
-    /// When the partition takes no commands now; the batches must not be copied then.
+    /// If the partition accepts no commands now. The batches must not be copied then.
     pub fn inherit_horizon(
         &mut self,
         now: Now,
@@ -116,7 +118,7 @@ impl Store {
         }
     }
 
-    /// Switches a log to a segment whose file is committed, or lets it go on with the old ones.
+    /// Ends a swap: switches the log to the committed `segment`, or keeps the old segments if it is `None`.
     pub(super) fn end_swap(&mut self, now: Now, no: LogNo, segment: Option<Segment>, out: &mut Outbox) {
         let Some(log) = self.log_mut(no) else { return };
         log.compaction.swapping = None;
@@ -138,7 +140,8 @@ impl Store {
         self.something_ended(now, no, out);
     }
 
-    /// A listing found the inputs of a swap beside its output, whose name may not be durable yet.
+    /// Removes the inputs of a swap that a listing found beside its output. Syncs the directory first, because the
+    /// output's name may not be durable yet.
     pub(super) fn retire_superseded(&mut self, no: LogNo, paths: Vec<String>, out: &mut Outbox) {
         let Some(log) = self.log_mut(no).filter(|_| !paths.is_empty()) else {
             return;

@@ -1,4 +1,4 @@
-//! Recording damage, and the operator's decision to give it up.
+//! Records damaged ranges, and the operator's decision to skip them.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -13,11 +13,11 @@ use crate::partition::segment::SegmentState;
 use crate::store::{Outbox, Store};
 use crate::types::{LogNo, Now, Offset, PartitionId};
 
-/// Damaged ranges of a log that are told one by one in the process's log.
+/// Damaged ranges per partition that are logged individually.
 const TOLD_ONE_BY_ONE: usize = 100;
 
 impl Store {
-    /// Takes note of damage that was found.
+    /// Records and logs newly detected damage.
     pub(crate) fn note_damage(&mut self, now: Now, no: LogNo, damage: Damage) {
         self.stats.damage_found += 1;
         let damage = Damage {
@@ -26,7 +26,7 @@ impl Store {
         };
         let by_scrub = self.scrub.found(no, &damage);
         let Some(log) = self.log_mut(no) else { return };
-        // Its segment is about to be replaced, and a snapshot must not name bytes of the old file.
+        // The segment is about to be replaced, and a snapshot must not refer to bytes of the old file.
         if log.compaction.is_swapping(Offset(damage.offsets.start)) {
             return;
         }
@@ -54,7 +54,7 @@ impl Store {
         self.stats.scrub_found += u64::from(by_scrub);
     }
 
-    /// The device does not read a range of a segment. Only a sealed one can get a new file.
+    /// Records a range that the device cannot read. Rolls an active segment, because only a sealed one can be rebuilt.
     pub(crate) fn note_unread(&mut self, now: Now, no: LogNo, damage: Damage, out: &mut Outbox) {
         let base = damage.segment;
         self.note_damage(now, no, damage);
@@ -65,7 +65,8 @@ impl Store {
         }
     }
 
-    /// The file of a sealed segment is not there: its records are lost, the partition goes on. Whether it is such a one.
+    /// Records the missing file of a sealed segment as damage; the partition stays available. Returns false if the
+    /// segment is not sealed.
     pub(crate) fn note_missing_segment(&mut self, now: Now, no: LogNo, base: Offset) -> bool {
         let segment = self.log(no).and_then(|log| log.segment(base));
         let Some(segment) = segment.filter(|s| s.state() == SegmentState::Sealed) else {
@@ -82,25 +83,25 @@ impl Store {
         true
     }
 
-    /// What a partition does not serve as it was written, by offset.
+    /// Returns the damaged and given-up ranges of a partition, ordered by offset.
     #[must_use]
     pub fn losses(&self, partition: PartitionId) -> Vec<Damage> {
         let log = self.find_no(partition).and_then(|no| self.log(no));
         log.map_or_else(Vec::new, Log::losses)
     }
 
-    /// Of a partition fenced as [`FenceReason::Damaged`]: bytes of the journal that are lost and may have held records
-    /// behind its end. 0 when that is not known either.
+    /// For a partition fenced as [`FenceReason::Damaged`], returns the lost journal bytes that may have held records
+    /// beyond its log end, or 0 if unknown.
     #[must_use]
     pub fn unnamed_loss(&self, partition: PartitionId) -> u64 {
         let log = self.find_no(partition).and_then(|no| self.log(no));
         log.map_or(0, |log| log.unnamed_loss)
     }
 
-    /// Whether `offsets` can be given up: they are whole damaged ranges.
+    /// Checks that `offsets` consists of whole damaged ranges, and so can be given up.
     ///
     /// # Errors
-    /// [`CommandError::NotDamaged`] says what is damaged.
+    /// [`CommandError::NotDamaged`], which lists the damaged ranges.
     pub fn check_give_up(&self, partition: PartitionId, offsets: &Range<u64>) -> Result<(), CommandError> {
         let log = self.find_no(partition).and_then(|no| self.log(no));
         let log = log.ok_or(CommandError::UnknownPartition(partition))?;
@@ -114,8 +115,8 @@ impl Store {
         })
     }
 
-    /// Gives damaged offsets up: readers are led past them from now on, for ever. Only whole damaged ranges can be given up;
-    /// `Done` when that is durable.
+    /// Gives up damaged offsets: readers skip them permanently. Only whole damaged ranges can be given up. `Done` when
+    /// durable.
     pub fn give_up(
         &mut self,
         now: Now,
@@ -150,8 +151,8 @@ impl Store {
         crate::store::answer(token, partition, result, out);
     }
 
-    /// Lifts the fence of a partition of which recovery could not name what is lost: whatever followed its log end is given
-    /// up, and the next append takes that offset. `Done` when that is durable.
+    /// Unfences a partition for which recovery could not determine the lost offsets. Any records beyond its log end are
+    /// given up, and the next append gets that offset. `Done` when durable.
     pub fn accept_loss(&mut self, now: Now, token: u64, partition: PartitionId, out: &mut Outbox) {
         let result = self.command_target(partition).and_then(|no| {
             let log = self
@@ -165,7 +166,7 @@ impl Store {
             log.fenced = None;
             log.unnamed_loss = 0;
             let (dirty, leftovers) = (log.counted_dirty(), log.leftovers);
-            // What a fence kept out of write-back and of the bound for dirty bytes counts again.
+            // The bytes of a fenced log were excluded from write-back and from the dirty limit.
             self.write_back.dirty += dirty;
             if leftovers {
                 self.unsettled.leftovers.push(no);

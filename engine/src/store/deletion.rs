@@ -1,7 +1,8 @@
-//! Sets the files of truncated, expired and dropped logs aside, and drives their [removal](crate::maintenance::removal).
+//! Sets aside (renames to `*-delete`) the files of truncated, expired and deleted logs, and drives their
+//! [removal](crate::maintenance::removal).
 //!
-//! The `LogStart`, `Truncate` or `Drop` record is durable before a file is renamed, and the rename ends before a snapshot
-//! forgets the file.
+//! The `LogStart`, `Truncate` or `Drop` record is durable before a file is renamed, and the rename completes before a
+//! snapshot omits the file.
 
 use crate::canary::Mutant;
 use crate::error::{FenceReason, ReadError};
@@ -20,11 +21,11 @@ use crate::types::{LogNo, Now};
 pub(crate) struct Unsettled {
     /// Partitions whose drop was accepted and whose directory is not set aside yet.
     pub(super) dropping: Vec<LogNo>,
-    /// Logs whose directories may hold files that recovery let go, until they were listed.
+    /// Logs whose directories may hold files that recovery discarded; cleared by a listing.
     pub(crate) leftovers: Vec<LogNo>,
-    /// Truncations whose record is not durable yet, and the number of the record.
+    /// Truncations whose record is not durable yet, with the record's sequence number.
     pub(super) cutting: Vec<(LogNo, u64)>,
-    /// The segments that they removed.
+    /// The segments that those truncations removed.
     cut: Vec<(LogNo, SegmentName, FileState)>,
 }
 
@@ -53,7 +54,7 @@ impl Store {
         out.ops.push((self.ops.id(Pending::SetAside { log, rename }), op));
     }
 
-    /// A rename came to its end. A missing name was never made, or its rename survived an earlier run.
+    /// Handles a completed rename. `NotFound` means that the file never existed, or that an earlier run renamed it.
     pub(crate) fn was_set_aside(
         &mut self,
         now: Now,
@@ -68,7 +69,7 @@ impl Store {
         }
         match result {
             Ok(_) | Err(DiskError::NotFound) => {}
-            // Under its old name it could be taken for a live segment once a later one lies above it.
+            // Under its old name, the file could be mistaken for a live segment once a later segment exists.
             Err(_) => self.fence_partition(no, FenceReason::SegmentFailed, out),
         }
         self.list_again(no, out);
@@ -119,8 +120,8 @@ impl Store {
         }
     }
 
-    /// Sets aside what recovery let go, before a checkpoint may forget the segments around it: between two live ones an
-    /// old file would later be taken for a live one. Whether any is still to be done.
+    /// Sets aside the files that recovery discarded. Returns whether the checkpoint must wait for a listing or a
+    /// rename. Otherwise a stale file between two live segments would later be mistaken for a live one.
     pub(crate) fn clear_leftovers(&mut self, out: &mut Outbox) -> bool {
         let mut left = std::mem::take(&mut self.unsettled.leftovers);
         left.retain(|no| {
@@ -136,13 +137,13 @@ impl Store {
         if Mutant::CheckpointAheadOfDrops.is_on() && self.removal.has_deferred_drops() {
             return false;
         }
-        // A drop that the snapshot holds takes effect on the files first: the next start will not replay it. One that is
-        // in no frame yet may wait for the space that this checkpoint frees; it will be replayed.
+        // A `Drop` that the snapshot covers must take effect on the files first, because recovery will not replay it.
+        // One that is not in a frame yet will be replayed, and may need the journal space that this checkpoint frees.
         let issued = |no: &LogNo| {
             self.log(*no)
                 .is_some_and(|log| self.commit.is_issued(log.drop_seq))
         };
-        // So with a cut: what it takes must be set aside before a snapshot holds it.
+        // The same holds for the files that a truncation removes.
         let recorded = |(_, seq): &(LogNo, u64)| self.commit.is_issued(*seq);
         !self.unsettled.leftovers.is_empty()
             || self.removal.renaming() > 0
@@ -169,7 +170,7 @@ impl Store {
         }
     }
 
-    /// Remembers the segments that a cut removed; their files go when the cut is durable.
+    /// Remembers the segments that a truncation removed. Their files are renamed once it is durable.
     pub(crate) fn set_aside_after(&mut self, no: LogNo, gone: Vec<Segment>) {
         self.unsettled.cut.extend(
             gone.into_iter()
@@ -177,7 +178,7 @@ impl Store {
         );
     }
 
-    /// The cut of `no` is durable: its segments' files go.
+    /// Sets aside the files of the segments that a durable truncation removed.
     pub(crate) fn set_aside_cut(&mut self, no: LogNo, out: &mut Outbox) {
         let all = std::mem::take(&mut self.unsettled.cut);
         for (owner, name, file) in all {
@@ -192,7 +193,7 @@ impl Store {
         }
     }
 
-    /// The drop is durable: the partition's directory is set aside as soon as nothing of it is in flight.
+    /// Handles a durable `Drop` record. The directory is set aside once the partition has no I/O in flight.
     pub(crate) fn drop_durable(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
         if let Some(log) = self.log_mut(no) {
             log.dropped = true;
@@ -200,7 +201,7 @@ impl Store {
         self.drop_may_go_on(now, no, out);
     }
 
-    /// Goes on with a drop once its record is durable and nothing of the partition is in flight.
+    /// Continues a deletion if its record is durable and the partition has no I/O in flight.
     pub(crate) fn drop_may_go_on(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
         let Some(log) = self.log(no) else { return };
         let LogState::Dropping { token } = log.state else {

@@ -1,10 +1,12 @@
-//! Issues the writes of [extents](crate::extents). A batch's whole blocks go to its segment; the record that makes them count follows
-//! into the journal, with the bytes that fill no block.
+//! Issues the writes of [extents](crate::extents). A batch's whole blocks go directly to its segment. An `Extent`
+//! record with the remaining bytes then commits them through the journal.
 //!
-//! Invariants: an `Extent` record enters the journal only when its write has completed and is synced, and only for a file
-//! whose name is durable; records of a log enter the journal in the order in which they were taken, so what is accepted
-//! behind an extent waits for it (`Log::held`) while other logs go on; what an extent could not carry after all goes
-//! through the journal like everything else, unless it is [oversized](super::oversized).
+//! Invariants:
+//!
+//! - An `Extent` record enters the journal only after its write is synced, and only for a file whose name is durable.
+//! - A log's records enter the journal in the order of acceptance, so records after an extent wait for it in
+//!   `Log::held`. Other logs do not wait.
+//! - If an extent fails, its batch falls back to the journal, unless it is [oversized](super::oversized).
 
 use crate::canary::{Canary, Mutant};
 use crate::error::FenceReason;
@@ -24,12 +26,12 @@ use crate::store::{Outbox, Pending, Store};
 use crate::types::LogNo;
 use crate::types::{Now, Offset, Pos};
 
-/// Share of the memory for dirty bytes that batches on their way to their segments may use up. More would wait longer, gain
-/// nothing, and be in the way of the next checkpoint, which has to see them written.
+/// Unwritten extents may use the dirty limit divided by this. A larger backlog would only add latency, and delay the
+/// next checkpoint, which waits for them.
 const BACKLOG_SHARE: u64 = 8;
 
 impl Store {
-    /// Hands a record of a log to the group commit, behind what of the log waits for its extents.
+    /// Passes a log's record to the group commit, or holds it behind the log's pending extents.
     pub(crate) fn journal(&mut self, now: Now, no: LogNo, record: Record, body: Body, effect: Effect) {
         if self.log(no).is_none_or(|log| log.held.is_empty()) {
             self.commit.push(now, record, body, effect);
@@ -52,7 +54,7 @@ impl Store {
         self.release(now, no);
     }
 
-    /// Gives the journal every held record of a log that nothing before it keeps back.
+    /// Passes a log's held records to the journal, up to the first that is not ready.
     pub(crate) fn release(&mut self, now: Now, no: LogNo) {
         while let Some(log) = self.log_mut(no)
             && log.held.front().is_some_and(Held::is_ready)
@@ -89,7 +91,7 @@ impl Store {
         }
     }
 
-    /// Whether a batch of `len` bytes has to wait until others are in their segments.
+    /// Whether a batch of `len` bytes must wait for the extent backlog to shrink.
     pub(crate) fn is_extent_backlog_full(&self, no: LogNo, len: usize) -> bool {
         self.runs.backlog() > self.cfg.dirty_bytes / BACKLOG_SHARE
             && (self.write_policy.is_large(len as u64)
@@ -97,7 +99,7 @@ impl Store {
                 || self.log(no).is_some_and(|log| !log.held.is_empty()))
     }
 
-    /// Whether the active segment's name is durable; sees to it when it is not.
+    /// Returns whether the active segment's directory entry is durable, and starts to sync it if not.
     pub(super) fn has_durable_name(&mut self, no: LogNo, out: &mut Outbox) -> bool {
         if self.cfg.has(Canary::ExtentWithoutName) {
             return true;
@@ -139,13 +141,13 @@ impl Store {
             }
             // The directory was set aside meanwhile.
             (Ok(_) | Err(DiskError::NotFound), _) => {}
-            // What the kernel dropped is not known, and it will not tell the next checkpoint.
+            // The kernel may have dropped any dirty data, and will not report the error again to the next checkpoint.
             (Err(_), _) => self.fence_shard(FenceReason::SyncFailed, out),
         }
         self.drain_waiting(now, no, out);
     }
 
-    /// Takes a batch at the end of the active segment on its way. `body` is what the journal gets if that fails.
+    /// Queues the last batch of the active segment as an extent. If the write fails, `body` goes to the journal.
     pub(crate) fn hold_extent(
         &mut self,
         now: Now,
@@ -231,9 +233,11 @@ impl Store {
         }
     }
 
-    /// Writes an extent on from `at`: all that is left, but while it is the only one a piece, so that a small write of the journal or
-    /// of another process waits for no more than that. Beside 280 MB/s in pieces of 128 KiB the p99 of such writes was 1.5 times
-    /// that on an idle device, beside whole ones of 512 KiB 4 times, and the extents took 10 % longer (ext4).
+    /// Writes the rest of an extent from `at`. A lone extent is written in pieces, so that a small write of the journal
+    /// or another process waits for one piece at most.
+    ///
+    /// On ext4 at 280 MB/s, the p99 latency of small writes is 1.5 times that of an idle device with pieces of 128 KiB,
+    /// and 4 times with whole extents of 512 KiB. The pieces make extents 10% slower.
     fn write_extent_piece(&mut self, extent: Run, at: Pos, out: &mut Outbox) {
         let to = extent.to;
         let end = if self.runs.has_lone_run() {
@@ -259,7 +263,7 @@ impl Store {
         self.schedule(extent.class, Pending::Extent { extent, end }, write, out);
     }
 
-    /// An extent is written up to `end`, or failed.
+    /// Handles the completion of an extent's write up to `end`.
     pub(crate) fn extent_written(
         &mut self,
         now: Now,
@@ -283,7 +287,7 @@ impl Store {
         }
     }
 
-    /// Nothing of an extent is in flight any more; whether it is written.
+    /// Finishes an extent that has no I/O in flight. `result` says whether it was written completely.
     fn extent_done(&mut self, now: Now, extent: Run, result: Result<bool, DiskError>, out: &mut Outbox) {
         let Run {
             log: no,
@@ -305,7 +309,7 @@ impl Store {
                 self.stats.extents += extent.batches;
                 self.stats.extent_bytes += extent.len();
             }
-            // Its partition was fenced on the way; or write-back meets the same trouble next, and knows what to do.
+            // The partition was fenced meanwhile, or write-back will hit the same error and handle it.
             Ok(false) | Err(DiskError::NoSpace | DiskError::TooManyFiles) => {}
             Err(_) => self.fence_partition(no, FenceReason::SegmentFailed, out),
         }
@@ -314,7 +318,7 @@ impl Store {
         self.queue_write_back(no);
     }
 
-    /// The batches of a run wait no longer: they are in their segment, or have to take the journal.
+    /// Marks the held batches of a run as ready: as extents if `written`, otherwise as ordinary journal records.
     fn unblock(&mut self, run: &Run, written: bool) {
         let Some(log) = self.log_mut(run.log) else { return };
         for held in &mut log.held {
@@ -331,7 +335,7 @@ impl Store {
         }
     }
 
-    /// What of a log waits for extents goes through the journal instead: its segment failed, or it is to be dropped.
+    /// Sends a log's pending extents through the journal instead, because the log is fenced or being deleted.
     pub(crate) fn give_up_extents(&mut self, no: LogNo) {
         self.runs.cancel(|run| run.log == no && !run.is_oversized);
         let Some(log) = self.log_mut(no) else { return };
@@ -347,7 +351,7 @@ impl Store {
         }
     }
 
-    /// Lets write-back of a segment go on behind its extents.
+    /// Advances a segment's write-back position past its completed extents.
     pub(crate) fn pass_extents(&mut self, no: LogNo, base: Offset, out: &mut Outbox) {
         let Some(segment) = self.log_mut(no).and_then(|log| log.segment_mut(base)) else {
             return;
@@ -361,7 +365,7 @@ impl Store {
 }
 
 impl Straight {
-    /// What the journal gets of a batch at the end of `segment`.
+    /// Builds the `Extent` record for the last batch of `segment`.
     fn of(segment: &Segment, batch: PlacedBatch, is_oversized: bool) -> Straight {
         let place = ExtentPlace::of(&batch).expect("the caller looked at the length");
         let slices = |from, to| segment.tail.slices(from, to);

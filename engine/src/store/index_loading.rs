@@ -1,7 +1,9 @@
-//! Loading and writing of segment indexes: the file's good prefix first, then a walk over the segment's bytes.
+//! Loads and writes segment indexes. A load takes the valid prefix of the index file, then scans the rest of the
+//! segment.
 //!
-//! An index is derived from the log and never evidence about it: missing or bad parts cost a walk. Full blocks are
-//! written when write-back has passed them; a sealed segment's last block and seal follow its last byte.
+//! An index is derived data and never evidence about the log: a missing or corrupt part only costs a scan. Full index
+//! blocks are written once write-back has passed them. A sealed segment's last block and seal are written after its
+//! last byte.
 
 use crate::formats::index::{self, IndexBuilder, Resync, SegmentKey, Stretch, WalkStop};
 use crate::io::scheduler::IoClass;
@@ -16,17 +18,17 @@ use crate::types::LogNo;
 use crate::types::{Now, Offset, Pos};
 
 const B: u64 = BLOCK as u64;
-/// Bytes of one read of a walk.
+/// Read size of a segment scan.
 const STEP: u64 = 1 << 20;
-/// The same right behind damage: where there is much of it, most of a large read would be read again and again.
+/// Read size right after damage. With much damage, most of a large read would be repeated many times.
 const CAREFUL_STEP: u64 = 64 << 10;
-/// No index file of a segment is larger.
+/// Upper bound on the size of an index file.
 const MAX_INDEX_FILE: u64 = 16 << 20;
 
 /// How far damage reaches.
 enum Reach {
     Until(Damage),
-    /// A larger window must tell.
+    /// A larger read is needed to find the end.
     More,
 }
 
@@ -69,7 +71,7 @@ impl Store {
         }
     }
 
-    /// Forgets an index that disagrees with good bytes; it is rebuilt by a walk from the segment's start.
+    /// Discards an index that disagrees with valid batches. The next load scans the segment from its start.
     pub(crate) fn drop_index(&mut self, no: LogNo, base: Offset) {
         let segment = self.log_mut(no).and_then(|log| log.segment_mut(base));
         if let Some(segment) = segment
@@ -82,7 +84,7 @@ impl Store {
         }
     }
 
-    /// What the index says of some bytes is not, or no longer, true: a walk decides, and the file is written again.
+    /// Discards an index that is wrong or outdated, and has its file rewritten after the next scan.
     pub(crate) fn make_index_anew(&mut self, no: LogNo, base: Offset) {
         self.drop_index(no, base);
         if let Some(segment) = self.log_mut(no).and_then(|log| log.segment_mut(base)) {
@@ -90,7 +92,7 @@ impl Store {
         }
     }
 
-    /// Takes in the end of a step of a load.
+    /// Handles the completion of a step of an index load.
     pub(crate) fn index_step(
         &mut self,
         now: Now,
@@ -163,11 +165,11 @@ impl Store {
             return;
         };
         let mut read = index::decode(load.builder.key(), bytes);
-        // What is in memory is read without a check, and after damage in the journal it may be other bytes than an
-        // earlier life put into the file and its index: those are walked.
+        // Bytes in memory are served unchecked. After journal damage they may differ from those that an earlier run
+        // wrote and indexed, so they are scanned again.
         read.index.truncate(end.min(segment.tail.start()));
         if read.index.next_offset() > next {
-            // It tells of another end of the segment.
+            // The index file describes a different segment end.
             return;
         }
         segment.index_blocks = read.index.full_blocks();
@@ -176,7 +178,7 @@ impl Store {
         load.from_file = true;
     }
 
-    /// Walks on from the builder's end: over the file below the tail, then over memory.
+    /// Continues the scan from the builder's end: through the file below the tail, then through memory.
     pub(crate) fn walk_on(&mut self, now: Now, no: LogNo, base: Offset, out: &mut Outbox) {
         let Some(segment) = self.log_mut(no).and_then(|log| log.segment_mut(base)) else {
             return;
@@ -216,7 +218,7 @@ impl Store {
         }
     }
 
-    /// A load that waits for its segment's file has waited in vain: the next reader begins anew.
+    /// Abandons a load whose segment file could not be opened. The next reader starts a new one.
     pub(crate) fn give_up_load(&mut self, no: LogNo, base: Offset) {
         if let Some(segment) = self.log_mut(no).and_then(|log| log.segment_mut(base))
             && matches!(&segment.index, IndexState::Loading(load) if load.step == Step::Segment)
@@ -225,7 +227,7 @@ impl Store {
         }
     }
 
-    /// A load that waits for its segment's file goes on.
+    /// Resumes a load that waited for its segment's file.
     pub(crate) fn resume_load(&mut self, now: Now, no: LogNo, base: Offset, out: &mut Outbox) {
         let segment = self.log(no).and_then(|log| log.segment(base));
         if segment
@@ -235,7 +237,7 @@ impl Store {
         }
     }
 
-    /// Bytes of the file came back: walks them, with what follows in memory when the window reaches there.
+    /// Scans bytes read from the file, plus the following bytes in memory if the window includes them.
     fn walked(&mut self, now: Now, no: LogNo, base: Offset, from: Pos, read: &[u8], out: &mut Outbox) {
         let Some(log) = self.logs.get_mut(no.0 as usize).and_then(|l| l.as_deref_mut()) else {
             return;
@@ -299,7 +301,7 @@ impl Store {
         }
     }
 
-    /// Walks what is in memory, which ends the load.
+    /// Scans the in-memory tail, which completes the load.
     fn walk_memory(&mut self, now: Now, no: LogNo, base: Offset, out: &mut Outbox) {
         let Some(log) = self.logs.get_mut(no.0 as usize).and_then(|l| l.as_deref_mut()) else {
             return;
@@ -335,7 +337,7 @@ impl Store {
         self.walk_failed(now, no, base, &why, &window[..had], out);
     }
 
-    /// Skips bytes that are known to be damaged where the walk stands. Whether there were any.
+    /// Skips known damage at the scan position. Returns whether there was any.
     fn skip_known_damage(&mut self, no: LogNo, base: Offset) -> bool {
         let Some(log) = self.log_mut(no) else { return false };
         let Some(at) = log.segment_at(base) else {
@@ -350,7 +352,7 @@ impl Store {
         let known = damage_at(&log.damage, first).filter(|d| d.segment == base && d.bytes.contains(&pos.0));
         let skipped = known.is_some_and(|d| {
             let (end, next) = (Pos(d.bytes.end), Offset(d.offsets.end));
-            // Lookups by time pass over what an index of these bytes knows to be too old.
+            // Keep the old index's maximum timestamp, so that lookups by time can skip the hole if it is too old.
             let told = hint.filter(|i| i.first <= first && next <= i.next && end <= i.end);
             load.builder
                 .add_hole(end, next, told.map_or(-1, |i| i.max_timestamp))
@@ -362,8 +364,8 @@ impl Store {
         skipped
     }
 
-    /// The bytes from the builder's end on (`bytes` as far as they were read) are no continuation: they are damaged up
-    /// to the next batch that can be believed. What follows is walked, so a wrong guess costs nothing.
+    /// Handles invalid bytes at the builder's end; `bytes` is the part that was read. The damage extends to the next
+    /// plausible batch. The scan continues there, so a wrong guess is harmless.
     fn walk_failed(&mut self, now: Now, no: LogNo, base: Offset, why: &str, bytes: &[u8], out: &mut Outbox) {
         if self.skip_known_damage(no, base) || self.doubt_index_file(no, base) {
             self.walk_on(now, no, base, out);
@@ -389,8 +391,8 @@ impl Store {
         }
     }
 
-    /// Begins again without what the index file said, if the walk went on from there: one from before a cut may reach
-    /// anywhere, and is no evidence about the segment. Whether it did.
+    /// Restarts the scan from the segment's start if it had resumed from the index file, and returns whether it did. An
+    /// index file from before a truncation may end anywhere, so it is no evidence of damage.
     fn doubt_index_file(&mut self, no: LogNo, base: Offset) -> bool {
         let Some(segment) = self.log_mut(no).and_then(|log| log.segment_mut(base)) else {
             return false;
@@ -410,8 +412,8 @@ impl Store {
         true
     }
 
-    /// How far the damage at the builder's end reaches: at most to where an index that is no longer believed has the
-    /// next interval, else to the segment's end.
+    /// Finds the end of the damage at the builder's end. The upper bound is the next interval of a discarded index if
+    /// there is one, otherwise the segment's end.
     fn find_reach(&mut self, no: LogNo, base: Offset, bytes: &[u8]) -> Option<Reach> {
         let log = self.logs.get_mut(no.0 as usize).and_then(|l| l.as_deref_mut())?;
         let at = log.segment_at(base)?;
@@ -445,7 +447,7 @@ impl Store {
         };
         Some(match stretch.resync(bytes) {
             Resync::At { skip, next } => until(at.plus(skip), next),
-            // A window that was asked for and is still too small: the file ends early.
+            // The larger window was already requested and is still too small: the file ends early.
             Resync::More { needed } if needed > load.needed => {
                 load.needed = needed;
                 Reach::More
@@ -468,7 +470,7 @@ impl Store {
         segment.index_hint = None;
         let is_sealed = segment.state() == SegmentState::Sealed;
         if let (Some(log), Some(walked)) = (self.log_mut(no), walked) {
-            // The device reads them after all.
+            // The scan has read the ranges that were recorded as unreadable.
             let is_read = |d: &Damage| d.segment == base && d.bytes.start >= walked.0;
             log.unreadable.retain(|damage| !is_read(damage));
         }
@@ -479,7 +481,8 @@ impl Store {
         self.resume_reads(now, no, base, out);
     }
 
-    /// A segment whose bytes end before its offsets do: a file between it and the next one is gone.
+    /// Records damage if a segment's batches end before the next segment's base, which means that a file between them
+    /// is missing.
     fn note_missing(&mut self, now: Now, no: LogNo, base: Offset) {
         let Some(log) = self.log(no) else { return };
         let Some(segment) = log.segment(base) else { return };
@@ -563,7 +566,7 @@ impl Store {
             return;
         }
         let Some(log) = self.log_mut(no) else { return };
-        // A file of the same name may be on its way out.
+        // A file of the same name may be about to be renamed for removal.
         if log.renaming > 0 || log.stale_indexes.contains(&base) {
             return;
         }

@@ -1,7 +1,10 @@
-//! Listings: what a partition's directory holds, to learn of the segments below those that recovery knows.
+//! Lists a partition's directory to discover the segments below those that recovery knows.
 //!
-//! Invariants: a directory is listed only while none of its names is on its way out, and no cut is undecided; a listing is
-//! evidence only below the first segment that is known already; files that belong to no segment are set aside.
+//! Invariants:
+//!
+//! - A directory is listed only while no rename or undecided truncation is pending in it.
+//! - A listing is trusted only below the first known segment.
+//! - Files that belong to no segment are set aside.
 
 use std::cmp::Reverse;
 
@@ -16,7 +19,7 @@ use crate::types::LogNo;
 use crate::types::{Now, Offset};
 
 impl Store {
-    /// Lists a partition's directory, to learn of the segments below the active one.
+    /// Lists a partition's directory to discover the segments below the active one.
     pub(crate) fn list_segments(&mut self, no: LogNo, out: &mut Outbox) {
         let Some(log) = self.log_mut(no) else { return };
         if log.listing != Listing::Unknown {
@@ -27,7 +30,7 @@ impl Store {
         self.list_again(no, out);
     }
 
-    /// Lists the directory again, when that was put off and no name in it is on its way out any more.
+    /// Submits a deferred listing once no rename or undecided truncation is pending.
     pub(crate) fn list_again(&mut self, no: LogNo, out: &mut Outbox) {
         let due = |log: &Log| log.relist && log.renaming == 0 && !log.is_cut_undecided();
         if self.log(no).is_some_and(due) {
@@ -45,7 +48,8 @@ impl Store {
 
     pub(crate) fn listed(&mut self, now: Now, no: LogNo, result: Result<Done, DiskError>, out: &mut Outbox) {
         let Some(log) = self.log_mut(no) else { return };
-        // What an undecided cut took from memory would be set aside as a stranger: the listing comes after it.
+        // List again after the truncation. Otherwise the segments that it removed from memory would be set aside as
+        // leftovers.
         if log.relist || log.is_cut_undecided() {
             log.relist = true;
             self.list_again(no, out);
@@ -77,7 +81,7 @@ impl Store {
         for name in names.iter().filter(|n| deleted_from(&n.name).is_some()) {
             self.doom(format!("{dir}/{}", name.name), false, now.mono);
         }
-        // A fenced shard does not know which of its cuts became durable.
+        // A fenced shard does not know which of its truncations became durable.
         for name in leftovers
             .iter()
             .filter(|_| self.fenced.is_none())
@@ -125,7 +129,7 @@ fn adopt_segments(log: &mut Log, names: &[DirEntry]) -> Vec<SegmentName> {
     superseded
 }
 
-/// Files that belong to no segment: what a rename that the last crash undid would have set aside.
+/// Returns the files that belong to no segment, such as those whose rename the last crash undid.
 fn leftovers(log: &Log, names: &[DirEntry], superseded: &[SegmentName]) -> Vec<String> {
     let is_known = |name: SegmentName| log.segment(name.base()).is_some_and(|s| s.file_name() == name);
     let is_leftover = |name: &&String| {
@@ -144,7 +148,7 @@ fn leftovers(log: &Log, names: &[DirEntry], superseded: &[SegmentName]) -> Vec<S
         .collect()
 }
 
-/// What the log should hold below its first segment, when all that are there are known.
+/// Returns the offsets between the log start and the first segment as damage. All segments must be listed.
 fn missing_below(log: &Log) -> Option<Damage> {
     let first = log.segments[0].base;
     (log.log_start < first).then_some(Damage {

@@ -37,7 +37,7 @@ impl Store {
         out: &mut Outbox,
     ) {
         let Some(log) = self.log_mut(no) else { return };
-        // A later raise may be under way, and a cut may have come between.
+        // A later raise may be in flight, and a truncation may have happened in between.
         log.durable_start = log.durable_start.max(start.min(log.log_start));
         let (partition, start) = (log.id, log.durable_start);
         out.events.push(StoreEvent::LogStart { partition, start });
@@ -51,7 +51,7 @@ impl Store {
         self.set_aside_below(now, no, out);
     }
 
-    /// Sets the files of segments aside that lie wholly below the log start.
+    /// Sets aside the files of segments that lie entirely below the durable log start.
     pub(crate) fn set_aside_below(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
         loop {
             let Some(log) = self.log_mut(no) else { return };

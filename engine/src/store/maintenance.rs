@@ -21,8 +21,8 @@ const LOADS_PER_SLICE: usize = 16;
 const MAX_WRITE_BYTES: u64 = 2 << 20;
 
 impl Store {
-    /// Asks for a scrub of a partition, unless one that began at `since_ms` (wall clock) or later is done; tells how far
-    /// it is. `None` when the partition is unknown.
+    /// Requests a scrub of a partition, unless one that began at or after `since_ms` (wall clock) is complete. Returns
+    /// its progress, or `None` for an unknown partition.
     pub fn scrub(&mut self, partition: PartitionId, since_ms: i64) -> Option<ScrubView> {
         let view = self.scrub_view(partition, since_ms)?;
         if !view.done {
@@ -31,14 +31,14 @@ impl Store {
         Some(view)
     }
 
-    /// How far the scrub of a partition is that began at `since_ms` or later.
+    /// Returns the progress of a partition's scrub that began at or after `since_ms`.
     #[must_use]
     pub fn scrub_view(&self, partition: PartitionId, since_ms: i64) -> Option<ScrubView> {
         let no = self.find_no(partition)?;
         Some(self.scrub.progress(no, self.log(no)?, since_ms))
     }
 
-    /// Partitions with damage that copies from another replica can replace.
+    /// Partitions with damage that can be repaired from another replica.
     #[must_use]
     pub fn wounded(&self) -> Vec<PartitionId> {
         let served = self.logs.iter().flatten().filter(|log| log.served);
@@ -48,7 +48,7 @@ impl Store {
             .collect()
     }
 
-    /// The part below `limit` of one of a partition's wounds; behind the last one comes the first again.
+    /// Returns the part below `limit` of a partition's `nth` repairable range; `nth` wraps around.
     #[must_use]
     pub fn wound(&self, partition: PartitionId, nth: usize, limit: Offset) -> Option<Wound> {
         let log = self.log(self.find_no(partition)?)?;
@@ -58,10 +58,10 @@ impl Store {
         Some(wound)
     }
 
-    /// Replaces the beginning of a damaged range, or all of it, by `batches` from another replica; `Done` when they are where
-    /// they belong. They are served from then on; those of a segment that gets a new file when the last one came.
+    /// Replaces a damaged range, or a prefix of it, with `batches` from another replica; `Done` once they are written.
+    /// They are served from then on, or, if the segment's file is being rebuilt, once its last batch has arrived.
     ///
-    /// The caller answers for it that they are committed; everything else about them is looked at here.
+    /// The caller must ensure that the batches are committed; the store checks everything else.
     pub fn restore(
         &mut self,
         now: Now,
@@ -73,7 +73,7 @@ impl Store {
         self.restore_from(now, token, partition, (batches, Horizon::default()), out);
     }
 
-    /// Whether compaction, here or at `source`, keeps batches from `offset` on from being restored byte for byte.
+    /// Whether compaction, of this log or up to `source`, prevents a byte-for-byte repair from `offset` on.
     #[must_use]
     pub fn needs_splice(&self, partition: PartitionId, offset: Offset, source: Horizon) -> bool {
         let is_spliced =
@@ -81,8 +81,9 @@ impl Store {
         offset < source.removed || self.find_no(partition).is_some_and(is_spliced)
     }
 
-    /// Like [`Store::restore`], with the horizon at which the other replica read them. Where either log is compacted, `Done` means that they were
-    /// taken, also those that stand for offsets given up: the damage is gone once the whole segment is rewritten.
+    /// Like [`Store::restore`], with the horizon at which the other replica read the batches. If either log is
+    /// compacted, `Done` only means that they were accepted, including fillers for given-up offsets. The damage is
+    /// cleared once the whole segment is rewritten.
     pub fn restore_from(
         &mut self,
         now: Now,
@@ -160,7 +161,8 @@ impl Store {
         let time = self.wall_time(now);
         let Some(log) = self.log_mut(no) else { return };
         log.complete_append_times(time);
-        // Only a sealed segment is removed, and the deleted records of the active one may be all the space there is to free.
+        // Only sealed segments are removed, and the deleted records in the active one may be the only space that can be
+        // freed.
         if log.is_all_deleted() && self.is_disk_full() {
             self.roll(no, out);
         }

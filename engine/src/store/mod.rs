@@ -1,7 +1,7 @@
 //! One shard's storage: every partition's log behind one journal, as a sans-IO state machine.
 //!
-//! The owner (a shard of the broker, a benchmark, a test) calls commands and feeds completions; the store answers
-//! with operations and events in an [`Outbox`]. Answers to commands always come as events, at once or later.
+//! The owner (a broker shard, a benchmark, a test) calls commands and delivers completions; the store leaves operations
+//! and events in an [`Outbox`]. The result of a command always arrives as an event, immediately or later.
 
 pub(crate) mod allocation;
 pub(crate) mod append;
@@ -68,44 +68,45 @@ use crate::types::{LeaderEpoch, Now, Offset, PartitionId, Pos};
 use deletion::Unsettled;
 pub(crate) use pending::{Ops, Pending};
 
-/// What the owner must do after a call: execute the operations, look at the events, call again in time.
+/// The output of a call. The owner must execute the operations and handle the events.
 #[derive(Debug, Default)]
 pub struct Outbox {
     /// Operations for the disk driver, in the order they were decided.
     pub ops: Vec<(OpId, DiskOp)>,
-    /// Answers and news for the owner.
+    /// Command results and notifications for the owner.
     pub events: Vec<StoreEvent>,
 }
 
-/// News for the owner.
+/// A command result or a notification for the owner.
 #[derive(Debug)]
 pub enum StoreEvent {
-    /// Answer to `append`.
+    /// The result of `append`.
     Appended {
         token: u64,
         partition: PartitionId,
         result: Result<Appended, AppendError>,
     },
-    /// Answer to `read`.
+    /// The result of `read`.
     Read {
         token: u64,
         partition: PartitionId,
         result: Result<ReadBytes, ReadError>,
     },
-    /// Answer to `offset_for_time`: the first record with a timestamp at or after the one asked
-    /// (its offset and timestamp), or `None`.
+    /// The result of `offset_for_time`: the offset and timestamp of the first record at or after the requested
+    /// timestamp, or `None`.
     TimeFound {
         token: u64,
         partition: PartitionId,
         result: Result<Option<(Offset, i64)>, ReadError>,
     },
-    /// Answer to `read_epochs`: what was asked about is known now, or cannot be.
+    /// The result of `read_epochs`. On success, the epoch lookup can be repeated without I/O.
     EpochsRead {
         token: u64,
         partition: PartitionId,
         result: Result<(), ReadError>,
     },
-    /// Answer to `begin_epoch`, `truncate`, `set_log_start`, `drop_partition`: its record is durable.
+    /// The result of `begin_epoch`, `truncate`, `set_log_start` or `drop_partition`. On success, the command's journal
+    /// record is durable.
     Done {
         token: u64,
         partition: PartitionId,
@@ -122,14 +123,14 @@ pub enum StoreEvent {
     },
     /// The whole shard was fenced; nothing will be acknowledged again.
     ShardFenced { reason: FenceReason },
-    /// The disk hangs: from now on appends are refused as [`AppendError::Stalled`]. What was accepted becomes durable if the
-    /// disk comes back.
+    /// The disk has stalled: appends now fail with [`AppendError::Stalled`]. Accepted appends become durable if the
+    /// disk recovers.
     StallBegan(Wait),
-    /// The disk answers again, or the shard was fenced; so many nanoseconds after the wait had begun.
+    /// The disk has recovered, or the shard was fenced. `lasted` is in nanoseconds since the wait began.
     StallEnded { lasted: u64 },
 }
 
-/// The epoch lies below the table's bound, and the index that tells of it is not in memory.
+/// The epoch is older than the in-memory epoch table, and the index that covers it is not loaded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the epoch has to be read from the segments")]
 pub struct Unread;
@@ -164,7 +165,7 @@ pub struct Store {
     pub(crate) shortages: ShortageWatch,
     /// Logs whose waiting appends wait for room in the journal or in memory, in order.
     pub(crate) admission: VecDeque<LogNo>,
-    /// Cuts that wait for what is in flight.
+    /// Logs whose truncation waits for I/O in flight.
     pub(crate) cuts: Vec<LogNo>,
     /// Bytes of waiting appends.
     pub(crate) waiting_bytes: u64,
@@ -225,7 +226,7 @@ impl Store {
             .ok_or(partition)
     }
 
-    /// Number of a partition that the owner may use.
+    /// Returns the log number of a partition that the owner may use.
     pub(crate) fn find_no(&self, partition: PartitionId) -> Option<LogNo> {
         self.find(partition).ok()?;
         self.by_id.get(&partition).copied()
@@ -259,7 +260,7 @@ impl Store {
         }
     }
 
-    /// Reads wait for the end of the turn only when a journal write is to go first.
+    /// Dispatches queued I/O before the end of the turn, unless a journal write must go first.
     fn dispatch_early(&mut self, out: &mut Outbox) {
         if !self.io.is_contended() || self.commit.is_idle() {
             self.io.dispatch(&mut out.ops);
@@ -271,7 +272,8 @@ impl Store {
         self.io.share(device);
     }
 
-    /// How large a transfer for a replica that catches up should be, while appends wait for the device.
+    /// Returns the preferred transfer size for a replica that is catching up, or `None` if no appends compete for the
+    /// device.
     #[must_use]
     pub fn background_bytes(&self) -> Option<usize> {
         self.io.is_contended().then(|| self.io.piece() as usize)
@@ -279,8 +281,8 @@ impl Store {
 
     // Commands.
 
-    /// Makes a partition known under `name` with `settings`; new ones start empty. No I/O: an empty partition becomes
-    /// durable with its first `begin_epoch`. Repeating it changes the settings.
+    /// Registers a partition under `name` with `settings`; a new one starts empty. Does no I/O: an empty partition
+    /// becomes durable with its first `begin_epoch`. Calling it again updates the settings.
     pub fn create(&mut self, partition: PartitionId, name: &str, settings: LogSettings) {
         let no = self.by_id.get(&partition).copied().unwrap_or_else(|| {
             let epochs = EpochTable::new(self.cfg.epoch_entries);
@@ -297,8 +299,8 @@ impl Store {
         }
     }
 
-    /// Looks for missing segment files of every recovered partition, in the background, as soon as it is served. What is
-    /// missing is reported like other damage. Without this call only a reader or the scrub notices.
+    /// Enables a background check for missing segment files, which covers each recovered partition once it is served.
+    /// Missing files are reported as damage. Without this call, only a read or the scrub detects them.
     pub fn check_files(&mut self) {
         self.inventory.enable();
         for (log, no) in self.logs.iter().zip(0..) {
@@ -308,7 +310,7 @@ impl Store {
         }
     }
 
-    /// Changes the settings of a partition; they count from the next append and retention check on.
+    /// Changes the settings of a partition, effective from the next append and retention check.
     pub fn alter(&mut self, partition: PartitionId, settings: LogSettings) {
         if let Some(log) = self.find_no(partition).and_then(|no| self.log_mut(no)) {
             log.settings = settings;
@@ -371,7 +373,7 @@ impl Store {
         }
     }
 
-    /// The log that a command is for, when it may change it.
+    /// Returns the log that a command targets, if the log accepts commands now.
     pub(crate) fn command_target(&self, partition: PartitionId) -> Result<LogNo, CommandError> {
         if let Some(reason) = self.fenced {
             return Err(CommandError::Fenced(reason));
@@ -420,8 +422,10 @@ impl Store {
         answer(token, partition, result, out);
     }
 
-    /// Drops a partition; `Done` when that is durable and its directory is set aside. One that is not known may have a directory all the same:
-    /// *its first records were on their way to the journal when the process died*.
+    /// Deletes a partition; `Done` once the deletion is durable and the directory is renamed for removal.
+    ///
+    /// An unknown partition is deleted too, because it has a directory if the process crashed before its first records
+    /// reached the journal.
     pub fn drop_partition(&mut self, now: Now, token: u64, partition: PartitionId, out: &mut Outbox) {
         if self.fenced.is_none() && !self.by_id.contains_key(&partition) {
             self.create(partition, "", LogSettings::default());
@@ -432,7 +436,7 @@ impl Store {
             known.and_then(|no| self.log_mut(no).map(|log| (no, log))),
         ) {
             (Some(reason), _) => Err(CommandError::Fenced(reason)),
-            // The `Drop` record must not overtake a batch that cannot be hurried through the journal.
+            // The `Drop` record must not overtake an oversized batch, which cannot fall back to the journal.
             (None, Some((no, log)))
                 if log.state == LogState::Open && !log.held.iter().any(Held::is_oversized) =>
             {
@@ -458,9 +462,9 @@ impl Store {
         answer(token, partition, result, out);
     }
 
-    // Driving.
+    // Event loop interface.
 
-    /// Takes in the end of an operation.
+    /// Handles the completion of a disk operation.
     pub fn handle(&mut self, now: Now, completion: Completion, out: &mut Outbox) {
         let Some(completion) = self.io.complete(now.mono, completion) else {
             return self.dispatch_early(out);
@@ -480,14 +484,14 @@ impl Store {
             Err(error) => self.complete_failed(now, completion.op, pending, error, out),
             done => self.complete(now, completion.op, pending, done, out),
         }
-        // Here and not in each handler: what waits for the end of all of them must not miss one (a rename did).
+        // Done here rather than in each handler, so that work waiting for the log's I/O to drain sees every completion.
         if let Some(no) = owner {
             self.something_ended(now, no, out);
         }
         self.dispatch_early(out);
     }
 
-    /// A [`FenceReason`] says what failed, but not why.
+    /// Handles a failed operation. If it causes a fence, logs the error, which the [`FenceReason`] does not carry.
     fn complete_failed(&mut self, now: Now, op: OpId, pending: Pending, error: DiskError, out: &mut Outbox) {
         let (owner, was_fenced) = (self.owner_of(&pending), self.fenced.is_some());
         let writable = owner.filter(|no| self.log(*no).is_some_and(|log| log.fenced.is_none()));
@@ -542,7 +546,7 @@ impl Store {
                 bytes,
             } => {
                 if result.is_err() {
-                    // Not only these bytes may be lost, and the next checkpoint would not be told.
+                    // Other writes may be lost too, and the next checkpoint's sync would not report the error.
                     self.fence_shard(FenceReason::SyncFailed, out);
                 }
                 self.write_back_done(now, log, base, end, bytes, result, out);
@@ -564,7 +568,7 @@ impl Store {
         }
     }
 
-    /// The log on whose files an operation works; effects of the journal find theirs by themselves.
+    /// Returns the log whose files an operation touches. Journal effects carry their own log number.
     fn owner_of(&self, pending: &Pending) -> Option<LogNo> {
         match pending {
             Pending::MakeDir { log }
@@ -654,8 +658,8 @@ impl Store {
         self.queue_write_back(no);
     }
 
-    /// To be called once per loop turn, after all events: issues the next journal frames, write-back, and a slice of a
-    /// checkpoint.
+    /// Issues the next journal frames, write-back, and a slice of checkpoint work. Call it once per loop turn, after
+    /// all events.
     pub fn turn_end(&mut self, now: Now, out: &mut Outbox) {
         self.io.advance(now.mono, self.write_back_share());
         self.pump_searches(now, out);
@@ -674,7 +678,7 @@ impl Store {
                 .iter()
                 .for_each(|(id, op)| self.io.note_journal_write(*id, op));
         }
-        // A checkpoint says what must be written back, so write-back comes after it.
+        // A checkpoint determines what must be written back, so it runs before write-back.
         self.pump_checkpoint(now, out);
         self.pump_stop(now, out);
         self.pump_write_back(now, out);
@@ -686,7 +690,7 @@ impl Store {
         self.measure_device(now);
     }
 
-    /// Whether room in journal or memory waits for space on the disk: it may be long in coming.
+    /// Returns whether a full disk blocks the freeing of journal space or memory. This can last indefinitely.
     pub(crate) fn is_out_of_space(&self) -> bool {
         self.checkpoint.is_full() || self.write_back.full || self.removal.is_full()
     }
@@ -697,7 +701,7 @@ impl Store {
         self.is_out_of_space() || matches!(self.shortage(), Some(Shortage::Space | Shortage::JournalSpace))
     }
 
-    /// Nothing waits for somebody to free space: appends without room, and cuts that cannot go on, are refused.
+    /// On a full disk, rejects the appends and truncations that could only proceed after an operator frees space.
     fn refuse_for_space(&mut self, now: Now, out: &mut Outbox) {
         if !self.is_out_of_space() {
             return;
@@ -730,14 +734,14 @@ impl Store {
         }
     }
 
-    /// To be called when [`Store::next_wake`] has passed: retention and whatever waits for time.
+    /// Runs retention and other timers. Call it when [`Store::next_wake`] has passed.
     pub fn tick(&mut self, now: Now, out: &mut Outbox) {
         self.settle_clock(now);
         self.run_retention(now, out);
         self.retry_places(now, out);
     }
 
-    /// Mono time (ns) at which `tick` and `turn_end` should be called although nothing happened.
+    /// Returns the monotonic time (ns) at which `tick` and `turn_end` must be called even without an event.
     #[must_use]
     pub fn next_wake(&self) -> Option<u64> {
         let wakes = [
@@ -763,25 +767,26 @@ impl Store {
         wakes.into_iter().flatten().min()
     }
 
-    /// Begins a clean stop: nothing more is accepted; what is accepted becomes durable, and its files whole.
+    /// Begins a clean shutdown: new appends are rejected, accepted ones become durable, and segment files are
+    /// completed.
     pub fn begin_stop(&mut self) {
         if self.stop == Stop::No {
             self.stop = Stop::Draining;
         }
     }
 
-    /// Whether a clean stop has begun.
+    /// Whether a clean shutdown has begun.
     pub(crate) fn is_stopping(&self) -> bool {
         self.stop != Stop::No
     }
 
-    /// Whether that has come to its end: everything accepted is durable and nothing that matters is in flight.
+    /// Whether the clean shutdown is complete: all accepted appends are durable, and no data write is in flight.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
         self.stop == Stop::Finished && self.is_drained()
     }
 
-    /// Whether everything accepted is durable and no bytes are on their way.
+    /// Whether all accepted appends are durable and no data write is in flight.
     pub(crate) fn is_drained(&self) -> bool {
         (self.fenced.is_some() || (self.commit.is_idle() && self.commit.next_wake().is_none()))
             && self.write_back.in_flight == 0
@@ -795,7 +800,7 @@ impl Store {
             return;
         }
         self.fenced = Some(reason);
-        // First, so that the owner knows that what is refused now may be in the journal all the same.
+        // Reported first, so that the owner knows that the requests failed below may still be in the journal.
         out.events.push(StoreEvent::ShardFenced { reason });
         for no in 0..self.logs.len() {
             self.refuse_waiting(LogNo(no as u32), &AppendError::Fenced(reason), out);
@@ -812,7 +817,7 @@ impl Store {
         }
     }
 
-    /// Answers a cut or drop that cannot become durable any more; whether it did is for the next start to find out.
+    /// Fails a pending truncation or deletion. The next recovery determines whether its record became durable.
     fn refuse_command(&mut self, no: LogNo, reason: FenceReason, out: &mut Outbox) {
         let Some(log) = self.log_mut(no) else { return };
         let token = match log.state {

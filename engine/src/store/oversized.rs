@@ -11,8 +11,8 @@ use crate::store::Store;
 use crate::types::PartitionId;
 
 impl Store {
-    /// Lets [`Store::append`] take batches of any size for this partition, until the process ends. For an owner that limits new data itself,
-    /// and has to write stored data again whatever the limits are by then.
+    /// Lets [`Store::append`] accept batches of any size for this partition, until the process ends. This is for an
+    /// owner that limits new data itself, and must be able to rewrite stored data under any later limits.
     pub fn lift_batch_limit(&mut self, partition: PartitionId) {
         if let Some(log) = self.find_no(partition).and_then(|no| self.log_mut(no)) {
             log.takes_any_batch = true;

@@ -8,7 +8,7 @@ use crate::maintenance::removal::Rename;
 use crate::partition::task::Purpose;
 use crate::types::{LogNo, Offset, Pos};
 
-/// What an operation in flight was for; its completion continues there.
+/// The purpose of an operation in flight, which selects the handler of its completion.
 #[derive(Debug)]
 pub(crate) enum Pending {
     /// A journal frame or file header.
@@ -17,9 +17,9 @@ pub(crate) enum Pending {
     MakeDir { log: LogNo },
     /// Opening a segment file.
     OpenSegment { log: LogNo, base: Offset, file: FileId },
-    /// Allocating a segment's place up to `to`.
+    /// Allocating a segment's space up to `to`.
     Allocate { log: LogNo, base: Offset, to: Pos },
-    /// Write-back of a segment up to `end`; `then_sync`: the device's cache is to be emptied of it.
+    /// Write-back of a segment up to `end`, followed by a sync if `then_sync`.
     WriteBack {
         log: LogNo,
         base: Offset,
@@ -27,14 +27,14 @@ pub(crate) enum Pending {
         bytes: u64,
         then_sync: bool,
     },
-    /// The sync behind a write-back, which is in flight until then.
+    /// The sync after a write-back, which counts as in flight until the sync completes.
     SyncWritten {
         log: LogNo,
         base: Offset,
         end: Pos,
         bytes: u64,
     },
-    /// A large batch on its way to its blocks; they are written up to `end` then.
+    /// A direct write of an extent, up to `end`.
     Extent { extent: Run, end: Pos },
     /// Recreating the file of an open segment, and then allocating its space.
     Remake {
@@ -45,9 +45,9 @@ pub(crate) enum Pending {
     },
     /// Making the name of a segment's file durable.
     SyncName { log: LogNo, base: Offset },
-    /// Cutting a sealing segment's file to its exact end.
+    /// Truncating a sealing segment's file to its exact length.
     CutFile { log: LogNo, base: Offset },
-    /// A step of a small file's writing.
+    /// A step of writing a small file.
     Small { file: FileId },
     /// Closing a descriptor; nothing waits for it.
     Close { file: FileId },
@@ -57,13 +57,13 @@ pub(crate) enum Pending {
     List { log: LogNo },
     /// A step of an index load.
     IndexLoad { log: LogNo, base: Offset },
-    /// A read for a reader.
+    /// The disk read of a read job.
     Read { read: u64, log: LogNo, segment: Offset },
     /// Renaming a file or directory to its `-delete` name.
     SetAside { log: LogNo, rename: Rename },
     /// A step on a `.producers` file for a rebuild of the producer table.
     Rebuild { log: LogNo },
-    /// A step of the removal of a name set aside.
+    /// A step of removing a `-delete` file or directory.
     Remove,
     /// The sync of a directory, before the files that a cleaned segment supersedes are set aside.
     Superseded { log: LogNo, paths: Vec<String> },
@@ -87,7 +87,7 @@ impl Ops {
         op
     }
 
-    /// Forgets an operation whose end was handled elsewhere.
+    /// Forgets an operation whose completion was handled elsewhere.
     pub(crate) fn forget(&mut self, op: OpId) {
         self.pending.remove(&op);
     }

@@ -1,17 +1,21 @@
-//! Rebuilding of a producer table that a cut, or a replay that began behind one, left incomplete.
+//! Rebuilds a producer table that a truncation, or a replay that began after one, left incomplete.
 //!
-//! A table remembers the last batches of each producer. A cut takes some of them, and what the producer wrote before is
-//! in the log only: without it a retry of a batch below the cut would be refused, and a producer that lost all of its
-//! batches could not go on. So the table is read again from the newest `.producers` file at or below the cut and the
-//! batches behind it, before a batch of an idempotent producer is looked at (`docs/internals/storage.md`). It is done when the
-//! first such batch comes: a replica that is only cut again and again never reads.
+//! The table caches each producer's last batches. After a truncation removes some, the earlier ones exist only in the
+//! log. Without them, a retry of a batch below the truncation point would be rejected, and a producer that lost all its
+//! cached batches could not continue. The table is therefore rebuilt from the newest `.producers` file at or below the
+//! truncation point, plus the batches after it (`docs/internals/storage.md`). The rebuild is lazy: it starts when the
+//! leader gets the first idempotent batch, so a follower that truncates repeatedly never reads.
 //!
-//! A producer of which nothing is found stays what it was when its last batch lies below the first segment. Where that may
-//! be damaged, it stays known and is refused until it takes a new epoch: its retry would else be stored twice.
+//! A producer that the rebuild does not find keeps its state if its last batch lies below the first segment. If that
+//! batch may be damaged, the producer is rejected until it bumps its epoch. Otherwise its retry could be stored twice.
 //!
-//! Invariants: the old table serves until the new one is whole; a cut, a drop or a fence ends the attempt; a file counts
-//! only when this life wrote it or a snapshot names it, since after a crash a file may tell of batches that never became
-//! durable. Memory: one table and one read of about [`STEP`] bytes.
+//! Invariants:
+//!
+//! - The old table is used until the new one is complete.
+//! - A truncation, deletion or fence aborts the rebuild.
+//! - A file is trusted only if this run wrote it or a snapshot lists it. After a crash, a file may describe batches
+//!   that never became durable.
+//! - Memory use is one table and one read of about [`STEP`] bytes.
 
 use crate::error::{AppendError, ReadError};
 use crate::formats::producers::{ProducerTable, decode_file};
@@ -27,11 +31,11 @@ use crate::types::{Now, Offset};
 const STEP: usize = 1 << 20;
 /// A larger `.producers` file is not read; the log is instead.
 const MAX_FILE: u64 = 256 << 20;
-/// Files that a log remembers as good; a cut below the oldest of them reads from its first segment on.
+/// Trusted `.producers` files per log. After a truncation below the oldest, the rebuild reads from the first segment.
 const MAX_TRUSTED: usize = 8;
 
 impl Log {
-    /// The `.producers` file at `base` was written in full.
+    /// Records that the `.producers` file at `base` was written completely.
     pub(crate) fn trust_producers(&mut self, base: Offset) {
         let oldest = self.oldest;
         self.trusted_producers
@@ -76,7 +80,7 @@ impl Store {
         self.rebuild_from_newest_file(now, no, out);
     }
 
-    /// Opens the newest good file, or begins with an empty table at the first segment.
+    /// Opens the newest trusted file, or starts with an empty table at the first segment.
     fn rebuild_from_newest_file(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
         let file = self.ops.files.take();
         let Some(log) = self.log_mut(no) else { return };
@@ -102,7 +106,7 @@ impl Store {
         out.ops.push((op, DiskOp::Open { file, path, how }));
     }
 
-    /// A step on a `.producers` file came to its end.
+    /// Handles the completion of an operation on a `.producers` file.
     pub(crate) fn rebuild_file_step(
         &mut self,
         now: Now,
@@ -142,14 +146,14 @@ impl Store {
             self.abandon_rebuild(no);
             return;
         }
-        // The file is missing or damaged: the one before it, and more of the log, do as well.
+        // The file is missing or corrupt: fall back to the previous one, and read more of the log.
         if let Some(log) = self.log_mut(no) {
             log.trusted_producers.pop();
         }
         self.rebuild_from_newest_file(now, no, out);
     }
 
-    /// Begins with what a file says. Whether it is good.
+    /// Starts the new table from a `.producers` file. Returns whether the file is valid.
     fn take_producers_file(&mut self, no: LogNo, bytes: &[u8]) -> bool {
         let most = self.cfg.producers;
         let Some(log) = self.log_mut(no) else { return false };
@@ -172,12 +176,12 @@ impl Store {
         good
     }
 
-    /// Reads on, until a read has to wait or the table is whole.
+    /// Reads the log until a read must wait or the table is complete.
     fn rebuild_read_on(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
         loop {
             let Some(log) = self.log_mut(no) else { return };
             let partition = log.id;
-            // A leader's producers wait. Copies do not, and belong in the table, too.
+            // Produce requests wait for the rebuild, but replicated batches do not, so the log end may have moved.
             let end = log.log_end();
             let going_on = log.state == LogState::Open && log.fenced.is_none();
             let Some(rebuild) = log.rebuild.as_mut() else {
@@ -214,7 +218,7 @@ impl Store {
         }
     }
 
-    /// A read of the log came to its end.
+    /// Handles a completed read of the log.
     pub(crate) fn rebuild_read_done(
         &mut self,
         now: Now,
@@ -241,7 +245,7 @@ impl Store {
             && let Some(rebuild) = log.rebuild.take()
         {
             let mut table = rebuild.table;
-            // Whose first batch left is in the middle of its sequence wrote the others where nobody can read them.
+            // If a producer's first remaining batch is in mid-sequence, its earlier batches can no longer be read.
             table.settle();
             table.adopt_lifetimes(&log.producers);
             if !rebuild.complete {
@@ -255,7 +259,7 @@ impl Store {
         self.drain_waiting(now, no, out);
     }
 
-    /// What waits is refused; the next append of a producer tries again.
+    /// Fails the waiting appends. The next idempotent batch starts a new rebuild.
     fn rebuild_failed(&mut self, no: LogNo, error: &ReadError, out: &mut Outbox) {
         self.abandon_rebuild(no);
         let error = match error {

@@ -1,9 +1,9 @@
-//! Reads: from memory where the bytes are there, else by large direct reads whose every byte is checked before it
-//! leaves; lookups by offset, by time, and of old epochs.
+//! Reads, and lookups by offset, timestamp and leader epoch. Bytes come from memory if possible, otherwise from large
+//! direct reads that are fully verified before they are served.
 //!
-//! A reader is a small job that is looked at again whenever what it waits for has come (level-triggered), so nothing
-//! it decided before a wait is trusted after it: offsets, segments and cuts may have moved. Bytes that fail their
-//! checks are damage of exactly their offsets, never served, never a cut (`docs/internals/storage.md`).
+//! Each read is a level-triggered job: after every wait it plans its next step from scratch, because offsets and
+//! segments may have changed. Bytes that fail verification are recorded as damage at exactly their offsets. They are
+//! never served, and never cause a truncation (`docs/internals/storage.md`).
 
 mod ahead;
 mod plan;
@@ -38,25 +38,25 @@ use search::{Hit, Search};
 use times::{Target, next_for_time};
 
 const B: u64 = BLOCK as u64;
-/// Readers at once; more are refused as busy.
+/// Limit on concurrent read jobs; further ones fail as busy.
 const MAX_JOBS: usize = 16_384;
 /// Compressed bytes that may wait to be searched; further lookups are refused as busy.
 const MAX_SEARCH_BYTES: usize = 128 << 20;
-/// Disk reads are at least this large: the next fetch of a sequential reader then finds whole intervals too.
+/// Minimum size of a disk read, so that a sequential reader's next fetch also finds whole intervals.
 const READ_AHEAD: u64 = 256 << 10;
-/// And at most this large, beside one whole interval.
+/// Maximum size of a disk read, unless a single interval is larger.
 const MAX_READ: u64 = 4 << 20;
 
-/// Files of sealed segments that stay open for further reads; few in unit tests, to reach the bound.
+/// Files of sealed segments that stay open for further reads. Small in unit tests, so that they reach the limit.
 pub(crate) const MAX_OPEN_SEALED: usize = if cfg!(test) { 3 } else { 256 };
 
-/// What a reader wants.
+/// The purpose of a read job.
 #[derive(Debug, Clone)]
 enum Want {
     Bytes(ReadRequest),
-    /// What a sequential reader will ask for.
+    /// Read-ahead for a sequential reader.
     Ahead(ReadRequest),
-    /// Whole batches from any offset that is still there, for a rebuild of the producer table.
+    /// Whole batches, also below the log start, for a rebuild of the producer table.
     Batches(ReadRequest),
     Cleaner(task::Job, ReadRequest),
     Time {
@@ -64,12 +64,12 @@ enum Want {
         target: Target,
         limit: Offset,
     },
-    /// That the store can tell of epochs below the table's bound.
+    /// Loads the indexes for leader epochs that are older than the epoch table.
     Epochs {
         token: u64,
         of: EpochOf,
     },
-    /// The place of a cut.
+    /// Finds the file position of a truncation.
     Cut {
         edge: Edge,
     },
@@ -103,14 +103,14 @@ struct Job {
     searched: Offset,
     /// The index was dropped once because it disagreed with good batches.
     reindexed: bool,
-    /// A read failed: no more is read at once than one interval, so that a bad place on the device costs its interval.
+    /// A read failed, so the job now reads one interval at a time. A bad sector then affects only its own interval.
     narrow: bool,
-    /// For a cut: bytes of the first block read before the range looked at.
+    /// For a truncation: the bytes of the first block that precede the requested range.
     lead: Vec<u8>,
 }
 
 impl Job {
-    /// About so many bytes are read at once.
+    /// Returns the read size for a request of `bytes`.
     fn wanted(&self, bytes: usize) -> Wanted {
         if self.narrow {
             Wanted::Interval
@@ -125,11 +125,11 @@ impl Job {
 enum Wanted {
     /// One interval.
     Interval,
-    /// Whole intervals, about so many bytes.
+    /// Whole intervals of about this many bytes.
     About(u64),
 }
 
-/// Place of a batch, for a cut.
+/// The offset and file position at which a log is truncated.
 #[derive(Debug, Clone)]
 pub(crate) struct Place {
     pub(crate) base: Offset,
@@ -145,24 +145,24 @@ pub(crate) struct Reads {
     next: u64,
     jobs: HashMap<u64, Job>,
     by_log: HashMap<LogNo, Vec<u64>>,
-    /// Sealed segments whose files are open, longest open first.
+    /// Sealed segments whose files are open, in the order of opening.
     open_sealed: VecDeque<(LogNo, Offset)>,
     searches: Scheduler<Search>,
     ahead: ahead::ReadAhead,
 }
 
 impl Reads {
-    /// At once while compressed batches are being searched.
+    /// Due immediately while compressed batches are being searched.
     pub(crate) fn next_wake(&self) -> Option<u64> {
         (!self.searches.is_idle()).then_some(0)
     }
 
-    /// Whether anybody reads this log (or looks for the place of a cut).
+    /// Whether this log has a read job, including one that locates a truncation.
     pub(crate) fn is_reading(&self, no: LogNo) -> bool {
         self.by_log.contains_key(&no)
     }
 
-    /// The file of a sealed segment was closed.
+    /// Records that a sealed segment's file was closed.
     pub(crate) fn is_closed(&mut self, no: LogNo, base: Offset) {
         self.open_sealed.retain(|open| *open != (no, base));
     }
@@ -209,7 +209,7 @@ enum Next {
     Answer(Answer),
 }
 
-/// How a reader ends.
+/// The result of a read job.
 enum Answer {
     Bytes(ReadBytes),
     Time(Option<(Offset, i64)>),
@@ -229,7 +229,7 @@ impl Answer {
 }
 
 impl Store {
-    /// Reads whole batches; answered by [`StoreEvent::Read`], at once when the bytes are in memory.
+    /// Reads whole batches. [`StoreEvent::Read`] follows, immediately if the bytes are in memory.
     pub fn read(&mut self, now: Now, request: ReadRequest, out: &mut Outbox) {
         self.read_as(now, IoClass::Read, request, out);
     }
@@ -249,7 +249,7 @@ impl Store {
         }
     }
 
-    /// Ends a job whose bytes came from disk, and reads on for a sequential reader.
+    /// Finishes a job whose bytes came from disk, and starts read-ahead for a sequential reader.
     fn answer_and_read_ahead(&mut self, now: Now, job: &Job, answer: Answer, out: &mut Outbox) {
         let budget = (self.cfg.memory_bytes / 24) as usize;
         let ahead = &mut self.reads.ahead;
@@ -289,7 +289,7 @@ impl Store {
         }
     }
 
-    /// Looks the first record below `limit` up whose timestamp is at or after `timestamp`; answered by
+    /// Finds the first record below `limit` whose timestamp is at or after `timestamp`. The result is a
     /// [`StoreEvent::TimeFound`]. Compressed batches are searched in slices, by [`Store::turn_end`].
     pub fn offset_for_time(
         &mut self,
@@ -312,8 +312,8 @@ impl Store {
         );
     }
 
-    /// Looks up the first record with the largest timestamp below `limit`; answered by [`StoreEvent::TimeFound`]. As in Kafka,
-    /// it may lie below the log start.
+    /// Finds the first record with the largest timestamp below `limit`. The result is a [`StoreEvent::TimeFound`]. As
+    /// in Kafka, the record may lie below the log start.
     pub fn offset_of_max_timestamp(
         &mut self,
         now: Now,
@@ -329,8 +329,8 @@ impl Store {
         self.start_job(now, partition, Want::Time { token, target, limit }, out);
     }
 
-    /// Reads what is needed to answer a question about epochs that the table no longer holds; answered by
-    /// [`StoreEvent::EpochsRead`], after which [`Store::end_offset_for`] or [`Store::last_record_epoch`] knows.
+    /// Loads the indexes for a lookup of epochs that the epoch table no longer holds. After [`StoreEvent::EpochsRead`],
+    /// call [`Store::end_offset_for`] or [`Store::last_record_epoch`] again.
     pub fn read_epochs(
         &mut self,
         now: Now,
@@ -342,7 +342,7 @@ impl Store {
         self.start_job(now, partition, Want::Epochs { token, of }, out);
     }
 
-    /// Reads for a rebuild of the producer table, also below the log start; answered to it.
+    /// Reads batches, also below the log start, and delivers them to the rebuild of the producer table.
     pub(crate) fn read_for_rebuild(&mut self, now: Now, request: ReadRequest, out: &mut Outbox) {
         let partition = request.partition;
         self.start_job(now, partition, Want::Batches(request), out);
@@ -364,7 +364,7 @@ impl Store {
         );
     }
 
-    /// Looks up where a cut at `edge` falls.
+    /// Finds the file position of a truncation at `edge`.
     pub(crate) fn locate(&mut self, now: Now, no: LogNo, edge: Edge, out: &mut Outbox) {
         if let Some(partition) = self.log(no).map(|log| log.id) {
             self.start_job(now, partition, Want::Cut { edge }, out);
@@ -388,7 +388,7 @@ impl Store {
         let refused = match no {
             None => Some(ReadError::UnknownPartition(partition)),
             Some(_) if self.reads.jobs.len() >= MAX_JOBS => Some(ReadError::Busy),
-            // A cut waits for the readers that are there; new ones would keep it waiting.
+            // A truncation waits for existing reads, so new ones could starve it.
             Some(no) if !matches!(want, Want::Cut { .. }) && self.is_locating_cut(no) => {
                 Some(ReadError::Busy)
             }
@@ -441,7 +441,7 @@ impl Store {
         }
     }
 
-    /// Whether the log waits for the place of a cut.
+    /// Whether the log has a truncation whose position is not known yet.
     fn is_locating_cut(&self, no: LogNo) -> bool {
         let state = self.log(no).map(|log| log.state);
         matches!(state, Some(LogState::Cutting { recorded: false, .. }))
@@ -453,7 +453,7 @@ impl Store {
         }
     }
 
-    /// Sets in motion what a reader waits for.
+    /// Starts the operation that a blocked job waits for.
     fn provide(&mut self, no: LogNo, blocked: Blocked, out: &mut Outbox) {
         match blocked {
             Blocked::Listing => self.list_segments(no, out),
@@ -504,7 +504,7 @@ impl Store {
         }
     }
 
-    /// Serves a range from memory, or starts a disk read for it. Whether the job should be looked at again at once.
+    /// Serves a range from memory, or starts a disk read for it. Returns whether to advance the job again immediately.
     fn serve_range(
         &mut self,
         now: Now,
@@ -586,7 +586,7 @@ impl Store {
         false
     }
 
-    /// A disk read for a reader came back.
+    /// Handles the completion of a job's disk read.
     pub(crate) fn read_done(
         &mut self,
         now: Now,
@@ -635,7 +635,7 @@ impl Store {
         }
     }
 
-    /// Checks bytes and ends the job with them. Whether the job should be looked at again.
+    /// Verifies the bytes and finishes the job with them. Returns whether to advance the job again instead.
     fn bytes_arrived(
         &mut self,
         now: Now,
@@ -652,7 +652,7 @@ impl Store {
         let Some(log) = self.log(no) else { return false };
         let good = match check_bytes(log, segment, from, bytes) {
             Checked::Good(len) => len,
-            // Bad bytes by an index from before a cut may be good ones: the walk decides.
+            // An index from before a truncation can make valid bytes look corrupt, so rescan the segment first.
             Checked::StaleIndex | Checked::Bad(_) if !reindexed => return self.reindex(id, no, segment),
             Checked::StaleIndex => bytes.len(),
             Checked::Bad(damage) => {
@@ -703,7 +703,7 @@ impl Store {
         false
     }
 
-    /// Searches uncompressed batches at once and queues the rest. Whether the job should be looked at again.
+    /// Searches uncompressed batches immediately and queues the rest. Returns whether to advance the job again.
     fn start_search(&mut self, now: Now, mut search: Search, out: &mut Outbox) -> bool {
         if let Poll::Ready(hit) = search.advance(&mut Budget(0)) {
             return self.search_done(now, &search, hit, out);
@@ -728,7 +728,7 @@ impl Store {
         }
     }
 
-    /// Ends a lookup with its hit. Whether the job should be looked at again instead.
+    /// Finishes a lookup with its hit. Returns whether to advance the job again instead.
     fn search_done(&mut self, now: Now, search: &Search, hit: Hit, out: &mut Outbox) -> bool {
         let Some(job) = self.reads.jobs.get_mut(&search.job()) else {
             return false;
@@ -751,7 +751,7 @@ impl Store {
         false
     }
 
-    /// The index disagrees with the bytes, which decide: it is built again, once for each job. The job is to be looked at
+    /// Discards an index that disagrees with the segment, at most once per job. Returns true: the job must be advanced
     /// again.
     fn reindex(&mut self, id: u64, no: LogNo, segment: Offset) -> bool {
         self.drop_index(no, segment);
@@ -820,7 +820,7 @@ impl Store {
         }
     }
 
-    /// A sealed segment's file was opened (or stays open) for readers: the longest open ones are closed beyond the bound.
+    /// Registers a sealed segment's open file, and closes the oldest ones beyond the limit.
     pub(crate) fn sealed_is_open(&mut self, no: LogNo, base: Offset, out: &mut Outbox) {
         self.reads.open_sealed.push_back((no, base));
         for _ in MAX_OPEN_SEALED..self.reads.open_sealed.len() {
@@ -845,9 +845,9 @@ impl Store {
         }
     }
 
-    // What readers wait for.
+    // Resuming and failing blocked jobs.
 
-    /// Readers of a segment go on: its file is open, or its index is loaded.
+    /// Resumes the jobs that waited for a segment's file or index.
     pub(crate) fn resume_reads(&mut self, now: Now, no: LogNo, base: Offset, out: &mut Outbox) {
         for id in self
             .reads
@@ -858,7 +858,7 @@ impl Store {
         }
     }
 
-    /// A segment's file could not be opened: its readers are answered.
+    /// Fails the jobs that waited for a segment's file or index.
     pub(crate) fn reads_of_segment_failed(
         &mut self,
         now: Now,
@@ -878,7 +878,7 @@ impl Store {
         }
     }
 
-    /// Answers every reader of a log with `error`.
+    /// Fails every read job of a log with `error`.
     pub(crate) fn fail_reads(&mut self, now: Now, no: LogNo, error: &ReadError, out: &mut Outbox) {
         self.reads.ahead.forget(no);
         for id in self.reads.of_log(no, |_| true) {
@@ -889,7 +889,8 @@ impl Store {
         }
     }
 
-    /// Readers that were waiting when the log was cut look at it anew; disk reads in flight find out by themselves.
+    /// Replans a log's waiting jobs after segments were truncated, replaced or removed. Disk reads and searches in
+    /// flight detect the change when they complete.
     pub(crate) fn reads_were_cut(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
         self.reads.ahead.forget(no);
         for id in self
@@ -901,7 +902,7 @@ impl Store {
         }
     }
 
-    /// The listing that readers of a log wait for failed.
+    /// Fails the jobs that waited for a directory listing.
     pub(crate) fn listing_failed(&mut self, now: Now, no: LogNo, error: DiskError, out: &mut Outbox) {
         for id in self.reads.of_log(no, |b| b == Blocked::Listing) {
             let Some(job) = self.reads.remove(id) else {
@@ -911,7 +912,7 @@ impl Store {
         }
     }
 
-    /// The segments of a log are known: readers that waited for that go on.
+    /// Resumes the jobs that waited for a directory listing.
     pub(crate) fn resume_listing_reads(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
         for id in self.reads.of_log(no, |b| b == Blocked::Listing) {
             self.set_blocked(id, Blocked::Nothing);

@@ -1,7 +1,8 @@
 //! Shortages: the store lacks something that new records need, such as space or descriptors.
 //!
-//! A shortage refuses nothing by itself: logs that have allocated space go on. It tells the owner to move work elsewhere. Then no
-//! append may come that would show its end, so the store probes: each log that failed has to allocate again.
+//! A shortage rejects nothing by itself: logs with allocated space continue. It signals the owner to move work
+//! elsewhere. After that, no append may arrive to reveal the end of the shortage, so the store probes: each log that
+//! failed must allocate again.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -11,12 +12,12 @@ use crate::store::{Outbox, Store};
 use crate::types::{LogNo, Now};
 
 const SECOND: u64 = 1_000_000_000;
-/// From a failure to the next probe.
+/// Delay from a failure to the next probe.
 const PROBE_NS: u64 = SECOND;
 /// A shortage lasts this long after its last failure. Each relapse doubles it, so that a nearly full disk does not flap.
 const MIN_HOLD_NS: u64 = 2 * SECOND;
 const MAX_HOLD_NS: u64 = 32 * SECOND;
-/// A shortage that begins so soon after the last one ended is a relapse.
+/// A shortage that begins within this time after the last one is a relapse.
 const RELAPSE_NS: u64 = 60 * SECOND;
 
 /// Why a store cannot take new records.
@@ -54,7 +55,7 @@ impl fmt::Display for Shortage {
     }
 }
 
-/// When shortages begin and end. Times are monotonic nanoseconds.
+/// Tracks when shortages begin and end. Times are monotonic nanoseconds.
 #[derive(Debug, Default)]
 pub(crate) struct ShortageWatch {
     current: Option<Shortage>,
@@ -97,7 +98,7 @@ impl ShortageWatch {
         }
     }
 
-    /// The error that fenced the shard. Only a restart ends this shortage.
+    /// Records the error that fenced the shard. Only a restart ends this shortage.
     pub(crate) fn shard_failed(&mut self, error: DiskError, is_journal: bool) {
         self.current = Some(match error {
             DiskError::NoSpace if is_journal => Shortage::JournalSpace,
@@ -110,7 +111,7 @@ impl ShortageWatch {
         self.probing == Some(no)
     }
 
-    /// One log at a time: thousands would fail for the same reason.
+    /// Picks the next log to probe. Probes run one at a time, because thousands would fail for the same reason.
     fn next_probe(&mut self, now: u64) -> Option<LogNo> {
         let no = self.failed.first().copied().filter(|_| now >= self.probe_at)?;
         (self.probing, self.probe_at) = (Some(no), now + PROBE_NS);
@@ -133,8 +134,8 @@ impl ShortageWatch {
 }
 
 impl Store {
-    /// What keeps this store from taking new records, in some partitions or all. It outlasts its cause by a few seconds. For a
-    /// fenced shard it is the error that fenced it.
+    /// Returns why this store cannot accept new records in some or all partitions. A shortage outlasts its cause by a
+    /// few seconds. For a fenced shard, it is the error that caused the fence.
     #[must_use]
     pub fn shortage(&self) -> Option<Shortage> {
         self.shortages.current
@@ -148,7 +149,7 @@ impl Store {
         self.shortages.next_wake().filter(|_| self.watches_shortages())
     }
 
-    /// Once per turn.
+    /// Updates the shortage and issues probes; called once per turn.
     pub(super) fn watch_shortages(&mut self, now: Now, out: &mut Outbox) {
         if !self.watches_shortages() {
             return;

@@ -1,9 +1,9 @@
-//! Finishing: at a clean stop every log's newest segment becomes a whole file, as sealing makes it, so that whoever reads
-//! segment files without Ringfence (Kafka's tools, a copy for a colleague) finds every record, and nothing behind the last.
+//! Clean shutdown: seals every log's active segment, so that external tools such as Kafka's find every record in the
+//! segment files, and no padding after the last.
 //!
-//! Nothing depends on it. The journal has those bytes until a later checkpoint, and the next start goes on in the same
-//! segment: a roll without a batch behind it is in no record, and no checkpoint begins meanwhile. So it may be given up at any
-//! point: when it takes too long, when the disk is full, when the power goes.
+//! Correctness does not depend on this. The journal keeps those bytes until a later checkpoint, and the next run
+//! continues in the same segment: a roll is not journaled until a batch follows it, and no checkpoint begins meanwhile.
+//! Sealing can therefore stop at any point, on a timeout, a full disk or a power loss.
 
 use std::collections::VecDeque;
 
@@ -14,43 +14,43 @@ use crate::store::{Outbox, Store};
 use crate::types::LogNo;
 use crate::types::Now;
 
-/// Logs whose files are finished at the same time.
+/// Logs that are sealed concurrently.
 const AT_ONCE: usize = 256;
-/// After so long the rest stays as it is: whoever stops a broker waits for it.
+/// After this time, the remaining segments stay unsealed, so that they do not delay the broker's shutdown.
 const PATIENCE_NS: u64 = 10_000_000_000;
 
-/// How far a store is on its way to a clean stop.
+/// The phase of a clean shutdown.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) enum Stop {
-    /// It is not.
+    /// No shutdown was requested.
     #[default]
     No,
-    /// Nothing more is accepted; what is accepted becomes durable.
+    /// New appends are rejected; accepted ones become durable.
     Draining,
-    /// Files are finished.
+    /// Active segments are being sealed.
     Finishing(Finishing),
-    /// Nothing more will be done.
+    /// The shutdown issues no more work.
     Finished,
 }
 
-/// Where finishing stands.
+/// Progress of sealing the active segments.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Finishing {
-    /// The first log that was not looked at yet.
+    /// The next log to examine.
     next: usize,
-    /// Those on their way, oldest first.
+    /// Logs that are being sealed, oldest first.
     open: VecDeque<LogNo>,
-    /// When it is given up, in monotonic ns.
+    /// The deadline, in monotonic ns.
     until: u64,
 }
 
 impl Stop {
-    /// Whether files are, or were, finished.
+    /// Whether sealing has begun or finished.
     pub(crate) fn is_finishing(&self) -> bool {
         matches!(self, Stop::Finishing(_) | Stop::Finished)
     }
 
-    /// When finishing is given up.
+    /// The deadline for sealing.
     pub(crate) fn next_wake(&self) -> Option<u64> {
         match self {
             Stop::Finishing(finishing) => Some(finishing.until),
@@ -59,14 +59,14 @@ impl Stop {
     }
 }
 
-/// Whether the file of the log's newest segment can be finished.
+/// Whether the log's active segment has records and can be sealed.
 fn can_finish(log: &Log) -> bool {
     let active = log.active();
     log.state == LogState::Open && log.fenced.is_none() && log.waiting.is_empty() && active.next > active.base
 }
 
 impl Store {
-    /// Goes on with a clean stop.
+    /// Advances a clean shutdown.
     pub(crate) fn pump_stop(&mut self, now: Now, out: &mut Outbox) {
         let captures = self.checkpoint.is_capturing() && self.fenced.is_none();
         if self.stop == Stop::Draining && self.is_drained() && !captures {
@@ -85,7 +85,7 @@ impl Store {
         }
     }
 
-    /// Whether that is over.
+    /// Seals the next active segments. Returns whether sealing is complete or abandoned.
     fn finish_files(&mut self, now: Now, finishing: &mut Finishing, out: &mut Outbox) -> bool {
         if now.mono >= finishing.until {
             let left = finishing.open.len() + self.logs.len() - finishing.next;
@@ -115,7 +115,7 @@ impl Store {
         is_whole || self.fenced.is_some() || self.is_out_of_space() || self.stalled().is_some()
     }
 
-    /// Nothing of the log is written any more, and others need the descriptors.
+    /// Closes a finished log's files, because other logs need the descriptors.
     fn close_segments(&mut self, no: LogNo, out: &mut Outbox) {
         let segments = self.log_mut(no).into_iter().flat_map(|log| &mut log.segments);
         let idle =

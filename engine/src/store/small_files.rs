@@ -39,7 +39,7 @@ struct SmallWrite {
     kind: SmallKind,
     pos: u64,
     bytes: BufSlice,
-    /// The file ends behind the written bytes.
+    /// The file is truncated at the end of the written bytes.
     exact: bool,
     step: Step,
     failed: Option<DiskError>,
@@ -168,7 +168,7 @@ impl Store {
                     log.epochs_dirty = true;
                 }
             }
-            // A missing index block or producer snapshot is rebuilt when it is wanted.
+            // A missing index block or producer snapshot is rebuilt on demand.
             (SmallKind::Producers { segment }, None) => {
                 if let Some(log) = self.log_mut(write.log) {
                     log.trust_producers(segment);

@@ -1,17 +1,19 @@
-//! Stalls: a disk that hangs without failing, judged by how long those wait who depend on it.
+//! Detects a disk that hangs without failing, from how long appends wait for it.
 //!
-//! [`StallWatch`] is the judgement alone. It is shown the longest wait and how long writes took, and says when a stall
-//! begins and when it is over; what follows from that is its owner's business (a leader refuses appends, or hands its
-//! leadership away). The store shows it what appends wait for: journal writes in flight, and room in journal and memory,
-//! which write-back and checkpoints make.
+//! [`StallWatch`] holds only the detection logic. From the longest current wait and the latency of completed writes, it
+//! decides when a stall begins and ends. The owner chooses the reaction, such as rejecting appends or resigning
+//! leadership. The store reports two kinds of wait: for journal writes in flight, and for room in the journal and
+//! memory, which write-back and checkpoints free.
 //!
 //! ```text
 //! flowing ──a wait reaches the limit──> stalled ──no wait of half the limit, and a write took less──> flowing
 //! ```
 //!
-//! Invariants: a stall ends by evidence only, so while one lasts and nothing is in flight, an empty journal frame tries
-//! the disk; no append waits for a place or for room longer than the limit without an answer; a journal write that hangs
-//! is waited for all the same, and what it holds is acknowledged when it is durable and not before.
+//! Invariants:
+//!
+//! - Only a fast write ends a stall. While none is in flight, an empty journal frame probes the disk.
+//! - An append that cannot get segment space or room within the limit fails.
+//! - A hanging journal write is still awaited, and its records are acknowledged only once durable.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +22,7 @@ use crate::store::{Outbox, Store, StoreEvent};
 use crate::types::LogNo;
 use crate::types::Now;
 
-/// What is waited for.
+/// What appends are waiting for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StallCause {
     /// A journal write in flight.
@@ -38,12 +40,12 @@ impl std::fmt::Display for StallCause {
     }
 }
 
-/// A wait that is not over, or a stall: the wait that it began with.
+/// An ongoing wait. A stall is represented by the wait that began it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Wait {
-    /// For what.
+    /// What the wait is for.
     pub cause: StallCause,
-    /// Mono time (ns) at which it began.
+    /// Monotonic time (ns) at which the wait began.
     pub since: u64,
 }
 
@@ -55,16 +57,16 @@ impl Wait {
     }
 }
 
-/// What a look changed.
+/// A transition reported by [`StallWatch::look`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StallChange {
     /// A wait reached the limit.
     Began(Wait),
-    /// The disk is well again, so many nanoseconds after that wait had begun.
+    /// The disk has recovered. `lasted` is in nanoseconds since the wait began.
     Ended { lasted: u64 },
 }
 
-/// Judges whether a disk stalls. Times are monotonic nanoseconds.
+/// Detects disk stalls. Times are monotonic nanoseconds.
 #[derive(Debug)]
 pub struct StallWatch {
     limit: u64,
@@ -76,7 +78,7 @@ pub struct StallWatch {
 }
 
 impl StallWatch {
-    /// A watch that calls a wait of `limit` nanoseconds a stall; 0: none ever.
+    /// Creates a watch that treats a wait of `limit` nanoseconds as a stall; 0 disables it.
     #[must_use]
     pub fn new(limit: u64) -> StallWatch {
         StallWatch {
@@ -88,30 +90,30 @@ impl StallWatch {
         }
     }
 
-    /// The stall, while there is one.
+    /// The current stall, if any.
     #[must_use]
     pub fn stalled(&self) -> Option<Wait> {
         self.stalled
     }
 
-    /// Stalls so far, this one included.
+    /// The number of stalls, including the current one.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.ended + u64::from(self.stalled.is_some())
     }
 
-    /// Nanoseconds that they lasted, this one included.
+    /// The total duration of all stalls in nanoseconds, including the current one.
     #[must_use]
     pub fn total_ns(&self, now: u64) -> u64 {
         self.ended_ns + self.stalled.map_or(0, |stall| stall.lasted(now))
     }
 
-    /// A write ended well after `nanos`.
+    /// Records a successful write that took `nanos`.
     pub fn completed(&mut self, nanos: u64) {
         self.well = nanos < self.limit / 2;
     }
 
-    /// Judges anew, given the longest wait there is.
+    /// Updates the state from the longest current wait, and returns the transition, if any.
     pub fn look(&mut self, now: u64, longest: Option<Wait>) -> Option<StallChange> {
         let lasted = longest.map_or(0, |wait| wait.lasted(now));
         match (self.stalled, longest) {
@@ -133,18 +135,18 @@ impl StallWatch {
         StallChange::Ended { lasted }
     }
 
-    /// Nobody waits any more: there is nothing left to judge.
+    /// Ends the current stall, if any, because nothing waits for the disk any more.
     pub fn give_up(&mut self, now: u64) -> Option<StallChange> {
         self.stalled.map(|stall| self.end(now, stall))
     }
 
-    /// Whether only a write can tell if the stall is over.
+    /// Whether a probe write is needed to find out if the stall is over.
     #[must_use]
     pub fn wants_trial(&self) -> bool {
         self.stalled.is_some() && !self.well
     }
 
-    /// When the wait that is longest now will be a stall.
+    /// Returns the time at which the `longest` wait becomes a stall.
     #[must_use]
     pub fn due(&self, longest: Option<Wait>) -> Option<u64> {
         let wait = longest.filter(|_| self.limit > 0 && self.stalled.is_none())?;
@@ -152,15 +154,15 @@ impl StallWatch {
     }
 }
 
-/// What a store watches.
+/// The stall detection state of a store.
 #[derive(Debug)]
 pub(crate) struct Stalls {
     pub(crate) watch: StallWatch,
-    /// Since when appends find no room, without one of them getting in.
+    /// Since when appends have waited for room without any being accepted.
     no_room_since: Option<u64>,
-    /// Batches accepted when that was last looked at.
+    /// The count of accepted batches at the last check.
     accepted: u64,
-    /// Logs with appends that wait in the store, by when the first of them may have begun to; one entry each.
+    /// One entry per log with waiting appends, ordered by a lower bound on when its oldest append began to wait.
     waiting: BTreeSet<(u64, LogNo)>,
 }
 
@@ -176,13 +178,13 @@ impl Stalls {
 }
 
 impl Store {
-    /// The stall, while writes hang beyond the limit: appends are refused as [`AppendError::Stalled`].
+    /// The current stall, if any. During a stall, appends fail with [`AppendError::Stalled`].
     #[must_use]
     pub fn stalled(&self) -> Option<Wait> {
         self.stalls.watch.stalled()
     }
 
-    /// The judgement with its figures.
+    /// The stall detector, with its metrics.
     #[must_use]
     pub fn stall_watch(&self) -> &StallWatch {
         &self.stalls.watch
@@ -196,7 +198,7 @@ impl Store {
         journal.into_iter().chain(room).min_by_key(|wait| wait.since)
     }
 
-    /// When [`Store::watch_for_stalls`] has something to say although nothing happened.
+    /// Returns when [`Store::watch_for_stalls`] must run even without an event.
     pub(crate) fn stall_due(&self) -> Option<u64> {
         if self.fenced.is_some() || self.cfg.stall_ns == 0 {
             return None;
@@ -207,7 +209,7 @@ impl Store {
         stall.into_iter().chain(overdue).min()
     }
 
-    /// Once per turn: begins and ends stalls, and refuses whoever has waited too long for a place.
+    /// Begins and ends stalls, and fails appends that have waited too long for segment space. Called once per turn.
     pub(crate) fn watch_for_stalls(&mut self, now: Now, out: &mut Outbox) {
         if self.cfg.stall_ns == 0 {
             return;
@@ -219,7 +221,7 @@ impl Store {
         };
         match change {
             Some(StallChange::Began(wait)) => {
-                // First, so that the owner knows why appends are refused.
+                // Reported first, so that the owner knows why the appends fail.
                 out.events.push(StoreEvent::StallBegan(wait));
                 self.refuse_all_waiting(out);
             }
@@ -230,7 +232,7 @@ impl Store {
         self.refuse_overdue(now, out);
     }
 
-    /// Takes note of how long appends have found no room. A full disk has an answer of its own.
+    /// Tracks how long appends have waited for room. A full disk is not a stall: it has its own error.
     fn look_for_room(&mut self, now: Now) {
         let got_in = self.stalls.accepted != self.stats.batches;
         self.stalls.accepted = self.stats.batches;
@@ -238,13 +240,13 @@ impl Store {
         self.stalls.no_room_since = match self.admission.is_empty() {
             _ if self.is_out_of_space() => None,
             false => since.or(Some(now.mono)),
-            // Those who waited were refused. The next ones shall find room whatever their size; checkpoints go on until
-            // there is that much.
+            // The waiting appends have failed. The wait continues until checkpoints have freed room for a batch of any
+            // size.
             true => since.filter(|_| !self.has_room(self.cfg.max_batch_bytes(self.grain) as u64)),
         };
     }
 
-    /// An append of the log begins to wait.
+    /// Starts the timeout for a log whose append begins to wait.
     pub(crate) fn watch_log(&mut self, now: Now, no: LogNo) {
         if let Some(log) = self.log_mut(no).filter(|log| !log.watched) {
             log.watched = true;
@@ -266,8 +268,8 @@ impl Store {
         }
     }
 
-    /// Refuses appends that have waited for the limit, for a place or for a step before it. Those who wait for room are
-    /// judged together, since they get in one after the other.
+    /// Fails appends that have waited the whole limit for segment space or an earlier step. Appends that wait for room
+    /// are timed together instead, because they are admitted one after another.
     fn refuse_overdue(&mut self, now: Now, out: &mut Outbox) {
         let limit = self.cfg.stall_ns;
         while let Some((since, no)) = self.stalls.waiting.first().copied()

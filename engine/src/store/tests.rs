@@ -59,7 +59,7 @@ fn config() -> StoreConfig {
     }
 }
 
-/// Every batch that can goes straight to its segment.
+/// A configuration in which every eligible batch becomes an extent.
 fn straight() -> StoreConfig {
     StoreConfig {
         burst_bytes: 0,
@@ -90,7 +90,7 @@ impl Rig {
         Rig::start(SimDisk::new(1, SimConfig::default()), 1)
     }
 
-    /// A store whose large batches go straight to their segments.
+    /// A store whose large batches become extents.
     fn new_straight() -> Rig {
         let disk = SimDisk::new(1, SimConfig::default());
         Rig::with(disk, 1, straight(), settings()).expect("recovery")
@@ -134,7 +134,7 @@ impl Rig {
         self.try_restart(crash, |_| ()).expect("recovery")
     }
 
-    /// The same, with the disk touched in between.
+    /// Like `restart`, but lets `touch` modify the disk in between.
     fn try_restart(self, crash: Crash, touch: impl FnOnce(&mut SimDisk)) -> Result<Rig, RecoverError> {
         let Rig {
             disk, cfg, settings, ..
@@ -183,7 +183,7 @@ impl Rig {
         true
     }
 
-    /// Ends a turn; length of each write to a segment that it issued, and whether it is synced.
+    /// Ends a turn. Returns the length of each segment write that it issued, and whether the write is synced.
     fn segment_writes(&mut self) -> Vec<(usize, bool)> {
         let mut out = Outbox::default();
         let now = self.now();

@@ -5,7 +5,7 @@ use crate::store::Store;
 use crate::types::Now;
 
 impl Store {
-    /// The time by which the store's timers go.
+    /// Returns the wall time that the store's timers use.
     pub fn wall_time(&mut self, now: Now) -> WallTime {
         let clock = self.clock.get_or_insert_with(|| Clock::new(now));
         if let Some(step_ms) = clock.observe(now) {

@@ -1,8 +1,12 @@
-//! Truncation: removes a suffix of a partition's log, for a follower whose leader's log parts from its own.
+//! Truncation: removes a suffix of a partition's log, for a follower whose log diverges from the leader's.
 //!
-//! Order of effects: writes in flight are drained; the cut's place is found (reading the segment when needed); the
-//! lowered ends are published; the `Truncate` record with the cut block's prefix becomes durable; only then are
-//! segments above set aside and appends taken again (`docs/internals/storage.md`).
+//! Order of effects (`docs/internals/storage.md`):
+//!
+//! 1. I/O in flight drains.
+//! 2. The file position of the truncation is found, by reading the segment if necessary.
+//! 3. The log end is lowered in memory.
+//! 4. The `Truncate` record becomes durable, with the surviving prefix of the last block.
+//! 5. Later segments are set aside, and appends resume.
 
 use crate::canary::{Canary, Mutant};
 use crate::error::{CommandError, FenceReason, ReadError};
@@ -19,20 +23,20 @@ use crate::store::{Outbox, Store, StoreEvent};
 use crate::types::LogNo;
 use crate::types::{LeaderEpoch, Now, Offset, PartitionId, Pos};
 
-/// Room in the journal without which no cut is begun on a full disk: its record, and the frame around it.
+/// Journal room that a truncation needs on a full disk, for its record and the enclosing frame.
 const CUT_RECORD_ROOM: u64 = 256 << 10;
 
-/// Where in the log a cut is to be.
+/// The batch boundary at which a log is truncated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Edge {
     /// Before the batch that contains the offset.
     Before(Offset),
-    /// Behind it.
+    /// After the batch that contains the offset.
     Behind(Offset),
 }
 
 impl Edge {
-    /// An offset of the batch that is looked for.
+    /// An offset within the batch to locate.
     pub(crate) fn offset(self) -> Offset {
         match self {
             Edge::Before(offset) | Edge::Behind(offset) => offset,
@@ -41,7 +45,8 @@ impl Edge {
 }
 
 impl Log {
-    /// Where what can be read ends below `edge`, whose place could not be; and whether a segment begins there.
+    /// After locating `edge` failed with `error`, returns the end of the readable records below it, and whether a
+    /// segment begins there.
     fn readable_below(&self, edge: Edge, error: &ReadError) -> Option<(Offset, bool)> {
         let sought = edge.offset();
         let from = match error {
@@ -62,14 +67,14 @@ impl Log {
         Some((end, begins(end)))
     }
 
-    /// Whether a truncation to `end` removes records in whose favour compaction has removed earlier ones. What would be left
-    /// could lack the latest value of a key, so nothing is kept.
+    /// Whether truncating to `end` removes records that superseded earlier ones, which compaction has deleted. The
+    /// remaining log could lack a key's latest value, so it must be cleared.
     fn must_clear(&self, end: Offset) -> bool {
         let removed = self.compaction.progress.horizon().removed;
         end < removed.min(self.log_end()) && !Mutant::TruncatesBelowHorizon.is_on()
     }
 
-    /// First offset of what is read at once for `offset`.
+    /// Returns the first offset of the index interval that holds `offset`.
     fn interval_start(&self, offset: Offset) -> Option<Offset> {
         let segment = &self.segments[self.segment_at(offset)?];
         let IndexState::Ready(builder) = &segment.index else {
@@ -82,8 +87,8 @@ impl Log {
 }
 
 impl Store {
-    /// Cuts the log at `offset` (moved down to the start of the batch that contains it); `Done` when the cut is
-    /// durable. Until then appends wait. Below the [horizon](Store::horizon) of a compacted log it [clears](Store::clear) the log.
+    /// Truncates the log to `offset`, rounded down to the start of its batch; `Done` when durable. Until then appends
+    /// wait. An offset below the [horizon](Store::horizon) of a compacted log [clears](Store::clear) the log.
     pub fn truncate(
         &mut self,
         now: Now,
@@ -95,9 +100,11 @@ impl Store {
         self.truncate_to(now, token, partition, offset, Reach::Exact, out);
     }
 
-    /// The same where the place itself may be damaged: then the cut goes deeper, to the end of the last batch before it that can be
-    /// read. Only what cannot be read goes additionally, but the log no longer says that it was there: not for a replica whose word
-    /// counts for committed records.
+    /// Like [`Store::truncate`], but if `offset` lies in damage, truncates further, to the end of the last readable
+    /// batch before it.
+    ///
+    /// Only unreadable records are removed in addition, but the log forgets that they existed. Do not use this on a
+    /// replica that is relied on to hold all committed records.
     pub fn truncate_to_readable(
         &mut self,
         now: Now,
@@ -122,8 +129,11 @@ impl Store {
         self.begin_cut(now, token, partition, offset, reach, is_within, out);
     }
 
-    /// Lets go of the whole log and begins it anew at `offset`, which lies behind its end or before its start: a follower whose leader no longer
-    /// has what follows, or has other records already where this log began. `Done` when that is durable; until then appends wait.
+    /// Discards the whole log and restarts it at `offset`, which lies beyond its end or before its start. `Done` when
+    /// durable; until then appends wait.
+    ///
+    /// This is a follower's full resync, for when the leader has deleted the next records, or has diverged before this
+    /// log's start.
     pub fn start_at(
         &mut self,
         now: Now,
@@ -190,7 +200,7 @@ impl Store {
         }
     }
 
-    /// Goes on with a cut once nothing of the partition is in flight.
+    /// Continues a truncation if the partition has no I/O in flight.
     pub(crate) fn truncate_may_go_on(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
         let Some(log) = self.log(no) else { return };
         let LogState::Cutting {
@@ -207,13 +217,13 @@ impl Store {
             && !log.is_sealing()
             && !self.small.is_writing_any(no)
             && !self.reads.is_reading(no);
-        // What is half written is finished first: a sealing segment gets its exact length.
+        // A sealing segment must first be written completely and get its exact length.
         if log.is_sealing() {
             self.queue_write_back(no);
             return;
         }
         if drained && self.is_out_of_space() && self.commit.control_room() < CUT_RECORD_ROOM {
-            // Once carried out in memory it could only wait.
+            // Fail now: once applied in memory, the truncation could only wait for journal space.
             return self.abandon_cut(now, no, token, CommandError::NoSpace, out);
         }
         if drained {
@@ -230,7 +240,7 @@ impl Store {
         }
     }
 
-    /// The cut's place is known, or `edge` could not be read.
+    /// Continues a truncation with the position of `edge`, or with the error from locating it.
     pub(crate) fn cut_located(
         &mut self,
         now: Now,
@@ -250,7 +260,7 @@ impl Store {
             return;
         };
         let result = result.map_err(|error| {
-            // Where what is damaged begins is known, and a cut there takes nothing else.
+            // The start of the damage is a known batch boundary, so an exact truncation to it is safe too.
             let may = |(end, _): &(Offset, bool)| reach == Reach::Readable || *end == to;
             let end = log.readable_below(edge, &error).filter(may);
             (error, end)
@@ -259,7 +269,7 @@ impl Store {
             Ok(place) => {
                 self.record_cut(now, no, place.base, place.segment, place.pos, &place.prefix, out);
             }
-            // Nothing of the segment is left: no byte of it is needed.
+            // The whole segment is removed, so none of its bytes are needed.
             Err((_, Some((end, true)))) => self.record_cut(now, no, end, end, Pos(0), &[], out),
             Err((_, Some((end, false)))) => self.locate(now, no, Edge::Behind(Offset(end.0 - 1)), out),
             Err((error, None)) => self.abandon_cut(now, no, token, CommandError::Unreadable(error), out),
@@ -353,7 +363,7 @@ impl Store {
         if let Some(producers) = producers {
             log.producers = producers;
         }
-        // With those goes all that belongs to them.
+        // The indexes of the removed segments are set aside together with them.
         log.stale_indexes
             .retain(|base| !gone.iter().any(|s| s.base == *base));
         let (dirty_after, memory_after) = (log.dirty(), log.memory());
@@ -384,8 +394,9 @@ impl Store {
         }
     }
 
-    /// A truncation below damage may have removed committed records, so the log stands only for the epochs that it still has. The
-    /// journal says so with an `EpochStart` of epoch 0, which no table takes after another epoch.
+    /// Withdraws the accepted leader epoch. A truncation below damage may have removed committed records, so the log
+    /// can vouch only for the epochs that it still holds. The journal encodes this as an `EpochStart` of epoch 0, which
+    /// cannot otherwise follow another epoch.
     fn withdraw_accepted_epoch(&mut self, now: Now, no: LogNo) {
         let Some(log) = self.log_mut(no) else { return };
         let (partition, epoch, start) = (log.id, LeaderEpoch(0), log.log_end());
@@ -398,7 +409,7 @@ impl Store {
         self.commit.push(now, record, Body::None, Effect::None);
     }
 
-    /// The cut is durable: files above it are set aside, appends go on.
+    /// Completes a durable truncation: sets the removed files aside and resumes appends.
     pub(crate) fn truncate_durable(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
         let Some(log) = self.log_mut(no) else { return };
         let LogState::Cutting {
@@ -430,8 +441,8 @@ impl Store {
         self.queue_write_back(no);
     }
 
-    /// On a full disk: gives up a cut that waits for bytes which find no place, or whose record would. One that can go
-    /// on is kept.
+    /// On a full disk, fails a truncation if its record, or the write-back that it waits for, lacks space. Otherwise
+    /// the truncation stays queued.
     pub(crate) fn refuse_cut_for_space(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
         let no_record = self.commit.control_room() < CUT_RECORD_ROOM;
         let Some(log) = self.log(no) else { return };
@@ -445,7 +456,7 @@ impl Store {
         };
         let no_place =
             log.is_sealing() && log.place_error == DiskError::NoSpace && now.mono < log.place_retry_at;
-        // A place that is being looked for comes, and must not be taken for that of a later cut.
+        // A position lookup in flight must finish first. Otherwise a later truncation could receive its result.
         if self.reads.is_reading(no) || !(no_place || no_record) {
             self.cuts.push(no);
             return;
@@ -453,7 +464,7 @@ impl Store {
         self.abandon_cut(now, no, token, CommandError::NoSpace, out);
     }
 
-    /// Gives up a cut whose place is not found yet: the partition was fenced.
+    /// Fails a truncation that is not yet journaled, because the partition was fenced.
     pub(crate) fn refuse_cut(&mut self, no: LogNo, reason: FenceReason, out: &mut Outbox) {
         let Some(log) = self.log_mut(no) else { return };
         if let LogState::Cutting {
@@ -472,7 +483,7 @@ impl Store {
     }
 }
 
-/// Position of the batch that contains `offset` in a run of batches that begins at `at`; with its base offset.
+/// Returns the position and header of the batch that contains `offset`, among batches that begin at position `at`.
 pub(crate) fn find_batch(bytes: &[u8], at: Pos, offset: Offset) -> Option<(Pos, BatchHeader)> {
     let mut pos = at;
     let mut rest = bytes;

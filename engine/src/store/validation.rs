@@ -21,11 +21,11 @@ use crate::limits::MAX_BATCH_BYTES;
 use crate::partition::requests::AppendRequest;
 use crate::types::PartitionId;
 
-/// What a batch is held against.
+/// The rules that a batch must satisfy.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Rules {
-    /// With `LogAppendTime` the producer's timestamps do not count.
+    /// With `LogAppendTime`, the producer's timestamps are ignored.
     pub timestamp_type: TimestampType,
     /// The timestamps that a record may have, besides -1 for none.
     pub timestamps: RangeInclusive<i64>,
@@ -33,7 +33,7 @@ pub struct Rules {
     pub decompress: bool,
     /// A batch with another codec (see [`batch::attribute::CODEC`]) is checked and recompressed. `None` keeps the producer's.
     pub codec: Option<u16>,
-    /// The size that a recompressed batch may have.
+    /// The maximum size of a recompressed batch.
     pub max_recompressed_bytes: usize,
     /// The log is compacted: every record needs a key, and a batch may expand to [`MAX_BATCH_BYTES`] at most.
     pub is_compacted: bool,
@@ -97,7 +97,7 @@ pub enum Rejection {
 #[derive(Debug)]
 pub struct Validated {
     pub(crate) request: AppendRequest,
-    /// Has the true maximum timestamp.
+    /// The header, with the maximum timestamp corrected.
     pub(crate) header: BatchHeader,
 }
 
@@ -109,7 +109,7 @@ pub struct Outcome {
     pub token: u64,
     /// The request's partition.
     pub partition: PartitionId,
-    /// The append, or why there is none.
+    /// The validated append, or the reason for its rejection.
     pub result: Result<Validated, Rejection>,
 }
 
@@ -118,7 +118,7 @@ pub struct Outcome {
 pub struct Validator {
     /// The oldest batch of each partition.
     running: Scheduler<Validation>,
-    /// The batches behind it. A partition has an entry exactly while it has a running batch.
+    /// The batches after the oldest. A partition has an entry exactly while it has a running batch.
     queued: BTreeMap<PartitionId, VecDeque<Validation>>,
     queued_bytes: usize,
     max_bytes: usize,
@@ -136,7 +136,8 @@ impl Validator {
         }
     }
 
-    /// Starts on a batch. Returns its outcome if that needs no waiting; otherwise [`Validator::run`] will.
+    /// Starts validating a batch. Returns the outcome if it is available immediately; otherwise [`Validator::run`]
+    /// returns it later.
     #[must_use]
     pub fn submit(&mut self, request: AppendRequest, rules: Rules) -> Option<Outcome> {
         let (token, partition) = (request.token, request.partition);

@@ -1,4 +1,4 @@
-//! What the owner of a store can look up at once: nothing here changes a log, and nothing waits for a disk.
+//! Read-only queries on a store. None of them waits for the disk.
 
 use crate::error::FenceReason;
 use crate::formats::producers::Producer;
@@ -11,7 +11,7 @@ use crate::store::{Store, Unread};
 use crate::types::{LeaderEpoch, Offset, PartitionId};
 
 impl Store {
-    /// Where a partition stands; `None` when it is unknown, dropped, or was not created in this life.
+    /// Returns a partition's offsets and state; `None` if it is unknown, deleted, or was not created in this run.
     #[must_use]
     pub fn view(&self, partition: PartitionId) -> Option<PartitionView> {
         let log = self.find(partition).ok()?;
@@ -27,11 +27,12 @@ impl Store {
         Some(self.find(partition).ok()?.durable_start)
     }
 
-    /// (Largest own epoch at or below `epoch`, its exclusive end), for a follower that asks where logs part
-    /// (`docs/internals/replication.md`). `None` when the log never saw an epoch.
+    /// Returns the log's largest leader epoch at or below `epoch` and its exclusive end offset, as in Kafka's
+    /// `OffsetForLeaderEpoch`. A follower uses it to find where the logs diverge (`docs/internals/replication.md`).
+    /// `None` if the log never had an epoch.
     ///
     /// # Errors
-    /// [`Unread`]: to be asked again when [`Store::read_epochs`] is answered.
+    /// [`Unread`]: call [`Store::read_epochs`], and retry when it completes.
     pub fn end_offset_for(
         &self,
         partition: PartitionId,
@@ -56,19 +57,19 @@ impl Store {
         entries.map(|entry| (entry.epoch, entry.start))
     }
 
-    /// The leader epoch of the record at an offset, or that it would have at the log's end; `None` where the table in memory does not
-    /// reach back.
+    /// The leader epoch of the record at `offset`; at the log end, that of the next record. `None` if the offset is
+    /// older than the in-memory epoch table.
     #[must_use]
     pub fn epoch_at(&self, partition: PartitionId, offset: Offset) -> Option<LeaderEpoch> {
         self.find(partition).ok()?.epochs.epoch_at(offset)
     }
 
-    /// Partitions that were recovered or created, with whether the owner asked for them in this life.
+    /// Recovered and created partitions, each with whether the owner has created it in this run.
     pub fn partitions(&self) -> impl Iterator<Item = (PartitionId, bool)> + '_ {
         self.logs.iter().flatten().map(|log| (log.id, log.served))
     }
 
-    /// Partitions that take no appends, including those that were recovered and not asked for yet.
+    /// Partitions that accept no appends, including recovered ones that the owner has not created yet.
     pub fn fenced_partitions(&self) -> impl Iterator<Item = PartitionId> + '_ {
         let logs = self.logs.iter().flatten().filter(|log| !log.is_dropping());
         logs.filter(|log| self.fenced.or(log.fenced).is_some())
@@ -92,15 +93,15 @@ impl Store {
         self.commit.latencies.drain(..)
     }
 
-    /// Mono time at which the oldest write in flight was issued that acknowledgements wait for: a frame of the journal, or
-    /// a large batch on its way to its segment.
+    /// The monotonic issue time of the oldest write in flight that acknowledgements wait for: a journal frame or an
+    /// extent.
     #[must_use]
     pub fn oldest_journal_write(&self) -> Option<u64> {
         let writes = [self.commit.oldest_issue(), self.runs.oldest_issue()];
         writes.into_iter().flatten().min()
     }
 
-    /// Gauges; walks the partitions.
+    /// Returns the gauges. Iterates over all partitions.
     #[must_use]
     pub fn gauges(&self) -> StoreGauges {
         let mut gauges = StoreGauges {
@@ -132,7 +133,7 @@ impl Store {
         gauges
     }
 
-    /// Why the shard takes no writes, if so.
+    /// Why the shard is fenced, if it is.
     #[must_use]
     pub fn fenced(&self) -> Option<FenceReason> {
         self.fenced
@@ -144,7 +145,7 @@ impl Store {
         log.into_iter().flat_map(|log| log.producers.iter())
     }
 
-    /// The largest time of a partition's records; `None` when no record has one.
+    /// The largest timestamp of a partition's records; `None` if no record has one.
     ///
     /// # Errors
     /// [`Unread`]: not all indexes are in memory. [`Store::offset_for_time`] reads what it needs.
@@ -160,7 +161,7 @@ impl Store {
     /// Epoch of the last record in the log; `None` when there is none.
     ///
     /// # Errors
-    /// [`Unread`]: to be asked again when [`Store::read_epochs`] is answered.
+    /// [`Unread`]: call [`Store::read_epochs`], and retry when it completes.
     pub fn last_record_epoch(&self, partition: PartitionId) -> Result<Option<LeaderEpoch>, Unread> {
         match self.find(partition) {
             Ok(log) => log.last_record_epoch().map_err(|_: Missing| Unread),
@@ -168,7 +169,7 @@ impl Store {
         }
     }
 
-    /// About how many bytes the records in `from..to` take; see [`crate::partition::log::Log::bytes_between`].
+    /// The approximate size in bytes of the records in `from..to`; see [`crate::partition::log::Log::bytes_between`].
     #[must_use]
     pub fn bytes_between(&self, partition: PartitionId, from: Offset, to: Offset) -> u64 {
         let log = self.find_no(partition).and_then(|no| self.log(no));

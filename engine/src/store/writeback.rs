@@ -1,8 +1,11 @@
-//! Write-back of durable bytes from memory to segments, sealing, and the memory that bytes may keep.
+//! Writes durable bytes from memory back to segments, seals segments, and evicts cached tails.
 //!
-//! Invariants: only durable bytes are written, in whole blocks, each once (the last block of a sealing segment padded
-//! with zeros, its file then cut to the exact end); a failed write fences the partition in the same step and is never
-//! retried, except that a full disk is waited out, since the same bytes are then written again from memory.
+//! Invariants:
+//!
+//! - Only durable bytes are written, in whole blocks, and each block once. A sealing segment's last block is padded
+//!   with zeros, and its file is then truncated to the exact length.
+//! - A failed write fences the partition in the same step and is never retried. The exception is a full disk: the same
+//!   bytes are written again from memory once there is space.
 
 use std::collections::VecDeque;
 
@@ -20,11 +23,11 @@ use crate::store::{Outbox, Pending, Store};
 use crate::types::LogNo;
 use crate::types::{Now, Offset, Pos};
 
-/// Bytes that may be written back per journal byte while there is time, and when none is left: in between
-/// write-back keeps up.
+/// Write-back bytes per journal byte, at the lowest and the highest urgency. Write-back keeps up with appends somewhere
+/// in between.
 const CALM_SHARE: f64 = 1.0 / 32.0;
 const URGENT_SHARE: f64 = 4.0;
-/// Share of the memory for dirty bytes that a burst may use up before write-back takes more of the device.
+/// Fraction of the dirty limit that a burst may use before write-back takes more of the device.
 const CALM_DIRTY: f64 = 2.0 / 3.0;
 /// Write-backs of one segment in flight at once.
 const PER_SEGMENT: usize = 4;
@@ -34,9 +37,9 @@ const PER_SEGMENT: usize = 4;
 pub(crate) struct WriteBack {
     /// Logs with something worth writing.
     queue: VecDeque<LogNo>,
-    /// Logs whose placing failed with bytes already accepted.
+    /// Logs whose allocation failed and may need a retry for accepted bytes.
     pub(crate) retry: Vec<LogNo>,
-    /// What was accepted met a full disk, and nothing found place since.
+    /// Accepted bytes hit a full disk, and no allocation or write has succeeded since.
     pub(crate) full: bool,
     /// Operations in flight.
     pub(crate) in_flight: usize,
@@ -44,7 +47,7 @@ pub(crate) struct WriteBack {
     pub(crate) dirty: u64,
     /// Bytes of tails in memory.
     pub(crate) memory: u64,
-    /// Written runs that may leave memory, oldest first.
+    /// Written ranges that may be evicted from memory, oldest first.
     cache: VecDeque<(LogNo, Offset, Pos)>,
 }
 
@@ -65,7 +68,7 @@ impl Store {
         let worth = open.any(|segment| match segment.state() {
             SegmentState::Active => {
                 let ready = segment.writable_end().0.saturating_sub(segment.submitted.0);
-                // What lies before an extent keeps it, and all behind it, in memory.
+                // Unwritten bytes before an extent keep the extent and all later bytes in memory.
                 ready >= least.min(if segment.extents.is_empty() { least } else { 1 })
                     || (ready > 0
                         && pin.is_some_and(|(base, pos)| segment.base < base || segment.submitted < pos))
@@ -103,7 +106,7 @@ impl Store {
         pace.filter(|pace| self.write_back.in_flight < pace.depth)
     }
 
-    /// When write-back goes on although nothing happens.
+    /// Returns when paced write-back must resume even without an event.
     pub(crate) fn write_back_due(&self) -> Option<u64> {
         let waits = !self.write_back.queue.is_empty() && self.write_back.in_flight == 0;
         self.io
@@ -111,9 +114,10 @@ impl Store {
             .filter(|_| waits && self.fenced.is_none() && self.stop != Stop::Finished)
     }
 
-    /// Bytes to write back for each byte of the journal: few while a third of the memory for dirty bytes and half of the
-    /// journal are free, more as one is used up, and with a little less of the journal free as many as let a checkpoint
-    /// that waits for write-back end in time.
+    /// Returns the write-back bytes allowed per journal byte.
+    ///
+    /// The share is minimal while a third of the dirty limit and half of the journal are free, and rises as either
+    /// fills. Below 45% of free journal, it is also high enough for a waiting checkpoint to finish in time.
     pub(crate) fn write_back_share(&self) -> f64 {
         if self.is_stopping() {
             return URGENT_SHARE;
@@ -190,8 +194,8 @@ impl Store {
                 base,
                 end: to,
                 bytes,
-                // A sync of its own tells a bad sector, which fences a partition, from a failed flush, which fences the shard.
-                // After a small write it would cost more than it saves.
+                // A separate sync distinguishes a bad sector, which fences the partition, from a failed flush, which
+                // fences the shard. After a small write the sync would cost more than it saves.
                 then_sync: pace.sync && bytes >= self.cfg.calm_bytes / 2,
             });
             self.write_back.in_flight += 1;
@@ -210,8 +214,8 @@ impl Store {
         }
     }
 
-    /// Empties the device's cache of a piece that was written, so that the next frame of the journal has not to wait for it;
-    /// `false` if that is of no use any more.
+    /// Flushes a written piece from the device cache, so that the next journal frame does not have to. Returns `false`
+    /// if the sync is no longer useful.
     pub(crate) fn sync_written(
         &mut self,
         log: LogNo,
@@ -267,7 +271,7 @@ impl Store {
                 self.place_failed(now, no, DiskError::NoSpace, out);
             }
             Err(_) => {
-                // It is over too: a drop waits until nothing is in flight.
+                // Mark the write as ended, because a deletion waits until nothing is in flight.
                 segment.write_refused(end);
                 self.fence_partition(no, FenceReason::SegmentFailed, out);
             }
@@ -275,7 +279,7 @@ impl Store {
         self.queue_write_back(no);
     }
 
-    /// The bytes of a segment that are in its file reach further than `before`.
+    /// Updates the dirty bytes and the cache after a segment's written position has advanced from `before`.
     pub(crate) fn written_moved(&mut self, no: LogNo, base: Offset, before: Pos, out: &mut Outbox) {
         let Some(log) = self.log_mut(no) else { return };
         let (fenced, is_cold) = (log.fenced.is_some(), log.is_catching_up);
@@ -293,7 +297,8 @@ impl Store {
         self.segment_written(no, base, out);
     }
 
-    /// Write-back of a segment moved on: seal it, write what follows its bytes, release a waiting checkpoint.
+    /// Follows up on write-back progress: writes epochs and index blocks, seals the segment, and releases a waiting
+    /// checkpoint.
     pub(crate) fn segment_written(&mut self, no: LogNo, base: Offset, out: &mut Outbox) {
         self.write_epochs(no, out);
         self.write_index_blocks(no, base, out);
@@ -310,7 +315,7 @@ impl Store {
 
     /// Gives a sealing segment's file its exact length.
     fn cut_file(&mut self, no: LogNo, base: Offset, file: FileId, out: &mut Outbox) {
-        // Segments seal in order: what is not sealed is always a suffix of the log.
+        // Segments seal in order, so the unsealed ones are always a suffix of the log.
         if self.log(no).and_then(Log::first_unsealed) != Some(base) {
             return;
         }
@@ -342,7 +347,7 @@ impl Store {
         segment.set_state(SegmentState::Sealed);
         self.write_seal(no, base, out);
         self.checkpoint.sealed.push((no, base));
-        // The next one may have waited for this one.
+        // The next segment may have waited for this one to seal.
         self.queue_write_back(no);
         self.unpin(no);
     }
@@ -360,7 +365,7 @@ impl Store {
         let base = log.active().base;
         log.active_mut().set_state(SegmentState::Sealing);
         log.push_segment(next);
-        // Files that an earlier life left above this segment lie between two live ones from now on.
+        // Files that an earlier run left above this segment now lie between two live segments.
         let unlisted = log.listing != Listing::Known && !log.leftovers;
         log.leftovers |= unlisted;
         let useless = log.producers.is_empty() || log.producers.is_stale();
@@ -379,12 +384,12 @@ impl Store {
                 out,
             );
         }
-        // A segment whose last whole block was already written needs no more than its cut.
+        // If the last block is already written, only the file's truncation remains.
         self.segment_written(no, base, out);
         self.queue_write_back(no);
     }
 
-    /// Writes the table of epochs to its file, if that is due.
+    /// Writes the leader epoch checkpoint file if the epochs have changed.
     pub(crate) fn write_epochs(&mut self, no: LogNo, out: &mut Outbox) {
         let Some(log) = self.log_mut(no) else { return };
         if !log.epochs_dirty || log.dir != crate::partition::log::DirState::Made {
@@ -410,7 +415,7 @@ impl Store {
         );
     }
 
-    /// What replay found in segments already may leave memory as if it had been written now.
+    /// Makes the replayed bytes that were already in their segments eligible for eviction.
     pub(crate) fn adopt_written(&mut self, no: LogNo) {
         let Some(log) = self.logs.get(no.0 as usize).and_then(Option::as_ref) else {
             return;
@@ -420,19 +425,19 @@ impl Store {
         self.write_back.cache.extend(runs);
     }
 
-    /// Memory that tails may take: half of the budget, as the other half is for bytes that are not written yet.
+    /// The memory limit for tails: half of the budget, or the dirty bytes plus an eighth of the budget if that is more.
     fn memory_bound(&self) -> u64 {
         let half = self.cfg.memory_bytes / 2;
         half.max(self.write_back.dirty.saturating_add(half / 4))
     }
 
-    /// Whether tails may have room for more than they hold. *10,000 of them that took 60 KiB each have chunks of 64 KiB next, 640 MB, whatever
-    /// the budget.*
+    /// Whether tails may reserve capacity ahead of need. Without this limit, 10,000 tails that took 60 KiB each would
+    /// allocate chunks of 64 KiB next, 640 MB in all, regardless of the budget.
     pub(crate) fn has_memory_to_spare(&self) -> bool {
         self.write_back.memory < self.memory_bound() / 8 * 9
     }
 
-    /// Lets bytes leave memory that are in their segments, oldest first, while the budget is exceeded.
+    /// Evicts written bytes, oldest first, while the memory limit is exceeded.
     fn evict(&mut self) {
         while self.write_back.memory > self.memory_bound() {
             let Some((no, base, pos)) = self.write_back.cache.pop_front() else {
@@ -447,13 +452,13 @@ impl Store {
         let Some(segment) = self.log_mut(no).and_then(|log| log.segment_mut(base)) else {
             return;
         };
-        // A cut may have taken the run back: what was appended there since is in no file yet.
+        // A truncation may have removed the range, and bytes appended there since are not in the file yet.
         let floor = pos.min(segment.written).floor(BLOCK as u64);
         let freed = segment.tail.evict(floor) + segment.tail.shrink(floor);
         self.write_back.memory = self.write_back.memory.saturating_sub(freed);
     }
 
-    /// The list of written runs must not outgrow what it describes.
+    /// Bounds the list of written ranges, so that it cannot outgrow the data that it describes.
     fn bound_cache(&mut self) {
         const MAX_RUNS: usize = 1 << 16;
         while self.write_back.cache.len() > MAX_RUNS {

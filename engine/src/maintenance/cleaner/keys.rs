@@ -14,7 +14,7 @@ const SLOT_BYTES: usize = 17;
 /// Keys are spread over small tables, so that growing one never stalls the shard.
 const TABLE_SLOTS: usize = 4096;
 
-/// The key of the hash. Whoever knew it could write a record that takes the place of another key's.
+/// The hash key. A client that knew it could craft a key collision, and so delete another key's record.
 #[derive(Clone, Copy)]
 pub(super) struct Secret(SipHasher13);
 

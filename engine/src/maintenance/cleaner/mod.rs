@@ -30,7 +30,7 @@ use plan::{CompactedLog, Missing, Plan};
 use splice::Splice;
 
 const DEFAULT_MEMORY: u64 = 128 << 20;
-/// A log whose pass failed rests for this long, doubled with each failure in a row.
+/// Backoff after a failed pass, doubled with each consecutive failure.
 const RETRY_MS: u64 = 1_000;
 const MAX_DOUBLINGS: u32 = 6;
 
@@ -143,7 +143,7 @@ pub(crate) struct Cleaner {
     history: BTreeMap<LogNo, History>,
     queue: VecDeque<Queued>,
     running: Option<Running>,
-    /// With whether it is being discarded.
+    /// The running splice, and whether it is being discarded.
     splice: Option<(Splice, bool)>,
     /// There is work that no completion will announce.
     is_ready: bool,
@@ -350,7 +350,7 @@ impl Cleaner {
         self.stats.busy_ns += now
             .mono
             .saturating_sub(std::mem::replace(&mut running.accounted_at, now.mono));
-        // Asked for early, so that they complete beside the work.
+        // Request the checkpoints early, so that they complete during the pass.
         cx.has_checkpoints(queued.log, queued.checkpoints);
         let result = match running.failure.take() {
             Some(failure) => Err(failure),
@@ -432,7 +432,7 @@ impl Cleaner {
             tracing::error!(partition = %log.id, topic = %log.name, "compaction failed and will be retried: {failure}");
         }
         if let Failure::Read(ReadError::Disk(_)) = failure {
-            // It finds out how far the damage reaches, which repair needs to know.
+            // The scrub finds the extent of the damage, which repair needs.
             cx.push(no, Task::Scrub);
         }
     }

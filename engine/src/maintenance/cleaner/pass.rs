@@ -130,7 +130,7 @@ pub(super) struct Outcome {
 #[derive(Debug)]
 pub(super) struct Pass {
     log: LogNo,
-    /// A swap needs so many completed checkpoints.
+    /// The number of completed checkpoints that a swap needs.
     checkpoints: u64,
     /// The log start when it began.
     start: Offset,

@@ -24,9 +24,9 @@ use crate::partition::segment::SegmentState;
 use crate::partition::task::{Job, Task};
 use crate::types::{LogNo, Now, Offset};
 
-/// Without a usable copy for so long, other damage gets its turn.
+/// After this long without a usable copy, the splice yields to other damage.
 const PATIENCE_MS: u64 = 5_000;
-/// Copies are refused while so much waits for the device.
+/// Copies are refused while this many bytes wait for the device.
 const MAX_QUEUED: usize = 8 << 20;
 
 /// The horizon that a log will have with the copies so far.

@@ -90,7 +90,7 @@ impl Swap {
         self.checkpoints.is_some()
     }
 
-    /// From the rename on there is no way back.
+    /// From the rename on, the swap cannot be undone.
     pub(super) fn is_committing(&self) -> bool {
         self.step >= Step::Rename
     }
@@ -140,7 +140,7 @@ impl Swap {
         self.check()?;
         let log = cx.log(self.log).ok_or(Failure::Stale)?;
         match (self.step, self.file) {
-            // A file of the same name may be on its way out.
+            // A file of the same name may be in the middle of a rename.
             (Step::Nothing, _) if log.renaming == 0 => self.open(cx),
             (Step::Open | Step::Write, Some(file)) => self.write(file, cx),
             (Step::Resize, Some(file)) if !Mutant::SwapBeforeSync.is_on() => {

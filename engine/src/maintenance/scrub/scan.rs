@@ -1,4 +1,4 @@
-//! One partition on its way through the scrub, and what it does next.
+//! The scrub's position in one partition, and the choice of its next step.
 
 use crate::clock::WallTime;
 use crate::formats::index::SegmentIndex;
@@ -8,40 +8,40 @@ use crate::partition::log::{Listing, Log, LogState};
 use crate::partition::segment::{FileState, IndexState, Segment};
 use crate::types::{LogNo, Offset, Pos};
 
-/// About so much is read at once; at least one interval.
+/// Approximate read size; a read covers at least one interval.
 const READ: u64 = 128 << 10;
 
-/// How sure it is of bad bytes at its position.
+/// How often the bytes at the scan's position have failed verification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Doubt {
     Nothing,
-    /// They were read once.
+    /// They failed once.
     Once,
-    /// They were read twice, and then scanned again or rewritten.
+    /// They failed twice, and were then rescanned or rewritten.
     Judged,
 }
 
-/// One partition on its way through the scrub.
+/// The scrub of one partition.
 #[derive(Debug)]
 pub(super) struct Scan {
     pub(super) log: LogNo,
-    /// The owner waits for it.
+    /// The owner requested this scan.
     pub(super) asked: bool,
     pub(super) began_ms: i64,
     /// Everything before this byte of this segment is checked.
     pub(super) segment: Offset,
     pub(super) pos: Pos,
     pub(super) doubt: Doubt,
-    /// A batch that may have healed has so many bytes.
+    /// The size of a damaged batch that is being rechecked.
     pub(super) needed: u64,
-    /// The partition's directory was asked for its files.
+    /// The scan has requested a directory listing.
     pub(super) listed: bool,
-    /// It opened the segment's file, of which so much had been handed to the disk then.
+    /// Set if the scan opened the segment's file: the segment's `submitted` position at that time.
     pub(super) opened: Option<Pos>,
-    /// It had the index loaded, so often since it last read.
+    /// Whether the scan loaded the index, and the number of loads since its last read.
     pub(super) loaded: bool,
     pub(super) loads: u32,
-    /// What had been read of all segments when the load began, until that is paid for.
+    /// The store's `read_bytes` when the load began, until the load is charged to the rate limit.
     pub(super) unpaid: Option<u64>,
 }
 
@@ -80,13 +80,13 @@ impl Scan {
 pub(super) enum Look {
     /// The partition is done, or gone.
     Leave,
-    /// It goes on with this segment.
+    /// Continue with this segment.
     Enter(Offset),
     Wait,
     List,
     Load,
     Open,
-    /// These bytes are not looked at.
+    /// Skip to this position.
     Pass(Pos),
     Read {
         file: FileId,
@@ -100,12 +100,12 @@ pub(super) fn on_disk(segment: &Segment) -> u64 {
     segment.written.min(segment.end()).0
 }
 
-/// Whether the disk may have the bytes after all: not those that were lost before, and nobody wants what was given up.
+/// Whether damage may turn out to be intact on a reread. This excludes lost ranges and those that were given up.
 pub(super) fn is_worth_a_look(log: &Log, damage: &Damage) -> bool {
     damage.cause == Cause::Rotten && log.given_up_at(Offset(damage.offsets.start)).is_none()
 }
 
-/// What to do about a segment that a scan is at; `None` when it is done with it.
+/// Returns the next step in the scan's current segment, or `None` if the segment is done.
 fn look_at(log: &Log, segment: &Segment, scan: &Scan) -> Option<Look> {
     let end = Pos(on_disk(segment));
     if scan.opened.is_some() && segment.allocating.is_some() {
@@ -117,7 +117,7 @@ fn look_at(log: &Log, segment: &Segment, scan: &Scan) -> Option<Look> {
     let IndexState::Ready(builder) = &segment.index else {
         return match segment.is_loading() {
             true => Some(Look::Wait),
-            // A load that failed twice is left to readers, who are told why.
+            // After two failed loads, skip the segment; readers will get the error.
             false => (scan.loads < 2).then_some(Look::Load),
         };
     };
@@ -134,7 +134,7 @@ fn look_at(log: &Log, segment: &Segment, scan: &Scan) -> Option<Look> {
         Some(damage) => return Some(Look::Pass(Pos(damage.bytes.end))),
         None => match next_intervals(log, builder.index(), scan, end) {
             Some(range) => range,
-            // Behind the closed intervals nothing is looked at but damage.
+            // Beyond the closed intervals, only known damage is checked.
             None => return next_damage(log, scan, end).map(Look::Pass),
         },
     };
@@ -145,7 +145,8 @@ fn look_at(log: &Log, segment: &Segment, scan: &Scan) -> Option<Look> {
     })
 }
 
-/// Where the bytes of a segment begin that are not below the log start: nobody reads those, and damage there is forgotten.
+/// Returns the position of the log start in a segment. Earlier bytes are never served, and damage in them is not
+/// recorded.
 fn first_wanted(log: &Log, segment: &Segment, index: &SegmentIndex) -> Pos {
     if log.log_start <= segment.base {
         return Pos(0);
@@ -155,7 +156,7 @@ fn first_wanted(log: &Log, segment: &Segment, index: &SegmentIndex) -> Pos {
         .map_or(index.end(), |first| first.pos)
 }
 
-/// Where the next damage of the segment begins that may be readable again.
+/// Returns the position of the segment's next damage that is worth rechecking.
 fn next_damage(log: &Log, scan: &Scan, end: Pos) -> Option<Pos> {
     let ahead = |d: &&Damage| d.segment == scan.segment && (scan.pos.0 + 1..end.0).contains(&d.bytes.start);
     let ahead = log
@@ -166,7 +167,7 @@ fn next_damage(log: &Log, scan: &Scan, end: Pos) -> Option<Pos> {
     ahead.map(|d| Pos(d.bytes.start)).min()
 }
 
-/// Whole intervals from the scan's position on that are in the file; one that damage meets comes alone.
+/// Returns the next whole intervals that are in the file. An interval with known damage is read alone.
 fn next_intervals(log: &Log, index: &SegmentIndex, scan: &Scan, end: Pos) -> Option<(Pos, Pos)> {
     let from = index.covering(scan.pos)?.pos;
     let most = if scan.doubt == Doubt::Nothing {

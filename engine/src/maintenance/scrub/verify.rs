@@ -1,4 +1,4 @@
-//! What the scrub makes of the bytes that it has read.
+//! Verifies the bytes that the scrub has read, and handles failures.
 
 use super::scan::{Doubt, Scan, is_worth_a_look};
 use super::{B, Scrub};
@@ -13,7 +13,7 @@ use crate::partition::task::{Purpose, Task};
 use crate::types::{LogNo, Offset, Pos};
 
 impl Scrub {
-    /// Whether the segment is still there.
+    /// Ends the scrub's read or write. Returns whether the segment still exists.
     fn end_operation(&mut self, no: LogNo, base: Offset, cx: &mut Context<'_>) -> bool {
         self.busy = false;
         let segment = cx.segment_mut(no, base);
@@ -36,7 +36,7 @@ impl Scrub {
         match result {
             Ok(Done::Read(read)) => {
                 cx.stats.scrubbed_bytes += read.len() as u64;
-                // A file that ends early is as bad as one with other bytes.
+                // A file that ends early counts as corrupt.
                 let bytes = cx
                     .segment(no, base)
                     .and_then(|segment| segment.complete_range(range.0, range.1, &read));
@@ -90,18 +90,18 @@ impl Scrub {
                 cx.push(no, Task::NoteDamage(damage));
                 scan.go_on_at(to);
             }
-            // The walk finds the batches good, or readers are served from memory until a later round.
+            // Either the rescan found the batches intact, or reads are served from memory until a later round.
             (Doubt::Judged, _) => scan.go_on_at(to),
         }
     }
 
-    /// Writes blocks that are wrong in their file again from memory.
+    /// Rewrites corrupt blocks of the file from memory.
     fn rewrite(&mut self, no: LogNo, base: Offset, (from, to): (Pos, Pos), cx: &mut Context<'_>) {
         let fenced = cx.log(no).is_some_and(|log| log.fenced.is_some());
         let Some(segment) = cx.segment_mut(no, base) else {
             return;
         };
-        // The last block of a sealed segment would make its file longer: its length is what tells where it ends.
+        // Do not write a sealed segment's last block: that would extend the file, whose length marks the segment's end.
         let whole = segment.written.min(segment.end().floor(B));
         let FileState::Open(file) = segment.file else {
             return;
@@ -119,7 +119,8 @@ impl Scrub {
             file,
             pos: from.0,
             bufs: segment.write_buffers(from, to),
-            // The journal may have let go of them: until a checkpoint, a power cut would bring the wrong ones back.
+            // The journal may no longer hold these bytes, so a power loss before the next checkpoint would undo an
+            // unsynced write.
             sync: true,
         };
         segment.readers += 1;
@@ -127,7 +128,8 @@ impl Scrub {
         cx.push(no, Task::Disk(Purpose::ScrubWrite { segment: base, from }, write));
     }
 
-    /// A failure is one of the segment: what it leaves of the blocks is not known.
+    /// Handles a completed rewrite. A failure fences the partition, because the contents of the blocks are then
+    /// unknown.
     pub(crate) fn write_done(
         &mut self,
         (no, base): (LogNo, Offset),
@@ -160,7 +162,7 @@ fn unreadable(no: LogNo, base: Offset, (from, to): (Pos, Pos), cx: &Context<'_>)
     })
 }
 
-/// The damage at the scan's position, if the disk may have the right bytes after all.
+/// Returns the damage at the scan's position, if it is worth rechecking.
 fn damage_to_recheck(scan: &Scan, cx: &Context<'_>) -> Option<Damage> {
     let log = cx.log(scan.log)?;
     log.damage_on_disk(scan.segment, scan.pos)
@@ -168,8 +170,8 @@ fn damage_to_recheck(scan: &Scan, cx: &Context<'_>) -> Option<Damage> {
         .cloned()
 }
 
-/// Bytes that were damaged were read again: when the first batch is whole, the damage is forgotten and the index is
-/// rebuilt, which finds what is left of it.
+/// Checks a reread damaged range. If its first batch is intact, clears the damage and rebuilds the index, which finds
+/// any damage that remains.
 fn recheck(scan: &mut Scan, damage: &Damage, bytes: &BufSlice, cx: &mut Context<'_>) {
     let (no, base) = (scan.log, scan.segment);
     let Some(log) = cx.log(no) else { return };
@@ -192,7 +194,7 @@ fn recheck(scan: &mut Scan, damage: &Damage, bytes: &BufSlice, cx: &mut Context<
         segment = base.0, at = damage.bytes.start, "previously damaged offsets are intact again");
     cx.forget_damage(no, damage);
     cx.stats.scrub_healed += 1;
-    // So that the next start does not remember it.
+    // Persist the change, so that the damage does not return after a restart.
     cx.push(no, Task::Checkpoint);
     cx.push(no, Task::InvalidateIndex(base));
     scan.go_on_at(Pos(damage.bytes.start));

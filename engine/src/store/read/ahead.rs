@@ -9,10 +9,10 @@ use crate::types::Offset;
 
 /// With more readers than this, the device is busy without read-ahead.
 const MAX_STREAMS: usize = 64;
-/// Reads that a lone stream is ahead of its reader; with more streams it is one each.
+/// Reads that a lone stream stays ahead of its reader. With several streams, each gets one.
 const DEPTH: usize = 3;
 
-/// Checked batches that nobody has asked for yet.
+/// Verified batches that no reader has requested yet.
 #[derive(Debug)]
 struct Window {
     log: LogNo,
@@ -38,7 +38,7 @@ impl ReadAhead {
         self.window(log, offset).map(|window| &window.bytes)
     }
 
-    /// Notes what a reader got; whether it continues one of the last `streams` reads.
+    /// Records the offsets that a reader got. Returns whether they continue one of the last `streams` reads.
     pub(super) fn served(&mut self, log: LogNo, offsets: Range<Offset>, streams: usize) -> bool {
         self.windows
             .retain(|window| (window.log, window.offsets.end) != (log, offsets.end));
@@ -52,7 +52,7 @@ impl ReadAhead {
         known.is_some()
     }
 
-    /// Where to read next for the readers of a log, unless they have enough.
+    /// Returns the next offset to read ahead in a log, or `None` if enough is buffered.
     pub(super) fn wanted(&self, log: LogNo) -> Option<Offset> {
         let (_, position) = self.streams.iter().find(|stream| stream.0 == log)?;
         let chain = std::iter::successors(Some(*position), |at| Some(self.window(log, *at)?.offsets.end));
@@ -63,7 +63,7 @@ impl ReadAhead {
             .map(|(_, end)| end)
     }
 
-    /// Whether it fitted `budget` without evicting anything.
+    /// Buffers a window. Returns whether it fit into `budget` without an eviction.
     pub(super) fn keep(
         &mut self,
         log: LogNo,
@@ -86,7 +86,7 @@ impl ReadAhead {
         self.windows.len() == count
     }
 
-    /// The log's records changed.
+    /// Discards a log's read-ahead because its records changed.
     pub(super) fn forget(&mut self, log: LogNo) {
         self.windows.retain(|window| window.log != log);
         self.streams.retain(|stream| stream.0 != log);

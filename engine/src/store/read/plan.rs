@@ -1,4 +1,4 @@
-//! Where the bytes of a read are, and which of them it gets.
+//! Locates the bytes of a read, and selects the batches that it returns.
 
 use super::{Answer, B, Blocked, Next, Place, Wanted};
 use crate::error::ReadError;
@@ -50,7 +50,7 @@ pub(super) fn next_for_bytes(log: &Log, request: &ReadRequest, wanted: Wanted) -
     next_for_offset(log, request.offset, wanted)
 }
 
-/// The range to look at for the batch that contains `offset`.
+/// Plans the read of the batch that contains `offset`.
 pub(super) fn next_for_offset(log: &Log, offset: Offset, wanted: Wanted) -> Next {
     if let Some(damage) = log.damage_at(offset) {
         return refuse_damaged(damage);
@@ -75,7 +75,7 @@ pub(super) fn next_for_offset(log: &Log, offset: Offset, wanted: Wanted) -> Next
     };
     let (open, open_offset) = builder.open_start();
     if offset >= builder.next_offset() {
-        // The walk stopped before the segment's end: what lies behind is damaged.
+        // The index scan stopped before the segment's end, so the rest is damaged.
         return refuse(ReadError::Damaged {
             from: builder.next_offset(),
             to: segment.next,
@@ -130,7 +130,7 @@ pub(super) fn range_end(
     })
 }
 
-/// What has to be in memory for the store to answer `of`.
+/// Plans the next load that the epoch lookup `of` needs.
 pub(super) fn next_for_epochs(log: &Log, of: EpochOf) -> Next {
     let known = match of {
         EpochOf::End(epoch) => log.epoch_end(epoch).map(|_| ()),
@@ -160,8 +160,8 @@ pub(super) fn copy_range(tail: &crate::partition::segment::Tail, from: Pos, to: 
     buf.freeze()
 }
 
-/// Bytes of a read that lies in memory: nothing is copied, and nothing needs a check that was checked on the way in.
-/// `None` when the batches from `from` on do not lead to the offset.
+/// Serves a read from memory, without copying or verifying: the batches were checked when appended. Returns `None` if
+/// the batches from `from` on do not lead to the requested offset.
 pub(super) fn memory_bytes(
     log: &Log,
     segment: Offset,
@@ -203,7 +203,7 @@ pub(super) fn memory_bytes(
     Some(ReadBytes { batches, next })
 }
 
-/// The interval that should hold `offset` does not: nobody knows where it lies.
+/// The error for an offset that is missing from the interval that should hold it.
 pub(super) fn not_found(log: &Log, segment: Offset, offset: Offset) -> ReadError {
     let in_segment = log.segment(segment);
     let interval = in_segment.and_then(|s| match &s.index {
@@ -238,7 +238,8 @@ pub(super) fn disk_bytes(log: &Log, request: &ReadRequest, bytes: &BufSlice) -> 
     Answer::Bytes(ReadBytes { batches, next })
 }
 
-/// Where a cut at `edge` falls in `bytes`, which begin at `from`; `lead` are the bytes of that block before `from`.
+/// Finds the position of a truncation at `edge` in `bytes`, which begin at `from`. `lead` holds the bytes of the same
+/// block before `from`.
 pub(super) fn cut_place(
     log: &Log,
     segment: Offset,
@@ -265,7 +266,7 @@ pub(super) fn cut_place(
         let skip = (pos.0 - from.0) as usize;
         match floor.0.checked_sub(from.0) {
             Some(begin) => bytes[begin as usize..skip].to_vec(),
-            // The cut block begins before the range.
+            // The block of the truncation point begins before the range.
             None => [lead, &bytes[..skip]].concat(),
         }
     };

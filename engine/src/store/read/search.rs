@@ -18,7 +18,7 @@ pub(super) struct Search {
     batches: BufSlice,
     /// Where the current batch starts.
     pos: usize,
-    /// Records below are passed over; rises with each batch that holds no hit.
+    /// Records below this offset are skipped. It rises with each batch that holds no hit.
     from: Offset,
     timestamp: i64,
     stream: Option<Box<RecordStream>>,
@@ -36,7 +36,7 @@ impl Search {
         }
     }
 
-    /// The reader that waits for it.
+    /// The id of the read job that waits for this search.
     pub(super) fn job(&self) -> u64 {
         self.job
     }
@@ -121,7 +121,7 @@ mod tests {
         }
     }
 
-    /// What librdkafka makes with snappy of three records at 1000, 1001 and 1002.
+    /// A Snappy batch as librdkafka builds it, with three records at 1000, 1001 and 1002.
     fn compressed() -> Vec<u8> {
         let mut builder = batch::BatchBuilder::new();
         for timestamp in 1_000..1_003 {
@@ -153,7 +153,7 @@ mod tests {
         assert_eq!(find(0, 1_001), Some((41, 1_001)));
         assert_eq!(find(42, 1_001), Some((42, 1_002)));
         assert_eq!(find(0, 1_003), None);
-        // What cannot be opened is found as a whole.
+        // A batch that cannot be decompressed matches at its first offset.
         let mut damaged = packed.clone();
         *damaged.last_mut().expect("bytes") ^= 0xff;
         damaged[batch::HEADER_BYTES] = 0xff;

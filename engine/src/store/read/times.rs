@@ -24,7 +24,7 @@ pub(super) enum Target {
 }
 
 impl Target {
-    /// The offset to search from and the timestamp to search for, or what must be loaded or read to tell.
+    /// Returns the offset to search from and the timestamp to search for, or the load or read that is needed first.
     pub(super) fn resolve(self, log: &Log, limit: Offset) -> Result<(Offset, i64), Next> {
         if log.listing != Listing::Known && log.oldest < log.segments[0].base {
             return Err(Next::Wait(Blocked::Listing));
@@ -46,7 +46,7 @@ impl Target {
         }
     }
 
-    /// Takes in the interval that [`Target::resolve`] asked for.
+    /// Processes the interval that [`Target::resolve`] requested.
     pub(super) fn read_last_interval(&mut self, bytes: &[u8], limit: Offset) {
         if let Target::Max { in_last_interval, .. } = self {
             let headers = batch::batches(bytes)
@@ -82,7 +82,7 @@ fn max_below(log: &Log, first: usize, limit: Offset, in_last_interval: Option<i6
     Ok(max)
 }
 
-/// The range to look at for `target`; what was given up is passed over.
+/// Plans the next read for `target`, skipping ranges that were given up.
 pub(super) fn next_for_time(log: &Log, searched: Offset, target: Target, limit: Offset) -> Next {
     let (mut searched, timestamp) = match target.resolve(log, limit) {
         Ok((from, timestamp)) => (searched.max(from), timestamp),
@@ -102,7 +102,7 @@ pub(super) fn next_for_time(log: &Log, searched: Offset, target: Target, limit: 
 
 fn look_for_time(log: &Log, from: Offset, timestamp: i64, limit: Offset) -> Next {
     if from < log.segments[0].base.min(limit) {
-        // A file is missing: what it held may be the record.
+        // A missing file may have held the record.
         return refuse(ReadError::Damaged {
             from,
             to: log.segments[0].base,
@@ -115,7 +115,7 @@ fn look_for_time(log: &Log, from: Offset, timestamp: i64, limit: Offset) -> Next
         if !segment.is_untimed() && builder.max_timestamp() < timestamp {
             continue;
         }
-        // An interval without a time may be a hole, whose times are lost with it: the record may have been there.
+        // An interval without a timestamp may be a damaged range, which may have held the record.
         let may_hold = |i: &Interval| i.next > from && (i.max_timestamp >= timestamp || i.max_timestamp < 0);
         let found = builder.index().iter().find(may_hold);
         if let Some(interval) = found {
@@ -142,7 +142,7 @@ fn look_for_time(log: &Log, from: Offset, timestamp: i64, limit: Offset) -> Next
                 to: builder.end(),
             };
         }
-        // The walk stopped before the segment's end: what lies behind is damaged.
+        // The index scan stopped before the segment's end, so the rest is damaged.
         let lost = builder.next_offset().max(from);
         if lost < segment.next.min(limit) {
             return refuse(ReadError::Damaged {

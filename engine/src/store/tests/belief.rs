@@ -1,4 +1,4 @@
-//! What a start may believe of what it finds: syncs that failed before it, snapshots at the edges of journal files.
+//! What recovery may trust: state after failed syncs, and snapshots at the edges of journal files.
 
 use super::*;
 use crate::io::DiskError;
@@ -15,7 +15,7 @@ fn failed_sync(class: FileClass, from: u64) -> Fault {
     Fault::new(eio, When::From(from)).kind(OpKind::Sync).class(class)
 }
 
-/// Lsns of the snapshots, by file.
+/// LSNs of the snapshots, by file.
 fn snapshots(disk: &SimDisk) -> [Option<u64>; SNAPSHOT_FILES.len()] {
     SNAPSHOT_FILES.map(|name| {
         let bytes = disk.peek(&format!("{DIR}/{name}"))?;
@@ -24,8 +24,8 @@ fn snapshots(disk: &SimDisk) -> [Option<u64>; SNAPSHOT_FILES.len()] {
     })
 }
 
-/// A checkpoint begins at the end of a journal file's last frame; the next frame does not fit behind it. The file is
-/// used again while that snapshot is the older one, and the newer one rots.
+/// A checkpoint begins at the end of a journal file's last frame, and the next frame does not fit after it. The file is
+/// reused while that snapshot is the older one, and then the newer one is corrupted.
 #[test]
 fn a_snapshot_at_the_end_of_a_file_does_not_need_the_file() {
     let cfg = StoreConfig {
@@ -66,8 +66,8 @@ fn a_snapshot_at_the_end_of_a_file_does_not_need_the_file() {
     assert_eq!(rig.read_all(), values);
 }
 
-/// The sync of a snapshot fails, yet the next start finds it whole. Then power goes while another one takes the place of
-/// the one before it.
+/// A snapshot's sync fails, yet the next recovery finds it intact. Power is then lost while another snapshot overwrites
+/// its predecessor.
 #[test]
 fn a_snapshot_whose_sync_failed_is_not_the_only_one() {
     // Small, so that files of the journal are used again.
@@ -83,7 +83,7 @@ fn a_snapshot_whose_sync_failed_is_not_the_only_one() {
         let mut rig = Rig::with(disk, 1, cfg.clone(), settings()).expect("recovery");
         values.iter().for_each(|value| rig.append_durably(value));
         assert!(rig.store.commit_stats().files_taken > 5);
-        // The first one of a checkpoint comes before its snapshot is written.
+        // A checkpoint's first sync precedes the write of its snapshot.
         rig.disk.add_fault(failed_sync(FileClass::Checkpoint, 1));
         rig.store.request_checkpoint();
         while rig.store.fenced().is_none() {
@@ -130,8 +130,8 @@ fn a_frame_that_was_seen_stays_though_a_sync_had_failed() {
     }
 }
 
-/// The process is killed under a checkpoint, and again under the next one, which has the same number and entries as long. The body of
-/// the first must not pass under the header of the second.
+/// The process is killed during a checkpoint, and again during the next, which has the same number and entry lengths.
+/// The first one's body must not validate under the second one's header.
 #[test]
 fn what_a_broken_off_checkpoint_left_does_not_pass_for_the_next_one() {
     let break_off = |mut rig: Rig, seed: u64| {
@@ -165,7 +165,8 @@ fn what_a_broken_off_checkpoint_left_does_not_pass_for_the_next_one() {
     }
 }
 
-/// A misdirected write put another shard's snapshot into the place of this one's newest: the others and the journal are ours.
+/// A misdirected write replaced this shard's newest snapshot with another shard's. The other snapshots and the journal
+/// are intact.
 #[test]
 fn a_snapshot_of_another_shard_is_one_that_is_lost() {
     let mut rig = Rig::new();

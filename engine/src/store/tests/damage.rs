@@ -1,4 +1,4 @@
-//! Damage in the journal and in snapshots: what is cut, what is fenced, what still counts (`docs/internals/storage.md`).
+//! Damage in the journal and in snapshots: what is discarded, fenced or kept (`docs/internals/storage.md`).
 
 use super::lifecycle::zero;
 use super::scrub::flip;
@@ -17,7 +17,7 @@ struct OnDisk {
 
 const DIR: &str = "journal/1/0";
 
-/// The frames of the journal's latest life, by address.
+/// The journal frames of the latest run, by LSN.
 fn frames(disk: &SimDisk) -> Vec<OnDisk> {
     let grain = config().journal_file_bytes.min(4096);
     let mut found = Vec::new();
@@ -61,7 +61,7 @@ fn frames_of(batches: impl Iterator<Item = Vec<u8>>) -> (Rig, usize) {
     (rig, before)
 }
 
-/// A batch of nobody.
+/// A batch without a producer id.
 fn plain(i: usize) -> Vec<u8> {
     batch_of(&small(i), 5, None)
 }
@@ -71,7 +71,7 @@ fn append_frames(rig: &mut Rig, batches: impl IntoIterator<Item = Vec<u8>>) {
     for batch in batches {
         let end = rig.view(P).log_end;
         rig.append_batch(P, &batch);
-        // The first append waits for its place; then each turn issues one frame.
+        // The first append waits for segment space; then each turn issues one frame.
         while rig.view(P).durable_end <= end {
             rig.turn();
         }
@@ -96,7 +96,7 @@ fn damage(disk: &mut SimDisk, frame: &OnDisk, part: &str) {
     }
 }
 
-/// A log of `count` records of which those at `lost` went with their frames.
+/// A log of `count` records, of which those at `lost` were lost with their frames.
 pub(super) fn lose_frames(count: usize, lost: &[(usize, &str)]) -> Rig {
     lose_frames_of((0..count).map(plain), lost)
 }
@@ -121,7 +121,7 @@ pub(super) fn lose_the_last_frames() -> Rig {
     rig.settle();
     let rot = |disk: &mut SimDisk| {
         let frames = frames(disk);
-        // The record's frame and the Mark behind it.
+        // The record's frame and the `Mark` after it.
         (9..11).for_each(|index| damage(disk, &frames[before + index], "header"));
     };
     rig.try_restart(Crash::Kill, rot).expect("recovery")
@@ -142,10 +142,10 @@ fn damage_below_the_promise_is_fenced_to_its_offsets() {
         (&[(4, "header"), (5, "header")], &[4, 5]),
         (&[(4, "directory"), (5, "directory")], &[4, 5]),
         (&[(2, "header"), (3, "header"), (4, "header")], &[2, 3, 4]),
-        // The Mark behind the last record promises it.
+        // The `Mark` after the last record proves that it was durable.
         (&[(9, "header")], &[9]),
         (&[(9, "body")], &[9]),
-        // What is whole in a damaged frame counts, as far as something names it.
+        // Intact batches in a damaged frame are kept if a directory lists them.
         (&[(4, "header alone")], &[]),
         (&[(4, "directory alone")], &[]),
         (&[(4, "padding")], &[]),
@@ -182,7 +182,7 @@ fn damage_below_the_promise_is_fenced_to_its_offsets() {
     }
 }
 
-/// Whatever became of their frames, one or many in a row, and of those that repeat what they held.
+/// This holds for one or many damaged frames in a row, even if the copies of their directories are lost too.
 #[test]
 fn what_its_segments_have_is_not_lost_with_the_journal() {
     let values: Vec<_> = (0..25).map(value).collect();
@@ -225,15 +225,15 @@ fn what_its_segments_have_is_not_lost_with_the_journal() {
     }
 }
 
-/// The index of a sealed segment tells of bytes that were written back before the journal rotted. Recovery has zeros in
-/// their place in memory, and what stands behind them in the same interval must be found all the same.
+/// A sealed segment's index covers bytes that were written back before the journal was corrupted. Recovery holds zeros
+/// for them in memory, and the later batches of the same interval must still be found.
 #[test]
 fn records_behind_damage_are_served_though_an_index_file_knows_nothing_of_it() {
     for lost in 3..10 {
         let values: Vec<_> = (0..14).map(|i| vec![i + 1; 30_000]).collect();
         let mut rig = Rig::new();
         append_frames(&mut rig, values[..3].iter().map(|value| batch_of(value, 5, None)));
-        // So the segment is older than what is replayed of it, and its index is not made by the replay.
+        // The segment then predates its replayed part, so replay does not build its index.
         rig.checkpoint();
         let before = frames(&rig.disk).len();
         append_frames(&mut rig, values[3..].iter().map(|value| batch_of(value, 5, None)));
@@ -244,7 +244,7 @@ fn records_behind_damage_are_served_though_an_index_file_knows_nothing_of_it() {
             .try_restart(Crash::Kill, |disk| {
                 let frames = frames(disk);
                 damage(disk, &frames[before + lost - 3], "body");
-                // Else the segment would have it.
+                // Otherwise the segment would still have the record.
                 flip(disk, lost as u64);
             })
             .expect("recovery");
@@ -260,7 +260,7 @@ fn records_behind_damage_are_served_though_an_index_file_knows_nothing_of_it() {
     }
 }
 
-/// However wrong an index is, a read below the end brings something.
+/// However wrong an index is, a read below the log end returns data.
 #[test]
 fn an_index_that_leads_nowhere_is_built_again() {
     let (mut rig, _) = one_frame_each(3);
@@ -285,7 +285,7 @@ fn an_index_that_leads_nowhere_is_built_again() {
 fn a_torn_tail_is_cut_and_nothing_is_fenced() {
     for part in ["header", "directory", "body"] {
         let (rig, before) = one_frame_each(6);
-        // No frame promises the last record: it may be torn.
+        // No later frame proves the last record durable, so it may be a torn write.
         let mut rig = rig
             .try_restart(Crash::Kill, |disk| {
                 let frames = frames(disk);
@@ -365,7 +365,7 @@ fn a_damaged_file_header_is_not_rebuilt_from_a_forged_frame() {
     assert_eq!(rig.read_all(), (0..10).map(small).collect::<Vec<_>>());
 }
 
-/// A header that is whole, of another version, is no damage: nothing is rebuilt over it.
+/// An intact header of another version is not damage, so the file must not be overwritten.
 #[test]
 fn a_journal_file_of_another_version_is_refused() {
     let (mut rig, _) = one_frame_each(10);
@@ -387,8 +387,8 @@ fn a_journal_file_of_another_version_is_refused() {
     assert!(refused.as_ref().is_some_and(told), "{refused:?}");
 }
 
-/// Frames 10 and 11 in flight; the crash tears 10 and leaves 11; the next life writes a 10' of the same size; a second
-/// crash: 11 must not be replayed behind 10'.
+/// Frames 10 and 11 are in flight. A crash tears 10 and leaves 11. The next run writes a frame 10' of the same size and
+/// crashes too. Frame 11 must not be replayed after 10'.
 #[test]
 fn a_frame_of_an_earlier_term_is_not_replayed() {
     let (mut rig, before) = one_frame_each(10);
@@ -473,7 +473,7 @@ fn a_snapshot_promises_the_frames_below_it() {
     rig.settle();
     rig.checkpoint();
     let damaged_before = |disk: &mut SimDisk| {
-        // The last frames before the snapshot rot; nothing newer promises them.
+        // The last frames before the snapshot are corrupted, and no later frame proves them durable.
         let frames = frames(disk);
         frames[before + 9..]
             .iter()

@@ -1,4 +1,4 @@
-//! Large batches that go straight to their segments.
+//! Large batches that are written directly to their segments.
 
 use super::*;
 use crate::io::sim::{Fault, FaultKind, OpKind, When};
@@ -6,7 +6,7 @@ use crate::io::{DiskError, FileClass};
 
 const EIO: FaultKind = FaultKind::Error(DiskError::Io(5));
 
-/// Appends values until their batches take the straight way; returns how many there are.
+/// Appends values until their batches become extents; returns the count.
 fn until_straight(rig: &mut Rig) -> usize {
     for i in 0..100 {
         rig.append_durably(&value(i));
@@ -198,7 +198,7 @@ fn a_log_is_dropped_while_a_batch_is_on_its_way() {
     }
 }
 
-/// The segment of an extent is gone when its record is replayed: its producer must be known all the same.
+/// An extent's segment is gone when its record is replayed, but its producer must still be known.
 #[test]
 fn producers_outlive_segments_that_retention_took() {
     let mut rig = Rig::new_straight();

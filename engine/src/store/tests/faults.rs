@@ -1,4 +1,4 @@
-//! A failing disk: what is fenced, what goes on, what a full disk meets.
+//! A failing or full disk: what is fenced, what is rejected and what continues.
 
 use super::*;
 use crate::io::sim::{Fault, FaultKind, OpKind, When};
@@ -21,7 +21,7 @@ fn a_failed_segment_write_fences_only_its_partition_and_checkpoints_go_on() {
         rig.disk
             .add_fault(of_partition(EIO, OpKind::Write, P).class(FileClass::Segment));
         if during {
-            // Less than a piece of write-back: only the checkpoint wants it written.
+            // Too little to trigger write-back, so only the checkpoint forces it.
             (1..30).for_each(|i| rig.append(&small(i)));
             rig.store.request_checkpoint();
         } else {
@@ -30,7 +30,7 @@ fn a_failed_segment_write_fences_only_its_partition_and_checkpoints_go_on() {
         rig.settle();
         assert_eq!(rig.view(P).fenced, Some(FenceReason::SegmentFailed));
         assert!(rig.store.fenced().is_none());
-        // Acknowledged all the same: the journal has it, and snapshots carry it on.
+        // The records are still acknowledged: the journal has them, and snapshots carry them forward.
         let accepted = rig.view(P).durable_end.0 as usize;
         assert!(accepted > 3 && rig.view(P).log_end.0 as usize == accepted);
         rig.events.clear();
@@ -115,7 +115,7 @@ fn a_failed_journal_write_fences_the_shard_and_acknowledges_nothing_more() {
 }
 
 impl Rig {
-    /// A fenced shard never gets its journal to rest.
+    /// Runs a fenced shard, whose journal never becomes idle.
     fn settle_fenced(&mut self) {
         for _ in 0..1000 {
             if !self.turn() && self.disk.in_flight() == 0 {
@@ -148,7 +148,7 @@ fn a_full_disk_refuses_appends_and_recovers_by_itself() {
         assert!(rig.store.fenced().is_none() && rig.view(P).fenced.is_none());
         assert_eq!(rig.view(P).durable_end.0 as usize, accepted);
         if restarted {
-            // Acknowledged bytes have their place although the disk is full.
+            // Acknowledged bytes have their space although the disk is full.
             rig = rig.restart(Crash::Power);
             assert_eq!(rig.view(P).durable_end.0 as usize, accepted);
         }
@@ -166,12 +166,12 @@ fn a_full_disk_refuses_appends_and_recovers_by_itself() {
     }
 }
 
-/// XFS refuses an allocation on a full disk even where everything is allocated. Without a checkpoint nothing that was
-/// deleted goes, so the disk would stay full for ever.
+/// On a full disk, XFS rejects an allocation even of an already allocated range. Deleted files are removed only after
+/// checkpoints, so the disk would stay full forever.
 #[test]
 fn after_a_start_on_a_full_disk_accepted_bytes_go_to_the_place_they_have() {
     let mut rig = Rig::new();
-    // Enough for segments that were cut to their exact length.
+    // Enough to seal segments, which truncates their files to the exact length.
     (0..30).for_each(|i| rig.append(&value(i)));
     rig.settle();
     assert!(rig.store.logs.iter().flatten().any(|log| log.segments.len() > 2));
@@ -186,15 +186,15 @@ fn after_a_start_on_a_full_disk_accepted_bytes_go_to_the_place_they_have() {
     assert_eq!(rig.read_all(), (0..30).map(value).collect::<Vec<_>>());
 }
 
-/// Segments get no more place.
+/// A fault that fails segment allocations.
 fn no_more_place() -> Fault {
     let full = FaultKind::Error(DiskError::NoSpace);
     let fault = Fault::new(full, When::From(0));
     fault.kind(OpKind::Allocate).class(FileClass::Segment)
 }
 
-/// A power cut takes the place of what was accepted just before, and others may take that space: checkpoints go on all the
-/// same, with those bytes in them.
+/// A power loss undoes the allocation for recently accepted bytes, and other files may take that space. Checkpoints
+/// must continue, and carry those bytes in the snapshot.
 #[test]
 fn accepted_bytes_without_a_place_do_not_stop_checkpoints() {
     let mut rig = Rig::new();

@@ -1,4 +1,4 @@
-//! A follower's log: the leader's batches byte for byte, its epochs learned from them, a new beginning.
+//! A follower's log: exact copies of the leader's batches, the epochs learned from them, and full resyncs.
 
 use super::lifecycle::zero;
 use super::*;
@@ -65,7 +65,7 @@ fn a_follower_has_the_leaders_bytes_and_epochs() {
     }
 }
 
-/// The leader's epoch goes on, so the table does not change.
+/// The leader epoch stays the same, so the table does not change.
 #[test]
 fn a_damaged_checkpoint_of_epochs_is_written_again_with_the_next_records() {
     let log = batches(&mut leader(), 0);
@@ -128,7 +128,7 @@ fn a_log_begins_anew_far_behind_its_end() {
         assert_eq!(follower.done(60), Ok(()));
         follower.call(|store, now, out| store.start_at(now, 61, P, Offset(3), out));
         assert!(matches!(follower.done(61), Err(CommandError::OutOfRange { .. })));
-        // Behind its end; then, as another leader has more, before its start.
+        // Resync beyond the log end; then before the log start, because another leader has more.
         follower.call(|store, now, out| store.start_at(now, 62, P, Offset(12), out));
         assert_eq!(follower.done(62), Ok(()));
         follower.call(|store, now, out| store.start_at(now, 62, P, Offset(8), out));
@@ -147,7 +147,7 @@ fn a_log_begins_anew_far_behind_its_end() {
     }
 }
 
-/// The leader's operator gave a range up: what stands in its place is copied like any batch.
+/// The operator gave up a range on the leader. Its filler batch is replicated like any other.
 #[test]
 fn a_gap_can_be_copied() {
     let mut leader = leader();

@@ -1,12 +1,12 @@
-//! What an operator decides about losses: damaged offsets that are given up, losses without a name that are accepted.
+//! Operator decisions about losses: giving up damaged offsets, and accepting losses of unknown extent.
 
 use super::*;
 use crate::io::FileClass;
 use crate::io::sim::{Crash, Fault, FaultKind, OpKind, When};
 use crate::partition::damage::Cause;
 
-/// Ten records, of which three next to each other and one by itself are lost with their frames. Of the three only the last
-/// one is named, so that the first two are one range.
+/// Ten records, of which three adjacent ones and a separate one are lost with their frames. A directory survives only
+/// for the last of the three, so the first two form one range.
 fn with_losses() -> Rig {
     let lost = [(2, "header"), (3, "header"), (4, "header"), (7, "body")];
     super::damage::lose_frames(10, &lost)
@@ -44,7 +44,7 @@ impl Rig {
     }
 }
 
-/// A follower's log may end within the range: what it gets must continue it.
+/// A follower's log may end within the range, and the filler that it gets must start there.
 #[test]
 fn what_leads_past_a_range_begins_where_it_was_asked_for() {
     let mut rig = with_losses();
@@ -86,7 +86,7 @@ fn only_whole_damaged_ranges_are_given_up() {
 
 #[test]
 fn readers_are_led_past_what_was_given_up_for_ever() {
-    // Checkpoints before the restart, then a cut there.
+    // The checkpoints before the restart, and the truncation offset.
     for (checkpoints, cut) in [
         (0, None),
         (1, None),
@@ -118,7 +118,7 @@ fn readers_are_led_past_what_was_given_up_for_ever() {
                 rig.call(|store, now, out| store.truncate(now, 42, P, Offset(cut), out));
                 let done = rig.done(42);
                 if cut == 4 || cut == 3 {
-                    // Nobody knows where a record lay whose bytes are lost.
+                    // The position of a lost record is unknown.
                     assert!(
                         matches!(done, Err(CommandError::Unreadable(_))),
                         "{case}: {done:?}"
@@ -132,7 +132,8 @@ fn readers_are_led_past_what_was_given_up_for_ever() {
     }
 }
 
-/// Until then a crash may take the order back, and the disk may have the records again: nobody may have passed them.
+/// Until the command is durable, a crash may undo it and the records may be readable again, so no reader may have
+/// skipped them.
 #[test]
 fn an_order_counts_when_it_is_durable() {
     let mut rig = with_losses();
@@ -153,7 +154,7 @@ fn a_reader_at_a_gap_at_the_end_waits_behind_it() {
     let mut rig = super::damage::lose_frames(10, &[(8, "body"), (9, "body")]);
     assert_eq!(rig.give_up(8..10), Ok(()));
     assert_eq!(rig.consume(7), Ok(vec![7]));
-    // Below its end the gap says nothing yet.
+    // A read whose limit is below the gap's end returns nothing yet.
     let request = ReadRequest {
         token: 7,
         partition: P,

@@ -36,8 +36,8 @@ fn segments_roll_by_bytes_and_by_age() {
     assert_eq!(files(&by_age.disk, P, ".log"), 2);
 }
 
-/// A segment whose end is a block multiple has nothing left to write when it rolls; it must seal all the same, also
-/// when its file was not opened in this life.
+/// A segment that ends on a block boundary has nothing left to write when it rolls. It must still seal, even if its
+/// file was not opened in this run.
 #[test]
 fn a_segment_that_ends_with_a_block_seals() {
     let overhead = batch_of(&[], START_MS, None).len();
@@ -107,7 +107,7 @@ fn retention_by_time_takes_the_active_segment_too() {
     assert_eq!(rig.read_all(), [small(3)]);
 }
 
-/// Clients with absurd clocks, or none, cannot have their records kept for ever.
+/// Records with far-future or missing timestamps are not retained forever.
 #[test]
 fn times_in_the_future_keep_nothing_for_ever() {
     const YEARS: i64 = 10_000_000_000_000;
@@ -140,7 +140,7 @@ fn times_in_the_future_keep_nothing_for_ever() {
     }
 }
 
-/// Bounds at their maximum are none.
+/// A limit at its maximum value means no limit.
 #[test]
 fn the_largest_retention_keeps_everything() {
     let unbounded = LogSettings {
@@ -203,7 +203,7 @@ fn a_dropped_partition_is_gone_after_a_crash_and_its_files_with_it() {
         let mut rig = fill(settings(), 25);
         rig.append_to(Q, &small(1));
         rig.settle();
-        // Until then a power cut may take the names of both.
+        // Until a checkpoint, a power loss may remove both directory entries.
         rig.checkpoint();
         rig.call(|store, now, out| store.drop_partition(now, 60, P, out));
         if answered {
@@ -273,7 +273,7 @@ fn deletions_take_turns_and_no_crash_leaks_a_directory() {
     assert!(leaked(Crash::Kill) > 0, "the canary is caught");
 }
 
-/// Its first records were lost with the process, and its directory was not.
+/// The crash lost the partition's first records, but not its directory.
 #[test]
 fn a_directory_of_an_unknown_partition_goes_with_its_drop() {
     let mut rig = fill(settings(), 1);
@@ -289,7 +289,7 @@ fn a_directory_of_an_unknown_partition_goes_with_its_drop() {
     assert_eq!(directories(&rig.disk), [P.dir_name()]);
 }
 
-/// Whoever did not hear of its end repeats it, while the directory is still being renamed.
+/// A caller that missed the result repeats the drop while the directory is still being renamed.
 #[test]
 fn a_repeated_drop_is_answered_like_the_first() {
     let mut rig = fill(settings(), 1);
@@ -330,7 +330,7 @@ fn retries_of_idempotent_producers_are_known_after_a_restart() {
     assert_eq!(rig.read_all(), (0..8).map(small).collect::<Vec<_>>());
 }
 
-/// Who begins in the middle of its sequence, by the word of its appender, is known from there on: here, after restarts, and to followers.
+/// A producer that was allowed to begin in mid-sequence is known from then on: here, after restarts, and on followers.
 #[test]
 fn a_producer_that_began_anywhere_is_known() {
     let mut rig = Rig::new();
@@ -386,7 +386,7 @@ fn nothing_is_accepted_while_stopping_and_the_stop_ends() {
     assert_eq!(rig.restart(Crash::Power).read_all(), [small(0), small(1)]);
 }
 
-/// Whoever reads segment files without us finds all records, and the next life goes on in the same file.
+/// External tools find all records in the segment files, and the next run continues in the same file.
 #[test]
 fn after_a_clean_stop_the_newest_segment_is_a_whole_file() {
     let file = format!("logs/{}/{:020}.log", P.dir_name(), 0);
@@ -413,7 +413,7 @@ fn after_a_clean_stop_the_newest_segment_is_a_whole_file() {
     }
 }
 
-/// Power goes before anything of a partition is durable; names of its files may survive all the same.
+/// Power is lost before any record of a partition is durable, but its files may survive.
 #[test]
 fn files_of_a_life_that_left_no_record_never_pass_for_segments() {
     const NEW: PartitionId = PartitionId {
@@ -463,7 +463,8 @@ fn a_lost_journal_is_refused_while_there_are_partitions() {
     assert!(matches!(lost.err(), Some(RecoverError::Damaged { shard: 0, .. })));
 }
 
-/// Who has a file goes on; who needs one is refused until there may be more. Nobody is fenced for it.
+/// Partitions with an open file continue. Those that need one are rejected until descriptors are available, and are not
+/// fenced.
 #[test]
 fn without_files_to_open_new_partitions_are_refused() {
     let mut rig = Rig::new();
@@ -505,7 +506,7 @@ pub(super) fn zero(disk: &mut SimDisk, path: String, pos: u64, len: u64) {
     }
 }
 
-/// Where a snapshot begins, and without one, an empty journal looks like one to which nothing was written since.
+/// At a snapshot's LSN, or without a snapshot, a zeroed journal looks like one that has had no writes since.
 #[test]
 fn a_journal_of_zeros_is_refused_while_there_are_partitions() {
     for (checkpoint, with_headers) in [(false, false), (false, true), (true, false), (true, true)] {

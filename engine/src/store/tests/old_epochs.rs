@@ -1,4 +1,4 @@
-//! Epochs beyond the bound of the table: answered exactly, from the segments, whatever happened since.
+//! Leader epochs that are older than the in-memory table are looked up exactly, from the segments.
 
 use super::*;
 use crate::formats::epochs::EpochOf;
@@ -66,7 +66,7 @@ fn every_epoch_of_the_log_has_its_end() {
     rig.check_ends(1, EPOCHS as u32);
     assert_eq!(rig.end_of(0), (0, 0), "older than the log");
     rig.checkpoint();
-    // Also where no index is in memory, and where no index file, and no checkpoint of the table, is left.
+    // Also with no index in memory, and without index files and the epoch checkpoint file.
     for lost in [false, true] {
         let without = |disk: &mut SimDisk| {
             let dir = format!("logs/{}", P.dir_name());
@@ -83,7 +83,7 @@ fn every_epoch_of_the_log_has_its_end() {
         rig.check_ends(1, EPOCHS as u32);
         assert_eq!(rig.last_epoch(), Some(EPOCHS as u32));
     }
-    // What was lost is written again as soon as the directory is looked at.
+    // The lost files are rewritten once the directory is listed.
     rig.settle();
     let names = rig
         .disk
@@ -110,8 +110,8 @@ fn a_question_reads_few_indexes() {
     assert_eq!(rig.store.stats().read_bytes, read, "no segment was walked");
 }
 
-/// The cut takes all that the table holds. What is left is told by the segments, before and after the next start, and the
-/// log goes on with the epochs that follow.
+/// The truncation removes every epoch in the table. The segments supply the remaining ones, before and after a restart,
+/// and the log continues with later epochs.
 #[test]
 fn a_cut_far_below_the_table_leaves_every_epoch_known() {
     for checkpoints in [false, true] {

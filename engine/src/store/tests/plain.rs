@@ -38,7 +38,7 @@ fn journals(disk: &SimDisk, generation: u64) -> usize {
         .count()
 }
 
-/// Whoever wants smaller journals because the disk is full has no space for both.
+/// If the journal is shrunk because the disk is full, there is no space for both the old and the new one.
 #[test]
 fn journals_stay_where_others_have_no_space_beside_them() {
     let open = |disk: &mut SimDisk, wanted: &StoreConfig| {
@@ -73,7 +73,7 @@ fn another_number_of_shards_or_size_of_journals_keeps_every_record() {
         .collect();
     let mut disk = SimDisk::new(3, SimConfig::default());
     let mut written = 0u64;
-    // The generation of journals is a new one only when something changed.
+    // A new journal generation begins only if a setting changed.
     let lives = [
         (1u64, 1u16, 8, 1),
         (2, 3, 8, 2),
@@ -135,14 +135,14 @@ fn another_number_of_shards_or_size_of_journals_keeps_every_record() {
     }
 }
 
-/// A frame behind the cut of one life stays on the disk. A later life writes up to just its address, and a snapshot
-/// begins there: replay has no frame before it to compare its term with.
+/// A frame beyond one run's torn tail stays on the disk. A later run writes exactly up to its LSN, and a snapshot
+/// begins there, so replay has no preceding frame to compare its term with.
 #[test]
 fn a_frame_that_an_earlier_life_left_behind_its_cut_does_not_follow_a_snapshot() {
     let mut beyond = 0;
     for appends in 0..6 {
         let mut rig = Rig::new();
-        // The log has its place: what follows is in a frame at the end of the turn.
+        // The segment now has space, so later appends enter a frame at the end of the turn.
         rig.append_durably(&[0; 100]);
         let start = rig.store.commit.next_lsn();
         let stall = Fault::new(FaultKind::Stall(60_000_000_000), When::Nth(0));

@@ -1,4 +1,4 @@
-//! Producer state goes by time only. At the limit new producers are refused.
+//! Producer state expires by time only. At the limit, new producers are rejected.
 
 use super::*;
 

@@ -42,12 +42,12 @@ fn more_partitions(rig: &mut Rig, count: u32) -> Vec<PartitionId> {
     ids
 }
 
-/// A full journal with nothing in flight: only the checkpoint can free it, and no completion sets that off.
+/// The journal is full and nothing is in flight. Only a checkpoint can free it, and no completion triggers one.
 #[test]
 fn appends_that_wait_for_a_checkpoint_wait_for_nothing_else() {
     let mut rig = Rig::new();
     let ids = more_partitions(&mut rig, PARTITIONS);
-    // Several journals' worth, all asked for at once: most of it waits.
+    // Several journals' worth, all submitted at once, so most of it waits.
     let batch = batch_of(&[7; 20_000], START_MS, None);
     let rounds = 8;
     for _ in 0..rounds {
@@ -56,8 +56,8 @@ fn appends_that_wait_for_a_checkpoint_wait_for_nothing_else() {
     take_all(&mut rig, rounds * ids.len());
 }
 
-/// The memory for dirty bytes is used up by logs of which none holds a piece worth writing, long before the journal asks
-/// for a checkpoint.
+/// Many logs, each with too little to trigger write-back, reach the dirty limit long before the journal triggers a
+/// checkpoint.
 #[test]
 fn appends_that_wait_for_memory_do_not_wait_for_a_piece_worth_writing() {
     let cfg = StoreConfig {
@@ -73,7 +73,7 @@ fn appends_that_wait_for_memory_do_not_wait_for_a_piece_worth_writing() {
     take_all(&mut rig, ids.len());
 }
 
-/// More last blocks, of which none can be written yet, than the bound on dirty bytes has room for.
+/// The partial last blocks, which cannot be written yet, together exceed the dirty limit.
 #[test]
 fn last_blocks_do_not_use_up_the_memory_for_dirty_bytes() {
     let cfg = StoreConfig {
@@ -90,7 +90,7 @@ fn last_blocks_do_not_use_up_the_memory_for_dirty_bytes() {
     }
 }
 
-/// Whoever asks for a checkpoint may do so when the turn's slice of it is over.
+/// A checkpoint may be requested after the turn's checkpoint work is done.
 #[test]
 fn a_checkpoint_that_was_asked_for_is_due() {
     let mut rig = Rig::new();

@@ -101,7 +101,7 @@ fn a_damaged_batch_is_refused_and_the_rest_is_served() {
     }
 }
 
-/// Two damaged batches with whole ones between them, without an index.
+/// Two damaged batches with intact ones between them, without an index.
 #[test]
 fn batches_between_damaged_ones_are_served() {
     for (first, second) in [(60, 60), (60, 16), (16, 60)] {
@@ -159,14 +159,14 @@ fn a_lookup_by_time_over_damage_ends() {
     };
     let mut rig = rig.try_restart(Crash::Power, touch).expect("recovery");
     let answers: Vec<_> = (0..60).map(|i| lookup(&mut rig, 1000 + 10 * i)).collect();
-    // Of the damaged record nothing is known: the first readable one behind it, or the damage, is told.
+    // The damaged record's timestamp is unknown, so the lookup returns either the next readable record or the damage.
     let behind = Ok(Some((Offset(6), 1060)));
     assert!(answers[5] == behind || matches!(answers[5], Err(ReadError::Damaged { .. })));
     assert_eq!(answers[0], Ok(Some((Offset(0), 1000))));
     assert_eq!(answers[59], Ok(Some((Offset(59), 1590))));
 }
 
-/// A walk that stops at damage leaves the rest of the segment out of the index: a lookup must not pass over it.
+/// A scan that stops at damage leaves the rest of the segment unindexed. A lookup must not skip that part.
 #[test]
 fn a_lookup_by_time_does_not_pass_over_a_segment_that_cannot_be_walked() {
     let (rig, _) = sealed();
@@ -190,8 +190,8 @@ fn a_lookup_by_time_does_not_pass_over_a_segment_that_cannot_be_walked() {
     }
 }
 
-/// Batches of the same size as those that a cut took lie at the same positions and offsets: the index file of the
-/// segment, from before the cut, would pass for theirs.
+/// New batches of the same size as the truncated ones get the same positions and offsets, so the index file from before
+/// the truncation would look valid.
 #[test]
 fn a_lookup_by_time_after_a_cut_does_not_believe_the_index_from_before() {
     for crash in [Crash::Kill, Crash::Power] {
@@ -214,7 +214,7 @@ fn a_lookup_by_time_after_a_cut_does_not_believe_the_index_from_before() {
             assert_eq!(lookup(&mut rig, 500), Ok(Some((Offset(3), 1000))), "{case}");
             assert_eq!(lookup(&mut rig, 0), Ok(Some((Offset(0), 5))), "{case}");
             assert_eq!(lookup(&mut rig, 1001), Ok(None), "{case}");
-            // Sealed, and looked at again from its new index.
+            // Seal the segment, and repeat the lookup with its new index.
             put(&mut rig, 2000, 3);
             rig.checkpoint();
             let mut rig = rig.restart(crash);
@@ -269,7 +269,7 @@ fn readers_leave_a_bounded_number_of_files_open() {
     assert!(!closed.is_empty());
 }
 
-/// A large read meets a bad place on the device: the next one is of one interval, so that the place costs no more.
+/// A large read hits a bad sector. The retry reads one interval, so that only that interval is affected.
 #[test]
 fn a_read_that_fails_is_tried_with_one_interval() {
     let eio = FaultKind::Error(DiskError::Io(5));
@@ -292,7 +292,7 @@ fn a_read_that_fails_is_tried_with_one_interval() {
     }
 }
 
-/// What no interval of the index covers yet grows while it is read from disk.
+/// The unindexed end of the segment grows while it is read from disk.
 #[test]
 fn appends_during_a_read_are_no_damage() {
     let mut rig = Rig::new();

@@ -1,4 +1,4 @@
-//! Damaged ranges that are restored with another replica's bytes, and bytes that are not taken.
+//! Repair of damaged ranges from another replica's bytes, and copies that are rejected.
 
 use super::damage::{lose_frames, lose_frames_of};
 use super::following::batches;
@@ -6,7 +6,7 @@ use super::scrub::flip;
 use super::*;
 
 impl Rig {
-    /// Offers a copy; while the store is busy with the place, again.
+    /// Offers a copy, and retries while the store is busy.
     fn restore(&mut self, bytes: &[u8]) -> Result<(), CommandError> {
         for _ in 0..100 {
             let bytes = BufSlice::copy_of(bytes);
@@ -62,7 +62,7 @@ fn rotten_ranges_are_restored_for_good() {
     }
 }
 
-/// Without an index the damage reaches as far as nobody knows better.
+/// Without an index, the damage extends as far as no valid batch is found.
 #[test]
 fn a_long_range_comes_in_pieces() {
     let (rig, log, values) = healthy();
@@ -94,8 +94,8 @@ fn what_a_start_found_lost_is_restored_in_memory_and_in_files() {
     }
 }
 
-/// The table of producers was built without what is restored. A snapshot of it must be one that a start takes, and no retry may be
-/// stored twice.
+/// The producer table was built without the restored batches. Recovery must accept a snapshot of it, and no retry may
+/// be stored twice.
 #[test]
 fn producers_of_restored_batches_are_known_again() {
     let produced = |i: usize| batch_of(&small(i), 5, Some((77, i as i32)));
@@ -193,7 +193,7 @@ fn unlink(disk: &mut SimDisk, base: u64) {
     crate::io::Disk::run(disk, vec![DiskOp::Unlink { path }]).expect("the disk runs");
 }
 
-/// The device reads nothing of a segment file at `pos`.
+/// Makes reads of a segment's file fail.
 fn bad_sector(disk: &mut SimDisk, base: u64) {
     use crate::io::sim::{Fault, FaultKind, OpKind, When};
     let eio = Fault::new(FaultKind::Error(DiskError::Io(5)), When::From(0));
@@ -234,7 +234,7 @@ fn missing_segment_files_are_written_anew() {
     }
 }
 
-/// A file that goes while the broker runs: the journal may still tell of its records, so it becomes what it was, to the byte.
+/// A file vanishes while the broker runs. The journal may still refer to its records, so it is rebuilt byte for byte.
 #[test]
 fn a_file_that_vanishes_under_a_running_store_comes_back_as_it_was() {
     for crash in [Crash::Kill, Crash::Power] {
@@ -292,13 +292,14 @@ fn a_segment_with_a_bad_sector_is_written_anew() {
     assert!(batches(&mut rig, 0) == log);
 }
 
-/// Where the place of a cut cannot be read the log stays as it is. A replica whose word counts for nobody may let go of more: of as little
-/// more as can be, and of nothing that can be read.
+/// If the truncation point is unreadable, an exact truncation leaves the log unchanged. `truncate_to_readable` removes
+/// as little extra as possible, and nothing readable.
 #[test]
 fn a_cut_goes_deeper_only_when_it_may() {
     let (rig, _, _) = healthy();
     assert_eq!(segments(&rig), [(0, 12), (12, 21), (21, 30), (30, 40)]);
-    // What rots, which files are gone, whose file the device does not read, the cut, and where the log ends when it may go deeper.
+    // Corrupt offsets, missing files, the unreadable file, the truncation offset, and the log end after
+    // `truncate_to_readable`.
     let table = [
         (&[17][..], &[][..], None, 17, 17),
         (&[16, 17], &[], None, 17, 16),
@@ -355,7 +356,7 @@ fn a_cut_goes_deeper_only_when_it_may() {
     }
 }
 
-/// What memory and journal have of it goes into a new file; the rest another replica has.
+/// Data in memory and in the journal goes into a new file; another replica supplies the rest.
 #[test]
 fn the_file_of_the_open_segment_may_be_missing() {
     for crash in [Crash::Kill, Crash::Power] {
@@ -385,7 +386,8 @@ fn the_file_of_the_open_segment_may_be_missing() {
     }
 }
 
-/// Large batches had gone straight to the file that is gone: write-back had passed them over, and the blocks that they share with others.
+/// The missing file held extents, which write-back had skipped, along with the blocks that they share with other
+/// batches.
 #[test]
 fn a_new_file_for_the_open_segment_has_all_that_is_in_memory() {
     let cfg = StoreConfig {
@@ -419,7 +421,7 @@ fn a_new_file_for_the_open_segment_has_all_that_is_in_memory() {
     }
 }
 
-/// Only a sealed segment can be written anew, so an open one is sealed when the device cannot read it.
+/// Only a sealed segment can be rebuilt, so an active one is sealed when the device cannot read it.
 #[test]
 fn a_bad_sector_in_the_open_segment_seals_it() {
     let (rig, log, values) = healthy();
@@ -438,7 +440,7 @@ fn a_bad_sector_in_the_open_segment_seals_it() {
     assert_eq!(batches(&mut rig, 0)[..log.len()], log);
 }
 
-/// Power goes at every step of a file that is written anew: the log is as before, or whole.
+/// Power is lost at every step of rebuilding a file. The log is either unchanged or fully repaired.
 #[test]
 fn a_crash_at_any_step_of_a_new_file_loses_nothing() {
     let (first, _, _) = healthy();
@@ -468,7 +470,7 @@ fn a_crash_at_any_step_of_a_new_file_loses_nothing() {
     }
 }
 
-/// A disk that fails at any step of a new file leaves the damage; the copy may be brought again.
+/// A disk error at any step of rebuilding a file leaves the damage, and the copy can be offered again.
 #[test]
 fn a_new_file_that_fails_is_begun_again() {
     use crate::io::sim::{Fault, FaultKind, OpKind, When};
@@ -491,7 +493,7 @@ fn a_new_file_that_fails_is_begun_again() {
     }
 }
 
-/// What retention or a cut takes needs no new file, and a half written one goes.
+/// A segment that retention or a truncation removes needs no rebuild, and its partial file is deleted.
 #[test]
 fn a_file_that_nobody_wants_any_more_goes() {
     let (rig, log, _) = healthy();
@@ -513,7 +515,7 @@ fn a_file_that_nobody_wants_any_more_goes() {
     assert!(left.iter().all(|name| !name.name.ends_with("refill")), "{left:?}");
 }
 
-/// What was written so far of a new file may vanish, as files do: then it begins again, and the old one stays.
+/// If the partly rebuilt file vanishes, the rebuild starts over and the old file stays.
 #[test]
 fn a_new_file_that_vanishes_is_begun_again() {
     let (rig, log, values) = healthy();
@@ -533,7 +535,7 @@ fn a_new_file_that_vanishes_is_begun_again() {
     assert!(rig.read_all() == values);
 }
 
-/// One file waits for somebody who has what it wants next, others go on; none begins again.
+/// While one file waits for a replica that has its next batches, the others continue, and none starts over.
 #[test]
 fn several_files_are_written_anew_by_turns() {
     let (first, _, _) = healthy();
@@ -574,7 +576,7 @@ fn a_gap_outlives_the_segment_behind_it() {
     assert!(rig.read_all() == values);
 }
 
-/// Nothing tells where the offsets of an unreadable segment end when the file behind it is missing.
+/// The end offset of an unreadable segment is unknown if the next segment's file is missing.
 #[test]
 fn an_unreadable_segment_before_a_missing_one_is_repaired() {
     let (rig, log, values) = healthy();
@@ -600,7 +602,7 @@ fn large(rig: &mut Rig, count: usize) {
     (0..count).for_each(|i| rig.append_durably(&[i as u8; 50_000]));
 }
 
-/// After a power cut without the first segment's file, the partition takes appends and is whole again with `log`.
+/// After a power loss without the first segment's file, the partition accepts appends and is fully repaired from `log`.
 fn assert_repaired_without_file(rig: Rig, memory_bytes: u64, log: &[Vec<u8>]) -> Vec<u64> {
     let mut disk = rig.disk.crash(Crash::Power, 2);
     unlink(&mut disk, 0);

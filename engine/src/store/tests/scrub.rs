@@ -1,4 +1,4 @@
-//! The scrub: what it finds and mends, what it leaves alone, how much it reads.
+//! The scrub: what it finds, repairs and ignores, and how much it reads.
 
 use super::*;
 use crate::io::sim::{Fault, FaultKind, OpKind, When};
@@ -21,7 +21,7 @@ impl Rig {
         Rig::with(disk, 1, scrubbing(), settings()).expect("recovery")
     }
 
-    /// Until a round that begins from now on is over.
+    /// Runs until a round that begins after this call has finished.
     pub(super) fn scrub_round(&mut self) {
         let until = self.store.stats().scrub_rounds + 2;
         for _ in 0..200_000 {
@@ -34,7 +34,7 @@ impl Rig {
         panic!("no round ends");
     }
 
-    /// Everything is in files; then the process ends and the next one finds the disk as `touch` leaves it.
+    /// Writes everything to files, then restarts on the disk as `touch` leaves it.
     pub(super) fn reopen(mut self, touch: impl FnOnce(&mut SimDisk)) -> Rig {
         self.checkpoint();
         self.try_restart(Crash::Power, touch).expect("recovery")
@@ -108,7 +108,7 @@ fn rot_is_found_before_a_reader_meets_it() {
     }
 }
 
-/// Nobody reads it any more; found in each round anew, it would be reported for ever.
+/// Corruption below the log start is never served. Each round would find it again and report it forever.
 #[test]
 fn rot_below_the_log_start_is_no_damage() {
     for in_memory in [false, true] {
@@ -146,7 +146,7 @@ fn wrong_bytes_of_which_memory_has_the_right_ones_are_written_again() {
     assert!(rig.read_all() == values);
 }
 
-/// A bad cable: what came up wrong twice in a row is remembered as damaged, and the disk is right.
+/// As with a bad cable, two reads in a row return wrong bytes and are recorded as damage, although the disk is intact.
 #[test]
 fn damage_is_forgotten_when_the_disk_has_the_right_bytes_after_all() {
     for restarted in [false, true] {
@@ -255,7 +255,7 @@ fn it_reads_no_faster_than_it_may_and_not_when_the_journal_is_pressed() {
         scrubbed(&rig) - before > RATE,
         "half of what it may in two seconds"
     );
-    // A journal write hangs: the device has better things to do.
+    // While a journal write hangs, the scrub must not load the device.
     let stall = Fault::new(FaultKind::Stall(3_000_000_000), When::Nth(0));
     rig.disk
         .add_fault(stall.class(FileClass::Journal).kind(OpKind::Write));
@@ -273,7 +273,7 @@ fn it_reads_no_faster_than_it_may_and_not_when_the_journal_is_pressed() {
 
 #[test]
 fn it_leaves_files_and_indexes_as_it_found_them() {
-    // Retention by time would want to know the first index.
+    // Retention by time would load the first index.
     let kept = LogSettings {
         retention_ms: None,
         ..settings()
@@ -298,7 +298,7 @@ fn it_leaves_files_and_indexes_as_it_found_them() {
 }
 
 impl Rig {
-    /// No more rounds: what is under way ends.
+    /// Stops new rounds, and lets the current one finish.
     fn settle_scrub(&mut self) {
         self.store.cfg.scrub_interval_ms = 1_000_000;
         self.scrub_round_ends();
@@ -313,7 +313,7 @@ impl Rig {
     }
 }
 
-/// It reads all the time while segments roll, are cut, go by retention, and the partition is dropped.
+/// The scrub reads continuously while segments are rolled, truncated and expired, and the partition is dropped.
 #[test]
 fn cuts_drops_retention_and_rolls_go_on_under_it() {
     for seed in 0..8 {

@@ -1,4 +1,4 @@
-//! A store tells what it lacks, and finds out by itself when that is back.
+//! A store reports a shortage, and detects its end by itself.
 
 use super::*;
 use crate::io::FileClass;

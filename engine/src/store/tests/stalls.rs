@@ -1,4 +1,4 @@
-//! A disk that hangs: who waits, who is refused, and how it ends.
+//! A hanging disk: which appends wait, which fail, and how the stall ends.
 
 use super::*;
 use crate::io::sim::{Fault, FaultKind, OpKind, When};
@@ -14,7 +14,7 @@ fn hang(kind: OpKind, nanos: u64) -> Fault {
 }
 
 impl Rig {
-    /// Lets time pass the way an owner does: called when it is due, whatever is in flight.
+    /// Lets time pass as an owner does: calls the store whenever it is due, even with I/O in flight.
     fn run_for(&mut self, nanos: u64) {
         let end = self.disk.now() + nanos;
         while self.disk.now() < end {
@@ -45,7 +45,7 @@ impl Rig {
         })
     }
 
-    /// The answers to appends so far.
+    /// The results of the appends so far.
     fn answers(&mut self) -> Vec<Result<Appended, AppendError>> {
         let is_answer = |event: &mut StoreEvent| matches!(event, StoreEvent::Appended { .. });
         let answers = self.events.extract_if(.., is_answer);
@@ -95,7 +95,7 @@ fn a_journal_that_hangs_refuses_appends_and_keeps_what_it_took() {
     assert_eq!(rig.read_all().len(), 4);
 }
 
-/// The write that hung completes, the next one hangs as well: no append has to find that out.
+/// The hanging write completes, but the next one hangs too. The probe detects that, without an append.
 #[test]
 fn a_stall_lasts_until_the_disk_has_proved_itself() {
     let mut rig = Rig::new();
@@ -115,7 +115,7 @@ fn a_stall_lasts_until_the_disk_has_proved_itself() {
     assert_eq!(rig.view(P).durable_end, Offset(1));
 }
 
-/// Journal writes go on, but nothing leaves memory: appends are refused as soon as they have waited for the limit.
+/// Journal writes continue, but write-back hangs. Appends fail once they have waited for the limit.
 #[test]
 fn write_back_that_hangs_refuses_appends_when_there_is_no_room() {
     for (kind, class) in [(OpKind::Write, Some(FileClass::Segment)), (OpKind::SyncAll, None)] {
@@ -213,7 +213,7 @@ fn a_stall_that_ends_in_an_error_ends_as_a_fence() {
     rig.append(&small(1));
     rig.run_for(6 * SECOND);
     assert!(rig.began().is_some());
-    // Commands are still taken: the write behind the one that hangs fails.
+    // Commands are still accepted. The write after the hanging one fails.
     let fails = Fault::new(FaultKind::Error(DiskError::Io(5)), When::From(0));
     rig.disk.add_fault(fails.class(FileClass::Journal));
     rig.call(|store, now, out| store.begin_epoch(now, 3, P, LeaderEpoch(2), out));
@@ -230,7 +230,7 @@ fn a_stall_that_ends_in_an_error_ends_as_a_fence() {
     );
 }
 
-/// Devices complete out of order: what waits for an older frame does not keep the device busy.
+/// Devices complete out of order. A completed frame that waits for an older one does not count as in flight.
 #[test]
 fn one_slow_frame_does_not_hold_up_the_next_ones() {
     const MIB: u64 = 1 << 20;
@@ -280,7 +280,7 @@ fn while_there_is_time_write_back_goes_in_small_pieces_and_lets_others_go_first(
     rig.disk.pass_time(due);
     assert_eq!(rig.segment_writes(), [(8192, false)]);
     assert_eq!(rig.segment_writes(), [], "one at a time");
-    // The sync behind it tells more than about this piece.
+    // A failed sync may affect more than this piece.
     let fails = Fault::new(FaultKind::Error(DiskError::Io(5)), When::Nth(0)).kind(OpKind::Sync);
     rig.disk.add_fault(fails.class(FileClass::Segment));
     rig.settle();
@@ -289,7 +289,7 @@ fn while_there_is_time_write_back_goes_in_small_pieces_and_lets_others_go_first(
     assert_eq!(rig.read_all(), [vec![1; 100_000]]);
 }
 
-/// Frames behind one that was never written are there after a power cut, and are none of the log.
+/// Frames after one that was never written survive a power loss, but are not part of the log.
 #[test]
 fn what_lies_behind_a_lost_frame_is_not_believed() {
     let cfg = StoreConfig {

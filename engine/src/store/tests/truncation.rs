@@ -1,4 +1,5 @@
-//! Cuts: in memory, on disk, across segments; then appends, then crashes before and after the cut is durable.
+//! Truncation in memory, on disk and across segments, followed by appends, and by crashes before and after it is
+//! durable.
 
 use super::*;
 use crate::io::FileClass;
@@ -9,15 +10,15 @@ use crate::store::checkpoint::Phase;
 enum Crashes {
     /// Before the record could be written.
     Before,
-    /// When the cut was answered.
+    /// After the truncation completed.
     After,
-    /// When appends behind it were acknowledged.
+    /// After later appends were acknowledged.
     Behind,
 }
 
 #[test]
 fn a_cut_keeps_exactly_what_lies_below_it() {
-    // Records, restart before the cut (so that bytes come from files), offset of the cut.
+    // Records, whether to restart first (so that bytes come from files), and the truncation offset.
     let table = [
         (10, false, 5),
         (10, false, 0),
@@ -91,7 +92,8 @@ fn cut_case(
     assert_eq!(rig.read_all(), expect, "{case}: second restart");
 }
 
-/// Cut mid-block, rewrite, power tears the block: the prefix in the record keeps the acknowledged half.
+/// After a truncation in mid-block, a power loss tears the block's rewrite. The prefix in the record preserves the
+/// acknowledged half.
 #[test]
 fn the_prefix_of_a_cut_block_survives_a_torn_rewrite() {
     for seed in 0..20 {
@@ -106,7 +108,7 @@ fn the_prefix_of_a_cut_block_survives_a_torn_rewrite() {
         while rig.view(P).durable_end < Offset(80) {
             rig.turn();
         }
-        // Write-back of the cut block may be in flight.
+        // Write-back of the truncated block may be in flight.
         (0..seed).for_each(|_| {
             rig.turn();
         });
@@ -118,7 +120,7 @@ fn the_prefix_of_a_cut_block_survives_a_torn_rewrite() {
     }
 }
 
-/// What was written back before a cut must not be let go from memory as if what took its place were written.
+/// A range written back before a truncation must not cause the eviction of the unwritten bytes that replaced it.
 #[test]
 fn eviction_after_a_cut_keeps_what_is_in_no_file() {
     let cfg = StoreConfig {
@@ -144,7 +146,7 @@ fn eviction_after_a_cut_keeps_what_is_in_no_file() {
     assert_eq!(rig.restart(Crash::Power).read_all(), expect);
 }
 
-/// The last thing in flight that a cut waits for may be the rename of a file below the log start.
+/// The last operation that a truncation waits for may be the rename of a file below the log start.
 #[test]
 fn a_cut_goes_on_when_the_last_rename_has_ended() {
     let mut rig = Rig::new();
@@ -170,11 +172,12 @@ fn produce(rig: &mut Rig, sequence: i32) -> Result<Appended, AppendError> {
     rig.appended()
 }
 
-/// After a cut the last batches of a producer below it are known again: from the newest `.producers` file below the cut,
-/// an older one, or the log alone; in this life and in the next one.
+/// After a truncation, a producer's last remaining batches are known again: from the newest `.producers` file below it,
+/// an older one, or the log alone. This also holds after a restart.
 #[test]
 fn a_retry_after_a_cut_is_answered_with_the_original() {
-    // Offset of the cut, checkpoints before a restart (`None`: no restart), how many `.producers` files are spoilt.
+    // The truncation offset, checkpoints before a restart (`None`: no restart), and the number of corrupt `.producers`
+    // files.
     for (cut, restart, spoilt) in [
         (22, None, 0),
         (22, None, 1),
@@ -235,8 +238,8 @@ fn a_retry_after_a_cut_is_answered_with_the_original() {
     }
 }
 
-/// A cut took a producer's later epoch, the table was built again, and it went on in the older one. Replay sees a batch in
-/// the middle of its sequence, and the batches below the cut must be known all the same.
+/// A truncation removed a producer's later epoch, the table was rebuilt, and the producer continued in the older epoch.
+/// Replay sees a batch in mid-sequence, and the batches below the truncation point must still be known.
 #[test]
 fn a_table_that_was_built_again_is_not_lost_by_a_restart() {
     for checkpoints in 0..3 {
@@ -269,8 +272,8 @@ fn a_table_that_was_built_again_is_not_lost_by_a_restart() {
     }
 }
 
-/// What a producer wrote is below the log start, and a cut has the table built again from what the log still holds: the
-/// producer goes on where it was.
+/// A producer's batches are all below the log start, and a truncation causes a rebuild from the remaining log. The
+/// producer must continue its sequence.
 #[test]
 fn a_cut_forgets_no_producer_that_retention_has_left_nothing_of() {
     let mut rig = Rig::new();
@@ -328,10 +331,10 @@ fn a_producer_whose_first_batches_were_truncated_sends_them_again() {
     }
 }
 
-/// A checkpoint waits until what it captured is written, and a cut removes part of that first.
+/// A checkpoint waits for the write-back of captured bytes, and a truncation removes some of them first.
 #[test]
 fn a_checkpoint_does_not_wait_for_what_a_cut_removed() {
-    // Large records that are in files before, offset of the cut: in the active segment, in the one before it.
+    // Large records already in files, and the truncation offset: in the active segment, or in the one before it.
     for (settled, cut) in [(0, 4), (12, 5)] {
         let cfg = StoreConfig {
             write_back_depth: 1,
@@ -375,7 +378,7 @@ fn a_checkpoint_does_not_wait_for_what_a_cut_removed() {
     }
 }
 
-/// A cut that comes while the table is built again, and a read that fails on the way.
+/// A truncation arrives during a rebuild of the table, and a read of the rebuild fails.
 #[test]
 fn a_rebuild_gives_way_to_a_cut_and_is_tried_again_after_a_failure() {
     let mut rig = Rig::new();
@@ -388,7 +391,7 @@ fn a_rebuild_gives_way_to_a_cut_and_is_tried_again_after_a_failure() {
     rig.call(|store, now, out| store.truncate(now, 42, P, Offset(24), out));
     assert_eq!(rig.done(42), Ok(()));
     rig.settle();
-    // The retry waits for the rebuild, the cut for the rebuild's operation, then the retry for another rebuild.
+    // The retry waits for the rebuild, the truncation for the rebuild's operation, then the retry for another rebuild.
     rig.append_batch(P, &batch_of(&[22; 30_000], 5, Some((7, 22))));
     assert!(rig.disk.in_flight() > 0, "the rebuild reads");
     rig.call(|store, now, out| store.truncate(now, 43, P, Offset(23), out));

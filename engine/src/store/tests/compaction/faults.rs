@@ -187,7 +187,7 @@ fn a_deletion_or_a_resync_at_any_step_leaves_nothing_behind() {
     }
 }
 
-/// Whether a pass over damage changed nothing there, said so, and left the other partition to be cleaned.
+/// Returns whether a pass left a damaged log unchanged, reported that, and still cleaned the other partition.
 fn damage_stops_one_partition() -> (Rig, bool) {
     let mut rig = new_rig(1);
     for partition in [P, Q] {

@@ -47,7 +47,7 @@ impl Rig {
         false
     }
 
-    /// Restarts with something done to the `nth` segment file, and has that found.
+    /// Restarts with `harm` applied to the `nth` segment file, and lets the store detect it.
     fn damaged_by(mut self, nth: usize, harm: impl FnOnce(&mut SimDisk, &str)) -> Rig {
         self.commit_all(P);
         (0..2).for_each(|_| self.checkpoint());
