@@ -178,17 +178,17 @@ impl EpochTable {
     /// from the segments.
     pub fn truncate_from_end(&mut self, end: Offset) -> bool {
         let keep = self.entries.partition_point(|entry| entry.start < end);
-        self.cut_to(keep)
+        self.truncate_entries(keep)
     }
 
     /// Drops the entries beyond `log_end` during recovery, since no record can belong to them. An empty epoch that
     /// starts at `log_end` stays. Returns whether the table changed.
     pub fn drop_above(&mut self, log_end: Offset) -> bool {
         let keep = self.entries.partition_point(|entry| entry.start <= log_end);
-        self.cut_to(keep)
+        self.truncate_entries(keep)
     }
 
-    fn cut_to(&mut self, keep: usize) -> bool {
+    fn truncate_entries(&mut self, keep: usize) -> bool {
         let changed = keep < self.entries.len();
         self.entries.truncate(keep);
         changed

@@ -80,7 +80,7 @@ pub struct Producer {
     cached: u8,
     /// The batches before the cached ones are unknown, because of a truncation or because the producer was first seen
     /// in the middle of its sequence.
-    short: bool,
+    incomplete: bool,
 }
 
 impl Producer {
@@ -90,7 +90,7 @@ impl Producer {
             last_ms: 0,
             batches: [ProducedBatch::default(); CACHED_BATCHES],
             cached: 0,
-            short: false,
+            incomplete: false,
         }
     }
 
@@ -107,12 +107,12 @@ impl Producer {
         }
         self.batches[usize::from(self.cached)] = batch;
         self.cached += 1;
-        self.short &= usize::from(self.cached) < CACHED_BATCHES;
+        self.incomplete &= usize::from(self.cached) < CACHED_BATCHES;
     }
 
     /// Whether the cached batches are all that the producer wrote in its epoch.
     fn has_whole_epoch(&self) -> bool {
-        let may_follow_others = self.short || usize::from(self.cached) == CACHED_BATCHES;
+        let may_follow_others = self.incomplete || usize::from(self.cached) == CACHED_BATCHES;
         self.batches().first().is_some_and(|first| {
             let may_have_wrapped = may_follow_others && first.base.0 > i32::MAX as u64;
             first.first_sequence == 0 && !may_have_wrapped
@@ -148,7 +148,7 @@ pub struct ProducerTable {
     /// (end of the last batch, id) of each producer: finds those that a truncation touches.
     by_end: BTreeSet<(Offset, i64)>,
     /// The number of incomplete producers.
-    short: usize,
+    incomplete: usize,
     max_producers: usize,
 }
 
@@ -165,7 +165,7 @@ impl ProducerTable {
         ProducerTable {
             producers: BTreeMap::new(),
             by_end: BTreeSet::new(),
-            short: 0,
+            incomplete: 0,
             max_producers: max_producers.max(1),
         }
     }
@@ -217,7 +217,7 @@ impl ProducerTable {
         let mut producer = match self.remove(header.producer_id) {
             Some(known) if continues(&known, header.producer_epoch, &batch) => known,
             known => Producer {
-                short: batch.first_sequence != 0 || known.is_some_and(|known| known.short),
+                incomplete: batch.first_sequence != 0 || known.is_some_and(|known| known.incomplete),
                 ..Producer::new(header.producer_epoch)
             },
         };
@@ -234,14 +234,14 @@ impl ProducerTable {
 
     fn insert(&mut self, id: i64, producer: Producer) {
         self.by_end.insert((producer.end(), id));
-        self.short += usize::from(producer.short);
+        self.incomplete += usize::from(producer.incomplete);
         self.producers.insert(id, producer);
     }
 
     fn remove(&mut self, id: i64) -> Option<Producer> {
         let producer = self.producers.remove(&id)?;
         self.by_end.remove(&(producer.end(), id));
-        self.short -= usize::from(producer.short);
+        self.incomplete -= usize::from(producer.incomplete);
         Some(producer)
     }
 
@@ -271,7 +271,7 @@ impl ProducerTable {
             let kept = keep(*id, producer);
             if !kept {
                 self.by_end.remove(&(producer.end(), *id));
-                self.short -= usize::from(producer.short);
+                self.incomplete -= usize::from(producer.incomplete);
             }
             kept
         });
@@ -281,13 +281,13 @@ impl ProducerTable {
     /// part of a full cache, becomes incomplete, and the table is stale until it is rebuilt. A producer epoch with no
     /// batch left may start again.
     pub fn truncate(&mut self, end: Offset) {
-        let cut: Vec<i64> = self
+        let affected: Vec<i64> = self
             .by_end
             .range((end, i64::MIN)..)
             .filter(|(last, _)| *last > end)
             .map(|(_, id)| *id)
             .collect();
-        for id in cut {
+        for id in affected {
             let Some(mut producer) = self.remove(id) else {
                 continue;
             };
@@ -300,7 +300,7 @@ impl ProducerTable {
                 }
                 producer.epoch -= 1;
             }
-            producer.short |= kept == 0 || usize::from(producer.cached) == CACHED_BATCHES;
+            producer.incomplete |= kept == 0 || usize::from(producer.cached) == CACHED_BATCHES;
             producer.batches[kept..].fill(ProducedBatch::default());
             // at most CACHED_BATCHES
             producer.cached = kept as u8;
@@ -328,7 +328,7 @@ impl ProducerTable {
             producer.batches[CACHED_BATCHES - 1] = ProducedBatch::default();
             producer.cached -= 1;
         }
-        producer.short = true;
+        producer.incomplete = true;
         // The producer must not expire before the rebuild.
         producer.last_ms = producer.last_ms.max(now_ms);
         self.insert(header.producer_id, producer);
@@ -345,7 +345,7 @@ impl ProducerTable {
                     false => Producer::new(producer.epoch),
                 };
                 known.last_ms = producer.last_ms;
-                known.short = false;
+                known.incomplete = false;
                 self.insert(id, known);
             }
         }
@@ -363,28 +363,28 @@ impl ProducerTable {
     /// Marks all producers as complete, after a rebuild has found no further batches in the log.
     pub fn settle(&mut self) {
         let producers = self.producers.values_mut();
-        producers.for_each(|producer| producer.short = false);
-        self.short = 0;
+        producers.for_each(|producer| producer.incomplete = false);
+        self.incomplete = 0;
     }
 
     /// Marks one producer as complete.
     pub(crate) fn settle_one(&mut self, id: i64) {
         if let Some(producer) = self.producers.get_mut(&id) {
-            self.short -= usize::from(std::mem::take(&mut producer.short));
+            self.incomplete -= usize::from(std::mem::take(&mut producer.incomplete));
         }
     }
 
     /// Whether the log may hold batches that the table should remember and does not.
     #[must_use]
     pub fn is_stale(&self) -> bool {
-        self.short > 0
+        self.incomplete > 0
     }
 
     /// Forgets every producer.
     pub fn clear(&mut self) {
         self.producers.clear();
         self.by_end.clear();
-        self.short = 0;
+        self.incomplete = 0;
     }
 
     /// The state of one producer.

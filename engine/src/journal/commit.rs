@@ -155,7 +155,7 @@ pub struct Commit {
     flight: VecDeque<InFlight>,
     durable: Lsn,
     /// The highest `durable_lsn` that an issued frame records.
-    promised: Lsn,
+    recorded_durable: Lsn,
     /// End of the last durable frame with records other than `Mark`.
     durable_data: Lsn,
     last_change: u64,
@@ -174,7 +174,7 @@ pub struct Commit {
     /// The total size of extents, and the part of it below the older checkpoint. Replay reads extents too, so the rest
     /// counts against the journal's capacity.
     carried: u64,
-    forgotten: u64,
+    recycled_extent_bytes: u64,
     /// Metrics.
     pub stats: CommitStats,
     /// Latencies (ns) of journal writes completed since the owner last took them.
@@ -200,7 +200,7 @@ impl Commit {
             group_since: 0,
             flight: VecDeque::new(),
             durable: resume.next_lsn,
-            promised: resume.next_lsn,
+            recorded_durable: resume.next_lsn,
             durable_data: resume.next_lsn,
             last_change: 0,
             checkpoint_lsn,
@@ -211,7 +211,7 @@ impl Commit {
             issued: 0,
             held: 0,
             carried: resume.carried,
-            forgotten: 0,
+            recycled_extent_bytes: 0,
             stats: CommitStats::default(),
             latencies: Vec::new(),
         }
@@ -265,7 +265,7 @@ impl Commit {
         let rest = self.file_capacity() - self.used_in_current();
         (rest + free * self.file_capacity())
             .saturating_sub(RESERVED_FILES * self.file_capacity() + self.group_bytes as u64)
-            .saturating_sub(self.held + self.carried - self.forgotten)
+            .saturating_sub(self.held + self.carried - self.recycled_extent_bytes)
     }
 
     /// Reserves journal space for a record that is pushed later.
@@ -383,13 +383,13 @@ impl Commit {
     }
 
     fn mark_due(&self, now: Now) -> bool {
-        let due = || self.owes_mark() && now.mono >= self.last_change.saturating_add(self.cfg.mark_ns);
+        let due = || self.needs_mark() && now.mono >= self.last_change.saturating_add(self.cfg.mark_ns);
         !self.failed && self.is_idle() && (self.trial || due())
     }
 
     /// Whether the last frames are durable but no frame records that yet.
-    fn owes_mark(&self) -> bool {
-        self.promised < self.durable_data && !self.cfg.has(Canary::NoMark)
+    fn needs_mark(&self) -> bool {
+        self.recorded_durable < self.durable_data && !self.cfg.has(Canary::NoMark)
     }
 
     /// When [`Commit::issue`] should be called again although nothing happened.
@@ -401,14 +401,14 @@ impl Commit {
         if !self.group.is_empty() && self.flight.len() < EAGER_FRAMES {
             return Some(self.group_since.saturating_add(self.cfg.linger_ns));
         }
-        (self.is_idle() && self.owes_mark()).then(|| self.last_change.saturating_add(self.cfg.mark_ns))
+        (self.is_idle() && self.needs_mark()).then(|| self.last_change.saturating_add(self.cfg.mark_ns))
     }
 
     /// How many records of the group go into the next frame.
     fn next_group_len(&self) -> usize {
-        let most =
+        let max_bytes =
             self.cfg.max_frame_bytes(self.grain) - self.prev_dir.len() - FRAME_HEADER_BYTES - 2 * self.grain;
-        let target = self.cfg.frame_bytes.min(most);
+        let target = self.cfg.frame_bytes.min(max_bytes);
         let mut bytes = 0;
         let mut count = 0;
         for (record, body, _) in self.group.iter().take(MAX_RECORDS) {
@@ -466,7 +466,7 @@ impl Commit {
         let (bufs, directory) = encode_frame_at(now.wall_ms, stamp, &mut records, &self.prev_dir, self.grain);
         self.prev_dir = directory;
         self.prev_lsn = self.next;
-        self.promised = self.durable;
+        self.recorded_durable = self.durable;
         self.next = self.next.plus(len);
         self.stats.frames += 1;
         self.stats.bytes += len;
@@ -591,7 +591,7 @@ impl Commit {
     /// Frees the files wholly below `lsn`, the older of the two valid checkpoints. The first `carried` bytes of extents
     /// lie below it too, and stop counting against the capacity.
     pub fn recycle(&mut self, lsn: Lsn, carried: u64) {
-        self.forgotten = carried;
+        self.recycled_extent_bytes = carried;
         self.checkpoint_lsn = lsn;
         self.stalled = false;
         let current = self.current;

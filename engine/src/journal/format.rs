@@ -190,7 +190,7 @@ impl PlacedBatch {
     }
 
     /// The part of a frame that the batch's own CRC-32C covers, when the frame holds all of the batch.
-    fn vouched(&self) -> Range<usize> {
+    fn crc_covered(&self) -> Range<usize> {
         let start = self.body_at as usize;
         let end = start.saturating_add(self.len as usize);
         start.saturating_add(batch::LABEL_BYTES).min(end)..end
@@ -272,7 +272,7 @@ impl Record {
     }
 
     /// The record's batch, if the frame holds all of its bytes.
-    fn carried(&self) -> Option<&PlacedBatch> {
+    fn full_batch(&self) -> Option<&PlacedBatch> {
         match self {
             Record::Append { batch } => Some(batch),
             _ => None,
@@ -775,7 +775,7 @@ fn place_bodies(records: &mut [(Record, Body)], dirs_end: usize) -> usize {
 struct BodySum {
     crc: crc32fast::Hasher,
     /// The ranges to skip, in descending order.
-    vouched: Vec<Range<usize>>,
+    crc_covered: Vec<Range<usize>>,
     /// Where in the frame the next byte lies.
     at: usize,
 }
@@ -783,20 +783,20 @@ struct BodySum {
 impl BodySum {
     /// Starts the checksum of a body that begins at `at` and holds the batches of `records`.
     fn new<'r>(records: impl Iterator<Item = &'r Record>, at: usize) -> BodySum {
-        let mut vouched: Vec<_> = records
-            .filter_map(Record::carried)
-            .map(PlacedBatch::vouched)
+        let mut crc_covered: Vec<_> = records
+            .filter_map(Record::full_batch)
+            .map(PlacedBatch::crc_covered)
             .collect();
-        vouched.sort_unstable_by_key(|range| std::cmp::Reverse(range.start));
+        crc_covered.sort_unstable_by_key(|range| std::cmp::Reverse(range.start));
         BodySum {
             crc: crc32fast::Hasher::new(),
-            vouched,
+            crc_covered,
             at,
         }
     }
 
     fn update(&mut self, mut bytes: &[u8]) {
-        while let Some(Range { start, end }) = self.vouched.last().cloned()
+        while let Some(Range { start, end }) = self.crc_covered.last().cloned()
             && !bytes.is_empty()
         {
             let summed = start.saturating_sub(self.at).min(bytes.len());
@@ -805,7 +805,7 @@ impl BodySum {
             self.at += summed + left_out;
             bytes = &bytes[summed + left_out..];
             if self.at >= end {
-                self.vouched.pop();
+                self.crc_covered.pop();
             }
         }
         self.crc.update(bytes);
@@ -867,7 +867,7 @@ impl<'a> Frame<'a> {
         sum.update(&self.bytes[start..]);
         let is_whole = |batch: &PlacedBatch| self.body(batch.body_at, batch.len).is_ok_and(batch::verify_crc);
         match sum.finalize() == self.header.body_crc
-            && records.iter().filter_map(Record::carried).all(is_whole)
+            && records.iter().filter_map(Record::full_batch).all(is_whole)
         {
             true => Ok(()),
             false => Err(JournalError::Checksum("body")),

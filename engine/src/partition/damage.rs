@@ -181,7 +181,7 @@ impl Log {
     }
 
     /// Drops the ranges below the log start.
-    pub(crate) fn damage_starts_at(&mut self, start: Offset) {
+    pub(crate) fn drop_damage_below(&mut self, start: Offset) {
         let left = |offsets: &Range<u64>| offsets.end > start.0;
         self.damage.retain(|damage| left(&damage.offsets));
         // Rebuilding an index reads its whole segment, so a bad sector below the start still endangers the records
@@ -197,7 +197,7 @@ impl Log {
     }
 
     /// Trims the ranges after a truncation: the log now ends at `offset`, which is byte `pos` of `segment`.
-    pub(crate) fn damage_ends_at(&mut self, offset: Offset, segment: Offset, pos: u64) {
+    pub(crate) fn truncate_damage(&mut self, offset: Offset, segment: Offset, pos: u64) {
         let keeps = |damage: &mut Damage| {
             damage.offsets.end = damage.offsets.end.min(offset.0);
             if damage.segment == segment {

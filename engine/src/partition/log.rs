@@ -658,7 +658,7 @@ impl Log {
         self.high_watermark = self.high_watermark.max(self.log_start);
         self.epochs.truncate_from_start(self.log_start);
         self.epochs_dirty = true;
-        self.damage_starts_at(self.log_start);
+        self.drop_damage_below(self.log_start);
     }
 
     /// Whether `offset` is below the log start or above the log end, so that the log cannot be truncated to it.
@@ -679,7 +679,7 @@ impl Log {
         self.producers.clear();
         self.trusted_producers.clear();
         self.vouched.clear();
-        self.damage_starts_at(Offset(u64::MAX));
+        self.drop_damage_below(Offset(u64::MAX));
         self.oldest = offset;
         self.log_start = offset;
         self.durable_start = offset;
@@ -718,7 +718,7 @@ impl Log {
     /// `pos` of `segment`, and `prefix` holds the bytes of that block before `pos`.
     pub fn cut(&mut self, offset: Offset, segment: Offset, pos: Pos, prefix: &[u8]) -> Vec<Segment> {
         let last = self.active();
-        let nothing_goes = (last.base, last.end()) == (segment, pos) && last.state() == SegmentState::Active;
+        let removes_nothing = (last.base, last.end()) == (segment, pos) && last.state() == SegmentState::Active;
         let mut gone = Vec::new();
         while self.segments.back().is_some_and(|s| s.base > segment) {
             gone.extend(self.segments.pop_back());
@@ -735,7 +735,7 @@ impl Log {
                     .push_back(Segment::resumed(self.id, segment, offset, pos, prefix));
             }
         }
-        if !nothing_goes {
+        if !removes_nothing {
             // Index entries above the truncation point could match later appends in offsets and positions, and be taken
             // for valid.
             self.active_mut().index_distrusted = true;
@@ -758,7 +758,7 @@ impl Log {
         self.epochs.set_accepted(self.epochs.accepted());
         self.epochs.truncate_from_end(offset);
         self.epochs_dirty = true;
-        self.damage_ends_at(offset, segment, pos.0);
+        self.truncate_damage(offset, segment, pos.0);
         gone
     }
 }

@@ -501,12 +501,12 @@ impl Segment {
         self.extents.clear();
         self.state = SegmentState::Active;
         self.cutting = false;
-        self.cut_index(id, pos, next);
+        self.truncate_index(id, pos, next);
     }
 
     /// Truncates the index. Unless it then ends exactly at `pos`, the rest is scanned on demand. The index file is
     /// rewritten.
-    fn cut_index(&mut self, partition: PartitionId, pos: Pos, next: Offset) {
+    fn truncate_index(&mut self, partition: PartitionId, pos: Pos, next: Offset) {
         self.index_sealed = false;
         self.index_blocks = 0;
         let kept = self.index_kept.take();

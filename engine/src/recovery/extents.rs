@@ -64,7 +64,7 @@ pub(super) struct ExtentFiles {
     bytes: u64,
     /// The segments synced since startup, and those whose sync failed.
     synced: BTreeSet<(PartitionId, Offset)>,
-    doubtful: BTreeSet<(PartitionId, Offset)>,
+    sync_failed: BTreeSet<(PartitionId, Offset)>,
 }
 
 impl ExtentFiles {
@@ -174,9 +174,9 @@ impl ExtentFiles {
         };
         if self.synced.insert(segment) && lost(files.one(&path_of(segment), DiskOp::Sync { file }))?.is_none()
         {
-            self.doubtful.insert(segment);
+            self.sync_failed.insert(segment);
         }
-        if self.doubtful.contains(&segment) {
+        if self.sync_failed.contains(&segment) {
             return Ok(None);
         }
         self.read(files, segment, from, to)

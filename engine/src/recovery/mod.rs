@@ -211,7 +211,7 @@ impl Files<'_> {
 
     /// Preallocates space for snapshots, so that they can be written on a full disk. Returns the file's length, which
     /// is unchanged if the disk is already full.
-    fn keep_place(&mut self, path: &str, file: FileId, len: u64) -> Result<u64, RecoverError> {
+    fn preallocate(&mut self, path: &str, file: FileId, len: u64) -> Result<u64, RecoverError> {
         let pos = len / BLOCK as u64 * BLOCK as u64;
         if pos >= FIRST_PLACE {
             return Ok(len);
@@ -276,7 +276,7 @@ fn open_snapshots(files: &mut Files<'_>, cfg: &StoreConfig) -> Result<Snapshots,
         let Some((file, len)) = files.open(&path, how)? else {
             continue;
         };
-        let len = files.keep_place(&path, file, len)?;
+        let len = files.preallocate(&path, file, len)?;
         files.one(&path, DiskOp::Sync { file })?;
         (snapshots.files[slot], snapshots.lens[slot]) = (file, len);
         let block = files.read(&path, file, 0, (BLOCK as u64).min(len))?;
@@ -359,7 +359,7 @@ impl Store {
             mut report,
             checkpoint_lsn,
         } = replayed;
-        let doomed = set_dropped_aside(&mut files, &cfg, &dropped)?;
+        let to_delete = set_dropped_aside(&mut files, &cfg, &dropped)?;
         report.partitions = logs.len();
         report.fenced = logs.iter().filter(|log| log.fenced.is_some()).count();
         resume.max_incarnation = incarnation::unpredictable(resume.max_incarnation, files.disk);
@@ -377,7 +377,7 @@ impl Store {
             store.adopt(log);
         }
         let not_before = now.after_ms(store.cfg.delete_delay_ms);
-        doomed
+        to_delete
             .into_iter()
             .for_each(|path| store.doom(path, true, not_before));
         store.write_start(disk, now)?;
@@ -442,13 +442,13 @@ fn set_dropped_aside(
     cfg: &StoreConfig,
     dropped: &[PartitionId],
 ) -> Result<Vec<String>, RecoverError> {
-    let mut doomed = Vec::new();
+    let mut to_delete = Vec::new();
     if cfg.shard.0 == 0
         && let Done::Listed(names) = files.one("logs", DiskOp::List { path: "logs".into() })?
     {
         let gone =
             |n: &&DirEntry| n.is_dir && n.name.ends_with(DELETE_SUFFIX) && names::is_partition_dir(&n.name);
-        doomed.extend(names.iter().filter(gone).map(|n| format!("logs/{}", n.name)));
+        to_delete.extend(names.iter().filter(gone).map(|n| format!("logs/{}", n.name)));
     }
     for id in dropped {
         let from = format!("logs/{}", id.dir_name());
@@ -461,10 +461,10 @@ fn set_dropped_aside(
         match files.disk.run(vec![rename])?.pop() {
             Some(Err(DiskError::NotFound)) | None => {}
             Some(Err(error)) => return Err(RecoverError::Disk { path: from, error }),
-            Some(Ok(_)) => doomed.push(to),
+            Some(Ok(_)) => to_delete.push(to),
         }
     }
-    Ok(doomed)
+    Ok(to_delete)
 }
 
 /// Refuses to start if partition directories exist although the journal is missing or empty. A directory is created

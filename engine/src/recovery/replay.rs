@@ -153,7 +153,7 @@ struct Replay<'a> {
 }
 
 /// The result of reading a frame at the cursor.
-enum Seen {
+enum FrameRead {
     Frame {
         header: FrameHeader,
         bytes: Vec<u8>,
@@ -165,11 +165,11 @@ enum Seen {
 }
 
 /// The result of scanning the journal after a bad frame.
-struct Later {
+struct ScanResult {
     /// The highest durable LSN that any later frame records.
-    promised: Lsn,
+    known_durable: Lsn,
     /// The bad frame's records, from the directory copy in the next frame. That frame may be otherwise damaged.
-    named: Option<Vec<Record>>,
+    bad_records: Option<Vec<Record>>,
     /// The first good frame.
     next: Option<NextFrame>,
 }
@@ -178,7 +178,7 @@ struct NextFrame {
     cursor: Cursor,
     prev_lsn: Lsn,
     /// The records of the frame before it.
-    copy: Option<Vec<Record>>,
+    prev_records: Option<Vec<Record>>,
 }
 
 /// Checks that the snapshot and the journal fit together, and returns a cursor at the snapshot's LSN.
@@ -188,7 +188,7 @@ fn begin(
     grain: usize,
     ring: &mut Ring,
     snapshots: &Snapshots,
-    promised: Lsn,
+    recycled_lsn: Lsn,
 ) -> Result<Cursor, RecoverError> {
     let damaged = |what: String| RecoverError::Damaged {
         shard: cfg.shard.0,
@@ -201,10 +201,10 @@ fn begin(
             cfg.generation
         )));
     }
-    if snapshots.lsn < promised {
+    if snapshots.lsn < recycled_lsn {
         return Err(damaged(format!(
             "the newest valid snapshot begins at {}, but the journal was recycled up to a snapshot at \
-             {promised}. Put back the original checkpoint files; without them, `ringfence dump` still reads \
+             {recycled_lsn}. Put back the original checkpoint files; without them, `ringfence dump` still reads \
              the segments below logs/",
             snapshots.lsn
         )));
@@ -239,9 +239,9 @@ pub(super) fn run(
     now: Now,
 ) -> Result<Replayed, RecoverError> {
     let headers = ring.files.iter().filter_map(|found| found.header);
-    let promised = headers.map(|header| header.checkpoint_lsn).max();
-    let promised = promised.unwrap_or(Lsn(0));
-    let cursor = begin(files, cfg, grain, &mut ring, snapshots, promised)?;
+    let recycled_lsn = headers.map(|header| header.checkpoint_lsn).max();
+    let recycled_lsn = recycled_lsn.unwrap_or(Lsn(0));
+    let cursor = begin(files, cfg, grain, &mut ring, snapshots, recycled_lsn)?;
     let mut report = RecoveryReport {
         fresh: ring.fresh,
         ..RecoveryReport::default()
@@ -263,7 +263,7 @@ pub(super) fn run(
         cursor,
         extents: ExtentFiles::default(),
         state: State::new(cfg, entries, snapshots, now),
-        unproven: Unproven::behind(applied),
+        unproven: Unproven::new(applied),
         report,
     };
     replay.frames(files)?;
@@ -273,7 +273,7 @@ pub(super) fn run(
         return Err(failed);
     }
     // If the older snapshot's part of the journal is already recycled, only the newest one needs to be covered.
-    let keep = if snapshots.keep < promised {
+    let keep = if snapshots.keep < recycled_lsn {
         snapshots.lsn
     } else {
         snapshots.keep
@@ -349,7 +349,7 @@ fn start_cursor(ring: &Ring, lsn: Lsn, capacity: u64) -> Option<Cursor> {
         })
     };
     // Frames may end before their file does. The next file's header records where.
-    let behind = |first: Lsn| {
+    let start_of_next = |first: Lsn| {
         let next = at(first, first)?;
         let header = ring.files[next.file].header?;
         (header.prev_end == lsn).then_some(next)
@@ -357,7 +357,7 @@ fn start_cursor(ring: &Ring, lsn: Lsn, capacity: u64) -> Option<Cursor> {
     let first = Lsn(lsn.0 / capacity * capacity);
     if first < lsn {
         // A file whose last frame ends at `lsn` is not needed, and may have been reused.
-        return at(first, lsn).or_else(|| behind(first.plus(capacity)));
+        return at(first, lsn).or_else(|| start_of_next(first.plus(capacity)));
     }
     // A stale file that a crash disconnected from the journal may begin here too. Then replay starts at the end of the
     // previous file, which is exactly full.
@@ -365,7 +365,7 @@ fn start_cursor(ring: &Ring, lsn: Lsn, capacity: u64) -> Option<Cursor> {
         .0
         .checked_sub(capacity)
         .and_then(|before| at(Lsn(before), lsn));
-    behind(first).or(full).or_else(|| at(first, lsn))
+    start_of_next(first).or(full).or_else(|| at(first, lsn))
 }
 
 impl Replay<'_> {
@@ -382,8 +382,8 @@ impl Replay<'_> {
 
     fn frames(&mut self, files: &mut Files<'_>) -> Result<(), RecoverError> {
         loop {
-            match self.look(files)? {
-                Seen::Frame {
+            match self.read_frame(files)? {
+                FrameRead::Frame {
                     header,
                     bytes,
                     records,
@@ -397,11 +397,11 @@ impl Replay<'_> {
                     self.unproven.push(self.cursor.file, pos, &header, bytes);
                     self.accept(&header, &records);
                 }
-                Seen::Bad { header } => {
+                FrameRead::Bad { header } => {
                     if self.next_file() {
                         continue;
                     }
-                    if !self.judge(files, header)? {
+                    if !self.handle_bad_frame(files, header)? {
                         return Ok(());
                     }
                 }
@@ -420,14 +420,14 @@ impl Replay<'_> {
         let written = frame_time(frame.bytes).filter(|_| frame.whole);
         let wall_ms = written.unwrap_or(self.state.now.wall_ms);
         for record in records {
-            let found = match self.state.knows(lsn, record) {
+            let found = match self.state.is_applied(lsn, record) {
                 true => Found::default(),
                 false => self.extents.find(files, record, frame)?,
             };
             if let Record::Append { batch } | Record::Extent { batch } = record
                 && let Some(header) = found.bytes.as_deref().and_then(peek)
             {
-                self.bridge(files, batch, &header)?;
+                self.fill_gap_from_segments(files, batch, &header)?;
             }
             self.state.apply(lsn, record, found, wall_ms);
         }
@@ -437,25 +437,25 @@ impl Replay<'_> {
     /// Fills the gap before `batch` from the segments, when frames were lost together with their directories. This is
     /// safe only if the records on both sides have the same leader epoch: then no truncation lies in between, and each
     /// offset identifies one record.
-    fn bridge(
+    fn fill_gap_from_segments(
         &mut self,
         files: &mut Files<'_>,
         batch: &PlacedBatch,
-        behind: &BatchHeader,
+        next_header: &BatchHeader,
     ) -> Result<(), RecoverError> {
         let now_ms = self.state.now.wall_ms;
         let (log, _) = self.state.log(batch.partition);
         let epoch = log.epochs.last().map(|entry| entry.epoch);
-        if epoch != behind.leader_epoch {
+        if epoch != next_header.leader_epoch {
             return Ok(());
         }
         while log.log_end() < batch.base {
             let (segment, from) = (log.active().base, log.active().end());
-            let most = from.plus(log.unnamed_loss);
+            let max_end = from.plus(log.unnamed_loss);
             let to = if segment == batch.segment {
-                most.min(batch.pos)
+                max_end.min(batch.pos)
             } else {
-                most
+                max_end
             };
             let written = self.extents.read_written(files, (log.id, segment), from, to)?;
             for (header, bytes) in batches(&written.unwrap_or_default()).map_while(Result::ok) {
@@ -463,7 +463,7 @@ impl Replay<'_> {
                 if !follows || header.leader_epoch != epoch || !verify_crc(bytes) {
                     break;
                 }
-                take_in(log, bytes, header.next_offset(), now_ms);
+                append_bytes(log, bytes, header.next_offset(), now_ms);
             }
             let end = log.log_end();
             if segment == batch.segment || end == segment || !self.extents.has(files, (log.id, end))? {
@@ -477,7 +477,7 @@ impl Replay<'_> {
 
     /// Reads a bad frame at `lsn` from its start to the end of its last batch. Returns nothing if the frame is in
     /// another file.
-    fn remains(
+    fn read_damaged_frame(
         &mut self,
         files: &mut Files<'_>,
         lsn: Lsn,
@@ -502,7 +502,7 @@ impl Replay<'_> {
     }
 
     /// Reads and verifies the frame at the cursor.
-    fn look(&mut self, files: &mut Files<'_>) -> Result<Seen, RecoverError> {
+    fn read_frame(&mut self, files: &mut Files<'_>) -> Result<FrameRead, RecoverError> {
         let Cursor {
             first,
             incarnation,
@@ -512,7 +512,7 @@ impl Replay<'_> {
         let pos = self.grain + (lsn.0 - first.0);
         let room = self.cfg.journal_file_bytes.saturating_sub(pos);
         if room < self.grain {
-            return Ok(Seen::Bad { header: None });
+            return Ok(FrameRead::Bad { header: None });
         }
         let bytes = self.cfg.journal_file_bytes;
         let head = self
@@ -520,23 +520,23 @@ impl Replay<'_> {
             .get(files, &self.ring, pos, FRAME_HEADER_BYTES, bytes)?;
         let ours = |h: &FrameHeader| h.lsn == lsn && h.incarnation == incarnation && h.term >= self.term;
         let Some(header) = FrameHeader::decode(&head, room).ok().filter(ours) else {
-            return Ok(Seen::Bad { header: None });
+            return Ok(FrameRead::Bad { header: None });
         };
         let bytes = self
             .window
             .get(files, &self.ring, pos, header.frame_len as usize, bytes)?;
         let Ok(frame) = Frame::new(header, &bytes) else {
-            return Ok(Seen::Bad {
+            return Ok(FrameRead::Bad {
                 header: Some((header, None)),
             });
         };
         Ok(match frame.directory().ok() {
-            Some(records) if frame.check_body(&records).is_ok() => Seen::Frame {
+            Some(records) if frame.check_body(&records).is_ok() => FrameRead::Frame {
                 header,
                 bytes,
                 records,
             },
-            records => Seen::Bad {
+            records => FrameRead::Bad {
                 header: Some((header, records)),
             },
         })
@@ -570,80 +570,80 @@ impl Replay<'_> {
 
     /// Handles a bad frame at the cursor. Returns `false` if it is the torn tail, where the journal ends, and `true` if
     /// it is damage and replay continues after it.
-    fn judge(
+    fn handle_bad_frame(
         &mut self,
         files: &mut Files<'_>,
         bad: Option<(FrameHeader, Option<Vec<Record>>)>,
     ) -> Result<bool, RecoverError> {
         let at = self.cursor.lsn;
-        let Later {
-            promised,
-            named,
+        let ScanResult {
+            known_durable,
+            bad_records,
             next,
         } = self.scan(files)?;
-        if promised.max(self.applied) <= at {
+        if known_durable.max(self.applied) <= at {
             self.report.torn = bad.is_some() || next.is_some();
             return Ok(false);
         }
         self.report.damaged_frames += 1;
         tracing::error!(
             lsn = at.0,
-            promised = promised.0,
+            promised = known_durable.0,
             "a journal frame below the recorded durable end is damaged"
         );
         let end = bad
             .as_ref()
             .map(|(header, _)| header.lsn.plus(u64::from(header.frame_len)));
-        let known = bad.and_then(|(_, records)| records).or(named);
+        let known = bad.and_then(|(_, records)| records).or(bad_records);
         // If several consecutive frames are lost, the next valid frame has the directory of the last one.
         let last = next
             .as_ref()
-            .and_then(|next| Some((next.prev_lsn, next.copy.clone()?)));
-        let goes_on = match (end, next) {
+            .and_then(|next| Some((next.prev_lsn, next.prev_records.clone()?)));
+        let resume_at = match (end, next) {
             // The bad frame's header gives the start of the next frame, which may be bad too.
             (Some(lsn), _) => Cursor { lsn, ..self.cursor },
             (None, Some(next)) => next.cursor,
             // No valid frame follows, so everything up to the durable LSN is lost. The cursor must advance, or replay
             // would loop on this frame forever.
             (None, None) => {
-                let lsn = promised.max(self.applied);
+                let lsn = known_durable.max(self.applied);
                 start_cursor(&self.ring, lsn, self.capacity())
                     .ok_or_else(|| self.damaged(format!("no journal file holds lsn {lsn}")))?
             }
         };
         if known.is_none() {
-            self.state.doubt_below(goes_on.lsn, goes_on.lsn.0 - at.0);
+            self.state.suspect_loss_below(resume_at.lsn, resume_at.lsn.0 - at.0);
         }
-        let last = last.filter(|(lsn, _)| *lsn > at && *lsn < goes_on.lsn);
+        let last = last.filter(|(lsn, _)| *lsn > at && *lsn < resume_at.lsn);
         for (lsn, records) in known.map(|records| (at, records)).into_iter().chain(last) {
-            let bytes = self.remains(files, lsn, &records)?;
+            let bytes = self.read_damaged_frame(files, lsn, &records)?;
             let frame = FrameBytes {
                 bytes: &bytes,
                 whole: false,
             };
             self.apply(files, lsn, &records, frame)?;
         }
-        if goes_on.file != self.cursor.file {
-            self.window = Window::new(goes_on.file);
+        if resume_at.file != self.cursor.file {
+            self.window = Window::new(resume_at.file);
         }
-        self.cursor = goes_on;
+        self.cursor = resume_at;
         Ok(true)
     }
 
     /// Scans every grain after the cursor for the highest `durable_lsn` and the first valid frame.
-    fn scan(&mut self, files: &mut Files<'_>) -> Result<Later, RecoverError> {
-        let mut files_behind: Vec<(usize, FileHeader)> = self
+    fn scan(&mut self, files: &mut Files<'_>) -> Result<ScanResult, RecoverError> {
+        let mut later_files: Vec<(usize, FileHeader)> = self
             .ring
             .current()
             .filter(|(_, h)| h.first_lsn >= self.cursor.first)
             .collect();
-        files_behind.sort_by_key(|(_, h)| h.first_lsn);
-        let mut later = Later {
-            promised: Lsn(0),
-            named: None,
+        later_files.sort_by_key(|(_, h)| h.first_lsn);
+        let mut later = ScanResult {
+            known_durable: Lsn(0),
+            bad_records: None,
             next: None,
         };
-        for (file, header) in files_behind {
+        for (file, header) in later_files {
             let start = if header.first_lsn == self.cursor.first {
                 self.grain * 2 + (self.cursor.lsn.0 - header.first_lsn.0)
             } else {
@@ -660,7 +660,7 @@ impl Replay<'_> {
         file: usize,
         header: &FileHeader,
         start: u64,
-        later: &mut Later,
+        later: &mut ScanResult,
     ) -> Result<(), RecoverError> {
         let file_bytes = self.cfg.journal_file_bytes;
         let mut window = Window::new(file);
@@ -672,13 +672,13 @@ impl Replay<'_> {
             let head = window.get(files, &self.ring, pos, FRAME_HEADER_BYTES, file_bytes)?;
             let found = FrameHeader::decode(&head, file_bytes - pos).ok().filter(ours);
             if let Some(found) = found {
-                later.promised = later.promised.max(found.durable_lsn);
+                later.known_durable = later.known_durable.max(found.durable_lsn);
                 if later.next.is_none() {
                     let len = found.frame_len as usize;
                     let bytes = window.get(files, &self.ring, pos, len, file_bytes)?;
                     let frame = Frame::new(found, &bytes).ok();
                     if found.prev_lsn == self.cursor.lsn {
-                        later.named = frame.and_then(|frame| frame.previous_directory().ok());
+                        later.bad_records = frame.and_then(|frame| frame.previous_directory().ok());
                     }
                     let good =
                         frame.filter(|f| f.directory().and_then(|records| f.check_body(&records)).is_ok());
@@ -690,7 +690,7 @@ impl Replay<'_> {
                             lsn,
                         },
                         prev_lsn: found.prev_lsn,
-                        copy: frame.previous_directory().ok(),
+                        prev_records: frame.previous_directory().ok(),
                     });
                 }
             }
@@ -745,7 +745,7 @@ struct State {
     cfg: StoreConfig,
     logs: HashMap<PartitionId, (Log, Lsn)>,
     /// Partitions whose continuity is in doubt until a later record proves it.
-    doubted: HashSet<PartitionId>,
+    suspect: HashSet<PartitionId>,
     dropped: Vec<PartitionId>,
     now: Now,
 }
@@ -765,7 +765,7 @@ impl State {
         State {
             cfg: cfg.clone(),
             logs,
-            doubted: HashSet::new(),
+            suspect: HashSet::new(),
             dropped: Vec::new(),
             now,
         }
@@ -773,10 +773,10 @@ impl State {
 
     /// Records that `bytes` of frames below `lsn` are lost. Every partition whose snapshot entry is older may have lost
     /// records.
-    fn doubt_below(&mut self, lsn: Lsn, bytes: u64) {
+    fn suspect_loss_below(&mut self, lsn: Lsn, bytes: u64) {
         for (id, (log, _)) in self.logs.iter_mut().filter(|(_, (_, applied))| *applied < lsn) {
             log.unnamed_loss += bytes;
-            self.doubted.insert(*id);
+            self.suspect.insert(*id);
         }
     }
 
@@ -798,7 +798,7 @@ impl State {
     }
 
     /// Whether the snapshot or an earlier record already covers `record`.
-    fn knows(&self, lsn: Lsn, record: &Record) -> bool {
+    fn is_applied(&self, lsn: Lsn, record: &Record) -> bool {
         let known = record.partition().and_then(|id| self.logs.get(&id));
         known.is_some_and(|(log, applied)| match record {
             _ if lsn < *applied => true,
@@ -817,11 +817,11 @@ impl State {
         }
         if *record == (Record::Drop { partition: id }) {
             self.logs.remove(&id);
-            self.doubted.remove(&id);
+            self.suspect.remove(&id);
             self.dropped.push(id);
             return;
         }
-        let doubted = self.doubted.remove(&id);
+        let suspect = self.suspect.remove(&id);
         let (log, _) = self.log(id);
         match record {
             Record::Append { batch } | Record::Extent { batch } => append_to(log, batch, &found, wall_ms),
@@ -834,8 +834,8 @@ impl State {
                 if epoch.0 == 0 {
                     log.epochs.set_accepted(*epoch);
                 }
-                if doubted && !proves {
-                    self.doubted.insert(id);
+                if suspect && !proves {
+                    self.suspect.insert(id);
                 }
             }
             Record::Truncate {
@@ -857,8 +857,8 @@ impl State {
             }
             Record::LogStart { offset, .. } => {
                 log.raise_start(*offset);
-                if doubted {
-                    self.doubted.insert(id);
+                if suspect {
+                    self.suspect.insert(id);
                 }
             }
             Record::GiveUp {
@@ -868,8 +868,8 @@ impl State {
                     true => log.give_up(from.0..to.0, *wall_ms),
                     false => log.compaction.progress.replay(*from, *to, *wall_ms),
                 }
-                if doubted {
-                    self.doubted.insert(id);
+                if suspect {
+                    self.suspect.insert(id);
                 }
             }
             Record::AcceptLoss { .. } => {
@@ -882,7 +882,7 @@ impl State {
 
     fn finish(self) -> Vec<Log> {
         let State {
-            logs, doubted, now, ..
+            logs, suspect, now, ..
         } = self;
         let mut logs: Vec<Log> = logs.into_values().map(|(log, _)| log).collect();
         logs.sort_by_key(|log| log.id);
@@ -896,7 +896,7 @@ impl State {
             // Only committed records are compacted.
             let compacted = log.compaction.progress.horizon().removed;
             log.high_watermark = log.high_watermark.max(compacted).clamp(log.log_start, end);
-            if doubted.contains(&log.id) {
+            if suspect.contains(&log.id) {
                 log.fenced = Some(FenceReason::Damaged);
             }
             if log.fenced.is_none() {
@@ -918,7 +918,7 @@ fn append_to(log: &mut Log, batch: &PlacedBatch, found: &Found<'_>, now_ms: i64)
     }
     if batch.segment > log.active().base {
         if batch.segment > end {
-            lose(log, batch.segment, log.active().end());
+            record_loss(log, batch.segment, log.active().end());
         }
         let sealed = log.active_mut();
         if sealed.next > sealed.base {
@@ -929,7 +929,7 @@ fn append_to(log: &mut Log, batch: &PlacedBatch, found: &Found<'_>, now_ms: i64)
     let start = log.active().end();
     match (batch.pos.cmp(&start), batch.base.cmp(&log.log_end())) {
         (Ordering::Equal, Ordering::Equal) => {}
-        (Ordering::Greater, Ordering::Greater) => lose(log, batch.base, batch.pos),
+        (Ordering::Greater, Ordering::Greater) => record_loss(log, batch.base, batch.pos),
         // The record overlaps another, or leaves a gap in only one of offsets and bytes: the journal contradicts
         // itself.
         _ => {
@@ -939,9 +939,9 @@ fn append_to(log: &mut Log, batch: &PlacedBatch, found: &Found<'_>, now_ms: i64)
     }
     let start = log.active().end();
     match &found.bytes {
-        Some(bytes) => take_in(log, bytes, batch.next, now_ms),
+        Some(bytes) => append_bytes(log, bytes, batch.next, now_ms),
         None => {
-            lose(log, batch.next, start.plus(u64::from(batch.len)));
+            record_loss(log, batch.next, start.plus(u64::from(batch.len)));
             // The producer's next sequence still follows the lost batch.
             if let Some(header) = &found.header {
                 log.producers.record(header, batch.base, now_ms);
@@ -951,7 +951,7 @@ fn append_to(log: &mut Log, batch: &PlacedBatch, found: &Found<'_>, now_ms: i64)
     log.active_mut().extents.extend(found.extent);
 }
 
-fn take_in(log: &mut Log, bytes: &[u8], next: Offset, now_ms: i64) {
+fn append_bytes(log: &mut Log, bytes: &[u8], next: Offset, now_ms: i64) {
     let id = log.id;
     let Ok(header) = BatchHeader::parse(bytes) else {
         log.fenced = Some(FenceReason::Damaged);
@@ -968,7 +968,7 @@ fn take_in(log: &mut Log, bytes: &[u8], next: Offset, now_ms: i64) {
 
 /// Records the active segment as lost up to offset `next` and position `end`. Zeros fill the gap, so that later batches
 /// keep their positions.
-fn lose(log: &mut Log, next: Offset, end: Pos) {
+fn record_loss(log: &mut Log, next: Offset, end: Pos) {
     let first = log.log_end();
     let segment = log.active_mut();
     let (base, start) = (segment.base, segment.end());

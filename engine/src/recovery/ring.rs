@@ -273,9 +273,9 @@ fn open_file(
         // as unused.
         Err(error) => {
             tracing::warn!(%path, "damaged journal file header: {error}");
-            let told = rebuild(files, cfg, grain, &path, file)?;
-            rebuilt = told.map(|(_, rebuilt)| rebuilt);
-            told.map(|(header, _)| header)
+            let reconstructed = rebuild(files, cfg, grain, &path, file)?;
+            rebuilt = reconstructed.map(|(_, rebuilt)| rebuilt);
+            reconstructed.map(|(header, _)| header)
         }
     };
     if let Some(header) = &header {

@@ -20,7 +20,7 @@ use crate::types::Lsn;
 pub(super) struct Unproven {
     frames: VecDeque<Replayed>,
     /// Everything below this LSN is known to be durable.
-    promised: Lsn,
+    known_durable: Lsn,
 }
 
 #[derive(Debug)]
@@ -32,11 +32,11 @@ struct Replayed {
 }
 
 impl Unproven {
-    /// An empty list. Everything below `promised` is known to be durable.
-    pub(super) fn behind(promised: Lsn) -> Unproven {
+    /// An empty list. Everything below `known_durable` is known to be durable.
+    pub(super) fn new(known_durable: Lsn) -> Unproven {
         Unproven {
             frames: VecDeque::new(),
-            promised,
+            known_durable,
         }
     }
 
@@ -49,11 +49,11 @@ impl Unproven {
             end,
             bytes,
         });
-        self.promised = self.promised.max(header.durable_lsn);
+        self.known_durable = self.known_durable.max(header.durable_lsn);
         while self
             .frames
             .front()
-            .is_some_and(|frame| frame.end <= self.promised)
+            .is_some_and(|frame| frame.end <= self.known_durable)
         {
             self.frames.pop_front();
         }
@@ -70,7 +70,7 @@ impl Unproven {
         let named: BTreeSet<usize> = named.chain([current]).collect();
         for file in named {
             let found = &ring.files[file];
-            let header = found.header.filter(|h| h.first_lsn >= self.promised);
+            let header = found.header.filter(|h| h.first_lsn >= self.known_durable);
             // A reconstructed header is not written; the next startup reconstructs it again.
             let header = header.filter(|_| found.rebuilt.is_none());
             let header = header.map(|header| (0, header.encode()));

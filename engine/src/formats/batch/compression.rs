@@ -13,8 +13,8 @@ const STEP: usize = 32 << 10;
 /// Decompresses a batch. The CRC stays that of the compressed batch. An uncompressed batch is returned unchanged.
 ///
 /// # Errors
-/// When the bytes are not exactly one batch, the compressed data is damaged, or the records exceed `most` bytes.
-pub fn plain(batch: &[u8], most: usize) -> Result<Cow<'_, [u8]>, BatchError> {
+/// When the bytes are not exactly one batch, the compressed data is damaged, or the records exceed `max_bytes` bytes.
+pub fn plain(batch: &[u8], max_bytes: usize) -> Result<Cow<'_, [u8]>, BatchError> {
     let header = BatchHeader::parse(batch)?;
     if header.size < batch.len() {
         return Err(BatchError::TrailingBytes(batch.len() - header.size));
@@ -30,7 +30,7 @@ pub fn plain(batch: &[u8], most: usize) -> Result<Cow<'_, [u8]>, BatchError> {
         let progress = decoder
             .decode(&mut piece)
             .map_err(|_| BatchError::Packed(codec))?;
-        if out.len() - HEADER_BYTES + progress.written > most {
+        if out.len() - HEADER_BYTES + progress.written > max_bytes {
             return Err(BatchError::Packed(codec));
         }
         out.extend_from_slice(&piece[..progress.written]);
@@ -101,7 +101,7 @@ mod tests {
     use super::super::{BatchBuilder, NewRecord, batches, records};
     use super::*;
 
-    const MOST: usize = 1 << 20;
+    const MAX_BYTES: usize = 1 << 20;
 
     fn batch() -> Vec<u8> {
         let mut builder = BatchBuilder::new();
@@ -160,7 +160,7 @@ mod tests {
         for (codec, body) in bodies() {
             let packed = packed(codec, &body);
             assert_eq!(records(&packed).map(drop), Err(BatchError::Compressed(codec)));
-            let opened = plain(&packed, MOST).expect("it opens");
+            let opened = plain(&packed, MAX_BYTES).expect("it opens");
             assert_eq!(batches(&opened).count(), 1);
             let found: Vec<_> = records(&opened).expect("records").map(Result::unwrap).collect();
             assert_eq!(found, wanted, "codec {codec}");
@@ -174,17 +174,17 @@ mod tests {
     fn damaged_bytes_are_refused_or_harmless() {
         for (codec, body) in bodies() {
             for cut in [0, 1, 5, body.len() / 2] {
-                let found = plain(&packed(codec, &body[..cut]), MOST).map(drop);
+                let found = plain(&packed(codec, &body[..cut]), MAX_BYTES).map(drop);
                 assert!(cut == 0 || found.is_err(), "codec {codec} cut at {cut}");
             }
             for at in (0..body.len()).step_by(3) {
                 let mut bad = body.clone();
                 bad[at] ^= 0x41;
-                if let Ok(opened) = plain(&packed(codec, &bad), MOST) {
-                    assert!(opened.len() <= MOST + HEADER_BYTES);
+                if let Ok(opened) = plain(&packed(codec, &bad), MAX_BYTES) {
+                    assert!(opened.len() <= MAX_BYTES + HEADER_BYTES);
                 }
             }
         }
-        assert_eq!(plain(&packed(5, b"x"), MOST), Err(BatchError::Codec(5)));
+        assert_eq!(plain(&packed(5, b"x"), MAX_BYTES), Err(BatchError::Codec(5)));
     }
 }

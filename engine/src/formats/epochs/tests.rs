@@ -262,15 +262,15 @@ fn a_slot_appended_later_is_the_same_file() {
 #[derive(Debug, Clone)]
 enum Step {
     Append { raise: u32, records: u64 },
-    CutEnd(prop::sample::Index),
-    CutStart(prop::sample::Index),
+    TruncateEnd(prop::sample::Index),
+    TruncateStart(prop::sample::Index),
 }
 
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         4 => (0..3u32, 0..5u64).prop_map(|(raise, records)| Step::Append { raise, records }),
-        1 => any::<prop::sample::Index>().prop_map(Step::CutEnd),
-        1 => any::<prop::sample::Index>().prop_map(Step::CutStart),
+        1 => any::<prop::sample::Index>().prop_map(Step::TruncateEnd),
+        1 => any::<prop::sample::Index>().prop_map(Step::TruncateStart),
     ]
 }
 
@@ -293,13 +293,13 @@ proptest! {
                     }
                     log.extend((0..records).map(|_| epoch));
                 }
-                Step::CutEnd(at) => {
+                Step::TruncateEnd(at) => {
                     log.truncate(at.index(log.len() + 1));
                     for table in [&mut table, &mut exact] {
                         table.truncate_from_end(Offset(start + log.len() as u64));
                     }
                 }
-                Step::CutStart(at) => {
+                Step::TruncateStart(at) => {
                     let gone = at.index(log.len() + 1);
                     log.drain(..gone);
                     start += gone as u64;

@@ -51,7 +51,7 @@ enum Run {
     /// At bytes that are not a header that continues the run.
     Broken { at: usize },
     /// At the end of the window. Continuing requires the bytes up to `needed`.
-    Cut { at: usize, needed: usize },
+    WindowEnd { at: usize, needed: usize },
 }
 
 impl Stretch<'_> {
@@ -59,14 +59,14 @@ impl Stretch<'_> {
     #[must_use]
     pub fn resync(&self, bytes: &[u8]) -> Resync {
         let bytes = &bytes[..bytes.len().min(self.len as usize)];
-        match self.behind_header(bytes) {
+        match self.follow_headers(bytes) {
             Resync::Nothing => self.search(bytes),
             found => found,
         }
     }
 
     /// Follows the headers of the damaged batches, which may be intact. A valid batch at their end confirms them.
-    fn behind_header(&self, bytes: &[u8]) -> Resync {
+    fn follow_headers(&self, bytes: &[u8]) -> Resync {
         let (mut at, mut next) = (0, self.first);
         loop {
             if at as u64 == self.len {
@@ -78,13 +78,13 @@ impl Stretch<'_> {
                 };
             }
             if at + HEADER_BYTES > bytes.len() {
-                return self.wants(at + HEADER_BYTES, bytes);
+                return self.request_more(at + HEADER_BYTES, bytes);
             }
             let Some(header) = self.head(&bytes[at..], at, next) else {
                 return Resync::Nothing;
             };
             let Some(batch) = bytes.get(at..at + header.size) else {
-                return self.wants(at + header.size, bytes);
+                return self.request_more(at + header.size, bytes);
             };
             if at > 0 && batch::verify_crc(batch) {
                 return Resync::At {
@@ -103,7 +103,7 @@ impl Stretch<'_> {
                 continue;
             };
             let Some(batch) = bytes.get(at..at + header.size) else {
-                match self.wants(at + header.size, bytes) {
+                match self.request_more(at + header.size, bytes) {
                     Resync::Nothing => continue,
                     more => return more,
                 }
@@ -117,18 +117,18 @@ impl Stretch<'_> {
             };
             match self.run(bytes, at, header.base_offset) {
                 Run::Whole => return found,
-                Run::Broken { at: end } | Run::Cut { at: end, .. } if end - at > MAX_BATCH_BYTES => {
+                Run::Broken { at: end } | Run::WindowEnd { at: end, .. } if end - at > MAX_BATCH_BYTES => {
                     return found;
                 }
                 Run::Broken { .. } => {}
-                Run::Cut { needed, .. } => match self.wants(needed, bytes) {
+                Run::WindowEnd { needed, .. } => match self.request_more(needed, bytes) {
                     Resync::Nothing => {}
                     more => return more,
                 },
             }
         }
         // Grow the window quickly, because each search restarts from the beginning.
-        self.wants(bytes.len().saturating_mul(4), bytes)
+        self.request_more(bytes.len().saturating_mul(4), bytes)
     }
 
     /// Follows batch headers from `at` on, without checking CRCs.
@@ -143,14 +143,14 @@ impl Stretch<'_> {
             }
             let needed = at + HEADER_BYTES;
             if needed > bytes.len() {
-                return Run::Cut { at, needed };
+                return Run::WindowEnd { at, needed };
             }
             let Some(header) = self.head(&bytes[at..], at, next) else {
                 return Run::Broken { at };
             };
             let needed = at + header.size;
             if needed > bytes.len() {
-                return Run::Cut { at, needed };
+                return Run::WindowEnd { at, needed };
             }
             (at, next) = (needed, header.next_offset());
         }
@@ -178,7 +178,7 @@ impl Stretch<'_> {
     }
 
     /// Asks for a larger window, if there can be one.
-    fn wants(&self, bytes: usize, have: &[u8]) -> Resync {
+    fn request_more(&self, bytes: usize, have: &[u8]) -> Resync {
         let needed = (bytes as u64).min(self.len).min(MAX_WINDOW);
         if needed > have.len() as u64 {
             Resync::More { needed }

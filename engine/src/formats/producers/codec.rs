@@ -41,7 +41,7 @@ impl ProducerTable {
         for (id, producer) in self.iter() {
             out.put_i64(id);
             out.put(producer.epoch.to_le_bytes());
-            out.put([producer.cached, u8::from(producer.short)]);
+            out.put([producer.cached, u8::from(producer.incomplete)]);
             out.put_i64(producer.last_ms);
             for batch in producer.batches() {
                 out.put(batch.first_sequence.to_le_bytes());
@@ -76,12 +76,12 @@ fn decode_producer(reader: &mut Reader<'_>) -> Option<(i64, Producer)> {
     let id = reader.i64()?;
     let epoch = reader.i16().filter(|epoch| *epoch >= 0)?;
     let cached = usize::from(reader.u8()?);
-    let short = reader.u8()?;
-    if short > 1 || cached > CACHED_BATCHES || (short == 1 && cached == CACHED_BATCHES) {
+    let incomplete = reader.u8()?;
+    if incomplete > 1 || cached > CACHED_BATCHES || (incomplete == 1 && cached == CACHED_BATCHES) {
         return None;
     }
     let mut producer = Producer::new(epoch);
-    producer.short = short == 1;
+    producer.incomplete = incomplete == 1;
     producer.last_ms = reader.i64()?;
     for _ in 0..cached {
         let batch = ProducedBatch {

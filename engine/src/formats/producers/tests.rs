@@ -232,7 +232,7 @@ fn damaged_files_are_told_apart() {
 enum Step {
     Append { id: i64, raise: bool, records: u32 },
     Retry(prop::sample::Index),
-    Cut(prop::sample::Index),
+    Truncate(prop::sample::Index),
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -240,7 +240,7 @@ fn step() -> impl Strategy<Value = Step> {
         6 => (0..4i64, prop::bool::weighted(0.1), 1..4u32)
             .prop_map(|(id, raise, records)| Step::Append { id, raise, records }),
         2 => any::<prop::sample::Index>().prop_map(Step::Retry),
-        1 => any::<prop::sample::Index>().prop_map(Step::Cut),
+        1 => any::<prop::sample::Index>().prop_map(Step::Truncate),
     ]
 }
 
@@ -289,7 +289,7 @@ proptest! {
                         Verdict::OutOfOrder { .. } | Verdict::Unknown | Verdict::Fenced { .. } => {}
                     }
                 }
-                Step::Cut(at) => {
+                Step::Truncate(at) => {
                     log.truncate(at.index(log.len() + 1));
                     let full = replay(&log);
                     table.truncate(log_end(&log));

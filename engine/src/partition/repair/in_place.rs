@@ -51,7 +51,7 @@ pub struct Restoring {
     token: u64,
     file: FileId,
     step: Step,
-    copy: Placed,
+    copy: VerifiedCopy,
     batches: BufSlice,
     /// How many bytes of the copy go to the file. The rest of the range is only in memory.
     in_file: usize,
@@ -59,7 +59,7 @@ pub struct Restoring {
 
 /// The offsets and position of a verified copy.
 #[derive(Debug, Clone)]
-struct Placed {
+struct VerifiedCopy {
     segment: Offset,
     first: Offset,
     next: Offset,
@@ -72,7 +72,7 @@ impl Log {
     ///
     /// A segment with unreadable sectors gets a new file instead. The page cache must read a block before it writes
     /// part of it, and a write that fails there fails the next sync of the whole file system, which fences the shards.
-    fn restorable(&self) -> impl Iterator<Item = &Damage> {
+    fn repairable_in_place(&self) -> impl Iterator<Item = &Damage> {
         self.damage.iter().filter(|damage| {
             let is_beside = |other: &Damage| other.segment == damage.segment;
             damage.cause != Cause::Missing
@@ -102,7 +102,7 @@ impl Log {
         let is_exact = |wound: &Wound| {
             self.compaction.wanted.is_none() && !self.needs_splice(Offset(wound.offsets.start))
         };
-        spliced.chain(self.exact_wounds().filter(is_exact))
+        spliced.chain(self.byte_identical_ranges().filter(is_exact))
     }
 
     /// Whether compaction may have changed the segment that holds `offset`, so that another replica has other bytes there.
@@ -113,13 +113,13 @@ impl Log {
         base < self.compaction.progress.horizon().removed
     }
 
-    fn exact_wounds(&self) -> impl Iterator<Item = Wound> {
-        let in_place = self.restorable().map(|damage| Wound {
+    fn byte_identical_ranges(&self) -> impl Iterator<Item = Wound> {
+        let in_place = self.repairable_in_place().map(|damage| Wound {
             offsets: damage.offsets.start.max(self.log_start.0)..damage.offsets.end,
             bytes: Some(damage.bytes.end - damage.bytes.start),
             ask_yourself: false,
         });
-        in_place.chain(self.wanted_for_refill())
+        in_place.chain(self.ranges_for_refill())
     }
 
     /// Marks the producer state as stale if `restored` has batches that recovery had lost, because it was built without
@@ -138,10 +138,10 @@ impl Log {
     }
 
     /// Verifies that `bytes` are a copy of a damaged range, or of its beginning, and returns where they belong.
-    fn judge_copy(&self, bytes: &[u8]) -> Option<Placed> {
+    fn verify_copy(&self, bytes: &[u8]) -> Option<VerifiedCopy> {
         let first = batch::peek(bytes)?;
         let damage = self
-            .restorable()
+            .repairable_in_place()
             .find(|damage| damage.offsets.contains(&first.base_offset.0))?;
         let is_front = damage.offsets.start == first.base_offset.0;
         let mut last = first;
@@ -163,18 +163,18 @@ impl Log {
         // Even if the epoch table has dropped these epochs, the neighbouring batches bound them.
         let before = first.base_offset.0.checked_sub(1).map(Offset);
         let before = before.filter(|before| *before >= self.log_start);
-        let above = before.and_then(|before| self.epoch_of(before).ok());
-        let behind = Some(Offset(damage.offsets.end)).filter(|behind| *behind < self.log_end());
-        let below = behind.and_then(|behind| self.epoch_of(behind).ok());
-        let in_order = above.is_none_or(|epoch| first.leader_epoch >= Some(epoch))
-            && below.is_none_or(|epoch| last.leader_epoch <= Some(epoch));
-        let is_it = fits && in_order && batches_are_good(self, bytes, first.base_offset, Some(next));
+        let min_epoch = before.and_then(|before| self.epoch_of(before).ok());
+        let following = Some(Offset(damage.offsets.end)).filter(|following| *following < self.log_end());
+        let max_epoch = following.and_then(|following| self.epoch_of(following).ok());
+        let in_order = min_epoch.is_none_or(|epoch| first.leader_epoch >= Some(epoch))
+            && max_epoch.is_none_or(|epoch| last.leader_epoch <= Some(epoch));
+        let is_match = fits && in_order && batches_are_good(self, bytes, first.base_offset, Some(next));
         let from = if is_front {
             damage.bytes.start
         } else {
             damage.bytes.end.checked_sub(len)?
         };
-        is_it.then_some(Placed {
+        is_match.then_some(VerifiedCopy {
             segment: damage.segment,
             first: first.base_offset,
             next,
@@ -184,9 +184,9 @@ impl Log {
     }
 
     /// Clears the damage that a written copy covers. Returns whether the whole range is repaired.
-    fn is_restored(&mut self, copy: &Placed) -> bool {
-        let is_it = |d: &Damage| d.segment == copy.segment && d.offsets.contains(&copy.first.0);
-        let Some(at) = self.damage.iter().position(is_it) else {
+    fn clear_repaired_damage(&mut self, copy: &VerifiedCopy) -> bool {
+        let is_match = |d: &Damage| d.segment == copy.segment && d.offsets.contains(&copy.first.0);
+        let Some(at) = self.damage.iter().position(is_match) else {
             return true;
         };
         let damage = &mut self.damage[at];
@@ -215,7 +215,7 @@ impl Repair<'_> {
         if self.log.restoring.is_some() {
             return Err(CommandError::Busy);
         }
-        let copy = self.log.judge_copy(batches).ok_or(CommandError::NoCopy)?;
+        let copy = self.log.verify_copy(batches).ok_or(CommandError::NoCopy)?;
         let path = self.log.path(copy.segment, "log");
         let segment = self.log.segment_mut(copy.segment).ok_or(CommandError::NoCopy)?;
         let is_writing = !segment.in_flight.is_empty() || !segment.extents.is_empty();
@@ -301,14 +301,14 @@ impl Repair<'_> {
         &mut self,
         now: Now,
         token: u64,
-        copy: &Placed,
+        copy: &VerifiedCopy,
         bytes: &[u8],
         result: Result<(), CommandError>,
     ) {
         if result.is_ok() {
             self.log.tell_producers(bytes, now);
             self.stats.restored_bytes += copy.to.0 - copy.from.0;
-            if self.log.is_restored(copy) {
+            if self.log.clear_repaired_damage(copy) {
                 self.stats.restored_ranges += 1;
                 self.tasks
                     .extend([Task::InvalidateIndex(copy.segment), Task::LoadIndex(copy.segment)]);

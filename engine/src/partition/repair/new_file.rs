@@ -31,21 +31,21 @@ use crate::types::{LeaderEpoch, Now, Offset, Pos};
 
 const B: usize = BLOCK;
 /// A new segment that replaces several missing ones ends when it spans this many offsets.
-const MOST_OFFSETS: u64 = 1 << 31;
+const MAX_OFFSETS: u64 = 1 << 31;
 
 /// A segment that needs a new file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Lost {
+struct LostSegment {
     /// Its base, or the log start if that is higher.
     first: Offset,
     next: Offset,
     /// Its base and length, where the segment is known.
     known: Option<(Offset, u64)>,
     /// The file exists and is partly readable.
-    is_there: bool,
+    file_exists: bool,
 }
 
-impl Lost {
+impl LostSegment {
     /// The required length of a new file that begins at `base`, if known.
     fn len_from(self, base: Offset) -> Option<u64> {
         self.known.filter(|known| known.0 == base).map(|known| known.1)
@@ -60,7 +60,7 @@ enum Step {
     Empty,
     Write,
     /// Removes the padding of the last block.
-    Cut,
+    TrimPadding,
     Sync,
     Rename,
     SyncDir,
@@ -86,7 +86,7 @@ struct Piece {
 /// A segment file that is being rebuilt.
 #[derive(Debug)]
 pub struct Refill {
-    lost: Lost,
+    lost: LostSegment,
     /// Base offset of the new file.
     base: Offset,
     /// The next offset, last epoch and end position of the batches accepted so far.
@@ -99,7 +99,7 @@ pub struct Refill {
 }
 
 impl Refill {
-    fn new(lost: Lost, base: Offset) -> Refill {
+    fn new(lost: LostSegment, base: Offset) -> Refill {
         Refill {
             lost,
             base,
@@ -120,7 +120,7 @@ impl Refill {
 
 impl Log {
     /// The segments that need a new file, because theirs is missing or partly unreadable.
-    fn lost_segments(&self) -> impl Iterator<Item = Lost> {
+    fn lost_segments(&self) -> impl Iterator<Item = LostSegment> {
         let missing = self.damage.iter().filter(|damage| damage.cause == Cause::Missing);
         let unreadable = self.unreadable.chunk_by(|a, b| a.segment == b.segment);
         let unreadable = unreadable.filter_map(|ranges| self.lost_segment(ranges[0].segment, true));
@@ -135,7 +135,7 @@ impl Log {
     }
 
     /// Describes a known segment, whose bytes must be restored exactly from the log start on.
-    fn lost_segment(&self, base: Offset, is_there: bool) -> Option<Lost> {
+    fn lost_segment(&self, base: Offset, file_exists: bool) -> Option<LostSegment> {
         let segment = self.segment(base)?;
         let is_whole = segment.state() == SegmentState::Sealed
             && (self.log_start <= base || self.log_start == self.durable_start);
@@ -146,15 +146,15 @@ impl Log {
             .iter()
             .find(gap)
             .map(|damage| Offset(damage.offsets.start));
-        is_whole.then_some(Lost {
+        is_whole.then_some(LostSegment {
             first: base.max(self.log_start),
             next: gap.unwrap_or(segment.next),
             known: Some((base, segment.end().0)),
-            is_there,
+            file_exists,
         })
     }
 
-    fn missing_segment(&self, damage: &Damage) -> Option<Lost> {
+    fn missing_segment(&self, damage: &Damage) -> Option<LostSegment> {
         let segment = self.segment(damage.segment)?;
         if damage.offsets.start == segment.base.0
             && damage.bytes == (0..segment.end().0)
@@ -163,11 +163,11 @@ impl Log {
             return self.lost_segment(segment.base, false);
         }
         // The listing found no file between the neighbouring segments, so only the offsets are known.
-        Some(Lost {
+        Some(LostSegment {
             first: self.log_start.max(Offset(damage.offsets.start)),
             next: Offset(damage.offsets.end),
             known: None,
-            is_there: false,
+            file_exists: false,
         })
     }
 
@@ -176,7 +176,7 @@ impl Log {
     }
 
     /// The next range to fetch for each segment that needs a new file.
-    pub(crate) fn wanted_for_refill(&self) -> impl Iterator<Item = Wound> {
+    pub(crate) fn ranges_for_refill(&self) -> impl Iterator<Item = Wound> {
         self.lost_segments().map(|lost| {
             let under_way = self.refills().find(|refill| refill.lost == lost);
             Wound {
@@ -186,13 +186,13 @@ impl Log {
                 bytes: lost
                     .len_from(lost.first)
                     .map(|len| len - under_way.map_or(0, |refill| refill.end.0)),
-                ask_yourself: lost.is_there,
+                ask_yourself: lost.file_exists,
             }
         })
     }
 
     /// Verifies that `bytes` continue `refill`. Returns the next offset, epoch and end position after them.
-    fn judge_piece(&self, refill: &Refill, bytes: &[u8]) -> Option<(Offset, Option<LeaderEpoch>, Pos)> {
+    fn verify_piece(&self, refill: &Refill, bytes: &[u8]) -> Option<(Offset, Option<LeaderEpoch>, Pos)> {
         let headers: Vec<BatchHeader> = batch::batches(bytes)
             .map_while(Result::ok)
             .map(|(h, _)| h)
@@ -206,8 +206,8 @@ impl Log {
             None => next <= refill.lost.next && end.0 <= MAX_SEGMENT_BYTES,
         };
         let rises = refill.epoch.is_none_or(|epoch| first.leader_epoch >= Some(epoch));
-        let is_it = fits && rises && batches_are_good(self, bytes, refill.next, Some(next));
-        is_it.then_some((next, last.leader_epoch, end))
+        let is_match = fits && rises && batches_are_good(self, bytes, refill.next, Some(next));
+        is_match.then_some((next, last.leader_epoch, end))
     }
 
     fn refill_path(&self, refill: &Refill) -> String {
@@ -217,7 +217,7 @@ impl Log {
 
 impl Log {
     /// Resumes or starts the rebuild of `lost`, and pauses the current one.
-    fn take_up_refill(&mut self, lost: Lost, first: Offset) {
+    fn resume_or_start_refill(&mut self, lost: LostSegment, first: Offset) {
         self.waiting_refills
             .extend(self.refill.take().map(|refill| *refill));
         let known = self.waiting_refills.iter().position(|refill| refill.lost == lost);
@@ -230,8 +230,8 @@ impl Log {
     /// `next`. The old segment then lies below the log start.
     fn replace_segment(&mut self, old: Offset, base: Offset, next: Offset, end: Pos) {
         let Some(at) = self.segment_at(old) else { return };
-        let behind = std::mem::replace(&mut self.segments[at].next, base);
-        self.segments.insert(at + 1, Segment::sealed(base, behind, end.0));
+        let range_end = std::mem::replace(&mut self.segments[at].next, base);
+        self.segments.insert(at + 1, Segment::sealed(base, range_end, end.0));
         self.unreadable.retain(|damage| damage.segment != old);
         self.damage
             .retain(|damage| damage.segment != old || damage.offsets.start >= next.0);
@@ -241,15 +241,15 @@ impl Log {
     }
 
     /// Inserts a segment where the listing found none. Offsets after it that are still missing remain damaged.
-    fn add_found_segment(&mut self, lost: Lost, base: Offset, next: Offset, end: Pos) {
-        let is_it = |d: &Damage| {
+    fn add_found_segment(&mut self, lost: LostSegment, base: Offset, next: Offset, end: Pos) {
+        let is_match = |d: &Damage| {
             d.cause == Cause::Missing && d.offsets.end == lost.next.0 && d.offsets.start <= lost.first.0
         };
-        let Some(at) = self.damage.iter().position(is_it) else {
+        let Some(at) = self.damage.iter().position(is_match) else {
             return;
         };
-        let behind = Offset(self.damage[at].offsets.end);
-        if next == behind {
+        let range_end = Offset(self.damage[at].offsets.end);
+        if next == range_end {
             self.damage.remove(at);
         } else {
             let damage = &mut self.damage[at];
@@ -264,7 +264,7 @@ impl Log {
         if self.segments.get(place).is_some_and(|empty| empty.base == base) {
             self.segments.remove(place);
         }
-        self.segments.insert(place, Segment::sealed(base, behind, end.0));
+        self.segments.insert(place, Segment::sealed(base, range_end, end.0));
         self.oldest = self.oldest.min(base);
     }
 }
@@ -294,8 +294,8 @@ impl Piece {
         match self.step {
             Step::Open if end == Pos(0) => Some(Step::Empty),
             Step::Open | Step::Empty if !self.blocks.is_empty() => Some(Step::Write),
-            Step::Open | Step::Empty | Step::Write => self.is_last.then_some(Step::Cut),
-            Step::Cut => Some(Step::Sync),
+            Step::Open | Step::Empty | Step::Write => self.is_last.then_some(Step::TrimPadding),
+            Step::TrimPadding => Some(Step::Sync),
             Step::Sync => Some(Step::Rename),
             Step::Rename => Some(Step::SyncDir),
             Step::SyncDir => None,
@@ -312,7 +312,7 @@ impl Piece {
                 bufs: vec![self.blocks.clone()],
                 sync: false,
             },
-            Step::Cut => DiskOp::Resize {
+            Step::TrimPadding => DiskOp::Resize {
                 file,
                 len: self.end.0,
             },
@@ -336,7 +336,7 @@ impl Repair<'_> {
     ) -> Option<Result<(), CommandError>> {
         let (header, log) = (batch::peek(batches)?, &*self.log);
         let first = header.base_offset;
-        let is_next = |lost: &Lost| match log.refills().find(|refill| refill.lost == *lost) {
+        let is_next = |lost: &LostSegment| match log.refills().find(|refill| refill.lost == *lost) {
             Some(refill) if refill.end > Pos(0) => refill.next == first,
             _ if lost.first == log.log_start => {
                 (first..header.next_offset()).contains(&lost.first)
@@ -349,7 +349,7 @@ impl Repair<'_> {
         if log.refill.as_ref().is_some_and(|refill| refill.is_busy()) || log.renaming > 0 {
             return Some(Err(CommandError::Busy));
         }
-        self.log.take_up_refill(lost, first);
+        self.log.resume_or_start_refill(lost, first);
         Some(self.begin_piece(now, token, batches))
     }
 
@@ -357,10 +357,10 @@ impl Repair<'_> {
         let refill = self.log.refill.as_deref().ok_or(CommandError::Busy)?;
         let (next, epoch, end) = self
             .log
-            .judge_piece(refill, batches)
+            .verify_piece(refill, batches)
             .ok_or(CommandError::NoCopy)?;
-        let most = self.log.settings.segment_bytes.min(MAX_SEGMENT_BYTES / 2);
-        let is_full = end.0 >= most || next.0 - refill.base.0 >= MOST_OFFSETS;
+        let max_bytes = self.log.settings.segment_bytes.min(MAX_SEGMENT_BYTES / 2);
+        let is_full = end.0 >= max_bytes || next.0 - refill.base.0 >= MAX_OFFSETS;
         // The file ends before `lost.next` if the next file is missing too. Loading its index finds that gap.
         let has_length = refill.lost.len_from(refill.base) == Some(end.0);
         let is_last = next == refill.lost.next || has_length || (refill.lost.known.is_none() && is_full);
@@ -534,7 +534,7 @@ impl Repair<'_> {
         if log.refill.is_none() && log.waiting_refills.is_empty() {
             return;
         }
-        let wanted: Vec<Lost> = log.lost_segments().collect();
+        let wanted: Vec<LostSegment> = log.lost_segments().collect();
         let stale = |refill: &Refill| !refill.is_busy() && !wanted.contains(&refill.lost);
         let mut gone: Vec<Refill> = log
             .waiting_refills
