@@ -1,4 +1,4 @@
-//! What each client address holds, so that one cannot take all of something.
+//! Resource usage per client address, so that one address cannot exhaust a shared limit.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -28,20 +28,20 @@ impl PerAddress {
         }
     }
 
-    /// Counts one more, unless the address has `most` already.
+    /// Adds one to the address's count, unless it has reached `most`.
     pub(crate) fn admit(&self, address: IpAddr, most: usize) -> Option<Share> {
         let mut share = self.share(address);
         share += 1;
         (share.total() <= most).then_some(share)
     }
 
-    /// The same for a fixed limit, from which this host is exempt.
+    /// Like [`PerAddress::admit`], but localhost is exempt.
     pub(crate) fn admit_remote(&self, address: IpAddr, most: usize) -> Option<Share> {
         self.admit(address, if is_localhost(address) { usize::MAX } else { most })
     }
 }
 
-/// One connection's part of its address's total, given back when dropped.
+/// One connection's part of its address's total, released when dropped.
 #[derive(Debug)]
 pub(crate) struct Share {
     own: usize,

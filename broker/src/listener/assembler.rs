@@ -1,23 +1,23 @@
-//! Puts frames together out of chunks of any size, or lends a large frame's buffer out to be filled in place.
+//! Assembles frames from chunks of any size, or lends out a large frame's buffer to be filled in place.
 
 use ringfence_engine::io::buf::{AppendBuf, BufSlice};
 
 use crate::kafka;
 use crate::native::{FrameError, HEADER, Header};
 
-/// A frame of up to this length gets all of its memory at once, and is never moved.
+/// A frame of up to this length is allocated in full at once, so it is never copied.
 const STRAIGHT: usize = 2 << 20;
-/// Of a longer one only this much, which is too little for a huge page: strangers' bytes mostly pass for such a length. It grows
-/// by at most [`GROWTH`] as bytes come.
+/// The initial buffer of a longer frame. It is too small for a huge page, because garbage input usually parses as such
+/// a length. The buffer grows by the factor [`GROWTH`] as bytes arrive.
 const FIRST_BYTES: usize = 32 << 10;
 const GROWTH: usize = 16;
 
-/// A frame that misses at least this much is filled in place; less is not worth a receive of its own.
+/// A frame that lacks at least this many bytes is filled in place. Fewer are not worth a separate receive.
 const FILL_LEAST: usize = 64 << 10;
-/// So little room is not worth it, either: the buffer grows first.
+/// A buffer with less free space than this is grown before it is lent out.
 const ROOM_LEAST: usize = 4 << 10;
 
-/// What is spoken on a connection: how its frames begin.
+/// The protocol of a connection, which determines its framing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Protocol {
     /// See [`crate::native`].
@@ -28,7 +28,7 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// Bytes that tell how long a frame is.
+    /// The number of bytes needed to determine a frame's length.
     fn head(self) -> usize {
         match self {
             Protocol::Native => HEADER,
@@ -45,7 +45,7 @@ impl Protocol {
     }
 }
 
-/// One frame, or the beginning of one, and bytes that must wait.
+/// The frame being received, and a backlog of unparsed bytes.
 #[derive(Debug, Default)]
 pub(crate) struct Assembler {
     protocol: Protocol,
@@ -53,29 +53,29 @@ pub(crate) struct Assembler {
     start: Vec<u8>,
     /// A frame being received, and its full length.
     frame: Option<(AppendBuf, usize)>,
-    /// Of the frame whose buffer is lent out: its full length, and how much of it was there.
+    /// For a frame whose buffer is lent out: its full length, and the bytes received before.
     lent: Option<(usize, usize)>,
-    /// Bytes that may not be looked at yet.
+    /// Bytes that wait for room before they are parsed.
     backlog: Vec<u8>,
 }
 
-/// What a step of [`Assembler::feed`] found.
+/// The result of one call of [`Assembler::feed`].
 #[derive(Debug)]
 pub(crate) enum Step {
-    /// The data is used up.
+    /// All input is consumed.
     More,
-    /// A frame of this length was begun.
+    /// A frame of this length has started.
     Started { len: usize },
     /// A frame is complete.
     Whole(BufSlice),
     /// There is no room to begin the next frame.
     Blocked,
-    /// The bytes are no frame.
+    /// The input is not a valid frame.
     Garbage(FrameError),
 }
 
 impl Assembler {
-    /// Nothing yet.
+    /// Creates an empty assembler.
     pub(crate) fn new(protocol: Protocol) -> Assembler {
         Assembler {
             protocol,
@@ -87,22 +87,19 @@ impl Assembler {
         self.protocol
     }
 
-    /// Keeps bytes for later.
+    /// Appends bytes to the backlog.
     pub(crate) fn keep(&mut self, data: &[u8]) {
         self.backlog.extend_from_slice(data);
     }
 
-    /// Whether bytes are kept.
     pub(crate) fn has_backlog(&self) -> bool {
         !self.backlog.is_empty()
     }
 
-    /// How many bytes are kept.
     pub(crate) fn backlog_len(&self) -> usize {
         self.backlog.len()
     }
 
-    /// The kept bytes.
     pub(crate) fn take_backlog(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.backlog)
     }
@@ -112,7 +109,7 @@ impl Assembler {
         matches!(&self.frame, Some((buf, len)) if len - buf.len() >= FILL_LEAST)
     }
 
-    /// Lends out the buffer of a frame that misses much, and how many bytes of it are to be filled in.
+    /// Lends out the buffer of a frame that lacks many bytes. Also returns how many to read into it.
     pub(crate) fn lend(&mut self) -> Option<(AppendBuf, usize)> {
         let (mut buf, len) = self.frame.take_if(|(buf, len)| *len - buf.len() >= FILL_LEAST)?;
         if buf.remaining() < ROOM_LEAST {
@@ -123,10 +120,10 @@ impl Assembler {
         Some((buf, room))
     }
 
-    /// Takes a lent buffer back, and tells how many bytes arrived in it.
+    /// Takes a lent buffer back, and returns how many bytes arrived in it.
     ///
     /// # Panics
-    /// When none was lent out.
+    /// If no buffer was lent out.
     pub(crate) fn filled(&mut self, buf: AppendBuf) -> (usize, Step) {
         let (len, had) = self.lent.take().expect("a buffer comes back to whom it belongs");
         let arrived = buf.len() - had;
@@ -137,8 +134,8 @@ impl Assembler {
         (arrived, Step::Whole(buf.freeze()))
     }
 
-    /// Takes the next step on `data`, which shrinks by what was used. `room` says whether a frame of that many bytes
-    /// may be begun; frames longer than `max` are refused.
+    /// Parses one step and advances `data` past the consumed bytes. `room` decides whether a frame of a given length
+    /// may start. Frames longer than `max` are rejected.
     pub(crate) fn feed(&mut self, data: &mut &[u8], max: usize, room: impl FnOnce(usize) -> bool) -> Step {
         assert!(
             self.lent.is_none(),
@@ -181,7 +178,7 @@ impl Assembler {
     }
 }
 
-/// Appends to a frame of `len` bytes in the end, growing the buffer when it is full.
+/// Appends to a frame whose full length is `len`, growing the buffer when it is full.
 fn append(buf: &mut AppendBuf, len: usize, data: &[u8]) {
     if data.len() > buf.remaining() {
         let needed = buf.len() + data.len();
@@ -191,7 +188,7 @@ fn append(buf: &mut AppendBuf, len: usize, data: &[u8]) {
     buf.append(data);
 }
 
-/// The bytes of `buf` in a buffer of at least `capacity` bytes.
+/// Copies `buf` into a buffer of at least `capacity` bytes.
 fn moved(buf: &AppendBuf, capacity: usize) -> AppendBuf {
     let mut larger = AppendBuf::with_capacity(capacity);
     larger.append(buf);

@@ -1,13 +1,13 @@
-//! Connections of a shard: framing, limits, order of answers.
+//! The connections of a shard: framing, limits and response order.
 //!
-//! Bytes arrive in any chunks and leave as whole frames; answers leave in the order of their requests whatever the
-//! order they were ready in. The machine knows frames, not requests.
+//! The listener assembles arbitrary chunks of bytes into frames, and sends responses in request order even if they
+//! complete out of order. It does not decode requests.
 //!
-//! Limits. Memory for a frame is reserved in full before its first byte is kept, within a budget per connection and
-//! per shard; where there is none, the connection is not read from until there is. A reserved frame must arrive
-//! within a deadline that grows with its length, so that no one holds a reservation by dripping bytes. Memory itself
-//! grows with the bytes that came where a frame is long; one that misses much is filled in place by the driver
-//! ([`NetOp::Fill`]). Every path that ends a connection gives back what it held.
+//! A frame's full size is reserved before it is buffered, against a budget per connection and one per shard. Without
+//! room, reading from the connection pauses. A reserved frame must arrive within a deadline that grows with its length,
+//! so that a slow sender cannot hold a reservation indefinitely. A long frame's buffer grows as its bytes arrive, and
+//! the driver reads large remainders directly into it ([`NetOp::Fill`]). Every path that ends a connection releases its
+//! reservations.
 //!
 //! When a peer stops sending, every complete request that arrived is still processed; then the connection closes.
 
@@ -36,51 +36,51 @@ use latency::Timer;
 pub(crate) use quota::ConnectionQuota;
 use quota::Permit;
 
-/// Slowest honest sender of a frame: beyond the base time, a frame has one second per this many bytes.
+/// The slowest tolerated sender: a frame's deadline is the base timeout plus one second per this many bytes.
 const SLOWEST_BYTES_PER_SECOND: u64 = 1 << 20;
 
-/// Part of the shard's budget (1/4) that frames above [`LARGE_FRAME`] leave alone, so that a few large frames never
-/// keep all small ones out.
+/// Frames above this size may not use the last quarter of the shard's budget, so that a few of them cannot block all
+/// small ones.
 const LARGE_FRAME: usize = 1 << 20;
 
-/// Connections in a row that find no room before the others are not tried.
+/// A pass over the starved connections ends after this many have found no room.
 const MOST_MISSES: usize = 16;
 
-/// Milliseconds without another log line after one about a malformed request.
+/// Minimum milliseconds between two warnings about malformed requests, or about refused connections.
 const SILENCE_MS: u64 = 10_000;
 
-/// Largest request before the login.
+/// The largest request before authentication.
 const LOGIN_MAX_FRAME: usize = 16 << 10;
 
-/// A peer that takes nothing of its responses for this long is disconnected.
+/// A peer that reads none of its responses for this long is disconnected.
 const UNREAD_NS: u64 = 60_000_000_000;
 
-/// Place of a request in the order of its connection.
+/// The sequence number of a request on its connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Seq(pub u64);
 
-/// Where a connection stands. Legal predecessors: Greeting and Open begin; Open follows Greeting; Leaving follows
-/// Greeting; Closing follows any. Set only by [`Conn::enter`].
+/// The state of a connection. `Greeting` and `Open` are initial states, `Open` and `Leaving` follow `Greeting`, and
+/// `Closing` follows any. Only [`Conn::enter`] changes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// No Hello yet; its deadline.
+    /// Waiting for Hello until the deadline.
     Greeting { deadline: u64 },
-    /// Requests are taken.
+    /// Accepting requests.
     Open,
-    /// On its way to another shard.
+    /// Being handed over to another shard.
     Leaving,
-    /// No request is taken any more; answers already there are sent.
+    /// No more requests are accepted. Completed responses are still sent.
     Closing,
 }
 
-/// An answer on its way out.
+/// A request's entry in the response queue.
 #[derive(Debug)]
 enum Slot {
-    /// Not ready; the request's reservation.
+    /// The request is in progress and holds `reserved` bytes.
     Waiting { reserved: usize, timer: Option<Timer> },
-    /// Ready, blocked by an earlier one.
+    /// The response is complete, but waits for an earlier one.
     Ready(Vec<BufSlice>),
-    /// There will be none (acks=0).
+    /// The request has no response (acks=0).
     Silent,
 }
 
@@ -89,26 +89,26 @@ struct Conn {
     peer: SocketAddr,
     stage: Stage,
     assembler: Assembler,
-    /// Whole frames not handed out yet.
+    /// Complete frames that are not yet dispatched.
     frames: VecDeque<(BufSlice, Option<Timer>)>,
-    /// Answers from `first` on, in order.
+    /// The response queue, starting at sequence number `first`.
     slots: VecDeque<Slot>,
     first: u64,
-    /// Requests handed out and not answered, and frames not handed out.
+    /// Complete requests without a response, dispatched or not.
     in_flight: usize,
-    /// Bytes reserved for requests, held by answers, and in the backlog.
+    /// Bytes reserved for requests, held by responses, and in the backlog.
     held: Share,
     /// Set until TLS and SASL are complete.
     login_deadline: Option<u64>,
-    /// Bytes handed to the network and not sent, and since when none has left.
+    /// Bytes passed to the network but not yet sent, and the time of the last progress.
     unsent: (usize, u64),
     paused: bool,
     starved: bool,
-    /// It is another broker's: requests of clients wait for its own.
+    /// The peer is a broker, so client requests may depend on its requests.
     is_broker: bool,
-    /// Of `held`, what is in work and what is answered, but has not left.
+    /// The part of `held` used by requests in progress and by unsent responses.
     busy: usize,
-    /// Frames wait because that is more than a connection may hold.
+    /// Dispatch is suspended because `busy` exceeds the connection's budget.
     deaf: bool,
     /// No more bytes will be read.
     eof: bool,
@@ -116,7 +116,7 @@ struct Conn {
     last_activity: u64,
     /// Deadline of the frame being received.
     frame_deadline: Option<u64>,
-    /// The moment in the timer set.
+    /// The time of the connection's entry in `timers`.
     armed: u64,
 }
 
@@ -140,7 +140,7 @@ impl Conn {
         }
     }
 
-    /// Applies even while requests are in work.
+    /// The deadline that applies even while requests are in progress.
     fn hard_deadline(&self) -> u64 {
         let unread = (self.unsent.0 > 0).then(|| self.unsent.1 + UNREAD_NS);
         self.login_deadline
@@ -150,7 +150,7 @@ impl Conn {
             .unwrap_or(u64::MAX)
     }
 
-    /// What its address may still take of the shard's budget.
+    /// The bytes of the shard's budget that the peer's address may still use.
     fn address_room(&self, limits: &Limits) -> usize {
         match self.is_broker || address::is_localhost(self.peer.ip()) {
             true => usize::MAX,
@@ -159,27 +159,27 @@ impl Conn {
     }
 }
 
-/// A whole frame and its place in the order of answers.
+/// A complete request frame and its position in the response order.
 #[derive(Debug)]
 pub struct Incoming {
-    /// Its connection.
+    /// The connection.
     pub conn: ConnId,
-    /// Its place.
+    /// The request's sequence number.
     pub seq: Seq,
-    /// Its bytes, from the length field on.
+    /// The frame, including the length field.
     pub frame: BufSlice,
-    /// Whether Hello was taken on this connection.
+    /// Whether the connection has completed Hello.
     pub greeted: bool,
-    /// What is spoken on it.
+    /// The connection's protocol.
     pub protocol: Protocol,
 }
 
-/// A connection that left: what goes to its new shard.
+/// The state that moves with a connection to its new shard.
 #[derive(Debug)]
 pub struct Left {
-    /// The other end.
+    /// The peer's address.
     pub peer: SocketAddr,
-    /// Bytes received and not taken as frames.
+    /// Bytes received but not yet framed.
     pub rest: Vec<u8>,
 }
 
@@ -190,29 +190,29 @@ pub struct Listener {
     quota: ConnectionQuota,
     addresses: PerAddress,
     conns: foldhash::HashMap<ConnId, Conn>,
-    /// Connections with whole frames to hand out.
+    /// Connections with complete frames to dispatch.
     runnable: VecDeque<ConnId>,
     /// Connections whose frame may be worth filling in place.
     large: Vec<ConnId>,
     /// Connections waiting for the shard's budget.
     starved: VecDeque<ConnId>,
-    /// Until then no log line tells of malformed requests.
+    /// Warnings about malformed requests are suppressed until this time.
     silent_until: u64,
-    /// The same for connections that are too many.
+    /// Warnings about `max.connections` are suppressed until this time.
     crowded_until: u64,
     timers: BTreeSet<(u64, ConnId)>,
-    /// Bytes that all connections hold, and how many of them only wait to be looked at.
+    /// Bytes held by all connections, and how many of those are in backlogs.
     held: usize,
     kept: usize,
-    /// Requests of all connections that are not answered, and how many of them are fetches, which may wait for records.
+    /// Requests without a response on all connections, and how many of those are fetches, which may be parked.
     in_flight: usize,
     fetches: usize,
     accepting: bool,
     stats: Arc<ShardStats>,
 }
 
-/// Requests that one connection may have in work. A follower's acknowledgements queue behind its parked fetches, so a low limit meant for
-/// clients would delay every produce.
+/// The limit on one connection's requests in flight. A follower's acknowledgements queue behind its parked fetches, so
+/// a low limit meant for clients would delay every produce.
 fn max_in_flight(limits: &Limits, is_broker: bool) -> usize {
     const LEAST_FOR_BROKERS: usize = 64;
     match is_broker {
@@ -222,7 +222,7 @@ fn max_in_flight(limits: &Limits, is_broker: bool) -> usize {
 }
 
 impl Listener {
-    /// No connections yet. `shards` share `limits.max_connections`.
+    /// Creates a listener with an equal share of `limits.max_connections` among `shards`.
     #[must_use]
     pub fn new(limits: Limits, shards: u16, stats: Arc<ShardStats>) -> Listener {
         let max_connections = limits.max_connections.div_ceil(usize::from(shards.max(1)));
@@ -257,7 +257,7 @@ impl Listener {
         self.conns.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no connections.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.conns.is_empty()
@@ -269,7 +269,7 @@ impl Listener {
         self.limits.max_shard_bytes.saturating_sub(self.held)
     }
 
-    /// Of those, what a connection's address may take.
+    /// The free bytes that a connection's address may use.
     pub(crate) fn free_bytes_for(&self, id: Option<ConnId>) -> usize {
         let conn = id.and_then(|id| self.conns.get(&id));
         conn.map_or(usize::MAX, |conn| conn.address_room(&self.limits))
@@ -291,7 +291,7 @@ impl Listener {
         self.conns.get(&id).map(|conn| conn.assembler.protocol())
     }
 
-    /// Whether any answer is owed or not sent yet.
+    /// Whether every response has been completed and sent.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         self.conns
@@ -299,7 +299,7 @@ impl Listener {
             .all(|conn| conn.slots.is_empty() && conn.held.own() == 0)
     }
 
-    /// The other end of a connection.
+    /// The peer address of a connection.
     #[must_use]
     pub fn peer(&self, conn: ConnId) -> Option<SocketAddr> {
         self.conns.get(&conn).map(|conn| conn.peer)
@@ -311,7 +311,7 @@ impl Listener {
         self.timers.first().map(|(deadline, _)| *deadline)
     }
 
-    /// Takes a new connection from the network.
+    /// Registers a newly accepted connection.
     pub fn accepted(
         &mut self,
         now: Now,
@@ -323,14 +323,14 @@ impl Listener {
         let deadline = now.after_ms(self.limits.handshake_ms);
         let stage = match protocol {
             Protocol::Native => Stage::Greeting { deadline },
-            // Its clients may ask anything at once, and nothing for long.
+            // Kafka has no handshake: a client may send any request first, or stay idle.
             Protocol::Kafka => Stage::Open,
         };
         self.insert(now, id, peer, protocol, stage, net);
     }
 
-    /// Takes a connection over from another shard, its Hello done, and returns the place of the Hello's answer;
-    /// `None` when it was closed because of the limit. `rest` must be fed with [`Listener::received`] afterwards.
+    /// Adopts a connection whose Hello another shard has received. Returns the sequence number for the Hello response,
+    /// or `None` if the connection limit closed it. The caller must then pass [`Left::rest`] to [`Listener::received`].
     pub fn adopted(&mut self, now: Now, id: ConnId, peer: SocketAddr, net: &mut Vec<NetOp>) -> Option<Seq> {
         self.insert(now, id, peer, Protocol::Native, Stage::Open, net);
         let conn = self.conns.get_mut(&id).filter(|conn| conn.stage == Stage::Open)?;
@@ -401,7 +401,7 @@ impl Listener {
         self.stats.connections.set(self.conns.len() as u64);
     }
 
-    /// Takes bytes from the network (or, after a handover, the rest).
+    /// Handles bytes from the network, or those left over from a handover.
     pub fn received(&mut self, now: Now, id: ConnId, data: &[u8], net: &mut Vec<NetOp>) {
         let Some(conn) = self.conns.get_mut(&id) else {
             return;
@@ -421,7 +421,7 @@ impl Listener {
         self.feed(now, id, data, net);
     }
 
-    /// The peer sends no more.
+    /// Handles the end of the peer's input.
     pub(crate) fn end_of_input(&mut self, id: ConnId, net: &mut Vec<NetOp>) {
         let Some(conn) = self.conns.get_mut(&id) else {
             return;
@@ -433,7 +433,7 @@ impl Listener {
         self.close_if_drained(id, net);
     }
 
-    /// Whether the peer has stopped sending: its fetches do not wait.
+    /// Whether the peer has stopped sending. Its fetches are then not parked.
     pub(crate) fn is_draining(&self, id: ConnId) -> bool {
         self.conns.get(&id).is_some_and(|conn| conn.eof)
     }
@@ -450,7 +450,7 @@ impl Listener {
         }
     }
 
-    /// Takes a buffer back that [`Listener::lend_buffers`] lent out. `buf` ends with what arrived.
+    /// Takes back a buffer from [`Listener::lend_buffers`], with the received bytes appended.
     pub fn filled(&mut self, now: Now, id: ConnId, buf: AppendBuf, net: &mut Vec<NetOp>) {
         let Some(conn) = self.conns.get_mut(&id) else {
             return;
@@ -467,8 +467,8 @@ impl Listener {
         self.feed(now, id, &[], net);
     }
 
-    /// Lets the driver fill what is missing of large frames. To be called when all events of a turn are taken: a
-    /// buffer that is lent out takes no bytes here.
+    /// Lets the driver read the rest of large frames directly into their buffers. Call it after all events of a turn,
+    /// because a buffer that is lent out cannot take bytes from [`Listener::received`].
     pub fn lend_buffers(&mut self, net: &mut Vec<NetOp>) {
         for id in self.large.drain(..) {
             let Some(conn) = self.conns.get_mut(&id) else {
@@ -497,12 +497,12 @@ impl Listener {
         self.count(self.in_flight + 1);
     }
 
-    /// Cuts frames out of `data` until it is used up or a limit is met; what is left goes to the backlog.
+    /// Extracts frames from `data` until it is consumed or a limit is reached. The rest goes to the backlog.
     fn feed(&mut self, now: Now, id: ConnId, mut data: &[u8], net: &mut Vec<NetOp>) {
         let limits = self.limits.clone();
         loop {
             let free = match self.held == self.kept {
-                // Nobody is served, and nobody would ever be who waits for all of it.
+                // Only backlogs hold memory, so waiting would free none. Ignore the budget to avoid a deadlock.
                 true => usize::MAX,
                 false => self.free_bytes(),
             };
@@ -515,7 +515,7 @@ impl Listener {
                 _ if conn.login_deadline.is_some() => LOGIN_MAX_FRAME,
                 _ => limits.max_request_bytes,
             };
-            // Before Hello one frame is taken; what follows may belong to another shard.
+            // Accept only one frame before Hello completes, because later ones may belong to another shard.
             let most = match conn.stage {
                 Stage::Greeting { .. } => 1,
                 _ if conn.login_deadline.is_some() => 1,
@@ -534,7 +534,8 @@ impl Listener {
             } else {
                 conn.assembler.feed(&mut data, max, |len| {
                     let has_own = len <= limits.max_connection_bytes.saturating_sub(conn.held.own());
-                    // Requests of clients wait for acknowledgements of followers, however much they hold.
+                    // Admit small frames from brokers regardless of the budget: the produces that hold it wait for
+                    // followers' acknowledgements.
                     let is_awaited = conn.is_broker && len <= LARGE_FRAME;
                     // One request may be larger than the share.
                     let is_over_share = len.min(limits.max_shard_bytes / 4) > address_room;
@@ -562,7 +563,7 @@ impl Listener {
                 Step::Blocked => {
                     conn.assembler.keep(data);
                     conn.held += data.len();
-                    // For room of its own it waits for its own answers only.
+                    // A connection over its own budget waits only for its own responses, and is not starved.
                     if waits && !conn.starved {
                         conn.starved = true;
                         self.starved.push_back(id);
@@ -586,8 +587,8 @@ impl Listener {
         self.arm(id);
     }
 
-    /// Bytes that arrive before a pause takes effect can carry an address past its share. When that blocks another address,
-    /// its connections with nothing in progress are closed.
+    /// Closes the stalled connections of an address that is over its share and blocks another address. Bytes that
+    /// arrive before a pause takes effect can push an address past its share.
     fn evict_hoarders(&mut self, net: &mut Vec<NetOp>) {
         let eighth = self.limits.max_shard_bytes / 8;
         if self.kept < eighth {
@@ -610,7 +611,8 @@ impl Listener {
 
     fn refuse(&mut self, now: Now, id: ConnId, error: FrameError, net: &mut Vec<NetOp>) {
         self.stats.malformed.add(1);
-        // The client only sees that it is disconnected. Whoever sends garbage must not fill the log, too.
+        // Log the reason, because the client sees only a disconnect. The rate limit keeps garbage from flooding the
+        // log.
         if let Some(conn) = self.conns.get(&id).filter(|_| self.silent_until <= now.mono) {
             self.silent_until = now.after_ms(SILENCE_MS);
             tracing::warn!(
@@ -649,14 +651,14 @@ impl Listener {
         }
     }
 
-    /// The next whole frame of any connection, in turn.
+    /// Dispatches the next complete frame, round-robin over the connections.
     pub fn next_frame(&mut self) -> Option<Incoming> {
         while let Some(id) = self.runnable.pop_front() {
             let Some(conn) = self.conns.get_mut(&id) else {
                 continue;
             };
             if conn.busy > self.limits.max_connection_bytes {
-                // Its answers pile up: whoever does not read is not served on, or it would use up the shard's budget.
+                // Stop serving a peer that does not read its responses, or it would exhaust the shard's budget.
                 conn.deaf = true;
                 continue;
             }
@@ -683,20 +685,20 @@ impl Listener {
         None
     }
 
-    /// Hello was taken: larger frames and requests are allowed from now on.
+    /// Marks Hello as complete, which allows larger frames and all requests.
     pub fn greeted(&mut self, id: ConnId) {
         if let Some(conn) = self.conns.get_mut(&id) {
             conn.enter(Stage::Open);
         }
     }
 
-    /// Answers a request.
+    /// Queues the response to a request.
     pub fn answer(&mut self, now: Now, id: ConnId, seq: Seq, answer: Vec<BufSlice>, net: &mut Vec<NetOp>) {
         let bytes = answer.iter().map(|piece| piece.len()).sum();
         self.settle(now, id, seq, Slot::Ready(answer), bytes, net);
     }
 
-    /// Notes that a request gets no answer.
+    /// Completes a request that has no response.
     pub fn skip(&mut self, now: Now, id: ConnId, seq: Seq, net: &mut Vec<NetOp>) {
         self.settle(now, id, seq, Slot::Silent, 0, net);
     }
@@ -752,7 +754,7 @@ impl Listener {
         self.proceed(now, id, net);
     }
 
-    /// Bytes left for the peer.
+    /// Records that `bytes` were sent to the peer.
     pub fn sent(&mut self, now: Now, id: ConnId, bytes: usize, net: &mut Vec<NetOp>) {
         let Some(conn) = self.conns.get_mut(&id) else {
             return;
@@ -768,7 +770,7 @@ impl Listener {
         self.proceed(now, id, net);
     }
 
-    /// Serves a connection on that has less in work again, and less unsent.
+    /// Resumes dispatch on a connection that is back within its budget.
     fn hear_again(&mut self, id: ConnId) {
         if let Some(conn) = self.conns.get_mut(&id)
             && conn.deaf
@@ -779,7 +781,7 @@ impl Listener {
         }
     }
 
-    /// Notes how much memory a request in work takes besides its frame.
+    /// Charges a request in progress for memory beyond its frame.
     pub fn charge(&mut self, id: ConnId, seq: Seq, bytes: usize) {
         let Some(conn) = self.conns.get_mut(&id) else {
             return;
@@ -796,26 +798,26 @@ impl Listener {
         }
     }
 
-    /// Goes on with a paused connection, and with others that wait for room.
+    /// Resumes a paused connection, and others that wait for the shard's budget.
     fn proceed(&mut self, now: Now, id: ConnId, net: &mut Vec<NetOp>) {
         self.unpause(now, id, net);
         self.close_if_drained(id, net);
         self.feed_starved(now, net);
     }
 
-    /// How many of the requests in work are fetches.
+    /// Sets how many of the requests in progress are fetches.
     pub fn note_fetches(&mut self, fetches: usize) {
         self.fetches = fetches;
     }
 
-    /// A connection is another broker's.
+    /// Marks a connection as coming from another broker.
     pub fn is_from_broker(&mut self, id: ConnId) {
         if let Some(conn) = self.conns.get_mut(&id) {
             conn.is_broker = true;
         }
     }
 
-    /// Goes on with connections that wait for room at the shard, as far as there is some.
+    /// Resumes starved connections as far as the shard's budget allows.
     fn feed_starved(&mut self, now: Now, net: &mut Vec<NetOp>) {
         let mut misses = 0;
         for _ in 0..self.starved.len() {
@@ -860,7 +862,8 @@ impl Listener {
         }
     }
 
-    /// Begins to give a connection up for another shard; [`Listener::left`] ends it. The Hello's slot is dropped.
+    /// Starts handing a connection over to another shard; [`Listener::left`] completes that. The Hello's slot is
+    /// dropped.
     pub fn leave(&mut self, id: ConnId, net: &mut Vec<NetOp>) {
         let Some(conn) = self.conns.get_mut(&id) else {
             return;
@@ -869,7 +872,7 @@ impl Listener {
         net.push(NetOp::Release { conn: id });
     }
 
-    /// The connection is released: what goes along with it.
+    /// Removes a released connection and returns the state for its new shard.
     pub fn left(&mut self, now: Now, id: ConnId, net: &mut Vec<NetOp>) -> Option<Left> {
         let gone = self.forget(id);
         self.feed_starved(now, net);
@@ -880,7 +883,7 @@ impl Listener {
         })
     }
 
-    /// Closes a connection: `abort` at once, else when its answers are sent.
+    /// Closes a connection: at once with `abort`, otherwise after its responses are sent.
     pub fn close(&mut self, id: ConnId, abort: bool, net: &mut Vec<NetOp>) {
         let Some(conn) = self.conns.get_mut(&id) else {
             return;
@@ -890,10 +893,10 @@ impl Listener {
         net.push(NetOp::Close { conn: id, abort });
     }
 
-    /// The connection is gone; true when requests of it may still be in work.
+    /// Removes a closed connection. Returns whether it may still have requests in progress.
     pub fn closed(&mut self, now: Now, id: ConnId, net: &mut Vec<NetOp>) -> bool {
         let is_in_work = self.forget(id).is_some_and(|conn| conn.in_flight > 0);
-        // What it held may be all that others wait for.
+        // Other connections may be waiting for just the memory that this one held.
         self.feed_starved(now, net);
         is_in_work
     }
@@ -911,12 +914,12 @@ impl Listener {
         Some(conn)
     }
 
-    /// Takes no new connections from now on.
+    /// Refuses new connections from now on.
     pub fn stop_accepting(&mut self) {
         self.accepting = false;
     }
 
-    /// Closes every connection: `abort` at once, else when its answers are sent.
+    /// Closes every connection: at once with `abort`, otherwise after its responses are sent.
     pub fn close_all(&mut self, abort: bool, net: &mut Vec<NetOp>) {
         let mut ids: Vec<ConnId> = self.conns.keys().copied().collect();
         // The map's order is random, and a simulated run must depend on its seed alone.
@@ -966,8 +969,8 @@ impl Listener {
     }
 }
 
-/// Whether a frame of `len` bytes may be reserved with `free` of `budget` bytes left. A large frame leaves a quarter
-/// of the budget alone.
+/// Whether a frame of `len` bytes may be reserved with `free` of `budget` bytes left. A large frame must leave a
+/// quarter of the budget free.
 fn fits(len: usize, free: usize, budget: usize) -> bool {
     let keep = if len > LARGE_FRAME { budget / 4 } else { 0 };
     len.saturating_add(keep) <= free

@@ -1,4 +1,4 @@
-//! Frames, limits and the order of answers, event by event.
+//! Tests of framing, limits and response order, event by event.
 
 use super::*;
 use crate::native::{Request, Response};
@@ -45,7 +45,7 @@ struct Bench {
     listener: Listener,
     stats: Arc<ShardStats>,
     net: Vec<NetOp>,
-    /// A buffer lent out, and how much of it is to come.
+    /// A lent buffer, and the bytes to read into it.
     fill: Option<(AppendBuf, usize)>,
 }
 
@@ -60,14 +60,14 @@ fn bench(limits: Limits) -> Bench {
 }
 
 impl Bench {
-    /// A connection past its Hello.
+    /// Opens a connection and completes its Hello.
     fn open(&mut self, id: ConnId) {
         self.listener
             .accepted(at(0), id, peer(), Protocol::Native, &mut self.net);
         self.listener.greeted(id);
     }
 
-    /// Delivers as the driver does: what a lent buffer misses goes there.
+    /// Delivers bytes as the driver does, filling a lent buffer first.
     fn receive(&mut self, id: ConnId, mut data: &[u8]) {
         if let Some((mut buf, left)) = self.fill.take() {
             let (ours, rest) = data.split_at(data.len().min(left));
@@ -84,7 +84,7 @@ impl Bench {
         }
     }
 
-    /// The end of a loop turn; whether a buffer was lent out.
+    /// Ends a loop turn. Returns whether a buffer was lent out.
     fn lend(&mut self) -> bool {
         self.listener.lend_buffers(&mut self.net);
         let fill = self.net.iter().position(|op| matches!(op, NetOp::Fill { .. }));
@@ -228,7 +228,7 @@ fn too_many_requests_pause_the_connection_until_some_are_answered() {
     assert_eq!(bench.stats.requests_in_flight.get(), 0);
 }
 
-/// The second connection past its Hello.
+/// A second connection.
 const OTHER: ConnId = ConnId {
     slot: 2,
     generation: 1,
@@ -279,7 +279,7 @@ fn of_those_that_wait_for_everything_one_is_served() {
     all.iter().for_each(|id| bench.open(*id));
     let frame = frame_of(1 << 20);
     bench.receive(CONN, &frame);
-    // They keep some bytes, each of which the other lacks.
+    // Each connection holds memory that the other needs.
     bench.receive(OTHER, &frame[..60_000]);
     bench.receive(THIRD, &frame[..60_000]);
     assert_eq!(bench.frames().len(), 1);
@@ -297,11 +297,11 @@ fn a_shard_takes_so_many_requests_at_a_time() {
     bench.open(OTHER);
     let three: Vec<u8> = (0..3).flat_map(request).collect();
     bench.receive(CONN, &three);
-    // What has begun is taken to its end.
+    // A frame that has started is received to its end.
     bench.receive(OTHER, &[&three[..], &frame_of(1000)[..100]].concat());
     let first = bench.frames();
     assert_eq!(first.len(), 4);
-    // One of them is a fetch, which may wait for long.
+    // One of the requests is a fetch, which may be parked for a long time.
     bench.listener.note_fetches(1);
     bench.answer(first[0].seq, 0);
     assert_eq!(bench.frames().len(), 2);
@@ -524,12 +524,12 @@ fn who_does_not_read_is_not_served_on_and_keeps_nobody_out() {
     assert_eq!(bench.frames().len(), 2, "it goes on once it reads");
 }
 
-/// Produces without acks: no answer is sent, so nothing that is sent can wake their connection.
+/// With acks=0 no response is sent, so no send completion can resume the connection.
 #[test]
 fn requests_without_answers_never_stop_their_connection() {
     let mut bench = bench(limits());
     bench.open(CONN);
-    // Two fill what a connection may hold; the beginning of a third is beyond it.
+    // Two requests fill the connection's budget, and the start of a third exceeds it.
     let (large, rest) = (600 << 10, (1 << 20) - (600 << 10));
     let third = frame_of(1000);
     let stream = [&frame_of(large)[..], &frame_of(rest), &third[..100]].concat();
@@ -542,7 +542,7 @@ fn requests_without_answers_never_stop_their_connection() {
     bench.receive(CONN, &third[100..]);
     assert_eq!(bench.frames().len(), 1);
 
-    // What is unsent and what is in work are too much together; then the latter ends.
+    // Unsent responses and requests in progress together exceed the budget; then the requests finish.
     bench.closed(CONN);
     bench.open(CONN);
     bench.receive(CONN, &[request(1), frame_of(large), request(2)].concat());

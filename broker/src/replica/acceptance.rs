@@ -1,17 +1,20 @@
 //! Accepted epochs: a follower durably records the leader's epoch before it counts for the high watermark or joins the ISR.
 //!
-//! An epoch can commit the records of earlier ones without having any of its own. Only the accepted epoch then shows, in a
-//! [comparison](crate::controller), that such a replica is newer than one with an uncommitted fork.
+//! A leader can commit the records of earlier epochs without writing any in its own. In a [log
+//! comparison](crate::controller), only the accepted epoch then shows that such a replica is newer than one with an
+//! uncommitted fork.
 //!
-//! A follower accepts an epoch with its first batch, or with an `EpochStart` of its own once both logs end at the same offset. From then
-//! on it fetches with that epoch as its last. Followers of earlier releases do not [announce](ANNOUNCEMENT) this, and count without.
+//! A follower accepts an epoch by copying its first batch, or by writing its own `EpochStart` once both logs end at the
+//! same offset. It then sends that epoch as its last fetched epoch. Followers of earlier releases do not
+//! [announce](ANNOUNCEMENT) support, and count without accepting.
 
 use ringfence_engine::types::{Offset, PartitionId, TopicId};
 
 use super::log_start::REPORT_EPOCH;
 use crate::native::Ack;
 
-/// Opens the session of a follower that accepts epochs. Older leaders ignore it like any unknown partition.
+/// Sent at the start of a fetch session by a follower that accepts epochs. Older leaders ignore it as an unknown
+/// partition.
 pub(crate) const ANNOUNCEMENT: Ack = Ack {
     partition: PartitionId {
         topic: TopicId(*b"accepts-epochs.."),
@@ -21,18 +24,19 @@ pub(crate) const ANNOUNCEMENT: Ack = Ack {
     durable_end: Offset(0),
 };
 
-/// What a fetch shows of the follower's acceptance of the leader's epoch; the least is the strongest.
+/// Whether a follower has accepted the leader's epoch, according to its fetch. Ordered from strongest to weakest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Acceptance {
-    /// It is durable, or not required.
+    /// The acceptance is durable, or not required.
     Durable,
-    /// It becomes durable with the first record of the epoch.
+    /// The acceptance becomes durable with the first record of the epoch.
     WithRecords,
     Missing,
 }
 
 impl Acceptance {
-    /// Whether a follower counts that has synced up to `end`, in an epoch that starts at `epoch_start`.
+    /// Returns whether a follower that has synced up to `end` counts for the high watermark of an epoch that starts at
+    /// `epoch_start`.
     pub(super) fn counts(self, end: Offset, epoch_start: Offset) -> bool {
         match self {
             Acceptance::Durable => true,

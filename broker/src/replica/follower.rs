@@ -1,8 +1,9 @@
-//! A follower of a partition: what it makes of its leader's answers.
+//! The follower's state machine: decides how to apply each fetch response.
 //!
-//! It fetches at the end of its log and says which epoch its last record has. Where the leader's log parts from its own it
-//! cuts, as often as it takes until both agree, and only on the word of the leader of its present epoch: never to a
-//! watermark (`docs/internals/replication.md`). Who is in sync never lets go of committed records; told to, it stops.
+//! The follower fetches from its log end and sends the epoch of its last record. If the leader reports a divergence,
+//! the follower truncates and fetches again until the logs agree. It truncates only as instructed by the leader of its
+//! current epoch, never to its high watermark (`docs/internals/replication.md`). An ISR member that is told to truncate
+//! committed records stops instead, unless the election was unclean.
 
 use ringfence_engine::store::PartitionView;
 use ringfence_engine::types::{LeaderEpoch, Offset};
@@ -12,41 +13,48 @@ use crate::error::WireError;
 use crate::metadata::records::PartitionRecord;
 use crate::native::FetchedPartition;
 
-/// What the follower is at. Legal predecessors: Ready begins and follows any, Stopped only by a newer record; Asking
-/// follows Ready; Busy begins and follows Asking; Resting follows any but Stopped; Stopped follows Asking. Set only by
-/// [`Follower::enter`].
+/// The follower's fetch state. Only [`Follower::enter`] changes it.
+///
+/// | State | Legal predecessors |
+/// |---|---|
+/// | `Ready` | Initial, or any; `Stopped` only after a newer partition record |
+/// | `Asking` | `Ready` |
+/// | `Busy` | Initial, or `Asking` |
+/// | `Resting` | Any but `Stopped` |
+/// | `Stopped` | `Asking` |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Stage {
-    /// It may ask for more.
+    /// The follower may send the next fetch.
     Ready,
-    /// It asked for what follows this offset.
+    /// A fetch from this offset is in flight.
     Asking(Offset),
-    /// It takes in what came, or cuts.
+    /// The store is appending the fetched batches, or truncating.
     Busy,
-    /// It asks again at this mono time.
+    /// Backing off until this monotonic time.
     Resting(u64),
-    /// It would have to let go of committed records: somebody has to look at it, unless a record says that it may.
+    /// Following would truncate committed records. Needs an operator, unless a newer partition record allows the
+    /// truncation.
     Stopped,
 }
 
-/// What to do with an answer.
+/// The action that a fetch response calls for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// Append what it brings, and ask for more.
+    /// Append the response's batches and fetch again.
     Take,
-    /// Cut the log at this offset, then ask again.
+    /// Truncate the log to this offset, then fetch again.
     Cut(Offset),
-    /// Let go of everything and begin at this offset.
+    /// Full resync: discard the log and restart it at this offset.
     StartAt(Offset),
-    /// The answer is to another question: ask again.
+    /// The response is stale: fetch again.
     Again,
-    /// The leader does not serve it, or not yet: ask again after a pause.
+    /// The leader does not serve the partition, or not yet: fetch again after a backoff.
     Rest,
-    /// Take nothing more.
+    /// Stop replicating the partition.
     Stop,
 }
 
-/// A follower of one leader epoch.
+/// A replica's state as a follower in one leader epoch.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Follower {
     leader: Option<u32>,
@@ -56,15 +64,17 @@ pub struct Follower {
     eligible: bool,
     unclean: bool,
     high_watermark: Offset,
-    /// The leader's.
+    /// The leader's high watermark, which may be beyond the local log end.
     told: Offset,
     stage: Stage,
 }
 
 impl Follower {
-    /// Node `me` follows the leader that `record` names; everything below `high_watermark` is known to be committed. While
-    /// anything of an earlier epoch is still on its way into the log (`busy`) it asks nothing: what came later would pass for
-    /// the new leader's.
+    /// Makes node `me` a follower of the leader in `record`. All offsets below `high_watermark` are known to be
+    /// committed.
+    ///
+    /// `busy` means that writes of an earlier epoch are still pending in the store. The follower does not fetch until
+    /// they finish. Otherwise they would be appended after the log comparison and pass for the new leader's records.
     #[must_use]
     pub fn new(me: u32, record: &PartitionRecord, high_watermark: Offset, busy: bool) -> Follower {
         Follower {
@@ -80,56 +90,59 @@ impl Follower {
         }
     }
 
-    /// Whom it follows, if there is anybody.
+    /// The leader's node id, if the partition has a leader.
     #[must_use]
     pub fn leader(&self) -> Option<u32> {
         self.leader
     }
 
-    /// The epoch of that leader.
+    /// The leader epoch.
     #[must_use]
     pub fn epoch(&self) -> LeaderEpoch {
         self.epoch
     }
 
-    /// Whether the record has it in the in-sync set.
+    /// Whether this replica is in the ISR, according to the partition record.
     #[must_use]
     pub fn is_in_sync(&self) -> bool {
         self.in_sync
     }
 
-    /// Whether it is outside the ISR and a clean election may still choose it.
+    /// Whether this replica is outside the ISR but may still win a clean election.
     pub(crate) fn is_eligible(&self) -> bool {
         self.eligible
     }
 
-    /// Whether it may let go of more than parts from its leader's log, where it cannot read its own: no election but an unclean one chooses
-    /// it. *Nodes 1 and 2 are in sync; 2 has lost the file in which it has to cut, and ends at 0 then. 1 dies, 2 leads, and what was
-    /// committed is gone without a word; damaged, it is asked of 1 when that is back.*
+    /// Whether the follower may truncate below the divergence point when its log is unreadable there. That is safe only
+    /// if no clean election can choose it.
+    ///
+    /// Otherwise: nodes 1 and 2 are in the ISR. Node 2 has lost the segment that holds the truncation point, and
+    /// truncates to 0. Node 1 dies, node 2 is elected, and committed records are silently lost. If node 2 keeps the
+    /// damaged log, it repairs it when node 1 returns.
     #[must_use]
     pub fn may_cut_deeper(&self) -> bool {
         !(self.in_sync || self.eligible) || canary::has(Canary::DeepCutInSync)
     }
 
-    /// Version of the record it acts on.
+    /// The partition epoch of the last applied partition record.
     #[must_use]
     pub fn partition_epoch(&self) -> u32 {
         self.partition_epoch
     }
 
-    /// Everything below is committed, as far as it knows.
+    /// The offset below which this follower knows all records to be committed.
     #[must_use]
     pub fn high_watermark(&self) -> Offset {
         self.high_watermark
     }
 
-    /// What it is at.
+    /// The current fetch state.
     #[must_use]
     pub fn stage(&self) -> Stage {
         self.stage
     }
 
-    /// Takes a newer record of the same epoch over.
+    /// Applies a newer partition record of the same leader epoch.
     pub fn update(&mut self, me: u32, record: &PartitionRecord) {
         self.partition_epoch = record.partition_epoch;
         self.in_sync = record.isr.contains(&me);
@@ -140,7 +153,7 @@ impl Follower {
         }
     }
 
-    /// Moves to another stage.
+    /// Moves to `stage`. Panics on an illegal transition.
     pub fn enter(&mut self, stage: Stage) {
         let legal = match stage {
             Stage::Ready => self.stage != Stage::Stopped || self.unclean || !self.in_sync,
@@ -152,19 +165,19 @@ impl Follower {
         self.stage = stage;
     }
 
-    /// The leader's watermark is `told`; the own log ends at `log_end`.
+    /// Records the leader's high watermark `told`. The local log ends at `log_end`.
     pub fn heard(&mut self, told: Offset, log_end: Offset) {
         self.told = self.told.max(told);
         self.grew(log_end);
     }
 
-    /// The own log, all of it the leader's, ends at `log_end`.
+    /// Records that the local log matches the leader's and ends at `log_end`.
     pub fn grew(&mut self, log_end: Offset) {
         self.high_watermark = self.high_watermark.max(self.told.min(log_end));
     }
 
-    /// The own log is cut at `offset`: nothing from there on is known to be committed. *After an unclean election the new leader's log is
-    /// the shorter one; what it writes where the old watermark stood would be taken for committed.*
+    /// Records a truncation to `offset` and caps the high watermark there. After an unclean election the new leader's
+    /// log may be shorter. Without the cap, its new records below the old high watermark would count as committed.
     pub fn cut(&mut self, offset: Offset) {
         self.enter(Stage::Busy);
         if canary::has(Canary::WatermarkOutlivesCut) {
@@ -173,7 +186,7 @@ impl Follower {
         self.shrank(offset);
     }
 
-    /// The own log is emptied and continues at `start`, whether or not a fetch is pending.
+    /// Records that the log is cleared and restarts at `start`, whether or not a fetch is in flight.
     pub(crate) fn clear(&mut self, start: Offset) {
         if self.stage == Stage::Ready {
             self.enter(Stage::Asking(start));
@@ -181,14 +194,14 @@ impl Follower {
         self.cut(start);
     }
 
-    /// The own log ends at `log_end`, which may be below what was to be kept.
+    /// Caps the high watermark at `log_end`, which may be below the requested truncation point.
     pub fn shrank(&mut self, log_end: Offset) {
         self.high_watermark = self.high_watermark.min(log_end);
         self.told = self.told.min(log_end);
     }
 
-    /// What an answer means for a log that stands at `own`, in which `end_of` tells the largest epoch not above another one,
-    /// and where it ends.
+    /// Decides how to apply a fetch response to the local log `own`. `end_of` returns the largest local epoch that is
+    /// not above its argument, and that epoch's end offset.
     pub fn judge<B>(
         &self,
         answer: &FetchedPartition<B>,
@@ -196,14 +209,15 @@ impl Follower {
         end_of: impl Fn(LeaderEpoch) -> Option<(LeaderEpoch, Offset)>,
     ) -> Step {
         if self.stage != Stage::Asking(own.log_end) {
-            // The log has moved since: the answer is to another question.
+            // The log end has moved since the fetch was sent, so the response is stale.
             return Step::Again;
         }
         match answer.error {
             Some(WireError::OffsetOutOfRange) if answer.epoch.is_none_or(|epoch| epoch == self.epoch) => {
                 return self.start_over(answer.log_start, own);
             }
-            // It may have heard less than this node: its epoch begins in a moment. Or the next record says who leads.
+            // The leader's metadata may lag and its epoch begin shortly, or the next partition record names another
+            // leader.
             Some(_) => return Step::Rest,
             None => {}
         }
@@ -219,18 +233,20 @@ impl Follower {
             return Step::Stop;
         }
         match cut < own.log_start && !canary::has(Canary::GapBelowStart) {
-            // *The log begins at 200. An unclean election has one lead that ends at 150, and writes on: cut to nothing, the log would go on at 200,
-            // and 150..200 would be missing.*
+            // The logs diverge below the local log start, so resync. Example: the log starts at 200, and an unclean
+            // election picks a leader whose log ends at 150. A plain truncation would continue at 200 and miss the new
+            // 150..200.
             true => answer.log_start.map_or(Step::Rest, Step::StartAt),
             false => Step::Cut(cut.max(own.log_start)),
         }
     }
 
-    /// The leader no longer has what follows this log.
+    /// Handles `OffsetOutOfRange`: resyncs if the leader's log starts after the local log end.
     fn start_over(&self, leaders_start: Option<Offset>, own: &PartitionView) -> Step {
         match leaders_start.filter(|start| *start > own.log_end) {
             None => Step::Rest,
-            // The leader deletes only what the whole ISR has, so a record that removes this replica from it is on its way.
+            // The leader deletes only records that the whole ISR has, so this replica is about to learn that it has
+            // left the ISR.
             Some(_) if self.in_sync && !self.unclean => Step::Rest,
             Some(start) => Step::StartAt(start),
         }
@@ -278,7 +294,7 @@ mod tests {
         }
     }
 
-    /// The worked example of the issue: own table 0@0 1@100 2@250.
+    /// Looks an epoch up in the table 0@0 1@100 2@250.
     fn end_of(epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
         let ends = [(0, 100), (1, 250), (2, 300)];
         let found = ends.iter().rev().find(|(own, _)| *own <= epoch.0)?;
@@ -291,7 +307,7 @@ mod tests {
         let judge = |diverging| follower.judge(&answer(diverging), &own(0, 300), end_of);
         assert_eq!(judge(None), Step::Take);
         assert_eq!(judge(Some((2, 280))), Step::Cut(Offset(280)));
-        // The leader never had epoch 2: the own end of the epoch both know.
+        // The leader never had epoch 2: truncate to the local end of the last common epoch.
         assert_eq!(judge(Some((1, 270))), Step::Cut(Offset(250)));
         assert_eq!(judge(Some((1, 120))), Step::Cut(Offset(120)));
     }

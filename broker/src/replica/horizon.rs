@@ -1,11 +1,13 @@
-//! How a fetch response to another broker carries the [`Horizon`] of a compacted log, in fields that brokers do not read otherwise:
-//! `diverging_end` without `diverging_epoch` is `removed`, and `log_end` is `purged` then. Repair also gets `clean`, as
-//! `high_watermark`.
+//! Encodes the [`Horizon`] of a compacted log in fetch responses between brokers, using fields that brokers otherwise
+//! ignore.
+//!
+//! If `diverging_epoch` is absent, `diverging_end` carries `removed` and `log_end` carries `purged`. A repair response
+//! also carries `clean` in `high_watermark`.
 use ringfence_engine::compaction::Horizon;
 
 use crate::native::FetchedPartition;
 
-/// A horizon that is true of batches which were read between `before` and `after`.
+/// Returns a horizon that holds for batches read while the log's horizon moved from `before` to `after`.
 pub(crate) fn spanning(before: Horizon, after: Horizon) -> Horizon {
     Horizon::new(after.removed, after.purged, before.clean.min(after.clean))
 }

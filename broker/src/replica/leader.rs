@@ -1,13 +1,14 @@
-//! The leader of a partition: which bytes count, where the high watermark stands, what may be acknowledged, who is in sync.
+//! The leader's state machine: follower progress, the high watermark, acknowledgements and ISR changes.
 //!
-//! `high_watermark` is the minimum of the counted ends over the in-sync replicas, and over those of every proposal that is
-//! not resolved, and never moves back within an epoch. The leader's own counted end is `durable_end`, or `accepted_end`
-//! where the topic chose `durability=memory`. It is frozen while fewer replicas are in sync than `min.insync.replicas`
-//! (`docs/internals/replication.md`).
+//! The high watermark is the lowest *counted end* in the ISR and in every proposed ISR that the controller has not yet
+//! decided. It never falls within an epoch, and it stands still while the ISR is below `min.insync.replicas`
+//! (`docs/internals/replication.md`). A replica's counted end is its synced offset, or its accepted offset with
+//! `durability=memory`.
 //!
-//! Of a follower counts what it has synced, as far as this leader knows that it is the same as here: up to the offset of a
-//! fetch whose last epoch did not diverge, and what was shipped in the same session since. *F1 synced 100..110 of epoch 5,
-//! the watermark is 100; F2 leads epoch 6 and writes other bytes there; F1's late acknowledgement of 110 must not move it.*
+//! A follower's offset counts only as far as its log is known to match the leader's: the offset of a fetch that did not
+//! diverge, plus what was sent in the same session since. Example: F1 has synced 100..110 in epoch 5, and the high
+//! watermark is 100. F2 becomes the leader of epoch 6 and writes different records at those offsets. F1's late
+//! acknowledgement of 110 must not commit them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{Hash, Hasher};
@@ -22,55 +23,57 @@ use crate::error::WireError;
 use crate::metadata::records::PartitionRecord;
 use crate::native::{Acks, FetchPartition};
 
-/// Log ends remembered to tell how long a follower is behind.
+/// Maximum log end samples kept per follower to measure its lag in time.
 const MARKS: usize = 64;
-/// A proposal without an answer is made again after so long.
+/// An undecided ISR proposal is resent after this interval.
 const PROPOSE_AGAIN_NS: u64 = 500_000_000;
-/// A follower that the controller refused is asked for again after so long: it is about to stop, or gone.
+/// Backoff before proposing a follower again that the controller rejected. Such a follower is shutting down or gone.
 const REFUSED_NS: u64 = 3_000_000_000;
-/// Who left the set so often within [`OFTEN_NS`] joins it again only after [`STEADY_NS`] in step: a follower starved of I/O
-/// would drop out and come back for ever. Not while fewer are in sync than the topic demands: then everybody is refused for as long.
+/// A follower that left the ISR this many times within [`OFTEN_NS`] must keep up for [`STEADY_NS`] before it rejoins.
+/// Otherwise a follower starved of I/O would flap forever. The delay is waived below `min.insync.replicas`, where it
+/// would block all `acks=all` writes.
 const OFTEN: usize = 3;
 const OFTEN_NS: u64 = 600_000_000_000;
 const STEADY_NS: u64 = 30_000_000_000;
 
-/// Who fetches: a process of a node, and its connection. Offsets of another session prove nothing in this one.
+/// Identifies a follower by node, incarnation and fetch session. Offsets reported in one session prove nothing in
+/// another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Asker {
-    /// The node.
+    /// The node id.
     pub node: u32,
-    /// Its boot generation.
+    /// The node's incarnation (boot generation).
     pub generation: u64,
-    /// Its connection.
+    /// The fetch session, which is one connection.
     pub session: u64,
 }
 
-/// What the leader knows of a follower.
+/// The leader's view of one follower.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Progress {
     asker: Asker,
-    /// Up to here its log is the leader's.
+    /// The follower's log is known to match the leader's up to this offset.
     matched: Offset,
-    /// Where it fetches, and what it has synced; both by its own word.
+    /// The fetch offset and the synced offset, both as reported by the follower.
     position: Offset,
     durable: Offset,
-    /// Mono time of its last word.
+    /// Monotonic time of the follower's last fetch or acknowledgement.
     seen_at: u64,
-    /// Latest time at which it had all that the leader had then.
+    /// The latest time whose leader log end the follower has reached (Kafka's `lastCaughtUpTimeMs`).
     caught_up_at: u64,
-    /// Ends of the leader's log, with the time from which on they were that.
+    /// Samples of (time, leader log end) that the follower has not reached yet.
     marks: VecDeque<(u64, Offset)>,
-    /// Since when it is in step.
+    /// Since when the follower has stayed within the lag limit.
     steady_since: Option<u64>,
-    /// The watermark it was told last.
+    /// The high watermark last sent to the follower.
     told: Offset,
-    /// When the controller refused to have this life of it in sync.
+    /// When the controller refused to add this incarnation to the ISR.
     refused_at: Option<u64>,
     acceptance: Acceptance,
 }
 
 impl Progress {
-    /// What it says that it has.
+    /// The end offset that the follower reports, which may exceed `matched`.
     fn word(&self, durability: Durability) -> Offset {
         match durability {
             Durability::Sync => self.durable,
@@ -86,7 +89,8 @@ impl Progress {
         }
     }
 
-    /// When its session spoke last, if it lives and nothing is left to say of this log, which ends at `end`; else 0.
+    /// Returns the last activity of the follower's session if the session is open and the follower has reached `end`,
+    /// otherwise 0.
     fn listened_at(
         &self,
         end: Offset,
@@ -99,7 +103,8 @@ impl Progress {
         }
     }
 
-    /// When it last had everything, or spoke of having it, in a log that ends at `end`.
+    /// Returns when the follower was last caught up. If it has reached the log end `end`, that is when it was last
+    /// heard from.
     fn in_step_at(&self, end: Offset, durability: Durability) -> u64 {
         match self.counted(durability) >= end {
             true => self.seen_at,
@@ -108,20 +113,21 @@ impl Progress {
     }
 }
 
-/// How far a follower is behind.
+/// A follower's replication lag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Behind {
-    /// The node.
+    /// The follower's node id.
     pub node: u32,
-    /// What it is known to have synced of this log.
+    /// The follower's counted end offset.
     pub end: Offset,
-    /// Nanoseconds since it had everything.
+    /// Nanoseconds since the follower was last caught up.
     pub lasts: u64,
 }
 
-/// What the leader of a partition knows.
+/// A replica's state as the leader in one leader epoch.
 ///
-/// Leaders that differ in nothing but times hash alike: they decide alike, but for who is late.
+/// The hash ignores timestamps: leaders that differ only in those make the same decisions, except about which followers
+/// lag.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leader {
     me: u32,
@@ -129,7 +135,7 @@ pub struct Leader {
     partition_epoch: u32,
     replicas: Vec<u32>,
     isr: Vec<u32>,
-    /// In-sync sets asked for since the last record of the partition: any of them may hold by now.
+    /// The ISRs proposed since the last partition record. The controller may already have committed any of them.
     proposals: Vec<Vec<u32>>,
     proposed_at: u64,
     durability: Durability,
@@ -137,19 +143,19 @@ pub struct Leader {
     accepted_end: Offset,
     durable_end: Offset,
     high_watermark: Offset,
-    /// Where the log ended when the epoch began, and when that was.
+    /// The log end offset and the monotonic time at the start of the epoch.
     epoch_start: Offset,
     since: u64,
     followers: BTreeMap<u32, Progress>,
     pub(crate) log_starts: LogStarts,
-    /// When nodes left the in-sync set.
+    /// When each node recently left the ISR.
     left: BTreeMap<u32, Vec<u64>>,
-    /// For people: what those who left it had then, and when they last had everything.
+    /// For lag metrics: each removed follower's counted end at its removal, and when it was last caught up.
     parted: BTreeMap<u32, (Offset, u64)>,
 }
 
 impl Leader {
-    /// The leader of the only replica, which begins with a log of which everything below `durable_end` is synced.
+    /// Creates the leader of a partition with one replica, whose log is synced below `durable_end`.
     #[must_use]
     pub fn new(epoch: LeaderEpoch, log_end: Offset, durable_end: Offset, settings: &TopicSettings) -> Leader {
         let mut leader = Leader {
@@ -176,8 +182,8 @@ impl Leader {
         leader
     }
 
-    /// Makes it the leader among the replicas of `record`, from mono time `now` on. Everything below `high_watermark` is known
-    /// to be on all that were in sync.
+    /// Sets the replicas and the ISR from `record`, as of monotonic time `now`. All offsets below `high_watermark` are
+    /// known to be committed.
     #[must_use]
     pub fn among(mut self, now: u64, me: u32, record: &PartitionRecord, high_watermark: Offset) -> Leader {
         self.me = me;
@@ -190,25 +196,26 @@ impl Leader {
         self
     }
 
-    /// Its epoch.
+    /// The leader epoch.
     #[must_use]
     pub fn epoch(&self) -> LeaderEpoch {
         self.epoch
     }
 
-    /// Version of the record it acts on.
+    /// The partition epoch of the last applied partition record.
     #[must_use]
     pub fn partition_epoch(&self) -> u32 {
         self.partition_epoch
     }
 
-    /// Replicas in sync by that record.
+    /// The ISR of the last applied partition record.
     #[must_use]
     pub fn isr(&self) -> &[u32] {
         &self.isr
     }
 
-    /// The life of a node that its place in a proposal was earned in; 0 while it has said nothing in this epoch.
+    /// The incarnation of `node` whose progress an ISR proposal relies on, or 0 if the node has not fetched in this
+    /// epoch.
     #[must_use]
     pub fn generation(&self, node: u32) -> u64 {
         self.followers
@@ -216,7 +223,8 @@ impl Leader {
             .map_or(0, |progress| progress.asker.generation)
     }
 
-    /// Whether every other replica in sync has spoken since `since`: then nobody else leads. For `heard_at` see
+    /// Whether every other ISR member has been heard from since `since`, which shows that none of them has become the
+    /// leader. False if the leader is the only ISR member among several replicas. For `heard_at` see
     /// [`Leader::listens`].
     #[must_use]
     pub fn is_in_touch(&self, since: u64, heard_at: impl Fn(Asker) -> Option<u64>) -> bool {
@@ -238,52 +246,53 @@ impl Leader {
         self.replicas.len() > 1
     }
 
-    /// Whether who asks is one of the other replicas: everybody else sees what is committed, whatever he calls himself.
+    /// Whether `asker` is one of the other replicas. Any other requester reads only committed records, whatever id it
+    /// claims.
     #[must_use]
     pub fn has_replica(&self, asker: Asker) -> bool {
         asker.node != self.me && self.replicas.contains(&asker.node)
     }
 
-    /// Whether acknowledgements wait for a node: it is in the in-sync set, or in one that was asked for.
+    /// Whether acknowledgements wait for `node`, because it is in the ISR or in a proposed ISR.
     #[must_use]
     pub fn waits_for(&self, node: u32) -> bool {
         self.isr.contains(&node) || self.proposals.iter().flatten().any(|member| *member == node)
     }
 
-    /// Exclusive end of what consumers see.
+    /// The exclusive end of the records that consumers may read.
     #[must_use]
     pub fn high_watermark(&self) -> Offset {
         self.high_watermark
     }
 
-    /// Whether it knows what was committed before its epoch: until the watermark has reached the epoch's start, more may be
-    /// (`docs/internals/replication.md`).
+    /// Whether the high watermark has reached the start of the epoch. Until then an earlier leader may have committed
+    /// more than the high watermark shows (`docs/internals/replication.md`).
     #[must_use]
     pub fn knows_committed(&self) -> bool {
         self.high_watermark >= self.epoch_start
     }
 
-    /// Exclusive end of what is in the log.
+    /// The log end offset, including records that are not yet synced.
     #[must_use]
     pub fn accepted_end(&self) -> Offset {
         self.accepted_end
     }
 
-    /// Whether acknowledgements may run ahead of the journal.
+    /// Whether the topic has `durability=memory`, so that records are acknowledged before they are synced.
     #[must_use]
     pub fn is_memory(&self) -> bool {
         self.durability == Durability::Memory
     }
 
-    /// Takes changed topic settings over; true when the high watermark moved.
+    /// Applies changed topic settings. Returns whether the high watermark advanced.
     pub fn alter(&mut self, settings: &TopicSettings) -> bool {
         self.durability = settings.durability;
         self.min_insync = settings.min_insync_replicas;
         self.advance()
     }
 
-    /// Takes a newer record of the same epoch over, which resolves what was proposed before; true when the high watermark
-    /// moved.
+    /// Applies a newer partition record of the same leader epoch, which resolves all pending ISR proposals. Returns
+    /// whether the high watermark advanced.
     pub fn update(&mut self, now: u64, record: &PartitionRecord) -> bool {
         if record.partition_epoch <= self.partition_epoch {
             return false;
@@ -296,7 +305,7 @@ impl Leader {
                 let at = progress.in_step_at(self.accepted_end, self.durability);
                 self.parted.insert(*node, (progress.counted(self.durability), at));
             }
-            // It may be another by now, on another disk: it joins by what it says from here on.
+            // The node may have restarted on another disk, so only fetches from now on may bring it back into the ISR.
             self.followers.remove(node);
         }
         if self.isr == record.isr {
@@ -315,33 +324,35 @@ impl Leader {
         self.advance()
     }
 
-    /// The cluster has a node in this life of it: what a later one said, on a disk that is gone, counts no more. Whether it had said something.
+    /// Records that `node` is registered with incarnation `generation`. Progress reported with a higher generation came
+    /// from a disk that has since been replaced, and is dropped. Returns whether there was any.
     pub fn replaced(&mut self, node: u32, generation: u64) -> bool {
         let other = |progress: &Progress| progress.asker.generation > generation;
         let is_other = self.followers.get(&node).is_some_and(other);
         is_other && self.followers.remove(&node).is_some()
     }
 
-    /// The log grew to `end`; true when the high watermark moved.
+    /// Records that the log grew to `end`. Returns whether the high watermark advanced.
     pub fn accepted(&mut self, end: Offset) -> bool {
         self.accepted_end = self.accepted_end.max(end);
         self.advance()
     }
 
-    /// The journal holds everything below `end`; true when the high watermark moved.
+    /// Records that the log is synced up to `end`. Returns whether the high watermark advanced.
     pub fn durable(&mut self, end: Offset) -> bool {
         self.durable_end = self.durable_end.max(end);
         self.accepted_end = self.accepted_end.max(end);
         self.advance()
     }
 
-    /// A follower whose log is this one up to `offset` fetches from there on, and has synced everything below `durable`. True
-    /// when the high watermark moved.
+    /// Records a fetch from a follower whose log matches up to `offset` and is synced up to `durable`. Returns whether
+    /// the high watermark advanced.
     pub fn fetched(&mut self, now: u64, asker: Asker, offset: Offset, durable: Offset) -> bool {
         self.fetched_with(now, asker, offset, durable, Acceptance::Durable)
     }
 
-    /// What the fetch of a follower that accepts epochs shows. There is nothing to accept before a partition's first record.
+    /// Returns whether `fetch` shows that the follower has accepted this epoch. A partition that never had a record
+    /// needs no acceptance.
     pub(crate) fn acceptance(&self, fetch: &FetchPartition) -> Acceptance {
         match fetch.last_fetched_epoch == Some(self.epoch) {
             _ if self.epoch_start.max(fetch.offset) == Offset(0) => Acceptance::Durable,
@@ -385,8 +396,9 @@ impl Leader {
         }
         let begins_anew = offset < progress.matched && !canary::has(Canary::DroppedCopyCounts);
         if progress.asker != asker || begins_anew {
-            // What an earlier session matched may have been cut since; or the copy was dropped, and begins anew on the same connection:
-            // *an empty one would count as synced up to where the last one was.*
+            // Reset the progress. The follower may have truncated what an earlier session matched. Or its replica was
+            // deleted and is resyncing on the same connection, and the empty log would count as synced up to the old
+            // offset.
             (progress.asker, progress.matched, progress.durable) = (asker, Offset(0), Offset(0));
             (progress.told, progress.acceptance) = (Offset(0), acceptance);
         }
@@ -400,7 +412,7 @@ impl Leader {
         self.heard(now, asker.node)
     }
 
-    /// Everything up to `end` was shipped to a follower in this session, with the present watermark.
+    /// Records that the log up to `end` and the current high watermark were sent to a follower in this session.
     pub fn shipped(&mut self, asker: Asker, end: Offset) {
         let high_watermark = self.high_watermark;
         if let Some(progress) = self.session(asker) {
@@ -409,7 +421,7 @@ impl Leader {
         }
     }
 
-    /// A follower of this epoch has synced everything below `durable`; true when the high watermark moved.
+    /// Records that a follower in `epoch` has synced up to `durable`. Returns whether the high watermark advanced.
     pub fn acked(&mut self, now: u64, asker: Asker, epoch: LeaderEpoch, durable: Offset) -> bool {
         if epoch != self.epoch && !canary::has(Canary::UnmatchedAck) {
             return false;
@@ -421,8 +433,8 @@ impl Leader {
         self.heard(now, asker.node)
     }
 
-    /// Takes note of who still listens: `heard_at` tells when a session spoke last, if it lives. Of a follower that has everything
-    /// nothing more is heard about the partition itself.
+    /// Counts session activity as progress for followers at the log end, because they send nothing about an idle
+    /// partition. `heard_at` returns the time of a session's last request, or `None` if the session is closed.
     pub fn listens(&mut self, heard_at: impl Fn(Asker) -> Option<u64>) {
         let (end, durability) = (self.accepted_end, self.durability);
         for progress in self.followers.values_mut() {
@@ -432,8 +444,8 @@ impl Leader {
         }
     }
 
-    /// Whether a follower has to be answered although there are no records for it: it does not know the present watermark, it
-    /// has to accept the epoch, or what it said was forgotten when it left the in-sync set, and it has to say it again.
+    /// Whether a follower needs a response even without records: its high watermark is stale, it has yet to accept the
+    /// epoch, or it must fetch again because its progress was dropped when it left the ISR.
     #[must_use]
     pub fn has_news(&self, asker: Asker) -> bool {
         match self.followers.get(&asker.node) {
@@ -457,14 +469,15 @@ impl Leader {
             .filter(|progress| progress.asker == asker)
     }
 
-    /// Takes note of how far a follower is now.
+    /// Updates a follower's caught-up time after a fetch or acknowledgement. Returns whether the high watermark
+    /// advanced.
     fn heard(&mut self, now: u64, node: u32) -> bool {
         let (end, durability) = (self.accepted_end, self.durability);
         if let Some(progress) = self.followers.get_mut(&node) {
             progress.seen_at = now;
             if progress.marks.back().is_none_or(|(_, mark)| *mark < end) {
                 if progress.marks.len() == MARKS {
-                    // The last one stands for those between: later than true, never earlier.
+                    // Replace the newest sample. That can overstate the follower's lag, but never understate it.
                     progress.marks.pop_back();
                 }
                 progress.marks.push_back((now, end));
@@ -481,7 +494,7 @@ impl Leader {
         self.advance()
     }
 
-    /// When a follower last had everything, or spoke of having it.
+    /// Returns when `node` was last caught up, or the start of the epoch if it has no recorded progress.
     fn in_step_at(&self, node: u32) -> u64 {
         let progress = self.followers.get(&node);
         progress.map_or(self.since, |progress| {
@@ -489,19 +502,19 @@ impl Leader {
         })
     }
 
-    /// The lowest offset at which a follower is fetching whose session `is_live`.
+    /// The lowest fetch offset among the followers whose session `is_live`.
     pub(crate) fn slowest_fetch(&self, is_live: impl Fn(Asker) -> bool) -> Option<Offset> {
         let live = self.followers.values().filter(|progress| is_live(progress.asker));
         live.map(|progress| progress.position).min()
     }
 
-    /// Whether replicas are missing in the in-sync set.
+    /// Whether the ISR is smaller than the replica set.
     #[must_use]
     pub fn is_under_replicated(&self) -> bool {
         self.isr.len() < self.replicas.len()
     }
 
-    /// The other replicas that lack records, or are not heard of.
+    /// The lag of each follower that lacks records or has no recorded progress.
     pub fn behind(&self, now: u64) -> impl Iterator<Item = Behind> {
         let others = self.replicas.iter().copied().filter(|node| *node != self.me);
         others.filter_map(move |node| {
@@ -520,21 +533,21 @@ impl Leader {
         })
     }
 
-    /// Whether the in-sync set may have to change soon: replicas are missing in it, or another one was asked for.
+    /// Whether the ISR may change soon: the partition is under-replicated, or a proposal is pending.
     #[must_use]
     pub fn is_restless(&self) -> bool {
         self.is_under_replicated() || !self.proposals.is_empty()
     }
 
-    /// Looks who keeps up, where `lag` nanoseconds behind is too far: the in-sync set to ask the controller for, when it is
-    /// another than it has, or one that was asked for has to be taken back.
+    /// Checks for an ISR shrink or expansion. `lag` is `replica.lag.time.max.ms` in nanoseconds. Returns the ISR to
+    /// propose to the controller if it differs from the current one, or if a pending proposal has to be withdrawn.
     pub fn review(&mut self, now: u64, lag: u64) -> Option<Vec<u32>> {
         if !self.has_followers() {
             return None;
         }
         let (end, durability) = (self.accepted_end, self.durability);
         let is_late = |progress: &Progress| now.saturating_sub(progress.in_step_at(end, durability)) > lag;
-        // Nearly always: a shard looks at thousands of partitions.
+        // Fast path for a healthy partition: a shard checks thousands of them.
         if self.followers.len() + 1 == self.replicas.len()
             && !self.followers.values().any(is_late)
             && !self.is_under_replicated()
@@ -550,7 +563,7 @@ impl Leader {
         self.review_without(now, &late)
     }
 
-    /// The same where it is known who is `late`.
+    /// Like [`Leader::review`], with the lagging followers given in `late`.
     pub fn review_without(&mut self, now: u64, late: &[u32]) -> Option<Vec<u32>> {
         for (node, progress) in &mut self.followers {
             progress.steady_since = match late.contains(node) {
@@ -580,14 +593,16 @@ impl Leader {
         if canary::has(Canary::ForgottenProposal) {
             self.proposals.clear();
         }
-        // Each once, the latest last: while no answer comes, there may be as many wishes as followers come and go.
+        // Keep each proposal once, the newest last. Otherwise the list would grow without bound while the controller is
+        // unreachable.
         self.proposals.retain(|isr| *isr != wanted);
         self.proposals.push(wanted.clone());
         self.proposed_at = now;
         Some(wanted)
     }
 
-    /// Whether a replica outside the in-sync set has all that those inside have, and what this epoch began with.
+    /// Whether a follower may join the ISR. It must have reached the high watermark, the epoch start and the log start,
+    /// and be past any backoff.
     fn may_join(&self, now: u64, node: u32) -> bool {
         let Some(progress) = self.followers.get(&node) else {
             return false;
@@ -619,13 +634,13 @@ impl Leader {
         Ok(())
     }
 
-    /// Whether as many replicas are in sync as the topic demands.
+    /// Whether the ISR has at least `min.insync.replicas` members.
     #[must_use]
     pub fn has_enough(&self) -> bool {
         self.isr.len() as u32 >= self.min_insync
     }
 
-    /// Everything below this end is acknowledged at this level.
+    /// The exclusive end of the records that may be acknowledged with `acks`.
     #[must_use]
     pub fn acknowledged(&self, acks: Acks) -> Offset {
         match acks {
@@ -635,7 +650,7 @@ impl Leader {
         }
     }
 
-    /// Compares the epoch a requester knows with the leader's.
+    /// Checks a request's leader epoch against the current one.
     ///
     /// # Errors
     /// `FencedLeaderEpoch` when the requester's is older, `UnknownLeaderEpoch` when it is newer.
@@ -696,8 +711,10 @@ impl Hash for Leader {
     }
 }
 
-/// Where a requester's log parts from the leader's, if it does: its last record has epoch `last`, its end is
-/// `offset`; the leader's largest epoch not above `last` is `own`, which ends at `end`.
+/// Returns the diverging epoch and its end offset if the requester's log diverges from the leader's.
+///
+/// The requester's log ends at `offset`, and its last record has epoch `last`. `own` is the leader's largest epoch that
+/// is not above `last`, and ends at `end`.
 #[must_use]
 pub fn divergence(
     last: LeaderEpoch,

@@ -1,7 +1,7 @@
 //! Log start offsets of a partition's replicas.
 //!
-//! Followers learn the leader's from fetch responses and report their own once it is durable. The leader needs that to acknowledge
-//! DeleteRecords, and to keep a replica that still has deleted records out of the ISR.
+//! Followers learn the leader's log start from fetch responses, and report their own once it is durable. The leader
+//! needs the reports to acknowledge DeleteRecords, and to keep a replica that still has deleted records out of the ISR.
 //!
 //! Protocol version 1 has no field for the report. It travels as a `FetchAck` entry with the epoch [`REPORT_EPOCH`], which older leaders
 //! ignore like any epoch but their own. A follower announces that it reports with an empty `FetchAck`. An older follower is taken to have
@@ -18,22 +18,24 @@ use super::leader::Asker;
 /// Marks a `FetchAck` entry whose offset is the follower's log start.
 pub(crate) const REPORT_EPOCH: LeaderEpoch = LeaderEpoch(i32::MAX as u32);
 
-/// Whether a follower whose log starts inside this batch restarts at its base. A filler is clipped instead: below the leader's start it
-/// also stands for records that nothing supersedes.
+/// Whether a follower whose log start falls inside this batch restarts its log at the base offset. A filler batch is
+/// clipped instead, because below the leader's log start it also covers records that were deleted rather than
+/// superseded.
 pub(crate) fn is_copied_whole(header: &BatchHeader) -> bool {
     header.count > 0 || header.producer_id >= 0
 }
 
-/// What a follower last reported.
+/// The log start that a follower last reported to its leader.
 #[derive(Debug, Default)]
 pub(crate) struct LastReport {
     start: Offset,
-    /// `None` when the leader may not have kept it.
+    /// The connection of the report. `None` if the leader may have dropped the report.
     conn: Option<ConnId>,
 }
 
 impl LastReport {
-    /// Whether `start` has to be reported on `conn`; it then counts as reported. Leaders assume 0.
+    /// Returns whether `start` must be reported on `conn`, and marks it as reported. A leader assumes 0 until it gets a
+    /// report.
     pub(crate) fn update(&mut self, conn: ConnId, start: Offset) -> bool {
         let is_due = start != self.start || (start > Offset(0) && self.conn != Some(conn));
         (self.start, self.conn) = (start, Some(conn));
@@ -49,22 +51,22 @@ impl LastReport {
 struct FollowerStart {
     session: u64,
     start: Offset,
-    /// The highest that it has reported in this session.
+    /// The highest log start reported in this session.
     highest: Offset,
     /// For a follower that does not report: its log start once it has applied the last response.
     implied: Offset,
 }
 
-/// What a leader knows of the log starts.
+/// The leader's view of its followers' log start offsets.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct LogStarts {
-    /// The least with which a replica joins the ISR.
+    /// The minimum log start for joining the ISR.
     required: Offset,
     followers: BTreeMap<u32, FollowerStart>,
 }
 
 impl LogStarts {
-    /// `None` for a connection that the follower has replaced.
+    /// Returns the follower's entry, or `None` if the follower has since opened a newer session.
     fn entry(&mut self, asker: Asker) -> Option<&mut FollowerStart> {
         let known = self.followers.entry(asker.node).or_default();
         if asker.session > known.session {
@@ -82,34 +84,36 @@ impl LogStarts {
         }
     }
 
-    /// A follower that does not report was sent a response that moves its log start to `start`.
+    /// Records that a follower that sends no reports was sent a response that moves its log start to `start`.
     pub(crate) fn implied(&mut self, asker: Asker, start: Offset) {
         if let Some(known) = self.entry(asker) {
             known.implied = start;
         }
     }
 
-    /// A follower fetches from `offset`.
+    /// Records a fetch from `offset`, which confirms the implied log start.
     pub(crate) fn fetched(&mut self, asker: Asker, offset: Offset) {
         if let Some(known) = self.entry(asker) {
             known.start = known.start.max(std::mem::take(&mut known.implied)).min(offset);
         }
     }
 
-    /// A follower was sent batches from `base` on. If its log starts inside the first, it restarts at `base`.
+    /// Records that a follower was sent batches from `base` on. If its log starts inside the first batch, it restarts
+    /// at `base`.
     pub(crate) fn shipped(&mut self, asker: Asker, base: Offset) {
         if let Some(known) = self.entry(asker) {
             known.start = known.start.min(base);
         }
     }
 
-    /// A follower's log starts here or later.
+    /// A lower bound on the follower's log start.
     pub(crate) fn of(&self, node: u32) -> Offset {
         self.followers.get(&node).map_or(Offset(0), |known| known.start)
     }
 
-    /// A follower has deleted all below this. It may since have restarted at the base of a batch, which it must undo before it joins the
-    /// ISR; with a full disk it does both again and again.
+    /// The offset below which the follower has deleted its records at some point in this session. It may since have
+    /// restarted at a batch's base offset, and must then raise its start again before it joins the ISR. With a full
+    /// disk it repeats both steps indefinitely.
     pub(crate) fn deleted_by(&self, node: u32) -> Offset {
         let known = self.followers.get(&node);
         known.map_or(Offset(0), |known| known.start.max(known.highest))

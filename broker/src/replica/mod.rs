@@ -1,4 +1,4 @@
-//! A partition's replica: the rules of leading it and of following its leader.
+//! The replication rules for the leader and the followers of a partition.
 
 pub(crate) mod acceptance;
 pub mod follower;

@@ -1,9 +1,10 @@
-//! Idempotent producers that a partition does not know, and when they may begin in the middle of their sequence.
+//! Decides when an idempotent producer that a partition does not know may start at a nonzero sequence number.
 //!
-//! It happens when a topic was deleted and recreated, or after `producer.id.expiration.ms` of silence; Kafka's clients count on being taken then. But a client has
-//! several batches on their way: *the first one ever is refused for the moment, or by a broker that leads no longer; the one behind it is
-//! taken; the first cannot be any more.* So who is not known is refused for [`PAUSE_NS`], in which whatever came before comes again, and
-//! begins with the lowest sequence. When too many are waiting, further ones wait for their turn.
+//! Kafka clients expect to be accepted mid-sequence after a topic was recreated or `producer.id.expiration.ms` has
+//! passed. Accepting at once is unsafe with several batches in flight: if the first fails with a retriable error or
+//! goes to a former leader, and the second is accepted, the first can never be appended. An unknown producer is
+//! therefore rejected for [`PAUSE_NS`], during which it retries its earlier batches, and then starts at the lowest
+//! sequence seen. While the table is full, further producers wait for a free entry.
 
 use std::collections::BTreeMap;
 
@@ -11,31 +12,31 @@ use ringfence_engine::types::PartitionId;
 
 use crate::canary::{self, Canary};
 
-/// Longer than clients take to learn of another leader and to send again.
+/// Longer than a client needs to find a new leader and retry.
 const PAUSE_NS: u64 = 1_000_000_000;
-/// What was not sent again for so long was given up.
+/// A batch that is not retried within this time counts as abandoned.
 const GIVEN_UP_NS: u64 = 10_000_000_000;
-/// Most that are remembered.
+/// Maximum number of tracked producers.
 const MOST: usize = 100_000;
 
-/// Producers whose batches were refused lately. Times are monotonic nanoseconds.
+/// Producers with recently rejected batches. Times are monotonic nanoseconds.
 #[derive(Debug, Default)]
 pub struct Strangers {
     refused: BTreeMap<(PartitionId, i64), Stranger>,
-    /// When entries that were given up are dropped next.
+    /// When expired entries are next removed.
     sweep_at: u64,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Stranger {
-    /// The lowest sequence that was refused, and when that was last.
+    /// The lowest rejected sequence, and when it was last rejected.
     lowest: i32,
     lowest_at: u64,
     since: u64,
 }
 
 impl Strangers {
-    /// A batch was refused, for whatever reason, of this producer and with this first sequence.
+    /// Records that a batch with this producer id and base sequence was rejected, for any reason.
     pub fn refused(&mut self, now: u64, partition: PartitionId, (producer, sequence): (i64, i32)) {
         if now >= self.sweep_at {
             self.sweep_at = now + PAUSE_NS;
@@ -58,7 +59,7 @@ impl Strangers {
         }
     }
 
-    /// Whether the producer, should it not be known, may begin with this sequence.
+    /// Whether the producer may start at this sequence if the partition does not know it.
     #[must_use]
     pub fn may_begin(&self, now: u64, partition: PartitionId, (producer, sequence): (i64, i32)) -> bool {
         let stranger = self.refused.get(&(partition, producer));
@@ -71,7 +72,7 @@ impl Strangers {
     }
 }
 
-/// Whether a sequence is another one or comes before it; after the largest comes 0.
+/// Whether `sequence` is at or before `other`. Sequences wrap from `i32::MAX` to 0.
 fn is_up_to(sequence: i32, other: i32) -> bool {
     other.wrapping_sub(sequence) & i32::MAX < 1 << 30
 }

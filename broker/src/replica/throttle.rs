@@ -1,52 +1,52 @@
-//! The pace of copies that nobody waits for: bytes per second, kept on average.
+//! Limits the average byte rate of replication to replicas outside the ISR.
 //!
-//! What is spent is owed time. While some is owed nothing more begins; what begins may be larger than what is left, so that a
-//! batch of any size passes at any rate, and the pause behind it is as long as it takes.
+//! Each read adds a debt in time, and no read starts until the debt is paid. A read may exceed the budget, so a batch
+//! of any size passes at any rate, followed by a proportionally long pause.
 
-/// Time that may be saved up while nothing is copied: so long a burst passes at once. Acknowledgements wait behind it on the disks.
+/// Maximum credit that builds up while idle, which bounds a burst. A burst delays acknowledgements on the same disks.
 const BURST_NS: u64 = 20_000_000;
 
-/// What begins at once is worth so much time.
+/// The size of one read, as time at the configured rate.
 const PORTION_NS: u64 = 2_000_000;
 
-/// Less is not worth a read.
+/// Smaller reads are not worth their overhead.
 const LEAST_PORTION: usize = 64 << 10;
 
-/// Bytes per second; 0 is without limit.
+/// A rate limiter in bytes per second. A rate of 0 is unlimited.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Throttle {
     rate: u64,
-    /// Mono time at which everything spent so far is paid.
+    /// Monotonic time at which the debt is paid.
     paid_at: u64,
 }
 
 impl Throttle {
-    /// So many bytes per second; 0 is without limit.
+    /// Creates a throttle of `rate` bytes per second; 0 is unlimited.
     #[must_use]
     pub fn new(rate: u64) -> Throttle {
         Throttle { rate, paid_at: 0 }
     }
 
-    /// Another pace from now on. What is owed at the old one is forgotten: a batch at a byte per second would be paid for days.
+    /// Changes the rate and clears the debt. Otherwise one batch sent at a byte per second would block reads for days.
     pub fn change(&mut self, rate: u64) {
         if rate != self.rate {
             *self = Throttle::new(rate);
         }
     }
 
-    /// Whether more may begin.
+    /// Whether a read may start.
     #[must_use]
     pub fn is_open(&self, now: u64) -> bool {
         self.rate == 0 || self.paid_at <= now
     }
 
-    /// Mono time from which on more may begin.
+    /// Monotonic time at which the next read may start.
     #[must_use]
     pub fn opens_at(&self) -> u64 {
         self.paid_at
     }
 
-    /// The most that should begin at once, in bytes: more would make the pace uneven.
+    /// The recommended maximum size of one read, in bytes. Larger reads make the rate uneven.
     #[must_use]
     pub fn portion(&self) -> usize {
         match self.rate {
@@ -55,18 +55,18 @@ impl Throttle {
         }
     }
 
-    /// So many bytes begin.
+    /// Charges `bytes` to the throttle.
     pub fn spend(&mut self, now: u64, bytes: usize) {
         let saved = now.saturating_sub(BURST_NS);
         self.paid_at = self.paid_at.max(saved).saturating_add(self.time(bytes));
     }
 
-    /// So many of them were not needed after all.
+    /// Refunds `bytes` that were charged but not used.
     pub fn give_back(&mut self, bytes: usize) {
         self.paid_at = self.paid_at.saturating_sub(self.time(bytes));
     }
 
-    /// Nanoseconds that these bytes take.
+    /// Nanoseconds that `bytes` take at the configured rate.
     fn time(&self, bytes: usize) -> u64 {
         match self.rate {
             0 => 0,
@@ -81,7 +81,7 @@ mod tests {
 
     const SECOND: u64 = 1_000_000_000;
 
-    /// Bytes that pass from `begin` on in ten seconds when there is always a batch of this size.
+    /// Returns the bytes that pass in the ten seconds from `begin`, if a batch of this size is always waiting.
     fn passes(throttle: &mut Throttle, begin: u64, batch: usize) -> usize {
         let (mut now, mut bytes) = (begin, 0);
         while now < begin + 10 * SECOND {

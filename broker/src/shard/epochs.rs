@@ -1,7 +1,7 @@
-//! Questions about epochs that the table in memory no longer holds: what asked waits until the store has read them.
+//! Lookups of old epochs that are no longer in the in-memory table. The operation waits until the store has read them.
 //!
-//! The answer of the store says only that it knows now. Whoever waited asks again, so nothing that was decided before the wait
-//! counts after it.
+//! The store's result says only that the epochs are now available. The operation then starts over, so no decision from
+//! before the wait is reused.
 
 use ringfence_engine::epochs::EpochOf;
 use ringfence_engine::error::ReadError;
@@ -14,26 +14,26 @@ use crate::error::WireError;
 use crate::event::{CallRef, Outbox};
 use crate::native::{EpochQuestion, FetchPartition, FetchedPartition};
 
-/// Who waits for old epochs.
+/// An operation that waits for old epochs.
 #[derive(Debug)]
 pub(super) enum Curious {
-    /// A follower's question that stands here, to compare the logs.
+    /// The divergence check of a follower's fetch, on the leader.
     Follower { session: u64, asked: FetchPartition },
-    /// A consumer's fetch, to compare what it has.
+    /// The divergence check of a consumer's fetch.
     Consumer {
         task: Box<FetchTask>,
         parts: Vec<(u32, FetchPartition)>,
     },
-    /// A follower with its leader's word on where the logs part.
+    /// A follower that got a divergence and needs the local end of the diverging epoch.
     Parted {
         from: u32,
         answer: Box<FetchedPartition<BufSlice>>,
     },
-    /// A follower that wants to say what its last record is.
+    /// A follower that needs the epoch of its last record for its next fetch.
     Asking,
-    /// The controller, how far a replica goes.
+    /// A log end report for the controller.
     Controller,
-    /// Questions of a client, and which partitions cannot answer.
+    /// A client's EpochEnd request, with the partitions whose lookup has failed.
     Client {
         call: CallRef,
         questions: Vec<(u32, EpochQuestion)>,
@@ -69,7 +69,7 @@ impl Shard {
         let is_busy = result == Err(ReadError::Busy);
         let result = result.map_err(|error| WireError::from(&error));
         match (who, result) {
-            // It asks again.
+            // The controller repeats its request.
             (Curious::Controller, _) if is_busy => {}
             (Curious::Controller, _) => self.on_end_read(id, out),
             (Curious::Follower { session, asked }, result) => {
@@ -78,7 +78,7 @@ impl Shard {
             (Curious::Consumer { task, parts }, result) => self.resume_fetch(now, *task, parts, result, out),
             (Curious::Parted { from, answer }, Ok(())) => self.on_fetched(now, from, *answer, out),
             (Curious::Asking, Ok(())) => self.ask(id),
-            // What is damaged may heal.
+            // Retry later: the damage may be repaired by then.
             (Curious::Parted { .. } | Curious::Asking, Err(_)) => self.ask_later(now, id),
             (
                 Curious::Client {

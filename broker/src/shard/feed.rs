@@ -1,14 +1,14 @@
-//! What followers on other nodes get from the partitions led here: one feed per connection of theirs.
+//! The leader's side of replication: one fetch session per follower connection.
 //!
-//! A question about a partition stands until there is something to say: records, a watermark that the follower does not know,
-//! another log start, an error. A request brings new questions and is a place for an answer: at the end of a turn the oldest
-//! place takes all that is ready, and names nothing else. So idle partitions cost nothing, however many there are, and none
-//! waits for what is read for another.
+//! A partition's fetch stays parked in the session until there is something to report: records, a new high watermark or
+//! log start, or an error. Each request registers more partitions and allows one response. At the end of a loop turn
+//! the oldest pending request gets the partitions that are ready, and no others. Idle partitions therefore cost
+//! nothing, and no partition waits for another's read.
 //!
-//! A question counts only when the logs were compared. If that takes old epochs it stands until the store has read them, and is
-//! then asked anew.
+//! A fetch counts as follower progress only after the divergence check. If the check needs old epochs, the fetch waits
+//! until the store has read them and is then checked again.
 //!
-//! Those that nobody waits for, outside the in-sync set, take at most half of an answer, at the pace of the throttle.
+//! Replicas outside the ISR are throttled, and get at most half of a response.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -32,36 +32,36 @@ use crate::replica::leader::Asker;
 use crate::replica::log_start::{REPORT_EPOCH, is_copied_whole};
 use crate::replica::throttle::Throttle;
 
-/// Places for answers that a follower keeps here: with one more the oldest is answered, so that it may ask again.
+/// Maximum pending requests per session. One more completes the oldest, so that the follower can send another.
 const PLACES: usize = 2;
 
-/// A request that is not answered.
+/// A follower's fetch request that has no response yet.
 #[derive(Debug)]
 pub(super) struct Place {
-    /// The call of this shard's home.
+    /// The frontend's call id, on this shard.
     pub(super) call: u64,
-    /// Mono time at which it is answered with whatever there is.
+    /// Monotonic time at which the response is sent even if it is empty.
     pub(super) deadline: u64,
-    /// About how many bytes to answer with.
+    /// Approximate size limit of the response.
     pub(super) max_bytes: usize,
 }
 
-/// A read of the store for a follower.
+/// A store read for a follower.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct FeedRead {
     session: u64,
     slot: u32,
     max_bytes: usize,
     outside: bool,
-    /// Of the log's horizon, when the read began.
+    /// The log's `Horizon::purged` when the read began.
     purged: Offset,
 }
 
-/// Bytes that a read brought, or may bring.
+/// Bytes that reads have returned or reserved.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Weight {
     all: usize,
-    /// Of these, for replicas outside the in-sync set.
+    /// The share of replicas outside the ISR.
     outside: usize,
 }
 
@@ -84,16 +84,17 @@ impl Weight {
     }
 }
 
-/// Where a question stands. Standing begins, and follows Reading when the read brought nothing, and Crowded; Held and Crowded follow
-/// Standing and each other; Reading follows these three; Ready follows any.
+/// The state of a parked fetch. `Standing` (waiting for the partition to change) is the initial state, and follows an
+/// empty read or `Crowded`. `Held` and `Crowded` follow `Standing` or each other. `Reading` follows those three.
+/// `Ready` follows any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
     Standing,
-    /// The throttle holds it back.
+    /// Delayed by the throttle.
     Held,
-    /// There was no room for what it would bring.
+    /// The response has no room for its records.
     Crowded,
-    /// The store reads, by the number of the call.
+    /// A read with this store token is in flight.
     Reading(u64),
     Ready,
 }
@@ -102,34 +103,34 @@ enum State {
 struct Question {
     part: FetchPart,
     state: State,
-    /// What it holds of the feed's memory.
+    /// Its share of the session's buffered bytes.
     weight: Weight,
 }
 
-/// A follower's connection.
+/// The fetch session of one follower connection.
 #[derive(Debug)]
 struct Feed {
     asker: Asker,
     heard_at: u64,
     places: VecDeque<Place>,
-    /// By the partition's slot.
+    /// Parked fetches by partition slot.
     questions: BTreeMap<u32, Question>,
     /// Slots in the order in which they became ready.
     ready: VecDeque<u32>,
-    /// Questions that wait until the logs can be compared, by the number of the store's call.
+    /// Fetches whose divergence check waits for old epochs, with the token of the store call.
     comparing: BTreeMap<PartitionId, u64>,
-    /// Questions that do not stand: they are answered with an error, or with where the logs part.
+    /// Fetches that are not parked because they get an error or a divergence.
     refused: Vec<FetchPart>,
-    /// Slots to be looked at, as their partition moved.
+    /// Slots to check again because their partition changed.
     moved: Vec<u32>,
-    /// Slots that are looked at when there is room again, in turn.
+    /// Slots to check again, in order, when the response has room.
     crowded: Vec<u32>,
     weight: Weight,
     /// The follower reports its log starts; see [`crate::replica::log_start`].
     reports_starts: bool,
     /// See [`crate::replica::acceptance`].
     accepts_epochs: bool,
-    /// The connection is gone.
+    /// The connection is closed.
     closed: bool,
 }
 
@@ -152,7 +153,7 @@ impl Feed {
         }
     }
 
-    /// Drops a question that is asked anew.
+    /// Drops a partition's parked fetch, which a new one replaces.
     fn forget(&mut self, partition: PartitionId, slot: u32) {
         self.comparing.remove(&partition);
         if let Some(question) = self.questions.remove(&slot) {
@@ -163,7 +164,7 @@ impl Feed {
         }
     }
 
-    /// Bytes that a read may bring now; `None` when there is no room.
+    /// Returns how many bytes a read may return now, or `None` if the response has no room.
     fn room(&self, part: &FetchPart, outside: bool) -> Option<usize> {
         let most = self.places.back()?.max_bytes;
         let left = most.saturating_sub(self.weight.all);
@@ -183,7 +184,7 @@ impl Feed {
         something || late || self.closed || self.places.len() > PLACES
     }
 
-    /// Takes out what the next answer tells.
+    /// Removes and returns the partitions of the next response.
     fn take_ready(&mut self, max_bytes: usize) -> Vec<FetchPart> {
         let mut parts = std::mem::take(&mut self.refused);
         let mut bytes = 0;
@@ -202,7 +203,7 @@ impl Feed {
         parts
     }
 
-    /// What there was no room for is looked at again.
+    /// Schedules another check of the fetches that had no room.
     fn make_room(&mut self) {
         for slot in self.crowded.drain(..) {
             if let Some(question) = self.questions.get_mut(&slot)
@@ -215,24 +216,24 @@ impl Feed {
     }
 }
 
-/// What one shard may send of the rate of a node; 0 stays without limit.
+/// One shard's share of a node's rate. A rate of 0 (unlimited) stays 0.
 pub(super) fn share_of(rate: u64, shards: u16) -> u64 {
     rate.div_ceil(u64::from(shards.max(1)))
 }
 
-/// The feeds of a shard.
+/// The follower fetch sessions of a shard.
 #[derive(Debug)]
 pub(super) struct Feeds {
     by_session: BTreeMap<u64, Feed>,
     throttle: Throttle,
-    /// (session, slot) that the throttle holds back, in turn.
+    /// The queue of throttled fetches, as (session, slot).
     held: VecDeque<(u64, u32)>,
     /// (partition, trim task, part) of deletions that wait for the followers' log starts.
     pub(super) parked_trims: BTreeSet<(PartitionId, u64, u32)>,
 }
 
 impl Feeds {
-    /// Feeds that send so many bytes per second to replicas outside the in-sync sets; 0 is without limit.
+    /// `rate` limits the bytes per second to replicas outside the ISR; 0 is unlimited.
     pub(super) fn new(rate: u64) -> Feeds {
         Feeds {
             by_session: BTreeMap::new(),
@@ -242,14 +243,14 @@ impl Feeds {
         }
     }
 
-    /// Mono time at which something is due.
+    /// Monotonic time of the next request deadline or throttle release.
     pub(super) fn next_wake(&self) -> Option<u64> {
         let places = self.by_session.values().filter_map(|feed| feed.places.front());
         let held = (!self.held.is_empty()).then(|| self.throttle.opens_at());
         places.map(|place| place.deadline).chain(held).min()
     }
 
-    /// (session, slot) of the questions that have to be looked at.
+    /// Takes the (session, slot) of every fetch that needs another check.
     fn take_moved(&mut self) -> Vec<(u64, u32)> {
         let mut all = Vec::new();
         for (session, feed) in &mut self.by_session {
@@ -258,12 +259,12 @@ impl Feeds {
         all
     }
 
-    /// Whether a replica outside the in-sync set has to queue.
+    /// Whether a fetch of a replica outside the ISR must queue for the throttle.
     fn must_wait(&self, now: Now) -> bool {
         !self.held.is_empty() || !self.throttle.is_open(now.mono)
     }
 
-    /// The next one that the throttle lets through.
+    /// Dequeues the next throttled fetch, if the throttle is open.
     fn release(&mut self, now: Now) -> Option<(u64, u32)> {
         match self.throttle.is_open(now.mono) {
             true => self.held.pop_front(),
@@ -271,7 +272,7 @@ impl Feeds {
         }
     }
 
-    /// Moves a question that is not being read, or no longer.
+    /// Changes the state of a fetch that has no read in flight.
     fn enter(&mut self, session: u64, slot: u32, state: State) {
         let Some(feed) = self.by_session.get_mut(&session) else {
             return;
@@ -301,7 +302,7 @@ impl Feeds {
         }
     }
 
-    /// Something about a partition changed.
+    /// Schedules a check of every fetch that is parked on this partition.
     pub(super) fn moved(&mut self, slot: u32) {
         for feed in self.by_session.values_mut() {
             if feed.questions.contains_key(&slot) {
@@ -310,19 +311,19 @@ impl Feeds {
         }
     }
 
-    /// The follower's connection is gone.
+    /// Marks a session whose connection has closed.
     pub(super) fn close(&mut self, session: u64) {
         if let Some(feed) = self.by_session.get_mut(&session) {
             feed.closed = true;
         }
     }
 
-    /// When a follower spoke last on a connection that is open.
+    /// The time of the follower's last request, if its session still exists.
     pub(super) fn heard_at(&self, asker: Asker) -> Option<u64> {
         self.by_session.get(&asker.session).map(|feed| feed.heard_at)
     }
 
-    /// A follower spoke.
+    /// Records activity on the follower's session.
     pub(super) fn heard(&mut self, now: Now, asker: Asker) {
         if let Some(feed) = self.by_session.get_mut(&asker.session) {
             feed.heard_at = now.mono;
@@ -331,7 +332,7 @@ impl Feeds {
 }
 
 impl Shard {
-    /// Takes a follower's request.
+    /// Handles a follower's fetch request.
     pub(super) fn begin_feed(
         &mut self,
         now: Now,
@@ -343,7 +344,8 @@ impl Shard {
         let feed = self.feeds.by_session.entry(asker.session);
         let feed = feed.or_insert_with(|| Feed::new(asker));
         feed.heard_at = now.mono;
-        // The follower chose its wait by its own `replica.lag.time.max.ms`, but it is judged by the leader's.
+        // The follower derived its wait from its own `replica.lag.time.max.ms`, but the leader's value decides ISR
+        // membership.
         place.deadline = place
             .deadline
             .min(now.after_ms(self.limits.replica_lag_ms / WORDS_PER_LAG));
@@ -354,7 +356,7 @@ impl Shard {
         }
     }
 
-    /// What a follower has synced since.
+    /// Handles a `FetchAck`: the follower's synced offsets, log start reports or capability announcements.
     pub(super) fn on_acks(&mut self, now: Now, asker: Asker, acks: Vec<Ack>, out: &mut Outbox) {
         if acks.is_empty() || acks == [ANNOUNCEMENT] {
             let feed = self.feeds.by_session.entry(asker.session);
@@ -380,7 +382,7 @@ impl Shard {
         }
     }
 
-    /// Compares the logs; then the question stands, is refused, or waits until they can be compared.
+    /// Checks a partition's fetch for divergence, then parks it, rejects it, or waits for old epochs.
     fn take_question(&mut self, now: Now, asker: Asker, asked: &FetchPartition, out: &mut Outbox) {
         if let Some(feed) = self.feeds.by_session.get_mut(&asker.session)
             && let Some(state) = self.partitions.get(&asked.partition)
@@ -427,7 +429,7 @@ impl Shard {
         feed.moved.push(slot);
     }
 
-    /// The store has read the epochs that a question waits for, or cannot.
+    /// Resumes a fetch after the store has read, or failed to read, the epochs for its divergence check.
     pub(super) fn on_comparable(
         &mut self,
         now: Now,
@@ -440,7 +442,7 @@ impl Shard {
         let Some(feed) = self.feeds.by_session.get_mut(&session) else {
             return;
         };
-        // It may have been asked anew since.
+        // A newer fetch may have replaced this one.
         if feed.comparing.get(&asked.partition) != Some(&token) {
             return;
         }
@@ -454,7 +456,7 @@ impl Shard {
         }
     }
 
-    /// The cluster grants the node another pace for replicas outside the in-sync sets, or none of its own (0).
+    /// Applies the controller's throttle rate for replicas outside the ISR. With 0 the node's configured rate applies.
     pub(super) fn throttle(&mut self, granted: u64) {
         self.metadata.set_throttle(granted);
         let rate = if granted > 0 {
@@ -466,12 +468,13 @@ impl Shard {
         self.feeds.throttle.change(share_of(rate, shards));
     }
 
-    /// Divides the node's rate again: other shards may have begun or finished copying.
+    /// Divides the node's rate again, because other shards may have started or finished serving catch-up reads.
     pub(super) fn review_throttle(&mut self) {
         self.throttle(self.metadata.throttle());
     }
 
-    /// This shard, and the others that lead a partition with a live replica outside the ISR. All shards have the same records, so they agree.
+    /// Counts this shard and the others that lead a partition with a live replica outside the ISR. All shards have the
+    /// same metadata, so they agree.
     fn throttled_shards(&self) -> u16 {
         let mut shards = BTreeSet::from([self.id]);
         for topic in self.metadata.topics() {
@@ -494,7 +497,7 @@ impl Shard {
         shards.len() as u16
     }
 
-    /// Reads for followers and answers them. To be called at the end of each turn.
+    /// Starts reads for followers and sends the responses that are due. Called at the end of each loop turn.
     pub(super) fn pump_feeds(&mut self, now: Now, out: &mut Outbox) {
         loop {
             let moved = self.feeds.take_moved();
@@ -518,7 +521,8 @@ impl Shard {
         }
     }
 
-    /// Whether there is something to say about a partition; reads it when that is records. `released` has waited for the throttle.
+    /// Checks a parked fetch: starts a read if there are records, or marks it ready if there is anything else to
+    /// report. `released` means that it has already waited for the throttle.
     fn look(&mut self, now: Now, (session, slot): (u64, u32), released: bool, out: &mut Outbox) {
         let Some(feed) = self.feeds.by_session.get(&session) else {
             return;
@@ -531,11 +535,11 @@ impl Shard {
         let (asker, part) = (feed.asker, &question.part);
         let leader = self.leading(part.partition, part.epoch);
         let Some(leader) = leader.ok().and_then(|state| state.leader()) else {
-            // The answer says why.
+            // The response will carry the error.
             return self.feeds.enter(session, slot, State::Ready);
         };
         let limit = match leader.has_replica(asker) {
-            // Followers get bytes as soon as they are accepted, and sync them at the same time.
+            // Followers get records as soon as they are accepted, so they sync in parallel with the leader.
             true => leader.accepted_end(),
             false => leader.high_watermark(),
         };
@@ -551,7 +555,8 @@ impl Shard {
         if outside && !released && self.feeds.must_wait(now) {
             return self.feeds.enter(session, slot, State::Held);
         }
-        // Beside producers, catch-up moves in small pieces: their records queue behind it on this link and at the follower.
+        // While producers are active, catch-up reads are small: new records queue behind them on this connection and at
+        // the follower.
         let piece = self
             .store
             .background_bytes()
@@ -563,8 +568,8 @@ impl Shard {
         let Some(room) = room.map(|room| room.min(piece)) else {
             return self.feeds.enter(session, slot, State::Crowded);
         };
-        // Only what it may bring takes room from the others: *a thousand partitions get a record each, and an answer has room for eight; for each
-        // eight the follower writes its journal.*
+        // Reserve only the expected size. Otherwise, with one new record on each of 1,000 partitions, a response would
+        // have room for eight partitions, and the follower would write its journal once per eight.
         let max_bytes = room.min(self.expected_bytes(part.partition, part.next, limit));
         let max_bytes = match outside {
             true => max_bytes.min(self.feeds.throttle.portion()),
@@ -593,7 +598,7 @@ impl Shard {
         self.store.read_as(now, class, request, &mut out.disk);
     }
 
-    /// The store has read for a follower.
+    /// Handles a completed read for a follower.
     pub(super) fn on_fed(
         &mut self,
         now: Now,
@@ -618,17 +623,18 @@ impl Shard {
         feed.weight.sub(question.weight);
         question.weight = Weight::of(bytes, read.outside);
         feed.weight.add(question.weight);
-        // With nothing to say it stands on until the partition moves.
+        // After an empty read the fetch stays parked until the partition changes.
         question.state = State::Standing;
         let horizon = self.store.horizon(question.part.partition);
         let state = self.partitions.get(&question.part.partition);
         let leader = state.and_then(|state| state.leader());
         match result {
-            // A follower takes no high watermark from an error, and lends nothing above its own for the repair. The next fetch gets the error.
+            // Send the high watermark first; the next fetch gets the error. A follower ignores the high watermark of an
+            // error response, and serves repair reads only below its own.
             Err(_) if leader.is_some_and(|leader| leader.owes_high_watermark(feed.asker)) => {}
             Err(error) => question.part.error = Some(WireError::from(&error)),
             Ok(_) if bytes == 0 => return,
-            // The batches may hold records whose tombstones are purged by now.
+            // Read again: the batches may hold records whose tombstones have since been purged.
             Ok(_) if horizon.purged != read.purged => return feed.moved.push(read.slot),
             Ok(read) => {
                 question.part.horizon = horizon;
@@ -639,7 +645,7 @@ impl Shard {
         self.feeds.enter(read.session, read.slot, State::Ready);
     }
 
-    /// Answers a follower's oldest request, if that is due.
+    /// Responds to a session's oldest request if it is due. Returns whether a response was sent.
     fn answer_feed(&mut self, now: Now, session: u64, out: &mut Outbox) -> bool {
         let stopping = self.life != Life::Running;
         let Some(feed) = self.feeds.by_session.get_mut(&session) else {
@@ -665,7 +671,7 @@ impl Shard {
         true
     }
 
-    /// Notes what a response does to the follower's log start.
+    /// Records how a response changes the follower's log start.
     fn note_shipped_start(&mut self, asker: Asker, part: &FetchPart) {
         let state = self.partitions.get_mut(&part.partition);
         let Some(leader) = state.and_then(|state| state.leader_mut()) else {
@@ -684,7 +690,7 @@ impl Shard {
         }
     }
 
-    /// What is said about a partition. It may have another leader since it was read.
+    /// Builds one partition of a response. Checks leadership again, because it may have changed since the read.
     fn feed_part(&mut self, asker: Asker, mut part: FetchPart) -> FetchedPartition<BufSlice> {
         if part.slot.is_some() {
             if let Err(error) = self.leading(part.partition, part.epoch) {
@@ -714,7 +720,7 @@ mod tests {
 
     use super::*;
 
-    /// While the follower is frozen every append looks at its question again.
+    /// While the follower is frozen, every append checks its parked fetch again.
     #[test]
     fn a_question_without_room_is_remembered_once() {
         let asker = Asker {

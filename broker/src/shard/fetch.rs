@@ -1,9 +1,9 @@
-//! Fetch at the owner: read what is there, park until there is enough or the wait is over, answer. Followers have their own
-//! way ([`super::feed`]), which shares the look at a range with this one.
+//! Consumer fetches on the owning shard: read, park until `min_bytes` or the deadline is reached, respond. Follower
+//! fetches are in [`super::feed`], which shares the validation here.
 //!
-//! Bytes read stay with the task while it waits for more, so a long `min_bytes` wait never reads a range twice.
-//! `max_bytes` is spent in the order of the ranges; the first one with records gets a whole batch, however large.
-//! A fetch that a limit cuts short does not wait. [`crate::frontend::fetch_plan`] applies the limits across shards.
+//! A parked task keeps the bytes it has read, so a long `min_bytes` wait never reads a range twice. `max_bytes` is
+//! spent in request order, and the first partition with records gets a whole batch, however large. A fetch that reaches
+//! a limit does not wait. [`crate::frontend::fetch_plan`] applies the limits across shards.
 
 use ringfence_engine::batch::{self, BatchHeader};
 use ringfence_engine::compaction::Horizon;
@@ -23,24 +23,24 @@ use crate::native::{FetchPartition, FetchedPartition};
 use crate::replica::acceptance::Acceptance;
 use crate::replica::leader::{Asker, divergence};
 
-/// For less room a fetch that has something already is not read on for.
+/// A fetch that already has records starts no read with less memory available than this.
 const LEAST_READ: usize = 64 << 10;
-/// A partition that the device does not read is not scrubbed more often than this.
+/// Minimum interval between the scrubs that read errors trigger on a partition.
 const LOOKED_AT_MS: i64 = 60_000;
 
-/// Ranges of one request that are read here.
+/// The partitions of one fetch request that this shard owns.
 #[derive(Debug)]
 pub(super) struct FetchTask {
     call: CallRef,
     deadline: u64,
     min_bytes: usize,
     max_bytes: usize,
-    /// Bytes read so far, and bytes that reads under way may bring.
+    /// Bytes read so far, and bytes reserved for reads in flight.
     got: usize,
     reserved: usize,
-    /// Reads under way.
+    /// Reads in flight.
     reading: usize,
-    /// Answer as soon as no read is under way.
+    /// Respond as soon as no read is in flight.
     hurry: bool,
     parked: bool,
     /// The part whose first batch is served whatever the limits.
@@ -48,29 +48,29 @@ pub(super) struct FetchTask {
     parts: Vec<FetchPart>,
 }
 
-/// A range of one partition.
+/// The fetch of one partition.
 #[derive(Debug)]
 pub(super) struct FetchPart {
-    /// Place in the request.
+    /// Index in the request.
     index: u32,
     pub(super) partition: PartitionId,
     pub(super) epoch: Option<LeaderEpoch>,
-    /// The partition's number for waiters; `None` when there is nothing to wait for.
+    /// The partition's slot, or `None` after an error or divergence.
     pub(super) slot: Option<u32>,
     pub(super) next: Offset,
-    /// What the follower has synced.
+    /// The follower's synced offset.
     durable_end: Option<Offset>,
     pub(super) max_bytes: usize,
     got: usize,
-    /// What the read under way is expected to bring, and the most that there is room for.
+    /// The expected size of the read in flight, and its hard limit.
     reserved: usize,
     most: usize,
-    /// Not to be read again before the partition moves.
+    /// Do not read again until the partition changes.
     rest: bool,
     pub(super) error: Option<WireError>,
     diverging: Option<(LeaderEpoch, Offset)>,
     pub(super) records: Vec<BufSlice>,
-    /// For a follower: the horizon at which they were read.
+    /// For a follower: the log's horizon when `records` were read.
     pub(super) horizon: Horizon,
 }
 
@@ -95,8 +95,8 @@ impl FetchPart {
         }
     }
 
-    /// Passes over a first read that holds only batches which compaction has emptied. One filler stands for all such reads, so
-    /// that offsets stay contiguous.
+    /// Skips a first read that holds only batches emptied by compaction, and returns whether it did. One filler batch
+    /// replaces all such reads, so that offsets stay contiguous.
     fn skips(&mut self, read: &ReadBytes) -> bool {
         let Some(last) = (self.got == 0)
             .then(|| last_if_all_emptied(&read.batches))
@@ -139,7 +139,7 @@ impl FetchPart {
         batches
     }
 
-    /// A question that cannot be answered.
+    /// Creates a part that carries only an error.
     pub(super) fn failed(asked: &FetchPartition, error: WireError) -> FetchPart {
         FetchPart {
             error: Some(error),
@@ -171,12 +171,12 @@ impl FetchTask {
         }
     }
 
-    /// No more waiting.
+    /// Ends the wait for more bytes.
     pub(super) fn hurry(&mut self) {
         self.hurry = true;
     }
 
-    /// How much the part may read now; `None` when nothing.
+    /// Returns how many bytes the part may read now, if any.
     fn allowance(&self, part: &FetchPart) -> Option<usize> {
         let left = self.max_bytes.saturating_sub(self.got + self.reserved);
         let own = part.max_bytes.saturating_sub(part.got);
@@ -222,7 +222,7 @@ impl Shard {
         }
     }
 
-    /// Answers the fetch whose wait ends next: memory for more is not to be had, and whoever just came is not to be kept out.
+    /// Completes the parked fetch with the earliest deadline. This bounds memory without rejecting the newest request.
     fn cut_a_wait(&mut self, now: Now, out: &mut Outbox) {
         let mut waits = self.deadlines.iter().map(|(_, key)| *key);
         let next = waits.find(|key| matches!(self.tasks.get(*key), Some(Task::Fetch(task)) if !task.hurry));
@@ -231,7 +231,7 @@ impl Shard {
         }
     }
 
-    /// Goes on with a consumer's fetch that waited for old epochs; it waits for nothing more.
+    /// Resumes a consumer fetch that waited for old epochs. It is not parked again.
     pub(super) fn resume_fetch(
         &mut self,
         now: Now,
@@ -253,7 +253,7 @@ impl Shard {
         self.finish(now, task.call, WorkResult::Fetch(answers), out);
     }
 
-    /// A follower whose log is the leader's as far as it goes says what it has. Of the others nothing is believed.
+    /// Records a follower's progress. A fetch that failed validation or diverged is ignored.
     pub(super) fn note_follower(
         &mut self,
         now: Now,
@@ -275,8 +275,8 @@ impl Shard {
         }
     }
 
-    /// Looks at a range before anything is read: role, epoch, divergence, bounds. An error names old
-    /// epochs that have to be read before the logs can be compared.
+    /// Validates a partition's fetch: role, leader epoch, divergence, offset range. `Err` names the old epochs that
+    /// must be read before the divergence check.
     pub(super) fn fetch_part(&self, index: u32, asked: &FetchPartition) -> Result<FetchPart, EpochOf> {
         let mut part = FetchPart::new(index, asked);
         let slot = match self.leading(asked.partition, asked.epoch) {
@@ -299,7 +299,7 @@ impl Shard {
         Ok(part)
     }
 
-    /// Where the log of who asks parts from this one.
+    /// Returns the diverging epoch and its end offset if the requester's log diverges from the local one.
     fn compare(&self, asked: &FetchPartition) -> Result<Option<(LeaderEpoch, Offset)>, EpochOf> {
         let view = self.store.view(asked.partition);
         let (Some(last), Some(view)) = (asked.last_fetched_epoch, view) else {
@@ -308,14 +308,14 @@ impl Shard {
         if canary::has(Canary::RangeBeforeDivergence) && asked.offset > view.log_end {
             return Ok(None);
         }
-        // Of an epoch that this log knows nothing about nothing can be said to agree.
+        // If this log has no epoch up to `last`, no record above its start is known to match.
         let own = self.store.end_offset_for(asked.partition, last);
         let own = own.map_err(|Unread| EpochOf::End(last))?;
         let nothing = (last, view.log_start);
         Ok(divergence(last, asked.offset, own.unwrap_or(nothing)))
     }
 
-    /// Reads what can be read, then answers or parks. With `moved` only the partition with that number is looked at.
+    /// Starts the possible reads, then responds or parks. With `moved`, only the partition in that slot is checked.
     pub(super) fn pump_fetch(&mut self, now: Now, key: u64, moved: Option<u32>, out: &mut Outbox) {
         let Some(Task::Fetch(task)) = self.tasks.get_mut(key) else {
             return;
@@ -339,7 +339,7 @@ impl Shard {
         }
     }
 
-    /// Begins to read one range, if there is something to read and room for it.
+    /// Starts a read for one partition, if it has records and the limits allow.
     fn pump_part(&mut self, now: Now, key: u64, at: usize, moved: Option<u32>, out: &mut Outbox) {
         let Some(Task::Fetch(task)) = self.tasks.get_mut(key) else {
             return;
@@ -354,14 +354,14 @@ impl Shard {
             task.hurry |= part.got >= part.max_bytes;
             return;
         };
-        // Many fetches at once may ask for far more than there is memory: each read takes a quarter of what is left. One batch a fetch always
-        // gets; with that, too little room ends it.
+        // Concurrent fetches can request far more than the available memory, so each read takes at most a quarter of
+        // what is left. A fetch always gets its first batch, and then stops reading if memory is short.
         let room = self.limits.max_shard_bytes.saturating_sub(self.fetch_bytes) / 4;
         if task.got + task.reserved > 0 && room < LEAST_READ {
             return;
         }
         let most = max_bytes.min(room).max(1);
-        // Reads under way may bring less than they reserved.
+        // Reads in flight may return less than they reserved.
         let may_get_more = task.reserved > 0 && most < part.max_bytes.saturating_sub(part.got);
         let leader = match self.leading(id, epoch) {
             Ok(state) => state.leader(),
@@ -373,9 +373,9 @@ impl Shard {
         let limit = leader.map_or(next, |leader| leader.high_watermark());
         let overruled = leader.is_some_and(|leader| self.may_be_overruled(now, id, leader));
         if limit <= next || overruled {
-            // What is committed stays so, and is told. But what comes next may be with another leader, and nothing else would ever send a
-            // consumer there: *cut off from its cluster, a leader has no new records for it, and no error either*. With records there is no error:
-            // Kafka's clients would not look at them.
+            // A leader that may be deposed still serves committed records, but returns an error at the end of them.
+            // Otherwise the consumer of a partitioned leader would get neither records nor an error, and never look for
+            // the new leader. The error is not combined with records, because Kafka clients would discard them.
             if is_empty && leader.is_some_and(|leader| self.may_be_deposed(now, id, leader)) {
                 self.fail_part(key, at, WireError::NotLeaderOrFollower);
             }
@@ -411,8 +411,8 @@ impl Shard {
         self.store.read(now, request, &mut out.disk);
     }
 
-    /// How many bytes a read may bring, to take no more room for it: twice what there is by the average of the segment, and not next to nothing.
-    /// Should there be more, the next read brings it.
+    /// The bytes to reserve for a read: twice the estimate from the segment's average record size, and at least 1 KiB.
+    /// If there is more, the next read returns it.
     pub(super) fn expected_bytes(&self, id: PartitionId, from: Offset, limit: Offset) -> usize {
         let about = self.store.bytes_between(id, from, limit);
         usize::try_from(2 * about).unwrap_or(usize::MAX).max(1 << 10)
@@ -438,7 +438,7 @@ impl Shard {
         out: &mut Outbox,
     ) {
         if let Err(ReadError::Disk(_)) = result {
-            // How far that reaches, and that others may have it, is for the scrub to find out: now, and not in its round.
+            // Scrub now instead of on schedule, to find the extent of the damage and allow its repair.
             let since_ms = self.store.wall_time(now).steady() - LOOKED_AT_MS;
             self.store.scrub(partition, since_ms);
         }
@@ -455,11 +455,11 @@ impl Shard {
         let at = at as usize;
         let heals = matches!(result, Err(ReadError::Damaged { .. })) && self.may_heal(partition);
         if heals {
-            // Somebody waits for it.
+            // A consumer is waiting, so start the repair now.
             self.heal(now, out);
         }
         let result = result.map_err(|error| match error {
-            // To be tried again: soon it may be whole.
+            // A retriable error, because the range may be repaired soon.
             _ if heals => WireError::StorageError,
             error => WireError::from(&error),
         });
@@ -473,7 +473,8 @@ impl Shard {
         self.fetch_bytes -= reserved;
         match result {
             Err(error) => self.fail_part(key, at, error),
-            // Some clients never get past a response without a record, so these bytes do not count and the next read is a first one.
+            // Some clients never get past a response without records, so these bytes do not count and the next read is
+            // again the first.
             Ok(read) if Some(read.next) < end && task.parts[at].skips(&read) => {}
             Ok(read) => {
                 let bytes: usize = read.batches.iter().map(|piece| piece.len()).sum();
@@ -501,7 +502,7 @@ impl Shard {
                 }
             }
         }
-        // All parts are looked at again, so once for all reads.
+        // This checks all parts, so do it only after the last read completes.
         if let Some(Task::Fetch(task)) = self.tasks.get_mut(key)
             && task.reading == 0
         {
@@ -545,7 +546,7 @@ impl Shard {
             .partitions
             .get(&part.partition)
             .and_then(|state| state.leader());
-        // Leadership ended while it was read, or waited for its turn: there is no high watermark to report.
+        // Leadership ended while the part was being read or was queued, so there is no high watermark to report.
         if leader.is_none() && part.error.is_none() {
             part.error = Some(WireError::NotLeaderOrFollower);
             part.records.clear();

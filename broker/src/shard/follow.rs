@@ -1,13 +1,14 @@
-//! Following at a shard: links to the shards that lead, and fetches on them. [`apply`] takes the responses.
+//! The follower's side of replication: connections to leaders, and the fetches on them. [`apply`] handles the
+//! responses. This module also runs the leader's periodic ISR check.
 //!
-//! A link is a connection to one shard of a leader; control dials it. There are `num.replica.fetchers` of them, and the partitions
-//! that this shard follows there are spread over them by a fixed rule. A partition is asked for once: the question stands on the
-//! link until an answer names it. A fetch brings what is new to ask, perhaps nothing, and one is always left with the leader for
-//! what it has to say. What becomes durable is told between fetches. Copies of what is damaged here ([`super::heal`]) come on a link
-//! of their own, so that no partition waits for them.
+//! A link is a connection to one shard of a leader, dialed by the control thread. There are `num.replica.fetchers`
+//! links per leader shard, and a fixed rule assigns partitions to them. A partition is requested once and stays
+//! registered at the leader until a response includes it. A fetch lists only the partitions to register, possibly none,
+//! and one fetch is always kept in flight so that the leader can respond. Synced offsets are acknowledged between
+//! fetches. Repair reads ([`super::heal`]) use a separate link, so that they delay no partition.
 //!
-//! Invariant: a partition asks its leader for more only when the store has answered everything that was asked of it before,
-//! so all that its log holds at that moment is what the leader compares, and all that it acknowledges later.
+//! Invariant: a partition is fetched only after the store has completed all its earlier operations. The leader's
+//! divergence check therefore covers the whole log, and with it everything that the follower acknowledges later.
 
 mod apply;
 
@@ -39,31 +40,31 @@ use crate::replica::acceptance::ANNOUNCEMENT;
 use crate::replica::follower::{Follower, Stage};
 use crate::replica::log_start::REPORT_EPOCH;
 
-/// Unanswered fetches of a link.
+/// Maximum fetches in flight per link.
 const MOST_ASKED: usize = 3;
-/// Longest wait of a fetch, and how much longer its answer may take before the connection counts as dead. A follower is heard
-/// of at least four times within the lag that costs it its place.
+/// The maximum wait of a fetch; the minimum number of fetches per `replica.lag.time.max.ms`; and how much longer than
+/// its wait a response may take before the connection counts as dead.
 const WAIT_MS: u64 = 500;
 pub(super) const WORDS_PER_LAG: u64 = 4;
 const PATIENCE_MS: u64 = 5_000;
-/// A node that did not answer is dialed again after this.
+/// Backoff before reconnecting to a node.
 const REDIAL_MS: u64 = 100;
-/// Bytes of one answer, and of one partition in it: the fewer ask, the more each.
+/// The size limit of a response, and the bounds of one partition's limit. Fewer partitions get a larger share each.
 const FETCH_BYTES: u32 = 8 << 20;
 const LEAST_PART: u32 = 1 << 20;
 const MOST_PART: u32 = 4 << 20;
 /// Upper bounds of a request's bytes: without its partitions, and for each of them.
 const REQUEST_BYTES: usize = 128;
 const PART_BYTES: usize = 64;
-/// No answer is longer.
+/// The size limit of a response frame: effectively none.
 const MOST_BYTES: usize = usize::MAX >> 1;
-/// So many times within the lag that costs a follower its place all of them are looked at; and the longest time between two looks.
+/// The number of full ISR checks per `replica.lag.time.max.ms`, and the maximum nanoseconds between two.
 const REVIEWS_PER_LAG: u64 = 20;
 const LONGEST_REVIEW: u64 = 500_000_000;
-/// After a copy that the store refused.
+/// Backoff after the store rejected a replicated batch or a truncation.
 const REFUSED_MS: u64 = 100;
 
-/// A shard of another node, and one of the connections to it.
+/// Identifies a link: a shard of another node, and one of the connections (lanes) to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Peering {
     node: u32,
@@ -72,10 +73,10 @@ pub(super) struct Peering {
 }
 
 impl Peering {
-    /// The connection for copies; those for fetches have lower numbers.
+    /// The lane for repair reads. Lanes for replication have lower numbers.
     const COPIES: u16 = 0x7fff;
 
-    /// Where copies of a partition are asked for at a node with so many shards.
+    /// The link for a partition's repair reads from `node`, which has `shards` shards.
     pub(super) fn for_copies(id: PartitionId, node: u32, shards: u16) -> Peering {
         Peering {
             node,
@@ -84,11 +85,11 @@ impl Peering {
         }
     }
 
-    /// Tells links from handovers, whose numbers stay far below.
+    /// Distinguishes the tags of links from those of connection handovers, which are far smaller.
     const MARK: u64 = 1 << 63;
 
-    /// Where a partition is asked for at a node with so many shards, when each has so many connections from here. The rule is
-    /// that of the shards themselves, so neighbours take turns.
+    /// The link for a partition's fetches from `node`, which has `shards` shards with `lanes` connections each. The
+    /// rule is the one that assigns partitions to shards, so consecutive partitions use different links.
     fn of(id: PartitionId, node: u32, shards: u16, lanes: u16) -> Peering {
         let place = id.shard(shards * lanes.clamp(1, u16::MAX / shards)).0;
         Peering {
@@ -103,7 +104,7 @@ impl Peering {
         Peering::MARK | lane | u64::from(self.node) << 16 | u64::from(self.shard.0)
     }
 
-    /// The shard that a tag of [`NetOp::Adopt`] stands for.
+    /// Decodes a tag of [`NetOp::Adopt`]. Returns `None` if the tag is not a link's.
     pub(super) fn of_tag(tag: u64) -> Option<Peering> {
         (tag & Peering::MARK != 0).then_some(Peering {
             node: (tag >> 16) as u32,
@@ -113,16 +114,16 @@ impl Peering {
     }
 }
 
-/// Where a link stands. Down begins, and follows any; then come Dialing, Adopting, Greeting, Open, in this order.
+/// The state of a link. It advances in declaration order, and can return to `Down` from any state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LinkState {
-    /// Dialed again at this mono time.
+    /// Disconnected; may reconnect at this monotonic time.
     Down(u64),
-    /// Control dials.
+    /// The control thread is connecting.
     Dialing,
-    /// The connection is being taken over.
+    /// The shard's ring is adopting the socket.
     Adopting,
-    /// Hello is on its way.
+    /// Waiting for the Hello response.
     Greeting(ConnId),
     Open(ConnId),
 }
@@ -131,7 +132,7 @@ enum LinkState {
 struct Asked {
     correlation: u64,
     deadline: u64,
-    /// The partition that it wants a copy for of what is damaged here.
+    /// For a repair read: the damaged partition.
     copy: Option<PartitionId>,
 }
 
@@ -141,15 +142,16 @@ struct Link {
     assembler: Assembler,
     correlation: u64,
     asked: VecDeque<Asked>,
-    /// Partitions in one request: the leader's `socket.request.max.bytes` may be smaller than this node's.
+    /// Maximum partitions per request. The leader's `socket.request.max.bytes` may be smaller than this node's.
     most_parts: usize,
     /// The first partition that did not fit the last fetch.
     turn: PartitionId,
-    /// Partitions with something to ask, with a question that the leader has, and with something to acknowledge.
+    /// Partitions that are ready to be fetched, that are registered at the leader, and that have a synced offset to
+    /// acknowledge.
     ready: BTreeSet<PartitionId>,
     standing: BTreeSet<PartitionId>,
     unacked: BTreeSet<PartitionId>,
-    /// What is damaged here, to be asked for.
+    /// Repair reads that are not yet sent.
     copies: BTreeMap<PartitionId, Piece>,
 }
 
@@ -158,7 +160,7 @@ struct Link {
 pub(super) struct Links {
     by_peer: BTreeMap<Peering, Link>,
     conns: HashMap<ConnId, Peering>,
-    /// (mono time, partition) to ask again.
+    /// Partitions in backoff, as (monotonic retry time, partition).
     resting: BTreeSet<(u64, PartitionId)>,
 }
 
@@ -178,24 +180,24 @@ impl Links {
         })
     }
 
-    /// Has a replica asked for a piece of what is damaged here.
+    /// Queues a repair read on a link.
     pub(super) fn ask_for_copy(&mut self, peering: Peering, id: PartitionId, piece: Piece) {
         self.to(peering).copies.insert(id, piece);
     }
 
-    /// Nobody is to be asked for it any more.
+    /// Cancels a partition's queued repair reads.
     pub(super) fn forget_copy(&mut self, id: PartitionId) {
         for link in self.by_peer.values_mut() {
             link.copies.remove(&id);
         }
     }
 
-    /// Whether the connection is one of them.
+    /// Whether `conn` belongs to a link.
     pub(super) fn has(&self, conn: ConnId) -> bool {
         self.conns.contains_key(&conn)
     }
 
-    /// Mono time at which something is due.
+    /// Monotonic time of the next reconnect, request timeout or end of a backoff.
     pub(super) fn next_wake(&self) -> Option<u64> {
         let links = self.by_peer.values().filter_map(|link| match link.state {
             LinkState::Down(at) if link.is_wanted() => Some(at),
@@ -207,7 +209,7 @@ impl Links {
 }
 
 impl Shard {
-    /// Follows the leader that a record names.
+    /// Makes the replica a follower of the leader in `record`.
     pub(super) fn follow(&mut self, now: Now, id: PartitionId, record: &PartitionRecord, out: &mut Outbox) {
         self.forget_link(id);
         self.store.limit_purge(id, None);
@@ -222,7 +224,8 @@ impl Shard {
             .leader()
             .map(|leader| leader.high_watermark())
             .or(state.follower().map(Follower::high_watermark))
-            // The store's is behind where a cut waits: *it would bring back what an unclean election took*.
+            // Prefer the replica's own value. While a truncation is pending, the store's is stale and would restore a
+            // high watermark that an unclean election has lowered.
             .map_or(stored, |own| own.max(start));
         if canary::has(Canary::CutToWatermark) && state.pending == 0 {
             state.pending += 1;
@@ -232,13 +235,13 @@ impl Shard {
         let follower = Follower::new(me, record, known, state.pending > 0);
         state.follow(follower);
         let slot = state.slot();
-        // Whoever waits here for records or acknowledgements has to look for the new leader.
+        // Parked producers and consumers must find the new leader.
         self.fail_parked(now, id, WireError::NotLeaderOrFollower, out);
         self.wake(slot);
         self.ask(id);
     }
 
-    /// The shard that leads a partition which this one follows.
+    /// The link to the leader of a followed partition.
     fn peering(&self, id: PartitionId) -> Option<Peering> {
         let node = self.partitions.get(&id)?.follower()?.leader()?;
         let broker = self.metadata.brokers().get(&node)?;
@@ -246,7 +249,7 @@ impl Shard {
         Some(Peering::of(id, node, shards, self.limits.replica_fetchers))
     }
 
-    /// Has the partition in the next fetch, when it is ready to ask.
+    /// Queues the partition for the next fetch, if its follower is ready.
     pub(super) fn ask(&mut self, id: PartitionId) {
         let leaves = self.is_leaving;
         let ready =
@@ -260,7 +263,7 @@ impl Shard {
         }
     }
 
-    /// The partition asks and acknowledges nothing more where it did.
+    /// Removes the partition's fetches and acknowledgements from all links.
     pub(super) fn forget_link(&mut self, id: PartitionId) {
         for link in self.links.by_peer.values_mut() {
             link.ready.remove(&id);
@@ -269,7 +272,7 @@ impl Shard {
         }
     }
 
-    /// Brokers came, went, or have another number of shards.
+    /// Applies a change to the live brokers or their shard counts.
     pub(super) fn on_brokers(&mut self, brokers: Vec<native::BrokerInfo>) {
         let brokers = brokers
             .into_iter()
@@ -286,7 +289,7 @@ impl Shard {
             };
             for (node, broker) in self.metadata.brokers() {
                 if leader.replaced(*node, broker.generation) {
-                    // It has to say again how far it goes.
+                    // The follower must fetch again to report its position.
                     self.feeds.moved(slot);
                 }
             }
@@ -305,12 +308,12 @@ impl Shard {
                 self.unask(id);
             }
             self.ask(id);
-            // What was to be acknowledged still is, perhaps elsewhere.
+            // Resend the acknowledgement, possibly on another link.
             self.followed_is_durable(id);
         }
     }
 
-    /// A question that the leader may have no longer is asked again.
+    /// Repeats a fetch in flight that the leader may have lost.
     pub(super) fn unask(&mut self, id: PartitionId) {
         let state = self.partitions.get_mut(&id);
         let asking = |follower: &&mut Follower| matches!(follower.stage(), Stage::Asking(_));
@@ -320,7 +323,7 @@ impl Shard {
         }
     }
 
-    /// Dials, asks and acknowledges what is due. To be called at the end of each turn.
+    /// Dials links and sends the fetches and acknowledgements that are due. Called at the end of each loop turn.
     pub(super) fn pump_links(&mut self, now: Now, out: &mut Outbox) {
         while let Some((at, id)) = self
             .links
@@ -369,7 +372,7 @@ impl Shard {
                 self.send_acks(peering, conn, out);
                 self.send_for_copies(now, peering, conn, out);
                 let link = self.links.by_peer.get_mut(&peering);
-                // What large answers miss arrives in place.
+                // Receive the rest of a large response directly into its buffer.
                 if let Some((buf, len)) = link.and_then(|link| link.assembler.lend()) {
                     out.net.push(NetOp::Fill { conn, buf, len });
                 }
@@ -409,7 +412,8 @@ impl Shard {
         })
     }
 
-    /// The log starts that the leader does not know. They follow the fetch: a leader that accepts it also keeps them.
+    /// Builds a report of the log starts that the leader does not know. It is sent after the fetch, so that a leader
+    /// that accepts the fetch also keeps the report.
     fn report_starts(&mut self, conn: ConnId, fetched: &[FetchPartition]) -> Option<Request<BufSlice>> {
         let report = |&FetchPartition { partition, .. }: &FetchPartition| {
             let start = self.store.durable_log_start(partition)?;
@@ -433,7 +437,7 @@ impl Shard {
         let max_bytes = (FETCH_BYTES / ids.len().max(1) as u32).clamp(LEAST_PART, MOST_PART);
         for id in ids {
             let Some(view) = self.store.view(id) else { continue };
-            // No restart brings these records back.
+            // A restart cannot recover these records, so give up eligibility.
             if matches!(
                 view.fenced,
                 Some(FenceReason::FilesMissing | FenceReason::Damaged)
@@ -443,11 +447,12 @@ impl Shard {
                     .extend(follower.and_then(|follower| apply::withdrawal(id, follower)));
             }
             if view.fenced.is_some() {
-                // It can take nothing, so it must not look as if it kept up: *its leader would ask for it, be refused, and ask again*.
+                // A fenced replica cannot append, so it must not appear caught up. Otherwise the leader would keep
+                // proposing it for the ISR and the controller would keep refusing.
                 self.ask_later(now, id);
                 continue;
             }
-            // Before the fetch, which could take it into the ISR.
+            // Check before the fetch, which could bring the replica into the ISR.
             if self.must_resync(now, id, Horizon::default(), out) {
                 continue;
             }
@@ -468,7 +473,7 @@ impl Shard {
                 epoch: Some(follower.epoch()),
                 offset: view.log_end,
                 max_bytes,
-                // A log that has accepted the leader's epoch matches up to its start.
+                // A log that has accepted the leader's epoch matches the leader's up to the start of that epoch.
                 last_fetched_epoch: (view.epoch == follower.epoch())
                     .then_some(view.epoch)
                     .or(last_fetched_epoch),
@@ -535,7 +540,7 @@ impl Shard {
         }
     }
 
-    /// The journal holds more of a partition that this shard follows.
+    /// Queues an acknowledgement after more of a followed partition became durable.
     pub(super) fn followed_is_durable(&mut self, id: PartitionId) {
         if let Some(peering) = self.peering(id)
             && let Some(link) = self.links.by_peer.get_mut(&peering)
@@ -544,7 +549,7 @@ impl Shard {
         }
     }
 
-    /// Control has dialed.
+    /// Handles the result of the control thread's connection attempt.
     pub(super) fn on_dialed(
         &mut self,
         now: Now,
@@ -553,7 +558,7 @@ impl Shard {
         socket: Option<Socket>,
         out: &mut Outbox,
     ) {
-        // Whichever of them was dialed for: one connection is as good as another.
+        // Connections to one shard are interchangeable, so any link that is dialing it may take this one.
         let mut links = self.links.by_peer.iter_mut();
         let waits = |(at, link): &(&Peering, &mut Link)| {
             (at.node, at.shard) == (node, shard) && link.state == LinkState::Dialing
@@ -571,7 +576,7 @@ impl Shard {
         }
     }
 
-    /// The connection of a link is ours.
+    /// Sends Hello on a link's newly adopted connection.
     pub(super) fn on_link(&mut self, now: Now, conn: ConnId, peering: Peering, out: &mut Outbox) {
         let link = self.links.by_peer.get_mut(&peering);
         let Some(link) = link.filter(|link| link.state == LinkState::Adopting) else {
@@ -602,7 +607,7 @@ impl Shard {
         }
     }
 
-    /// The connection of a link is gone: what was asked on it is asked again on the next one.
+    /// Handles a closed link. Its outstanding fetches are repeated on the next connection.
     pub(super) fn on_link_closed(&mut self, now: Now, conn: ConnId) {
         let Some(peering) = self.links.conns.remove(&conn) else {
             return;
@@ -622,7 +627,7 @@ impl Shard {
         }
     }
 
-    /// Bytes from a leader.
+    /// Handles bytes received on a link.
     pub(super) fn on_link_bytes(&mut self, now: Now, conn: ConnId, mut data: &[u8], out: &mut Outbox) {
         let Some(peering) = self.links.conns.get(&conn).copied() else {
             return;
@@ -641,7 +646,7 @@ impl Shard {
         out.net.push(NetOp::Close { conn, abort: true });
     }
 
-    /// The rest of a large answer, or a part of it.
+    /// Handles a direct read into the buffer of a large response.
     pub(super) fn on_link_filled(&mut self, now: Now, conn: ConnId, buf: AppendBuf, out: &mut Outbox) {
         let peering = self.links.conns.get(&conn).copied();
         let Some((peering, link)) =
@@ -656,7 +661,7 @@ impl Shard {
         }
     }
 
-    /// Takes an answer; whether the connection goes on.
+    /// Decodes and handles a response frame. Returns whether to keep the connection.
     fn on_link_frame(
         &mut self,
         now: Now,
@@ -672,7 +677,7 @@ impl Shard {
         response.is_some_and(|response| self.on_answer(now, peering, conn, response, out))
     }
 
-    /// Takes a leader's answer; whether the connection goes on.
+    /// Handles a response. Returns whether to keep the connection.
     fn on_answer(
         &mut self,
         now: Now,
@@ -715,7 +720,7 @@ impl Shard {
         }
     }
 
-    /// Asks again when what it lacks of its own log may be there.
+    /// Fetches again after a backoff, by which time a problem with the local log may be resolved.
     pub(super) fn ask_later(&mut self, now: Now, id: PartitionId) {
         let follower = self.partitions.get(&id).and_then(|state| state.follower());
         if follower.is_some_and(|own| matches!(own.stage(), Stage::Ready | Stage::Asking(_))) {
@@ -735,8 +740,10 @@ impl Shard {
         }
     }
 
-    /// Asks the controller for another in-sync set where followers came or fell behind. Partitions that lack nobody are looked at
-    /// less often, and so are damaged ones: there may be thousands, and somebody can only fall behind by the whole lag.
+    /// Proposes ISR shrinks and expansions to the controller, and starts repairs.
+    ///
+    /// Partitions whose ISR may change soon are checked on every call. The rest, and damaged logs, are checked less
+    /// often: there may be thousands, and a follower needs the whole `replica.lag.time.max.ms` to fall out of sync.
     pub(super) fn review_replicas(&mut self, now: Now, out: &mut Outbox) {
         self.review_trims(now, out);
         let lag = self.limits.replica_lag_ms.saturating_mul(1_000_000);
@@ -769,7 +776,7 @@ impl Shard {
             return;
         };
         leader.listens(|asker| self.feeds.heard_at(asker));
-        // By its session, because a throttle may keep one partition waiting for long.
+        // Judge liveness by the session, because the throttle can delay a single partition for a long time.
         let is_live = |asker| {
             self.feeds
                 .heard_at(asker)
@@ -799,7 +806,7 @@ impl Shard {
         }
     }
 
-    /// New records are there for followers, which see them before anybody else.
+    /// Wakes the followers' fetches after an append. Followers read records before they are committed.
     pub(super) fn wake_followers(&mut self, id: PartitionId) {
         let Some(state) = self.partitions.get(&id) else {
             return;
@@ -812,7 +819,7 @@ impl Shard {
 }
 
 impl Link {
-    /// Whether there is something to ask for.
+    /// Whether the link has anything to request.
     fn is_wanted(&self) -> bool {
         !self.ready.is_empty() || !self.copies.is_empty()
     }
@@ -822,7 +829,7 @@ impl Link {
         asks || (!self.standing.is_empty() && self.asked.is_empty())
     }
 
-    /// The partitions of the next fetch. When not all fit, they take turns.
+    /// Takes the partitions of the next fetch, round-robin if not all fit.
     fn take_ready(&mut self) -> BTreeSet<PartitionId> {
         if self.ready.len() <= self.most_parts {
             return std::mem::take(&mut self.ready);
@@ -840,12 +847,12 @@ impl Link {
         taken
     }
 
-    /// Whether a partition asks here, or did and waits for an answer.
+    /// Whether the partition is queued or registered on this link.
     fn has(&self, id: PartitionId) -> bool {
         self.ready.contains(&id) || self.standing.contains(&id)
     }
 
-    /// Reads an answer to what was asked; `None` when it is to nothing that was.
+    /// Decodes the response to the oldest request in flight. Returns `None` if the frame is not that response.
     fn open_answer(&mut self, frame: &Frame<BufSlice>) -> Option<Response<BufSlice>> {
         let asked = self.asked.front()?;
         let api = match self.state {
@@ -854,7 +861,7 @@ impl Link {
         };
         let is_it = asked.correlation == frame.header.correlation;
         let response = Response::decode(api, frame).ok().filter(|_| is_it)?;
-        // What was refused is asked again on the next connection.
+        // A refused request stays in the queue, and is retried when the connection closes.
         if !matches!(response, Response::Refused(_)) {
             self.asked.pop_front();
         }

@@ -1,17 +1,19 @@
-//! Damage healed from other replicas: what this shard asks of them, and what it lends.
+//! Repairs damaged ranges from other replicas, and serves their repair reads.
 //!
-//! Whatever found a damaged range (the scrub, a reader, a start), the store remembers it, and here another replica is asked for the
-//! same offsets: the leader first, then who is in sync, then the rest, one after the other. Who has them damaged too says so.
+//! The store records each damaged range, whether the scrub, a read or recovery found it. The shard then requests those
+//! offsets from one replica at a time: the leader, then the ISR, then the rest. A replica with the same damage returns
+//! an error.
 //!
-//! **Why any replica may lend.** A record is named by its leader epoch and its offset: one leader wrote it, once. Both sides speak
-//! of committed offsets only: below the watermark that each knows, of which a replica lets go of nothing but by an unclean election.
-//! And the store takes only batches of the epoch that its own log has at that place. So a lender needs no session and no epoch of
-//! its leader, and a deposed leader, or a follower that has not heard of the newest one, lends the right bytes or none.
+//! **Why any replica may be the source.** A leader epoch and an offset identify a record, because one leader wrote it
+//! once. Both sides exchange only offsets below their own high watermark, which only an unclean election can truncate.
+//! The store also accepts only batches with the epoch that its log has at that offset. The source therefore needs
+//! neither a controller session nor the current leader epoch: a deposed leader or a stale follower supplies the right
+//! bytes or none.
 //!
 //! Compacted logs differ between replicas, so the source sends its horizon along and the store decides whether the two can be mixed.
 //!
-//! A segment file that the device cannot read in places is written anew. What can still be read of it comes from the log itself: then two
-//! replicas whose disks fail in different places make each other whole.
+//! A segment file with unreadable sectors is rewritten. Its readable parts come from the local log, so two replicas
+//! whose disks fail at different offsets can repair each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -34,29 +36,29 @@ use crate::native::{FetchPartition, FetchRequest, FetchedPartition, Isolation, R
 use crate::replica::follower::Follower;
 use crate::replica::horizon;
 
-/// Partitions that are healed at once.
+/// Maximum partitions under repair at once.
 const MOST: usize = 4;
-/// Bytes asked for at once; a larger range comes in pieces.
+/// Maximum bytes per repair read. A larger range is fetched in pieces.
 const PIECE: u64 = 1 << 20;
-/// The largest damaged range at the log start that is gathered in memory.
+/// The largest damaged range at the log start that is buffered in memory.
 const MOST_GATHERED: u64 = 128 << 20;
-/// After so long without an answer another replica is asked.
+/// Timeout of a repair read, after which the next replica is tried.
 const PATIENCE_MS: u64 = 5_000;
-/// When none could help; doubled each time, up to [`MOST_DOUBLED`] times.
+/// Backoff after every replica has failed. It doubles up to [`MOST_DOUBLED`] times.
 const REST_MS: u64 = 1_000;
 const MOST_DOUBLED: u32 = 6;
 
-/// Where the healing of a partition stands. It begins with Resting, to which all others lead back; Reading and Asking follow it, Writing
-/// follows those.
+/// The state of a partition's repair. `Resting` is the initial state and follows any. `Reading` and `Asking` follow it,
+/// and `Writing` follows those.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// The log itself is asked.
+    /// Reading from the local log.
     Reading,
-    /// This node is asked, until this mono time.
+    /// Waiting for a response from `node`, until this monotonic time.
     Asking { node: u32, until: u64 },
-    /// The store has an answer.
+    /// The store is writing the copy.
     Writing,
-    /// Another replica is asked at this mono time.
+    /// The next attempt starts at this monotonic time.
     Resting(u64),
 }
 
@@ -69,25 +71,27 @@ impl Stage {
 #[derive(Debug)]
 struct Attempt {
     stage: Stage,
-    /// Number of the wound that is the partition's turn: when nobody could help with one, the next one is tried.
+    /// Index of the damaged range to repair. It advances when no replica can supply the range.
     wound: usize,
-    /// Replicas that were asked in vain since something was healed.
+    /// Failed requests since the last successful repair.
     failed: usize,
-    /// Those of them that have it damaged too. *Whoever is silent, or has just started and does not know what is committed, may have it: a reader that is
-    /// told otherwise would follow the advice to give it up.*
+    /// The replicas that have confirmed that they lack the range too. One that is unreachable, or has just started and
+    /// does not know the high watermark, may still have it. Reporting permanent damage then could make an operator give
+    /// up recoverable records.
     denied: BTreeSet<u32>,
-    /// The log itself was, too.
+    /// The local log has already been tried.
     asked_myself: bool,
-    /// First offset of what is wanted.
+    /// First offset of the range under repair.
     first: Offset,
-    /// Where nobody had anything. There the leader's word counts that it was given up.
+    /// First offsets of ranges that no replica could supply. Only for these is the leader's given-up marker accepted as
+    /// a copy.
     barren: BTreeSet<Offset>,
-    /// Batches from `first` on that the store has not got yet, and the offset after them.
+    /// Batches from `first` on that are not yet passed to the store, and the offset after them.
     gathered: Option<(Vec<u8>, Offset)>,
 }
 
 impl Attempt {
-    /// Adds a piece of a wound; returns all pieces once they reach `end`.
+    /// Buffers a piece of a damaged range. Returns all pieces once they reach `end`.
     fn gather(&mut self, piece: &[u8], end: Offset) -> Option<Vec<u8>> {
         let (last, _) = batch::batches(piece).map_while(Result::ok).last()?;
         let (mut bytes, _) = self.gathered.take().unwrap_or_default();
@@ -100,13 +104,13 @@ impl Attempt {
     }
 }
 
-/// Partitions that are being healed.
+/// The repairs in progress.
 #[derive(Debug, Default)]
 pub(super) struct Healing {
     attempts: BTreeMap<PartitionId, Attempt>,
 }
 
-/// A piece of a damaged range that a link shall ask for.
+/// A piece of a damaged range to request on a link.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Piece {
     first: Offset,
@@ -114,7 +118,7 @@ pub(super) struct Piece {
 }
 
 impl Piece {
-    /// The fetch that asks for it.
+    /// Builds the fetch request for the piece.
     pub(super) fn request(self, partition: PartitionId, me: &super::NodeInfo) -> Request<BufSlice> {
         Request::Fetch(FetchRequest {
             max_wait_ms: 0,
@@ -136,7 +140,7 @@ impl Piece {
 }
 
 impl Shard {
-    /// Asks for what is damaged here, where nothing is under way. To be called now and then.
+    /// Expires timed-out repair reads and starts the attempts that are due. Called periodically.
     pub(super) fn heal(&mut self, now: Now, out: &mut Outbox) {
         let wounded: BTreeSet<PartitionId> = self.store.wounded().into_iter().collect();
         let in_store = |attempt: &Attempt| matches!(attempt.stage, Stage::Reading | Stage::Writing);
@@ -162,28 +166,29 @@ impl Shard {
         }
     }
 
-    /// What is to be healed next in a partition.
+    /// The next damaged range to repair in a partition.
     fn wound(&self, id: PartitionId) -> Option<Wound> {
         let nth = self.healing.attempts.get(&id).map_or(0, |attempt| attempt.wound);
-        // Above the watermark nobody has to have it.
+        // Other replicas need not have records above the high watermark.
         self.store.wound(id, nth, self.committed(id)?)
     }
 
-    /// Everything below is committed, as far as this replica knows.
+    /// This replica's high watermark, as leader or follower.
     fn committed(&self, id: PartitionId) -> Option<Offset> {
         let state = self.partitions.get(&id)?;
         let leading = state.leader().map(|leader| leader.high_watermark());
         leading.or(state.follower().map(|follower| follower.high_watermark()))
     }
 
-    /// Whether damage of the partition may be healed soon: another replica has not said that it cannot help.
+    /// Whether the partition's damage may still be repaired: some live replica has not confirmed that it lacks the
+    /// range.
     pub(super) fn may_heal(&self, id: PartitionId) -> bool {
         let attempt = self.healing.attempts.get(&id);
         let denied = |node: &u32| attempt.is_some_and(|attempt| attempt.denied.contains(node));
         !self.lenders(id).iter().all(denied) && self.store.wound(id, 0, Offset(u64::MAX)).is_some()
     }
 
-    /// The other replicas in the order in which they are asked.
+    /// The other live replicas, in the order in which they are tried.
     fn lenders(&self, id: PartitionId) -> Vec<u32> {
         let topic = self.metadata.topic(id.topic);
         let Some(record) = topic.and_then(|topic| topic.partitions.get(id.index as usize)) else {
@@ -198,7 +203,7 @@ impl Shard {
         others
     }
 
-    /// Asks for the next piece of a partition's wound. Whether there was one, and somebody to ask.
+    /// Requests the next piece of a damaged range. Returns false if there is no such range or no other live replica.
     fn ask_for_copy(&mut self, now: Now, id: PartitionId, out: &mut Outbox) -> bool {
         let lenders = self.lenders(id);
         let Some(wound) = self.wound(id).filter(|_| !lenders.is_empty()) else {
@@ -244,7 +249,7 @@ impl Shard {
         true
     }
 
-    /// What the log itself still had of a file that is written anew.
+    /// Handles the local read of a segment file that is being rewritten.
     pub(super) fn on_own_copy(
         &mut self,
         now: Now,
@@ -270,7 +275,8 @@ impl Shard {
         }
     }
 
-    /// Damage at the log start may begin below it; the store can place a copy of that only as a whole.
+    /// Passes a piece to the store, or buffers it. Damage at the log start may begin below it, and the store can place
+    /// a copy of such a range only as a whole.
     fn put_or_gather(&mut self, now: Now, id: PartitionId, piece: &[u8], out: &mut Outbox) {
         let start = self.store.view(id).map_or(0, |view| view.log_start.0);
         let at_start = self.wound(id).filter(|wound| {
@@ -297,7 +303,7 @@ impl Shard {
             .restore_from(now, token, id, (&BufSlice::copy_of(copy), source), &mut out.disk);
     }
 
-    /// The connection on which a replica was asked is gone. Another one may have been asked since.
+    /// Fails a repair read whose connection to `node` has closed, unless the attempt has moved on to another replica.
     pub(super) fn no_word_from(&mut self, now: Now, node: u32, id: PartitionId) {
         let stage = self.healing.attempts.get(&id).map(|attempt| attempt.stage);
         if matches!(stage, Some(Stage::Asking { node: asked, .. }) if asked == node) {
@@ -305,7 +311,7 @@ impl Shard {
         }
     }
 
-    /// The replica that was asked could not help.
+    /// Moves on to the next replica, with a backoff after each full round.
     pub(super) fn not_healed(&mut self, now: Now, id: PartitionId) {
         self.links.forget_copy(id);
         let lenders = self.lenders(id).len().max(1);
@@ -327,7 +333,7 @@ impl Shard {
         }
     }
 
-    /// Another replica's answer to a request for a copy.
+    /// Handles the response to a repair read.
     pub(super) fn on_copy(
         &mut self,
         now: Now,
@@ -367,7 +373,7 @@ impl Shard {
         }
 
         let copy = wound.map(|wound| {
-            // An empty batch is shorter than the records in whose place it stands.
+            // A given-up marker is shorter than the records that it replaces.
             let or_given_up = follows && is_barren && wound.bytes.is_none();
             usable(&part.records, &wound, or_given_up)
         });
@@ -398,7 +404,7 @@ impl Shard {
         self.store.give_up(now, token, id, offsets, &mut out.disk);
     }
 
-    /// A copy is where it belongs, or was refused.
+    /// Handles the result of writing a copy.
     pub(super) fn on_restored(
         &mut self,
         now: Now,
@@ -429,7 +435,7 @@ impl Shard {
         }
     }
 
-    /// Lends committed records to a replica that has them damaged, whoever leads.
+    /// Serves a repair read of committed records. Any replica may do so, whatever its role.
     pub(super) fn lend(
         &mut self,
         now: Now,
@@ -510,7 +516,7 @@ impl Shard {
     }
 }
 
-/// Whether an answer leads past the whole of the wound.
+/// Whether a response starts with a given-up marker that covers the whole damaged range.
 fn is_given_up(records: &[BufSlice], wound: &Wound) -> bool {
     let first = records.first().and_then(|piece| batch::peek(piece));
     first.is_some_and(|first| {
@@ -520,7 +526,7 @@ fn is_given_up(records: &[BufSlice], wound: &Wound) -> bool {
     })
 }
 
-/// The batches of an answer that lie within the wound; `or_given_up` also those that stand where records were given up.
+/// Returns the batches of a response that lie within the damaged range. `or_given_up` includes given-up markers.
 fn usable(records: &[BufSlice], wound: &Wound, or_given_up: bool) -> Vec<u8> {
     let mut bytes: Vec<u8> = records.iter().flat_map(|piece| piece.iter().copied()).collect();
     let within = batch::batches(&bytes)

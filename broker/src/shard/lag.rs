@@ -1,7 +1,7 @@
-//! How far the followers of the partitions led here are behind, for people and their alarms.
+//! Replication lag metrics for the partitions that this shard leads.
 //!
-//! Told by node, not by partition: a page of figures stays short however many partitions there are. Bytes are looked up only for
-//! what is behind.
+//! Lag is aggregated by follower node, so the number of metrics does not grow with the partitions. Byte counts are
+//! looked up only for lagging replicas.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::native::Figure;
 use crate::stats::FollowerLag;
 
 impl Shard {
-    /// Publishes what is led here, what other nodes lack of it, and which partitions lack replicas.
+    /// Publishes the partition counts, the under-replication counts and each follower's lag.
     pub(super) fn publish_partitions(&self, now: Now) {
         let mut nodes: BTreeMap<u32, FollowerLag> = BTreeMap::new();
         let (mut leading, mut memory, mut under_replicated, mut under_min) = (0, 0, 0, 0);
@@ -51,7 +51,7 @@ impl Shard {
         self.stats.partitions_memory.set(memory);
         self.stats.partitions_under_replicated.set(under_replicated);
         self.stats.partitions_under_min_isr.set(under_min);
-        // Who lacks nothing is told, too.
+        // Nodes without lag are reported too.
         for node in self
             .metadata
             .brokers()
@@ -64,7 +64,7 @@ impl Shard {
         self.stats.followers.set(told);
     }
 
-    /// The same as figures of a report: `name/node`.
+    /// Returns the followers' lag as report metrics named `name/node`.
     pub(super) fn follower_figures(&self) -> Vec<Figure> {
         let lags = self.stats.followers.get();
         let figures = lags.iter().flat_map(|lag| {

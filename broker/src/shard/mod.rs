@@ -1,12 +1,12 @@
 //! The shard's state machine: connections, requests, partitions, one store.
 //!
-//! `step(now, event, outbox)` takes one event to its end; nothing in it waits. A request lives at its *home* shard
-//! (which has the connection) as a call, and at the *owners* of its partitions as tasks; see [`crate::event`].
-//! A task waits for a watermark or a deadline by being parked: it costs memory only, and is found by the partition
-//! that moves or the deadline that passes, never by a scan.
+//! `step(now, event, outbox)` runs one event to completion and never blocks. A request is a *call* on its *home* shard,
+//! which has the connection, and a *task* on each shard that owns one of its partitions; see [`crate::event`]. A task
+//! that waits for a watermark or a deadline is parked, as in Kafka's purgatory. It costs only memory, and is looked up
+//! by partition or deadline, never by a scan.
 //!
-//! Invariants: an acknowledgement is given only by [`Partition::acknowledge`], from what the leader counts; every
-//! task ends in exactly one `WorkDone`; every call in exactly one answer (or none, for acks=0).
+//! Invariants: only [`Partition::acknowledge`] releases parked produces, based on the leader's offsets. Every task ends
+//! in exactly one `WorkDone`, and every call in exactly one response (none for acks=0).
 
 mod epochs;
 mod feed;
@@ -65,22 +65,23 @@ use repair::RepairTask;
 use trim::TrimTask;
 use watches::Watches;
 
-/// Milliseconds that connections get to take their last answers during a stop.
+/// Milliseconds that clients get to read their last responses during shutdown.
 const STOP_PATIENCE_MS: u64 = 5_000;
 
-/// Nanoseconds between two looks at who keeps up.
+/// Nanoseconds between ISR checks.
 const REVIEW_EVERY: u64 = 100_000_000;
 
-/// Nanoseconds between two publications of the store's figures.
+/// Nanoseconds between publications of the store's metrics.
 const PUBLISH_EVERY: u64 = 500_000_000;
 
-/// With so many partitions more, the figures come half a second later: all are counted for them.
+/// Each multiple of this many partitions adds one interval between metric updates or ISR checks, which visit all of
+/// them.
 const COUNTED_AT_ONCE: u64 = 3_000;
 
-/// What the store was asked for, by token.
+/// The purpose of a pending store operation, looked up by its token.
 #[derive(Debug)]
 enum StoreCall {
-    /// An append of a produce task's part, in the epoch that the node led then.
+    /// An append for a part of a produce task, with the leader epoch at admission.
     Append {
         task: u64,
         part: u32,
@@ -92,29 +93,29 @@ enum StoreCall {
     Feed(FeedRead),
     /// A time lookup of a lookup task's part.
     Time { task: u64, part: u32 },
-    /// A leader epoch, of an order.
+    /// The start of a leader epoch, for a control command.
     Epoch { order: u64, epoch: LeaderEpoch },
-    /// A drop, of an order.
+    /// A replica deletion, for a control command.
     Drop { order: u64 },
-    /// A batch beside a loss.
+    /// A read of a batch next to a damaged range, for a repair report.
     Neighbour(repair::Place),
-    /// Something to give up, of a repair task's part.
+    /// Giving up damaged records, for a part of a repair task.
     Repair { task: u64, part: u32 },
-    /// Epochs that the table no longer holds.
+    /// A read of old epochs that are no longer in the epoch table.
     Epochs(epochs::Curious),
-    /// Records for another replica that has them damaged.
+    /// A repair read for another replica.
     Lend {
         call: CallRef,
         index: u32,
         horizon: Horizon,
     },
-    /// What the own log still has of a segment file that is written anew.
+    /// A local read of a segment file that is being rewritten.
     OwnCopy,
-    /// Another replica's records in place of damaged ones.
+    /// A write that replaces damaged records with a copy.
     Restore,
     /// A new log start, of a trim task's part.
     Trim { task: u64, part: u32 },
-    /// A leader's batch.
+    /// An append of a batch replicated from the leader.
     Copy,
     /// A truncation, a log start or an epoch that a leader's response demands.
     Cut,
@@ -122,7 +123,7 @@ enum StoreCall {
     AdoptStart,
 }
 
-/// Work of an owner.
+/// The part of a request that runs on the shard that owns its partitions.
 #[derive(Debug)]
 enum Task {
     Produce(ProduceTask),
@@ -132,14 +133,14 @@ enum Task {
     Trim(TrimTask),
 }
 
-/// How far the shard is on its way to a stop. Running, then Draining, then Stopping.
+/// The shard's shutdown progress, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Life {
     /// Serving.
     Running,
-    /// New requests are refused; those in work end.
+    /// New requests are rejected while those in progress finish.
     Draining,
-    /// The store ends its work.
+    /// The store is finishing its work.
     Stopping,
 }
 
@@ -151,7 +152,7 @@ pub struct Shard {
     limits: Limits,
     store: Store,
     partitions: Map<PartitionId, Partition>,
-    /// By the number that waiters use; `None` once dropped.
+    /// The slot for the next new partition. Parked fetches refer to partitions by slot.
     next_slot: u32,
     tasks: Table<Task>,
     /// Fetch tasks by call, for `Hurry`.
@@ -165,31 +166,31 @@ pub struct Shard {
     compaction_defaults: CompactionPolicy,
     /// (partition slot, fetch task), of parked fetches.
     waiters: BTreeSet<(u32, u64)>,
-    /// (fetch task, partition slot) to be looked at again in this step.
+    /// (fetch task, partition slot) to check again in this step.
     woken: VecDeque<(u64, u32)>,
     frontend: Frontend,
     groups: GroupCoordinator,
     watches: Watches,
-    /// Leaders may have changed since the coordinator and the watches were told.
+    /// Leadership may have changed since the group coordinator and the watches were last updated.
     roles_changed: bool,
     envelopes: Vec<(ShardId, Envelope)>,
-    /// Until when (mono) the controller waits for this node; `None` when it is its own.
+    /// Monotonic time at which the controller session expires. `None` on a standalone node.
     session: Option<u64>,
     /// See [`crate::event::Order::Leave`].
     is_leaving: bool,
     feeds: Feeds,
     links: Links,
     healing: Healing,
-    /// When followers are looked at next.
+    /// When the next ISR check is due.
     review_at: u64,
-    /// When all partitions are reviewed again and what is damaged is healed; and those that cannot wait so long.
+    /// When the next check of all partitions and of repairs is due, and the partitions whose ISR is checked sooner.
     review_all_at: u64,
     restless: BTreeSet<PartitionId>,
-    /// Bytes that fetches hold here, or may when their reads come back.
+    /// Bytes that fetches hold or have reserved for reads in flight.
     fetch_bytes: usize,
     orders: Orders,
     life: Life,
-    /// When connections that do not close by themselves are aborted during a stop.
+    /// When shutdown aborts the connections that are still open.
     abort_at: u64,
     publish_at: u64,
     figures_at: u64,
@@ -198,7 +199,7 @@ pub struct Shard {
     stats: Arc<ShardStats>,
 }
 
-/// Has every fetch that waits for a partition look at it again.
+/// Wakes every consumer and follower fetch that is parked on a partition.
 fn wake(waiters: &BTreeSet<(u32, u64)>, woken: &mut VecDeque<(u64, u32)>, feeds: &mut Feeds, slot: u32) {
     let waiting = waiters.range((slot, 0)..=(slot, u64::MAX));
     woken.extend(waiting.map(|(_, task)| (*task, slot)));
@@ -206,12 +207,12 @@ fn wake(waiters: &BTreeSet<(u32, u64)>, woken: &mut VecDeque<(u64, u32)>, feeds:
 }
 
 impl Shard {
-    /// Has every fetch that waits for a partition look at it again.
+    /// Wakes every consumer and follower fetch that is parked on a partition.
     fn wake(&mut self, slot: u32) {
         wake(&self.waiters, &mut self.woken, &mut self.feeds, slot);
     }
 
-    /// A shard over a recovered store; it leads nothing until it is ordered to.
+    /// Creates a shard over a recovered store. It leads no partition until the control thread assigns one.
     #[must_use]
     pub fn new(
         id: ShardId,
@@ -276,7 +277,7 @@ impl Shard {
         self.frontend.share_connection_quota(quota);
     }
 
-    /// When [`Event::Tick`] is due although nothing happened, in monotonic nanoseconds.
+    /// When the next [`Event::Tick`] is due, in monotonic nanoseconds.
     #[must_use]
     pub fn next_wake(&self) -> Option<u64> {
         let deadline = self.deadlines.first().map(|(deadline, _)| *deadline);
@@ -297,13 +298,13 @@ impl Shard {
         .min()
     }
 
-    /// Whether everything accepted is durable, every answer sent, and nothing more will be done.
+    /// Whether shutdown is complete: all accepted records are durable and all responses are sent.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
         self.life == Life::Stopping && self.store.is_stopped() && !self.frontend.has_connections()
     }
 
-    /// Takes one event.
+    /// Handles one event.
     pub fn step(&mut self, now: Now, event: Event<'_>, out: &mut Outbox) {
         match event {
             Event::Net(event) => self.on_net(now, event, out),
@@ -314,13 +315,14 @@ impl Shard {
         self.pump(now, out);
     }
 
-    /// Takes what another shard of the process left in [`Shard::take_envelopes`].
+    /// Handles a message from another shard's [`Shard::take_envelopes`].
     pub fn deliver(&mut self, now: Now, envelope: Envelope, out: &mut Outbox) {
         self.post(now, self.id, envelope.0, out);
         self.pump(now, out);
     }
 
-    /// Messages for other shards, beside the outbox's mail. Consumer groups and fetch sessions need them delivered.
+    /// Takes the messages for other shards that are not in the outbox. Consumer groups and fetch sessions depend on
+    /// their delivery.
     pub fn take_envelopes(&mut self) -> Vec<(ShardId, Envelope)> {
         std::mem::take(&mut self.envelopes)
     }
@@ -329,7 +331,7 @@ impl Shard {
         self.frontend.take_security_calls()
     }
 
-    /// To be called once per loop turn, after all its events: lets the store issue what it collected.
+    /// Issues the I/O collected during a loop turn. Call it once per turn, after all events.
     pub fn turn_end(&mut self, now: Now, out: &mut Outbox) {
         self.drive_coordinator(now, out);
         self.pump_validation(now, out);
@@ -346,7 +348,7 @@ impl Shard {
         }
     }
 
-    /// Follows everything that the last input set off to its end.
+    /// Processes internal events until none is left.
     fn pump(&mut self, now: Now, out: &mut Outbox) {
         loop {
             if !out.disk.events.is_empty() {
@@ -465,7 +467,7 @@ impl Shard {
         );
     }
 
-    /// Its appends join this turn's journal frame.
+    /// Polls the group coordinator. Its appends join this turn's journal frame.
     fn drive_coordinator(&mut self, now: Now, out: &mut Outbox) {
         self.publish_roles();
         for (term, operation) in self.groups.poll(now, &self.metadata) {
@@ -526,7 +528,7 @@ impl Shard {
             Mail::Hurry(call) => self.on_hurry(now, call, out),
             Mail::Done(done) => self.with_frontend(now, out, |frontend, cx| frontend.work_done(cx, *done)),
             Mail::Order(order) => self.on_order(now, order, out),
-            // Only control gets news; a shard that does has been wired wrongly.
+            // Only the control thread receives shard events, so this is a wiring bug.
             Mail::News(news) => tracing::error!(
                 ?from,
                 ?news,
@@ -571,7 +573,7 @@ impl Shard {
                 }
                 self.followed_is_durable(partition);
             }
-            // Answers look the log start up when they are put together; followers are told.
+            // Responses read the log start when they are built, so only watches and followers need waking.
             StoreEvent::LogStart { partition, .. } => {
                 self.watches.touch(partition);
                 if let Some(state) = self.partitions.get(&partition) {
@@ -594,7 +596,8 @@ impl Shard {
         }
     }
 
-    /// New records are refused by the store; those on their way are answered when they are durable or their time is up.
+    /// Logs a disk stall. The store rejects new records; those in flight get a response when they are durable or time
+    /// out.
     fn on_stall(&mut self, now: Now, wait: Wait) {
         let (shard, ms) = (self.id.0, wait.lasted(now.mono) / 1_000_000);
         tracing::warn!(shard, ms, cause = %wait.cause, "disk stalled: new records are refused until it recovers");
@@ -630,7 +633,7 @@ impl Shard {
             self.frontend.close_all(true, out);
         }
         if !self.metadata.brokers().is_empty() && self.review_at <= now.mono {
-            // After a failover every partition is restless; at a fixed rate their reviews would crowd out all other work.
+            // After a failover every ISR is changing. At a fixed rate the checks would crowd out all other work.
             let many = 1 + self.restless.len() as u64 / COUNTED_AT_ONCE;
             self.review_at = now.mono.saturating_add(many * REVIEW_EVERY);
             self.review_replicas(now, out);
@@ -657,7 +660,7 @@ impl Shard {
                 self.pump_fetch(now, key, None, out);
             }
             Some(Task::Trim(_)) => self.finish_trim(now, key, out),
-            // These wait for the disk only, whose answer always comes.
+            // These tasks wait only for the disk, which always completes.
             Some(Task::Lookup(_) | Task::Repair(_)) | None => {}
         }
     }
@@ -693,7 +696,7 @@ impl Shard {
         }
     }
 
-    /// Sends the answer to a part of a request home.
+    /// Sends a task's result to the request's home shard.
     fn finish(&mut self, now: Now, call: CallRef, result: WorkResult, out: &mut Outbox) {
         let done = WorkDone { call, result };
         if call.home == self.id {
@@ -704,7 +707,7 @@ impl Shard {
         }
     }
 
-    /// The partition, when this shard leads it and the requester's epoch is the leader's.
+    /// Returns the partition if this shard leads it and the request's epoch, if any, is the current one.
     fn leading(&self, id: PartitionId, epoch: Option<LeaderEpoch>) -> Result<&Partition, WireError> {
         let Some(partition) = self.partitions.get(&id) else {
             return Err(match self.metadata.topic(id.topic).is_some() {
@@ -724,7 +727,7 @@ impl Shard {
         Ok(partition)
     }
 
-    /// What moved with a partition's watermarks: acknowledgements, parked fetches.
+    /// Sends the acknowledgements that are due, and wakes parked fetches if the high watermark moved.
     fn advanced(&mut self, now: Now, id: PartitionId, watermark_moved: bool, out: &mut Outbox) {
         let Some(partition) = self.partitions.get_mut(&id) else {
             return;

@@ -1,4 +1,4 @@
-//! EpochEnd and ListOffsets at the owner.
+//! EpochEnd and ListOffsets on the owning shard.
 
 use ringfence_engine::epochs::EpochOf;
 use ringfence_engine::error::ReadError;
@@ -14,13 +14,13 @@ use crate::native::{
     TIMESTAMP_NEWEST,
 };
 
-/// Questions of one request about offsets of times.
+/// The offset lookups of one ListOffsets request.
 #[derive(Debug)]
 pub(super) struct LookupTask {
     call: CallRef,
-    /// Answers missing.
+    /// Parts without a result.
     left: usize,
-    /// Places in the request and answers.
+    /// (index in the request, result).
     parts: Vec<(u32, OffsetFound)>,
 }
 
@@ -154,7 +154,7 @@ impl Shard {
         let leader = self.partitions.get(&partition).and_then(|state| state.leader());
         let epoch = leader.map(|leader| leader.epoch());
         let result = match result {
-            // The record may be there, and not known to be committed yet.
+            // The record may exist but not yet be known as committed.
             Ok(None) if leader.is_some_and(|leader| !leader.knows_committed()) => {
                 Err(WireError::OffsetNotAvailable)
             }

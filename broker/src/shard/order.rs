@@ -1,4 +1,4 @@
-//! Orders of the control thread: topics to serve, topics to drop, producer ids, reports, stop.
+//! Commands from the control thread: role changes, replica deletion, producer ids, reports and shutdown.
 
 use std::sync::Arc;
 
@@ -21,17 +21,17 @@ use crate::replica::leader::Leader;
 use crate::stats::{CutCause, METRICS};
 use crate::timeline::{Change, Truncation, TruncationCause};
 
-/// The token of a retry whose order was reported already.
+/// The token of a retry whose command has already been reported.
 const NO_ORDER: u64 = u64::MAX;
 
-/// Orders whose effects are not all durable yet.
+/// Control commands whose effects are not all durable yet.
 #[derive(Debug, Default)]
 pub(super) struct Orders {
-    /// By the token of the order.
+    /// By command token.
     open: Map<u64, Progress>,
-    /// Drops that met another cut of their partition and are tried again.
+    /// Deletions to retry, because a truncation of the partition was in progress.
     again: Vec<(u64, PartitionId)>,
-    /// Epochs that met a cut of their partition, which followed until then.
+    /// Epoch starts to retry, because the former follower was still truncating or the journal was full.
     epochs_again: Vec<(u64, LeaderEpoch, PartitionId)>,
 }
 
@@ -116,7 +116,7 @@ impl Shard {
             let known = known.filter(|known| {
                 (&known.name, &known.settings, &known.config) == (&topic.name, &topic.settings, &topic.config)
             });
-            // First, so that whoever is refused for it hears who leads now.
+            // Update the metadata first, so that requests rejected by the role change learn the new leader.
             self.metadata.put_topic(Arc::clone(&topic));
             let owned: Vec<PartitionId> = self.owned(topic.id, 0..topic.partitions.len() as u32).collect();
             for id in owned {
@@ -141,7 +141,8 @@ impl Shard {
         self.close_order(token, out);
     }
 
-    /// Every replica remembers changes too, because the controller that made them may not last.
+    /// Adds partition changes to the timeline. Every replica keeps them, because the controller that made them may
+    /// fail.
     fn record_changes(&self, now: Now, before: &Topic, after: &Topic) {
         let me = self.metadata.node().node.0;
         let count = before.partitions.len().min(after.partitions.len());
@@ -155,7 +156,7 @@ impl Shard {
         }
     }
 
-    /// Records that a replica is about to remove everything from `to` on.
+    /// Adds to the timeline that a replica is about to truncate to `to`.
     pub(super) fn record_truncation(&self, now: Now, id: PartitionId, to: Offset, cause: TruncationCause) {
         let Some(view) = self.store.view(id) else { return };
         let truncation = Truncation {
@@ -171,8 +172,9 @@ impl Shard {
         self.stats.private().events.truncated(id, truncation);
     }
 
-    /// Whether a partition does what its record says, and need not hear it again. One partition of a topic changes at a time, mostly: with
-    /// 10,000 of them a broker that came back, and was taken into one in-sync set after the other, kept all shards busy for seconds.
+    /// Whether a partition already has the role and epoch of its record, so that an update can skip it. Most updates
+    /// change one partition. Without this check, a broker that rejoins 10,000 ISRs one by one keeps all shards busy for
+    /// seconds.
     fn goes_on(&self, id: PartitionId, epoch: LeaderEpoch, record: &PartitionRecord) -> bool {
         let leads = record.leader == Some(self.metadata.node().node.0);
         let role = if leads { Role::Leading } else { Role::Following };
@@ -202,7 +204,7 @@ impl Shard {
             .get(&id)
             .map(|state| (state.role(), state.ordered()));
         match role {
-            // What a deposed controller, or a slow network, says late.
+            // A stale update, from a deposed controller or a slow network.
             Some((_, ordered)) if ordered > epoch => return,
             Some((Role::Dropping, _)) => return,
             Some((Role::Leading, ordered)) if ordered == epoch => {
@@ -219,7 +221,7 @@ impl Shard {
                 if let Some(follower) = follower.filter(|f| f.partition_epoch() < record.partition_epoch) {
                     follower.update(me, record);
                     if self.is_leaving && !record.isr.contains(&me) {
-                        // The leader hears nothing more, and what it answers comes too late.
+                        // Controlled shutdown: stop fetching once out of the ISR, and ignore responses still in flight.
                         self.forget_link(id);
                         self.unask(id);
                     }
@@ -248,7 +250,7 @@ impl Shard {
         self.store.begin_epoch(now, call, id, epoch, &mut out.disk);
     }
 
-    /// Makes a partition known to the store, with its topic's settings.
+    /// Registers a partition with the store and applies its topic's settings.
     fn configure_log(&mut self, id: PartitionId, topic: &Topic) {
         self.store
             .create(id, &topic.name, topic.config.log(&topic.settings));
@@ -259,7 +261,7 @@ impl Shard {
         }
     }
 
-    /// A partition that was not known; its slot.
+    /// Adds a new partition and returns its slot.
     fn know(&mut self, id: PartitionId) -> u32 {
         let slot = self.next_slot;
         self.partitions.insert(id, Partition::opening(slot));
@@ -267,7 +269,7 @@ impl Shard {
         slot
     }
 
-    /// A record of the epoch that this node leads already: other settings, another in-sync set.
+    /// Applies new settings or a new ISR within the epoch that this node already leads.
     fn update_leader(
         &mut self,
         now: Now,
@@ -293,7 +295,7 @@ impl Shard {
         if leader.is_restless() {
             self.restless.insert(id);
         }
-        // Who left the in-sync set has to speak again before it can come back.
+        // Wake the followers' fetches: one that left the ISR must fetch again before it can rejoin.
         self.feeds.moved(state.slot());
         self.advanced(now, id, moved, out);
         if short {
@@ -301,13 +303,13 @@ impl Shard {
         }
     }
 
-    /// Where the copy of a partition stands, for who watches from outside.
+    /// The offsets and epoch of the local replica, for outside observers.
     #[must_use]
     pub fn view(&self, at: PartitionId) -> Option<PartitionView> {
         self.store.view(at)
     }
 
-    /// Partitions that the start found damaged.
+    /// The partitions that the store has fenced, such as those that recovery found damaged.
     #[must_use]
     pub fn suspects(&self) -> Vec<PartitionId> {
         self.store.fenced_partitions().collect()
@@ -325,7 +327,7 @@ impl Shard {
         }
     }
 
-    /// How far the logs of replicas go, for an election among those that are left.
+    /// Reports the replicas' log ends and epochs to the controller, for an election by log comparison.
     fn tell_ends(&mut self, now: Now, partitions: &[PartitionId], out: &mut Outbox) {
         let mut ends = Vec::new();
         let depth = history::MAX_EPOCH_ENDS / partitions.len().max(1);
@@ -343,7 +345,8 @@ impl Shard {
         }
     }
 
-    /// The epoch of a replica's last record was read. One that cannot be is told as none: any other replica comes first.
+    /// Reports a log end after the epoch of its last record was read. An unreadable epoch is reported as none, which
+    /// ranks the replica last.
     pub(super) fn on_end_read(&self, id: PartitionId, out: &mut Outbox) {
         let epoch = self.store.last_record_epoch(id).ok().flatten();
         let ends = history::report(&self.store, id, epoch, 0);
@@ -352,8 +355,8 @@ impl Shard {
         }
     }
 
-    /// Of the copies that go while their topic stays, some may go because they take no records: what they had is filled in again
-    /// from their leaders.
+    /// Counts and logs the fenced replicas among those deleted from a topic that still exists. They are deleted for a
+    /// full resync from their leaders.
     fn count_suspects(&self, now: Now, topic: TopicId, partitions: &[u32]) {
         for id in self.owned(topic, partitions.iter().copied()) {
             let Some(view) = self.store.view(id) else { continue };
@@ -382,7 +385,7 @@ impl Shard {
         let owned: Vec<PartitionId> = self.owned(topic, partitions.iter().copied()).collect();
         for id in owned {
             self.fail_parked(now, id, WireError::UnknownTopicId, out);
-            // One that was not served yet must not be while it goes.
+            // Register an unknown partition too, so that it is not served while it is being deleted.
             let slot = match self.partitions.get(&id) {
                 Some(state) => state.slot(),
                 None => self.know(id),
@@ -404,19 +407,19 @@ impl Shard {
         self.store.drop_partition(now, call, id, &mut out.disk);
     }
 
-    /// Tries drops again that met another cut of their partition.
+    /// Retries the deletions that conflicted with a truncation.
     pub(super) fn retry_drops(&mut self, now: Now, out: &mut Outbox) {
         for (order, id) in std::mem::take(&mut self.orders.again) {
             self.drop_partition(now, order, id, out);
         }
     }
 
-    /// Begins epochs again that met a truncation or a full journal.
+    /// Retries the epoch starts that conflicted with a truncation or a full journal.
     pub(super) fn retry_epochs(&mut self, now: Now, out: &mut Outbox) {
         for (order, epoch, id) in std::mem::take(&mut self.orders.epochs_again) {
             let is_wanted = |state: &Partition| state.role() == Role::Opening && state.ordered() == epoch;
             if !self.partitions.get(&id).is_some_and(is_wanted) {
-                // A later order has superseded it.
+                // A later control command has superseded this epoch.
                 self.on_epoch(now, order, epoch, id, Ok(()), out);
                 continue;
             }
@@ -425,7 +428,7 @@ impl Shard {
         }
     }
 
-    /// A command of an order ended.
+    /// Dispatches the result of a store command.
     pub(super) fn on_done(
         &mut self,
         now: Now,
@@ -475,7 +478,7 @@ impl Shard {
                 (Ok(()), Some(view), Some(topic), Some(record)) => {
                     let known = state.follower().map_or(Offset(0), |own| own.high_watermark());
                     let known = match record.replicas.len() {
-                        // What only one has is committed when it is durable.
+                        // With a single replica, every durable record is committed.
                         1 => view.durable_end,
                         _ => known.max(view.high_watermark),
                     };
@@ -483,7 +486,7 @@ impl Shard {
                     state.lead(leader.among(now.mono, me, record, known));
                     self.restless.insert(id);
                 }
-                // The order fails now, but the partition opens by itself when space returns.
+                // The command fails now, but a retry opens the partition when space is available.
                 (Err(CommandError::NoSpace), ..) => self.orders.epochs_again.push((NO_ORDER, epoch, id)),
                 _ => state.enter(Role::Failed),
             }
@@ -521,7 +524,7 @@ impl Shard {
         self.close_order(order, out);
     }
 
-    /// Reports an order whose effects are all durable, or failed.
+    /// Reports a command to the control thread once each of its effects is durable or has failed.
     fn close_order(&mut self, token: u64, out: &mut Outbox) {
         if self
             .orders
@@ -538,7 +541,7 @@ impl Shard {
         }
     }
 
-    /// Why the shard takes no writes; empty when it does.
+    /// The reason why the shard rejects writes, or an empty string if it accepts them.
     fn refuses_writes(&self, now: Now) -> String {
         let space = &self.metadata.node().space;
         let shortage = self.store.shortage().map(|shortage| space.explain(shortage));
@@ -642,7 +645,7 @@ impl Shard {
         }
     }
 
-    /// Draining ends when no request is in work here; then the store stops and connections close.
+    /// Ends draining once no request is in progress, then stops the store and closes the connections.
     pub(super) fn proceed_to_stop(&mut self, now: Now, out: &mut Outbox) {
         if self.life == Life::Draining && self.tasks.len() == 0 && self.frontend.is_idle() {
             self.life = Life::Stopping;
@@ -652,7 +655,7 @@ impl Shard {
         }
     }
 
-    /// Whether new requests are refused because the process stops.
+    /// Whether new requests are rejected because the process is shutting down.
     pub(super) fn is_stopping(&self) -> bool {
         self.life != Life::Running
     }

@@ -1,4 +1,4 @@
-//! A partition on its shard: role, leader, acknowledgements that wait.
+//! A partition's state on its shard: the role, the leader or follower state, and parked produces.
 
 use std::collections::VecDeque;
 
@@ -9,29 +9,30 @@ use crate::replica::follower::Follower;
 use crate::replica::leader::Leader;
 use crate::replica::log_start::LastReport;
 
-/// What the shard is to a partition. Legal predecessors: Opening begins, and follows any but Dropping when a newer
-/// epoch is ordered; Leading follows Opening; Failed follows Opening; Following follows any but Dropping; Dropping follows
-/// any. Set only by [`Partition::enter`].
+/// The shard's role for a partition. Only [`Partition::enter`] changes it.
+///
+/// `Opening` is the initial role, and follows any but `Dropping` when a newer epoch is assigned. `Leading` and `Failed`
+/// follow `Opening`. `Following` follows any but `Dropping`. `Dropping` follows any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
-    /// Its leader epoch is on its way to the journal.
+    /// Becoming the leader: the new epoch is being written to the journal.
     Opening,
-    /// Its leader epoch is durable; it serves.
+    /// The leader epoch is durable, and the partition is served.
     Leading,
-    /// Its leader epoch could not be made durable.
+    /// The leader epoch could not be made durable.
     Failed,
-    /// Another node leads it, or nobody does.
+    /// Another node is the leader, or there is no leader.
     Following,
-    /// Its drop is on its way to the journal.
+    /// The replica's deletion is being written to the journal.
     Dropping,
 }
 
-/// A follower asks a leader that refuses it again after so many milliseconds, each time twice as many, up to the most: a new leader refuses
-/// until its epoch is durable, and acknowledgements wait for its followers meanwhile.
+/// Bounds of the exponential backoff after a rejected fetch. They are low because a new leader rejects fetches until
+/// its epoch is durable, and its acknowledgements then wait for the followers.
 const LEAST_PAUSE_MS: u64 = 2;
 const MOST_PAUSE_MS: u64 = 100;
 
-/// A batch that waits for its acknowledgement: its end, its produce task and its place there.
+/// A batch that awaits acknowledgement: (end offset, produce task, part index).
 type Parked = (Offset, u64, u32);
 
 /// A partition of this shard.
@@ -39,18 +40,19 @@ type Parked = (Offset, u64, u32);
 pub(super) struct Partition {
     slot: u32,
     role: Role,
-    /// The leader epoch that was ordered last.
+    /// The newest leader epoch assigned by the controller.
     ordered: LeaderEpoch,
     leader: Option<Leader>,
     follower: Option<Follower>,
-    /// Appends, copies and cuts that the store has not answered; and whether one of the latter two failed.
+    /// The number of appends, replicated batches and truncations pending in the store, and whether one of the latter
+    /// two failed.
     pub(super) pending: u32,
     pub(super) failed: bool,
-    /// The place of the last cut could not be read.
+    /// The last truncation failed because the log was unreadable at the truncation point.
     pub(super) lost_place: bool,
-    /// The log start that its leader knows.
+    /// The log start last reported to the leader.
     pub(super) last_report: LastReport,
-    /// How long it rests when its leader refuses it next.
+    /// The backoff after the next rejected fetch.
     pause_ms: u64,
     /// Waiting for the leader's own counted end (acks=1), by end.
     on_leader: VecDeque<Parked>,
@@ -59,7 +61,7 @@ pub(super) struct Partition {
 }
 
 impl Partition {
-    /// A partition under the number `slot`, whose epoch is not durable yet.
+    /// Creates a partition whose leader epoch is not yet durable.
     pub(super) fn opening(slot: u32) -> Partition {
         Partition {
             slot,
@@ -77,7 +79,7 @@ impl Partition {
         }
     }
 
-    /// The number that parked fetches know it by.
+    /// The number by which parked fetches refer to this partition.
     pub(super) fn slot(&self) -> u32 {
         self.slot
     }
@@ -109,25 +111,25 @@ impl Partition {
         self.role = role;
     }
 
-    /// The leader epoch that was ordered last.
+    /// The newest leader epoch assigned by the controller.
     pub(super) fn ordered(&self) -> LeaderEpoch {
         self.ordered
     }
 
-    /// Is to lead from `epoch` on, which is on its way to the journal.
+    /// Starts becoming the leader of `epoch`, which is not yet durable.
     pub(super) fn open(&mut self, epoch: LeaderEpoch) {
         self.enter(Role::Opening);
         self.ordered = epoch;
     }
 
-    /// The epoch is durable: leads from now on.
+    /// Becomes the leader, once the epoch is durable.
     pub(super) fn lead(&mut self, leader: Leader) {
         self.enter(Role::Leading);
         self.leader = Some(leader);
         self.follower = None;
     }
 
-    /// Another node leads from now on, or nobody.
+    /// Becomes a follower, possibly without a leader.
     pub(super) fn follow(&mut self, follower: Follower) {
         self.enter(Role::Following);
         self.ordered = follower.epoch();
@@ -137,14 +139,14 @@ impl Partition {
         self.pause_ms = LEAST_PAUSE_MS;
     }
 
-    /// Its leader refuses it: the milliseconds until it asks again.
+    /// Returns the backoff in milliseconds after a rejected fetch, and doubles the next one.
     pub(super) fn refused(&mut self) -> u64 {
         let pause = self.pause_ms;
         self.pause_ms = (2 * pause).min(MOST_PAUSE_MS);
         pause
     }
 
-    /// Its leader serves it.
+    /// Resets the backoff after a successful fetch.
     pub(super) fn served(&mut self) {
         self.pause_ms = LEAST_PAUSE_MS;
     }
@@ -157,7 +159,7 @@ impl Partition {
         self.follower.as_mut()
     }
 
-    /// Takes out every batch that waits for the high watermark.
+    /// Removes and returns every batch that waits for the high watermark.
     pub(super) fn take_uncommitted(&mut self) -> Vec<(u64, u32)> {
         self.on_all
             .drain(..)
@@ -171,12 +173,12 @@ impl Partition {
             Acks::All => &mut self.on_all,
             Acks::Leader | Acks::None => &mut self.on_leader,
         };
-        // Ends rise, but for retries of batches that are still waiting.
+        // End offsets arrive in order, except for retries of batches that are still parked.
         let at = queue.partition_point(|(other, ..)| *other <= end);
         queue.insert(at, (end, task, part));
     }
 
-    /// Takes out every batch whose acknowledgement is due.
+    /// Removes and returns every batch that may now be acknowledged.
     pub(super) fn acknowledge(&mut self) -> Vec<(u64, u32)> {
         let Some(leader) = &self.leader else {
             return Vec::new();
@@ -190,7 +192,7 @@ impl Partition {
         due
     }
 
-    /// Takes out every batch that waits.
+    /// Removes and returns every parked batch.
     pub(super) fn take_parked(&mut self) -> Vec<(u64, u32)> {
         let all = self.on_leader.drain(..).chain(self.on_all.drain(..));
         all.map(|(_, task, part)| (task, part)).collect()

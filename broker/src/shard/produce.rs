@@ -1,4 +1,4 @@
-//! Produce at the owner: validate, append, wait for what the acks demand, answer.
+//! Produce on the owning shard: validate, append, wait for the requested acks, respond.
 
 use ringfence_engine::batch;
 use ringfence_engine::error::AppendError;
@@ -26,7 +26,7 @@ pub(super) struct ProduceTask {
 
 #[derive(Debug)]
 struct ProducePart {
-    /// Place in the request.
+    /// Index in the request.
     index: u32,
     partition: PartitionId,
     /// Producer and sequence of an idempotent batch.
@@ -37,7 +37,7 @@ struct ProducePart {
 }
 
 impl ProduceTask {
-    /// Gives a part its result, once; true when it was the last.
+    /// Sets a part's result unless it has one. Returns whether that completed the task.
     fn settle(&mut self, part: u32, result: ProducedPartition) -> bool {
         let Some(part) = self
             .parts
@@ -147,7 +147,7 @@ impl Shard {
         }
     }
 
-    /// The epoch in which a batch is taken; else why not, in words where the error has others.
+    /// Returns the leader epoch in which to append the batch, or an error with an optional message.
     fn admit(
         &self,
         now: Now,
@@ -197,7 +197,8 @@ impl Shard {
             let Some(&mut StoreCall::Append { epoch, .. }) = self.store_calls.get_mut(outcome.token) else {
                 continue;
             };
-            // The store would still take the batch: a follower's log keeps its epoch until it has replicated a newer one.
+            // Check leadership again. The store would still take the batch, because a follower's log keeps its epoch
+            // until it replicates a newer one.
             if self.leading(outcome.partition, Some(epoch)).is_ok() {
                 self.on_validated(now, outcome, out);
             } else {
@@ -245,7 +246,8 @@ impl Shard {
             state.leader().is_none_or(|leader| leader.epoch() != epoch)
         });
         if deposed {
-            // It waited in the store while another leader began: what became of it is that one's to say.
+            // Leadership changed while the batch was pending in the store. The new leader's log decides whether it
+            // survives.
             let answer = refused(partition, WireError::NotLeaderOrFollower, String::new());
             self.settle_produce(now, task, part, answer, out);
             self.settled(now, partition);
@@ -272,7 +274,7 @@ impl Shard {
 
     fn not_appended(&self, partition: PartitionId, error: WireError, message: String) -> ProducedPartition {
         ProducedPartition {
-            // Kafka's clients want it to tell a producer that was forgotten from records that were lost.
+            // Kafka clients use the log start to distinguish expired producer state from lost records.
             log_start: self.store.view(partition).map(|view| view.log_start),
             ..refused(partition, error, message)
         }
@@ -291,7 +293,7 @@ impl Shard {
         }
     }
 
-    /// Parks a batch; what is acknowledged already leaves with the next look at the partition.
+    /// Parks a batch until its acks are satisfied, which may already be the case.
     fn await_ack(
         &mut self,
         now: Now,
@@ -318,7 +320,8 @@ impl Shard {
                     self.acknowledged(now, task, part, out);
                 }
                 if short {
-                    // The in-sync set shrank while it waited in the store: those parked before have been told.
+                    // The ISR shrank while the batch was pending in the store. Batches parked earlier have already
+                    // failed.
                     self.fail_uncommitted(now, partition, WireError::NotEnoughReplicasAfterAppend, out);
                 }
             }
@@ -329,7 +332,7 @@ impl Shard {
         }
     }
 
-    /// What the acks of a batch demand is reached.
+    /// Completes a batch whose acks are satisfied, unless this leader may have been deposed.
     pub(super) fn acknowledged(&mut self, now: Now, key: u64, part: u32, out: &mut Outbox) {
         let Some(Task::Produce(task)) = self.tasks.get_mut(key) else {
             self.stats.parked_produces.sub(1);
@@ -361,7 +364,7 @@ impl Shard {
         self.settle_produce(now, key, part, answer, out);
     }
 
-    /// Every batch of the partition that waits fails with `error`.
+    /// Fails every parked batch of the partition with `error`.
     pub(super) fn fail_parked(&mut self, now: Now, id: PartitionId, error: WireError, out: &mut Outbox) {
         let Some(partition) = self.partitions.get_mut(&id) else {
             return;
@@ -372,7 +375,7 @@ impl Shard {
         }
     }
 
-    /// Every batch of the partition that waits for the high watermark fails with `error`; it stays in the log.
+    /// Fails every batch that waits for the high watermark with `error`. The batches stay in the log.
     pub(super) fn fail_uncommitted(&mut self, now: Now, id: PartitionId, error: WireError, out: &mut Outbox) {
         let Some(partition) = self.partitions.get_mut(&id) else {
             return;
@@ -383,7 +386,7 @@ impl Shard {
         }
     }
 
-    /// The request's timeout passed: what is not acknowledged may still become durable.
+    /// Fails the unfinished parts with a timeout. Their batches may still become durable.
     pub(super) fn produce_timed_out(&mut self, now: Now, key: u64, out: &mut Outbox) {
         let Some(Task::Produce(task)) = self.tasks.get_mut(key) else {
             return;

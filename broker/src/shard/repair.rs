@@ -1,7 +1,8 @@
-//! Inspect and Repair at the owner: how the bytes of partitions stand, and what the operator decides about losses.
+//! The operator's Inspect and Repair requests on the owning shard: report damage, and give up lost records.
 //!
-//! A repair first looks at what lies around each loss, so that whoever decides sees which times and producers are hit. Only a
-//! confirmed order changes anything; it is answered when that is durable, and the log keeps the report.
+//! A repair first reads the batches around each loss, so that the operator sees which timestamps and producers are
+//! affected. Only a confirmed repair changes anything. The response is sent once the change is durable, and the report
+//! is logged.
 
 use std::ops::Range;
 
@@ -16,22 +17,22 @@ use crate::error::WireError;
 use crate::event::{CallRef, Mail, News, Outbox, Peer, WorkResult};
 use crate::native::{Inspected, Inspection, Loss, LossReport, Neighbour, RepairKind, RepairOrder, Repaired};
 
-/// Ranges told of one partition.
+/// Maximum damaged ranges reported per partition.
 const MOST_TOLD: usize = 1000;
-/// Ranges of one order around which is looked.
+/// Maximum ranges per repair whose neighbouring batches are read.
 const MOST_LOOKED_AT: usize = 32;
 
-/// Orders of one request.
+/// The repairs of one request.
 #[derive(Debug)]
 pub(super) struct RepairTask {
     call: CallRef,
-    /// Reads, then commands, that are under way.
+    /// Pending reads, and later pending store commands.
     left: usize,
     carried_out: bool,
     parts: Vec<(u32, RepairOrder, Repaired)>,
 }
 
-/// A batch that is looked at: of which loss, and on which side.
+/// Identifies a neighbouring batch by its loss and its side (`behind` means after the loss).
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Place {
     task: u64,
@@ -125,7 +126,7 @@ impl Shard {
         self.repair_on(now, key, out);
     }
 
-    /// What the order would give up, or why it gives up nothing.
+    /// Returns the records that the repair would give up, or the reason for rejecting it.
     fn to_be_repaired(&self, order: &RepairOrder) -> Repaired {
         let partition = order.partition;
         let Some(view) = self.store.view(partition) else {
@@ -184,7 +185,7 @@ impl Shard {
         }
     }
 
-    /// Reads of the batches around the losses of a task.
+    /// Builds the reads of the batches around a task's losses.
     fn neighbours(&mut self, key: u64) -> Vec<(Place, ReadRequest)> {
         let Some(Task::Repair(task)) = self.tasks.get_mut(key) else {
             return Vec::new();
@@ -238,7 +239,7 @@ impl Shard {
             .parts
             .get_mut(place.part as usize)
             .and_then(|(_, _, answer)| answer.losses.get_mut(place.loss as usize));
-        // What cannot be read either tells nothing.
+        // An unreadable neighbour is left out of the report.
         if let (Some(report), Ok(read)) = (report, result) {
             let side = match place.behind {
                 true => &mut report.behind,
@@ -249,7 +250,7 @@ impl Shard {
         self.repair_on(now, place.task, out);
     }
 
-    /// Goes on when nothing of the task is under way: with what was confirmed, then with the answer.
+    /// Advances a task that has nothing pending: first executes the confirmed repairs, then responds.
     fn repair_on(&mut self, now: Now, key: u64, out: &mut Outbox) {
         let Some(Task::Repair(task)) = self.tasks.get_mut(key) else {
             return;
@@ -329,7 +330,7 @@ impl Shard {
         self.repair_on(now, key, out);
     }
 
-    /// The report of what was given up stays in the broker's log.
+    /// Logs the records that were given up.
     fn log_repair(&self, answer: &Repaired) {
         let topic = self.metadata.topic(answer.partition.topic);
         let topic = topic.map_or("", |topic| topic.name.as_str());
@@ -355,7 +356,7 @@ impl Shard {
     }
 }
 
-/// What to give up, one by one: a range as it was asked for, or each damaged one.
+/// The ranges to give up: the requested one, or each damaged one.
 fn ranges(order: &RepairOrder, answer: &Repaired) -> Vec<Range<u64>> {
     match order.kind {
         RepairKind::Damaged => {
@@ -366,7 +367,7 @@ fn ranges(order: &RepairOrder, answer: &Repaired) -> Vec<Range<u64>> {
     }
 }
 
-/// The last batch of a read from before a loss, or the first of one behind it; none where records were given up.
+/// The last batch of a read before a loss, or the first of a read after it. `None` if that batch has no records.
 fn neighbour(read: &ReadBytes, behind: bool) -> Option<Neighbour> {
     let bytes: Vec<u8> = read
         .batches
@@ -390,7 +391,7 @@ fn neighbour(read: &ReadBytes, behind: bool) -> Option<Neighbour> {
     })
 }
 
-/// A neighbour in the words of the log.
+/// Formats a neighbouring batch for the log message.
 fn sentence(side: &[Neighbour]) -> String {
     let Some(batch) = side.first() else {
         return "not known".to_owned();

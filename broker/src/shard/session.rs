@@ -1,4 +1,4 @@
-//! What a leader may still do when its session with the controller is over: others may lead by then.
+//! Fences a leader whose controller session has expired, because another broker may have been elected.
 
 use ringfence_engine::types::{LeaderEpoch, Now, PartitionId};
 
@@ -8,10 +8,10 @@ use crate::canary::{self, Canary};
 use crate::native::Acks;
 use crate::replica::leader::Leader;
 
-/// A follower that listens was heard of within this time, in nanoseconds.
+/// An active follower sends a request within this many nanoseconds.
 const TOUCH_NS: u64 = 1_000_000_000;
 
-/// Why a leader refuses what it could take.
+/// The error message of a leader that may have been replaced.
 pub(super) const OUT_OF_TOUCH: &str = "the controller session has expired, so another broker may lead by now";
 
 impl Shard {
@@ -26,13 +26,15 @@ impl Shard {
         leader.filter(|leader| !self.may_be_deposed(now, at, leader))
     }
 
-    /// Whether the controller has not answered for a session's time: it may have others lead.
+    /// Whether the controller has not responded for a session timeout, and so may have elected other leaders.
     pub(super) fn is_past_session(&self, now: Now) -> bool {
         self.session.is_some_and(|until| now.mono > until)
     }
 
-    /// Whether others may lead by now what this node leads: the controller has not heard of it for a session's time, and not all
-    /// that are in sync have spoken just now, which they do several times in [`TOUCH_NS`]. What only this node has synced would be lost.
+    /// Whether another broker may lead the partition by now, so that records synced only here could be lost.
+    ///
+    /// That requires an expired controller session, and either unclean elections or a missing sign that the ISR still
+    /// follows this leader. Active followers send several requests per [`TOUCH_NS`].
     pub(super) fn may_be_deposed(&self, now: Now, at: PartitionId, leader: &Leader) -> bool {
         let since = now.mono.saturating_sub(TOUCH_NS);
         self.is_past_session(now)
@@ -40,8 +42,8 @@ impl Shard {
                 || !leader.is_in_touch(since, |asker| self.feeds.heard_at(asker)))
     }
 
-    /// Whether even one who was not in sync may lead by now, as the topic would have it: then those who are prove nothing, and what is
-    /// committed here need not be there.
+    /// Whether an unclean election may have chosen another leader. Fetches from the ISR then prove nothing, and the new
+    /// leader may lack records that are committed here.
     pub(super) fn may_be_overruled(&self, now: Now, at: PartitionId, leader: &Leader) -> bool {
         let topic = self.metadata.topic(at.topic);
         self.is_past_session(now)
@@ -49,8 +51,11 @@ impl Shard {
             && topic.is_some_and(|topic| topic.settings.unclean)
     }
 
-    /// Whether records that are on disk now, as `acks` demand, may be no promise any more, though the node surely led when it took them:
-    /// *the session ends while the disk takes its time; the new leader never had them*. Those that all in sync have are with whoever leads.
+    /// Whether records that now satisfy `acks` must not be acknowledged, although this node was the leader when it
+    /// appended them.
+    ///
+    /// The session can expire during a slow sync, and the new leader may never have had the records. Records on the
+    /// whole ISR survive any clean election.
     pub(super) fn is_promise_void(&self, now: Now, at: PartitionId, acks: Acks) -> bool {
         if !self.is_past_session(now) || canary::has(Canary::AckPastSession) {
             return false;

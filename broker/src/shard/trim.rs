@@ -1,7 +1,8 @@
-//! DeleteRecords and DescribeProducers at the owner.
+//! DeleteRecords and DescribeProducers on the owning shard.
 //!
-//! As in Kafka (KIP-107), a deletion is acknowledged when the low watermark, the least log start of the live replicas, has reached its offset.
-//! Replicas that a clean election may choose count even while they are down. A timeout promises nothing.
+//! As in Kafka (KIP-107), a deletion is acknowledged when the low watermark, the lowest log start of the live replicas,
+//! has reached its offset. Replicas that a clean election may choose count even while they are down. A timeout leaves
+//! the outcome open.
 
 use ringfence_engine::error::CommandError;
 use ringfence_engine::types::{Now, Offset, PartitionId};
@@ -23,11 +24,11 @@ pub(super) struct TrimTask {
 
 #[derive(Debug)]
 struct TrimPart {
-    /// Place in the request.
+    /// Index in the request.
     index: u32,
-    /// The low watermark that it waits for.
+    /// The low watermark to wait for.
     target: Offset,
-    /// A timeout, until it has another result.
+    /// A timeout error until the part completes.
     result: RecordsDeleted,
 }
 
@@ -78,7 +79,7 @@ impl Shard {
         }
     }
 
-    /// The leader's own log start is durable, or was refused.
+    /// Handles the result of raising the leader's own log start.
     pub(super) fn on_trimmed(
         &mut self,
         now: Now,
@@ -95,7 +96,7 @@ impl Shard {
         }
     }
 
-    /// A follower's log start may have moved.
+    /// Checks a partition's parked deletions after a follower reported its log start.
     pub(super) fn wake_trims(&mut self, now: Now, id: PartitionId, out: &mut Outbox) {
         let parked = self
             .feeds
@@ -106,7 +107,8 @@ impl Shard {
         }
     }
 
-    /// Notices what else ends a wait: a dead follower, another leader, a deleted topic, a shutdown.
+    /// Checks all parked deletions for other ends of their wait: a dead follower, a leader change, a deleted topic, a
+    /// shutdown.
     pub(super) fn review_trims(&mut self, now: Now, out: &mut Outbox) {
         for parked in self.feeds.parked_trims.clone() {
             self.check_trim(now, parked, out);
@@ -118,7 +120,7 @@ impl Shard {
             return;
         };
         let result = match self.low_watermark(id) {
-            // A shard that stops refuses its followers' reports.
+            // During shutdown the followers' reports are rejected, so the wait could not end.
             Ok(low) if low < target && self.is_stopping() => Err(WireError::NotLeaderOrFollower),
             Ok(low) if low < target => return,
             result => result,

@@ -1,4 +1,5 @@
-//! The idle partitions of fetch sessions, at their owner. A watch fires once, and costs nothing until then.
+//! Watches on the idle partitions of consumer fetch sessions, kept by the owning shard. A watch fires once, and costs
+//! nothing until then.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +21,7 @@ impl Watches {
         for (at, seen) in partitions {
             self.by_partition.entry(at).or_default().insert(watcher, seen);
             self.by_watcher.entry(watcher).or_default().insert(at);
-            // It may have changed while the message was on its way.
+            // The partition may have changed while the message was in transit.
             self.touched.push(at);
         }
     }
@@ -57,7 +58,7 @@ impl Watches {
         !self.touched.is_empty()
     }
 
-    /// Removes and returns the watches on touched partitions that are no longer as seen.
+    /// Removes and returns the watches on touched partitions that have changed since the watcher saw them.
     pub(super) fn fire(
         &mut self,
         is_as_seen: impl Fn(PartitionId, &Seen) -> bool,

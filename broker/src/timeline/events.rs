@@ -11,7 +11,7 @@ use crate::metadata::records::PartitionRecord;
 
 /// Per kind of event, so that a flapping ISR does not displace a truncation.
 const CAPACITY: usize = 16_384;
-/// Of each kind in one report.
+/// Maximum events of each kind in one report.
 const MAX_PER_PARTITION: usize = 100;
 
 /// The part of a partition's record that the timeline follows.
@@ -43,7 +43,7 @@ pub(crate) struct Change {
     pub(crate) before: Leadership,
     pub(crate) after: Leadership,
     pub(crate) unclean: bool,
-    /// Only the controller that decided knows it.
+    /// Known only to the controller that made the change.
     pub(crate) cause: Option<String>,
 }
 
@@ -74,9 +74,9 @@ impl Change {
 pub(crate) enum TruncationCause {
     /// The leader's log has other records, or none, at these offsets.
     Diverged,
-    /// The same, from before the replica's log start.
+    /// The logs diverge below the replica's log start.
     DivergedBelowStart,
-    /// The leader has deleted what follows the replica's log.
+    /// The leader's log starts after the replica's log end.
     BehindLogStart {
         leader_start: u64,
     },
@@ -96,11 +96,11 @@ pub(crate) struct Truncation {
     pub(crate) from: u64,
     pub(crate) to: u64,
     pub(crate) bytes: u64,
-    /// Of the first record that was removed.
+    /// The leader epoch of the first removed record.
     pub(crate) epoch: u32,
-    /// What the replica knew to be committed.
+    /// The replica's high watermark before the truncation.
     pub(crate) high_watermark: u64,
-    /// The leader epoch in which it happened.
+    /// The current leader epoch at the time of the truncation.
     pub(crate) leader_epoch: u32,
     pub(crate) cause: TruncationCause,
 }
@@ -130,9 +130,9 @@ impl<T: Clone> Ring<T> {
 
 #[derive(Debug, Default)]
 struct Events {
-    /// By this broker as the controller.
+    /// Changes that this broker made as the controller.
     decided: Ring<Change>,
-    /// By this broker as a replica.
+    /// Changes that this broker saw as a replica.
     observed: Ring<Change>,
     truncations: Ring<Truncation>,
     names: BTreeMap<TopicId, String>,
@@ -182,7 +182,7 @@ impl EventLog {
         )
     }
 
-    /// Topic, partition and number of ISR changes since `since_ms`, for the `most` partitions that had the most.
+    /// Returns (topic, partition, ISR changes within `window_ms`) for the `most` partitions with the most changes.
     pub(crate) fn isr_changes(
         &self,
         window_ms: &RangeInclusive<i64>,

@@ -1,4 +1,4 @@
-//! Puts the brokers' reports together, and judges whether committed records were lost.
+//! Merges the brokers' reports, and determines whether committed records were lost.
 
 use std::collections::BTreeMap;
 
@@ -76,7 +76,7 @@ pub(crate) struct Timeline {
 }
 
 impl Timeline {
-    /// `reports` has every live broker: its report, or why there is none.
+    /// `reports` has an entry for every live broker: its report, or the error that prevented one.
     pub(crate) fn of(
         topic: &str,
         info: &PartitionInfo,
@@ -131,7 +131,7 @@ impl Timeline {
 struct History<'a>(BTreeMap<u32, &'a Change>);
 
 impl<'a> History<'a> {
-    /// Several brokers report a change; the controller's report has the cause.
+    /// Deduplicates the changes that several brokers report, preferring the controller's report, which has the cause.
     fn of(changes: impl Iterator<Item = &'a Change>) -> History<'a> {
         let mut by_epoch: BTreeMap<u32, &Change> = BTreeMap::new();
         let rank = |change: &Change| (change.cause.is_some(), change.before.leader_epoch);
@@ -200,7 +200,7 @@ fn unclean_finding(change: &Change) -> (i64, Verdict) {
         "The election of epoch {} was unclean, so committed records may have been lost.",
         change.after.leader_epoch
     );
-    // A truncation says more about the same loss, whatever the clocks say.
+    // Rank this below any truncation, which describes the same loss in more detail.
     (
         i64::MIN,
         Verdict {

@@ -1,4 +1,4 @@
-//! The epoch timeline of a partition: what each broker remembers of it, and all of that put together. Sans-IO.
+//! The epoch timeline of a partition: the events that each broker records, and their merged view. Sans-IO.
 
 mod events;
 mod merge;

@@ -1,4 +1,4 @@
-//! What one broker knows of a partition.
+//! One broker's report on a partition: its log and its recent events.
 
 use ringfence_engine::store::Store;
 use ringfence_engine::types::PartitionId;

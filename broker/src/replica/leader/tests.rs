@@ -1,4 +1,4 @@
-//! Timelines told to a leader, and what it has to make of them.
+//! Tests of the leader's state machine on scripted event sequences.
 
 use super::*;
 
@@ -58,7 +58,7 @@ fn too_few_replicas_freeze_the_watermark_and_refuse_acks_all() {
     assert_eq!(leader.high_watermark(), Offset(9));
 }
 
-/// Its first boot had an earlier clock than that of the disk before.
+/// The new disk's first boot had an earlier clock than the old disk's, so its generations are lower.
 #[test]
 fn a_new_disk_counts_though_its_lives_have_lower_numbers() {
     let record = PartitionRecord {
@@ -129,7 +129,7 @@ fn asker(node: u32) -> Asker {
     }
 }
 
-/// Node 1 leads epoch 5 with 100 records, of which 90 are known to be everywhere.
+/// Node 1 leads epoch 5 with 100 records, of which 90 are committed.
 fn among_three(isr: &[u32]) -> Leader {
     let settings = settings(Durability::Sync, 2);
     Leader::new(LeaderEpoch(5), Offset(100), Offset(100), &settings).among(0, 1, &record(1, isr), Offset(90))
@@ -142,7 +142,7 @@ fn the_watermark_waits_for_all_in_sync_replicas() {
     assert!(!leader.fetched(1, asker(2), Offset(100), Offset(100)));
     assert!(leader.fetched(1, asker(3), Offset(95), Offset(95)));
     assert_eq!(leader.high_watermark(), Offset(95));
-    // Shipped is not synced, and synced counts only as far as it was shipped or matched.
+    // Sent records are not yet synced, and synced records count only as far as they were sent or matched.
     leader.shipped(asker(3), Offset(98));
     assert_eq!(leader.high_watermark(), Offset(95));
     assert!(leader.acked(2, asker(3), LeaderEpoch(5), Offset(100)));
@@ -159,7 +159,7 @@ fn late_words_of_other_epochs_and_sessions_move_nothing() {
     assert!(!leader.acked(1, old, LeaderEpoch(5), Offset(100)));
     leader.fetched(1, old, Offset(92), Offset(92));
     assert!(!leader.acked(1, old, LeaderEpoch(4), Offset(100)));
-    // A new connection proves its log anew.
+    // On a new connection the log must be matched again.
     assert!(!leader.fetched(2, asker(2), Offset(91), Offset(91)));
     leader.shipped(old, Offset(100));
     assert!(!leader.acked(3, old, LeaderEpoch(5), Offset(100)));
@@ -180,13 +180,13 @@ fn who_falls_behind_leaves_and_comes_back_only_with_everything() {
     leader.fetched(LAG, asker(2), Offset(100), Offset(100));
     assert_eq!(leader.review(LAG + 1, LAG), Some(vec![1, 2]));
     assert_eq!(leader.review(LAG + 2, LAG), None, "it was just asked for");
-    // Until the answer comes, the old set counts.
+    // The old ISR counts until the controller decides.
     leader.durable(Offset(110));
     leader.fetched(LAG + 3, asker(2), Offset(110), Offset(110));
     assert_eq!(leader.high_watermark(), Offset(95));
     assert!(leader.update(LAG + 4, &record(2, &[1, 2])));
     assert_eq!(leader.high_watermark(), Offset(110));
-    // Beyond the watermark it joins; the set that was asked for counts at once.
+    // The follower joins once it reaches the high watermark, and the proposed ISR counts at once.
     leader.fetched(LAG + 5, asker(3), Offset(109), Offset(109));
     assert_eq!(leader.review(LAG + 6, LAG), None);
     leader.fetched(LAG + 7, asker(3), Offset(110), Offset(110));
@@ -196,7 +196,7 @@ fn who_falls_behind_leaves_and_comes_back_only_with_everything() {
     assert_eq!(leader.high_watermark(), Offset(110));
 }
 
-/// Else every acknowledgement would wait for one that stopped in the moment in which it was asked for.
+/// Otherwise every acknowledgement would wait for a follower that stopped just as it was proposed for the ISR.
 #[test]
 fn who_is_refused_is_waited_for_no_more() {
     let mut leader = among_three(&[1, 2]);
@@ -218,7 +218,7 @@ fn who_is_refused_is_waited_for_no_more() {
     assert_eq!(leader.review(8, LAG), Some(vec![1, 2, 3]));
 }
 
-/// It may have another disk by now: what an earlier life had is no reason to take it in.
+/// The follower may have another disk by now, so the progress of an earlier incarnation must not bring it into the ISR.
 #[test]
 fn who_left_joins_by_what_it_says_afterwards() {
     let mut leader = among_three(&[1, 2, 3]);
@@ -240,7 +240,7 @@ fn who_left_joins_by_what_it_says_afterwards() {
     assert_eq!(leader.generation(2), 2);
 }
 
-/// A damaged copy is dropped and filled again, while the connection goes on.
+/// A damaged replica is deleted and resynced on the same connection.
 #[test]
 fn a_copy_that_begins_anew_is_not_taken_for_the_last_one() {
     let mut leader = among_three(&[1, 2]);
@@ -257,7 +257,7 @@ fn a_copy_that_begins_anew_is_not_taken_for_the_last_one() {
     assert_eq!(leader.review(7, LAG), Some(vec![1, 2, 3]));
 }
 
-/// Kafka's KAFKA-7152: an idle partition lost followers that had everything.
+/// KAFKA-7152: an idle partition lost followers that were caught up.
 #[test]
 fn who_has_everything_stays_in_sync_while_nothing_is_written() {
     let mut leader = among_three(&[1, 2, 3]);
@@ -267,7 +267,7 @@ fn who_has_everything_stays_in_sync_while_nothing_is_written() {
         leader.fetched(now, asker(3), Offset(100), Offset(100));
         assert_eq!(leader.review(now + LAG / 4, LAG), None);
     }
-    // The first record after the quiet is no reason either.
+    // The first record after the idle period does not shrink the ISR either.
     leader.durable(Offset(101));
     assert_eq!(leader.review(10 * LAG, LAG), None);
 }
@@ -285,7 +285,7 @@ fn who_is_behind_is_told_since_when() {
     assert_eq!(behind(&leader, 3), [(3, 95, 3)]);
     leader.durable(Offset(110));
     assert_eq!(behind(&leader, 4), [(2, 100, 3), (3, 95, 4)]);
-    // Who leaves is forgotten but for this, and what it says afterwards does not make it older.
+    // A removed follower keeps its lag metrics, and its later fetches do not make the lag older.
     leader.update(5 * SECOND, &record(2, &[1, 3]));
     assert_eq!(behind(&leader, 6)[0], (2, 100, 5));
     leader.fetched(7 * SECOND, asker(2), Offset(50), Offset(50));
@@ -294,8 +294,8 @@ fn who_is_behind_is_told_since_when() {
     assert_eq!(behind(&leader, 9), [(3, 95, 9)]);
 }
 
-/// An idle follower says nothing of the partition: that its session lives is enough, and the first record after the quiet is
-/// no reason to drop it.
+/// An idle follower sends nothing about the partition. An active session keeps it in the ISR, also at the first record
+/// after the idle period.
 #[test]
 fn who_listens_stays_in_sync() {
     let mut leader = among_three(&[1, 2, 3]);

@@ -20,13 +20,15 @@ use crate::shard::{Shard, StoreCall};
 use crate::stats::CutCause;
 use crate::timeline::TruncationCause;
 
-/// The request with which an eligible replica gives up its eligibility, so that it may truncate below damage or be refilled.
+/// The request with which an eligible replica gives up its eligibility, so that it may truncate below damage or be
+/// resynced.
 pub(super) fn withdrawal(partition: PartitionId, follower: &Follower) -> Option<(Peer, Mail)> {
     let is_needed = follower.is_eligible() && !Mutant::DamagedStaysEligible.is_on();
     is_needed.then(|| step_down(partition, follower))
 }
 
-/// An empty ISR from a follower takes it out of the ISR, or else out of the eligible set.
+/// Builds an `AlterIsr` with an empty ISR. From a follower, that removes it from the ISR, or else from the eligible
+/// set.
 fn step_down(partition: PartitionId, follower: &Follower) -> (Peer, Mail) {
     let request = News::AlterIsr {
         partition,
@@ -70,7 +72,8 @@ impl Shard {
         }
         let own_end = own_end.and_then(|(_, end)| end.ok().flatten());
         let mut step = follower.judge(&part, &view, |_| own_end);
-        // An epoch that this node began and wrote nothing in stands at the end of its table; the leader's records are older.
+        // If the leader's records are older than the newest local epoch, that epoch is empty. Truncating at the log end
+        // removes it.
         let oldest = part
             .records
             .first()
@@ -90,8 +93,9 @@ impl Shard {
         self.take_step(now, from, step, part, out);
     }
 
-    /// Takes the high watermark from a response that comes after a late error, for an older epoch, has ended its fetch. The leader does
-    /// not repeat it. A fetch that succeeded in this epoch shows that the whole log is the leader's.
+    /// Takes the high watermark from a response whose fetch was already ended by a late error for an older epoch. The
+    /// leader does not send that value again. It is safe to use, because a successful fetch in this epoch shows that
+    /// the whole local log matches.
     pub(super) fn on_unawaited(&mut self, from: u32, part: &FetchedPartition<BufSlice>) {
         let id = part.partition;
         let follower = self
@@ -108,8 +112,8 @@ impl Shard {
         }
     }
 
-    /// Whether a followed log cannot continue with batches that its leader read at `source`. It is cleared then, once no clean
-    /// election can choose it.
+    /// Returns whether the log needs a full resync because it cannot continue with batches that the leader read at
+    /// horizon `source`. If so, clears the log once no clean election can choose this replica.
     pub(super) fn must_resync(
         &mut self,
         now: Now,
@@ -154,7 +158,7 @@ impl Shard {
         true
     }
 
-    /// Does what a leader's answer means for the own log.
+    /// Carries out the `step` that [`Follower::judge`] chose for a response.
     fn take_step(
         &mut self,
         now: Now,
@@ -248,7 +252,7 @@ impl Shard {
         }
     }
 
-    /// A followed log is about to let go of records; the store's command gets the token.
+    /// Counts a pending truncation, log start change or epoch start, and returns the token for its store command.
     fn begin_cut(&mut self, id: PartitionId) -> u64 {
         self.count_pending(id);
         self.store_calls.insert(StoreCall::Cut)
@@ -285,7 +289,8 @@ impl Shard {
         Some(view.log_end)
     }
 
-    /// Records the leader's epoch if no batch will: both logs end at the same offset. See [`crate::replica::acceptance`].
+    /// Journals the leader's epoch when no batch will carry it, because both logs end at the same offset. See
+    /// [`crate::replica::acceptance`].
     fn accept_epoch(&mut self, now: Now, part: &FetchedPartition<BufSlice>, out: &mut Outbox) {
         let id = part.partition;
         let (Some(epoch), Some(view)) = (part.epoch, self.store.view(id)) else {
@@ -302,7 +307,8 @@ impl Shard {
         }
     }
 
-    /// Gives the store what a leader sent: first where its log begins now, so that nothing below stays unproven.
+    /// Appends a response's batches. The log start moves first, so that no unverified records remain below the
+    /// leader's.
     fn take_in(&mut self, now: Now, id: PartitionId, part: FetchedPartition<BufSlice>, out: &mut Outbox) {
         let next = self.follow_log_start(now, &part, out);
         self.accept_epoch(now, &part, out);
@@ -318,7 +324,7 @@ impl Shard {
                 let end = at + bytes.len();
                 let batch = next.and_then(|next| match header.base_offset >= next {
                     true => Some(piece.slice(at..end)),
-                    // The log ends inside a run of batches that the leader has removed.
+                    // The local log ends inside a run of batches that the leader has compacted away.
                     false => {
                         batch::clip(&header, next, header.next_offset()).map(|rest| BufSlice::copy_of(&rest))
                     }
@@ -332,7 +338,7 @@ impl Shard {
                 at = end;
             }
         }
-        // A batch that begins below this log's end would be sent again and again, if it were fetched at once.
+        // No batch continued the log. Back off, or the leader would resend the same batch in a tight loop.
         if let Some(state) = self.partitions.get_mut(&id).filter(|_| !taken) {
             state.failed = true;
         }
@@ -345,7 +351,7 @@ impl Shard {
         }
     }
 
-    /// A batch of the leader's is in the log, or was refused.
+    /// Handles the result of appending a replicated batch.
     pub(in crate::shard) fn on_copied(
         &mut self,
         now: Now,
@@ -370,7 +376,7 @@ impl Shard {
                     let in_sync = state.follower().filter(|follower| follower.is_in_sync());
                     out.mail.extend(in_sync.map(|follower| step_down(id, follower)));
                 }
-                // Behind one that was refused the others do not continue the log.
+                // Log only the first failure: the batches after it fail because of the gap.
                 if !state.failed {
                     tracing::debug!(partition = %id, %error, "cannot append a batch from the leader");
                 }
@@ -380,7 +386,7 @@ impl Shard {
         self.settled(now, id);
     }
 
-    /// A truncation, a new log start or an accepted epoch is durable, or was refused.
+    /// Handles the result of a truncation, a log start change or an accepted epoch.
     pub(in crate::shard) fn on_cut(
         &mut self,
         now: Now,
@@ -398,7 +404,8 @@ impl Shard {
         }
         state.failed |= result.is_err();
         state.lost_place = matches!(result, Err(CommandError::Unreadable(_)));
-        // After a new log start, batches may still be on their way. The leader does not repeat the high watermark that came with them.
+        // Lower the high watermark only if it is beyond the log end. After a log start change, batches may still be
+        // pending, and the leader does not resend the high watermark that came with them.
         if let (Some(follower), Some(view)) = (state.follower_mut(), self.store.view(id))
             && view.log_end < follower.high_watermark()
         {
@@ -407,7 +414,7 @@ impl Shard {
         self.settled(now, id);
     }
 
-    /// Asks for more when the store has answered everything.
+    /// Fetches again once the store has completed all operations on the partition, with a backoff if one failed.
     pub(in crate::shard) fn settled(&mut self, now: Now, id: PartitionId) {
         let Some(state) = self.partitions.get_mut(&id).filter(|state| state.pending == 0) else {
             return;

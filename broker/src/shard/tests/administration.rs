@@ -1,4 +1,4 @@
-//! What Kafka clients want of control: it waits its turn, ends in time, and goes with its client.
+//! Kafka admin requests to the control thread: queueing, timeouts, and cancellation when the client disconnects.
 
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::TopicId;
@@ -35,12 +35,12 @@ fn errors(made: &CreateTopicsResponse) -> Vec<i16> {
     made.topics.iter().map(|topic| topic.error).collect()
 }
 
-/// What control says, where it does not matter.
+/// A control thread response for tests that do not depend on it.
 fn exists(_: &Request<BufSlice>) -> Response<BufSlice> {
     Response::Refused(Refusal::of(WireError::TopicAlreadyExists))
 }
 
-/// Clients do not try a topic again that was refused because others were made at the time.
+/// Clients do not retry a topic creation that was rejected because others were in progress.
 #[test]
 fn what_control_has_no_room_for_waits_its_turn() {
     let mut rig = Rig::new(1);
@@ -65,7 +65,7 @@ fn what_control_has_no_room_for_waits_its_turn() {
     );
 }
 
-/// Whoever asks for a million topics and leaves, again and again, would use up the memory.
+/// Otherwise a client that repeatedly requests a million topics and disconnects would exhaust the memory.
 #[test]
 fn nothing_more_is_asked_for_a_client_that_is_gone() {
     let mut rig = Rig::new(1);
@@ -76,7 +76,7 @@ fn nothing_more_is_asked_for_a_client_that_is_gone() {
     assert_eq!(rig.answer_admin(usize::MAX, exists), 0);
 }
 
-/// Some clients give no time, and control may never answer.
+/// Some clients set no timeout, and the control thread may never respond.
 #[test]
 fn administration_ends_though_its_client_gives_no_time() {
     let mut rig = Rig::with(
@@ -94,7 +94,7 @@ fn administration_ends_though_its_client_gives_no_time() {
     assert_eq!(errors(&made), [WireError::RequestTimedOut.code()]);
 }
 
-/// On that word clients look for the controller and ask again.
+/// This error makes clients find the controller and retry.
 #[test]
 fn a_broker_that_stops_sends_administration_elsewhere() {
     let mut rig = Rig::new(1);
@@ -112,7 +112,7 @@ fn a_broker_that_stops_sends_administration_elsewhere() {
     assert_eq!(errors(&made), expected);
 }
 
-/// So that its clients look for the next leader.
+/// This makes its clients look for the next leader.
 #[test]
 fn a_broker_that_stops_serves_no_one_on() {
     let mut rig = Rig::new(1);
@@ -143,7 +143,8 @@ fn a_broker_that_stops_serves_no_one_on() {
     );
 }
 
-/// Before version 3 clients do not know that deletion may be disabled; the other word they take for a passing one at once.
+/// Before version 3, clients do not know the error for disabled deletion. They treat the other error as transient and
+/// retry at once.
 #[test]
 fn refusals_of_control_come_in_words_that_each_version_knows() {
     let mut rig = Rig::new(1);
@@ -177,7 +178,7 @@ fn refusals_of_control_come_in_words_that_each_version_knows() {
     }
 }
 
-/// The older way to change settings names all that a topic shall have.
+/// AlterConfigs replaces a topic's whole configuration.
 #[test]
 fn settings_that_are_not_given_go_back() {
     let mut rig = Rig::new(1);
@@ -209,7 +210,7 @@ fn settings_that_are_not_given_go_back() {
     }
 }
 
-/// There is one directory: replicas are there already, or cannot go elsewhere.
+/// There is one log directory, so a replica is either there already or cannot be moved.
 #[test]
 fn replicas_stay_in_the_only_directory() {
     let mut rig = Rig::new(1);
@@ -230,7 +231,7 @@ fn replicas_stay_in_the_only_directory() {
     }
 }
 
-/// A topic that is only checked is not there, and its shape is told all the same.
+/// A validate-only request creates no topic, but still reports what it would create.
 #[test]
 fn a_check_tells_what_a_topic_would_be() {
     let mut rig = Rig::new(1);

@@ -1,4 +1,4 @@
-//! Followers of this node, played by scripted connections.
+//! The leader's side of replication, with scripted connections as followers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,10 +17,10 @@ use crate::native::{
     Request, Response, Role,
 };
 
-/// Rate of the throttle: so many bytes per second.
+/// The throttle rate in bytes per second.
 const RATE: u64 = 1_000_000;
 
-/// A topic with replicas on nodes 1 to 3 that node 1 leads, with the in-sync set of each partition.
+/// A topic with replicas on nodes 1 to 3 that node 1 leads. `sets` has each partition's ISR.
 fn copied(sets: &[&[u32]], partition_epoch: u32) -> Arc<Topic> {
     let mut copied = topic(1, sets.len() as u32, &[("max.message.bytes", "200000")]);
     let partitions = sets.iter().map(|isr| PartitionRecord {
@@ -57,16 +57,16 @@ fn serve(rig: &mut Rig, topic: &Arc<Topic>) -> TopicId {
     topic.id
 }
 
-/// A node that follows: it syncs at once, and asks for more in the same moment.
+/// A scripted follower that syncs and fetches again immediately.
 struct Follower {
     node: u32,
     client: Client,
     /// Bytes and end by partition.
     got: BTreeMap<PartitionId, (usize, Offset)>,
-    /// Partitions named in answers.
+    /// The partitions that appeared in responses.
     named: Vec<PartitionId>,
     answers: usize,
-    /// Bytes that it takes at once.
+    /// The size limit of its fetches.
     most: u32,
 }
 
@@ -179,7 +179,7 @@ fn who_is_outside_is_held_to_the_rate_and_still_comes_in() {
     follower.run(&mut rig, 950);
     let second = follower.bytes(outside);
     assert!((900_000..=2_200_000).contains(&second), "{second}");
-    // A tenth of the rate is written on, and it catches up.
+    // Producers keep writing at a tenth of the rate, and the follower catches up.
     for _ in 0..30 {
         rig.send(writer, &produce(Acks::Leader, vec![(outside, record(10_000))]));
         follower.run(&mut rig, 100);
@@ -189,12 +189,12 @@ fn who_is_outside_is_held_to_the_rate_and_still_comes_in() {
             if *partition == outside && isr.iter().any(|(node, _)| *node == 3))
     });
     assert!(comes_in, "{} bytes", follower.bytes(outside));
-    // What it lacked was held back, and nothing since it is asked for.
+    // The follower was throttled while it lagged, but not since it was proposed for the ISR.
     let held = rig.stats(0).catch_up_bytes.get();
     assert!((2_000_000..=follower.bytes(outside)).contains(&held), "{held}");
 }
 
-/// The cluster's word counts before the node's own setting, and while copies are under way.
+/// The controller's rate overrides the node's setting, also during a catch-up.
 #[test]
 fn the_cluster_changes_the_pace_of_copies() {
     let mut rig = Rig::new(1);
@@ -231,7 +231,7 @@ fn answers_name_only_what_has_something_to_say() {
     rig.send(writer, &produce(Acks::Leader, vec![(all[7], record(10))]));
     follower.run(&mut rig, 100);
     assert_eq!(follower.named, [all[7]]);
-    // Who left the in-sync set has to speak again, and is asked to.
+    // A follower that left the ISR must fetch again, and gets a response that makes it do so.
     let mut sets = sets;
     sets[9] = &[1, 3];
     follower.named.clear();
@@ -248,7 +248,7 @@ fn answers_name_only_what_has_something_to_say() {
     );
 }
 
-/// An answer costs the follower a write of its journal, which acknowledgements wait for.
+/// Each response costs the follower a journal write, which acknowledgements wait for.
 #[test]
 fn many_partitions_with_little_news_share_an_answer() {
     let mut rig = Rig::new(1);
@@ -273,7 +273,7 @@ fn many_partitions_with_little_news_share_an_answer() {
     }
 }
 
-/// A follower that is in sync is silent, and so is the controller: others may lead by now.
+/// An ISR member and the controller are both silent, so another broker may lead by now.
 #[test]
 fn a_leader_that_is_cut_off_tells_what_it_has_and_sends_consumers_on() {
     let mut rig = Rig::new(1);
@@ -296,7 +296,7 @@ fn a_leader_that_is_cut_off_tells_what_it_has_and_sends_consumers_on() {
         panic!("one partition");
     };
     assert_eq!(error, Some(WireError::NotLeaderOrFollower));
-    // When it hears who leads, it tells that.
+    // Once the broker learns of the new leader, it names it in responses.
     let mut moved = Arc::clone(&copied);
     let record_now = &mut Arc::make_mut(&mut moved).partitions[0];
     (
@@ -317,7 +317,7 @@ fn a_leader_that_is_cut_off_tells_what_it_has_and_sends_consumers_on() {
     assert_eq!(leaders, [(p, NodeId(2))]);
 }
 
-/// With more to copy than an answer holds, no partition waits for others to be done.
+/// When the backlog exceeds one response, no partition waits for the others to finish.
 #[test]
 fn partitions_come_forward_side_by_side() {
     const EACH: u64 = 40;
@@ -417,7 +417,7 @@ fn an_idle_follower_is_polled_within_the_leaders_lag() {
     assert_eq!(follower.answers, 3);
 }
 
-/// Scripted followers report no log start, like those of the previous release.
+/// Scripted followers report no log start, like those of older releases.
 #[test]
 fn a_deletion_waits_for_every_live_follower_of_an_older_version() {
     let mut rig = Rig::new(1);

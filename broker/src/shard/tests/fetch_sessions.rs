@@ -19,7 +19,7 @@ struct Consumer {
 }
 
 impl Consumer {
-    /// With a session of all partitions, which are empty.
+    /// Opens a fetch session for all partitions, which are empty.
     fn new() -> Consumer {
         let mut rig = Rig::new(2);
         let (topic, client) = (rig.topic(1, PARTITIONS as u32, &[]), rig.dial_kafka());

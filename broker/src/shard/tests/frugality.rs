@@ -1,4 +1,4 @@
-//! What large requests of Kafka clients cost: memory in proportion to their bytes, none when their connection is gone, and each name is
+//! The cost of large Kafka requests: memory is proportional to their size and is freed on disconnect, and each name is
 //! looked up a few times, not once per item.
 
 use super::rig::{MS, Rig};
@@ -7,15 +7,16 @@ use crate::kafka::Api;
 use crate::kafka::tests::{Source, asked};
 use crate::native::{Refusal, Response};
 
-/// Bytes of a request, about.
+/// Approximate size of a request.
 const BYTES: usize = 100_000;
-/// Bytes of memory for each of them, at most: the number of a partition takes four, and its refusal is a sentence. And some that every request may take.
+/// Maximum memory per request byte: a four-byte partition index can cause a whole error message. Each request also gets
+/// a fixed allowance.
 const FACTOR: u64 = 128;
 const FIXED: u64 = 256 << 10;
 
 const LONGEST_PAUSE: u64 = 21 * MS;
 
-/// What the rig's topic is called, and a setting of it that is long.
+/// The names of the rig's topic and of a setting with a long value.
 const WORDS: &[&str] = &["topic-1", LIST, "retention.ms", "1"];
 const LIST: &str = "leader.replication.throttled.replicas";
 
@@ -33,7 +34,7 @@ fn check(rig: &mut Rig, api: Api, version: i16, seed: u64) {
         rig.run(2 * MS);
         rig.hang_up(client);
         while rig.answer_admin(usize::MAX, |_| refused()) > 0 {}
-        // Some answers come after a pause.
+        // Some responses are delayed.
         rig.run(LONGEST_PAUSE);
         rig.news.clear();
         rig.forget(client);

@@ -1,4 +1,4 @@
-//! Damage on one replica's disk that others heal.
+//! Repair of one replica's disk damage from the other replicas.
 
 use ringfence_engine::batch;
 use ringfence_engine::io::sim::{SimConfig, SimDisk};
@@ -33,13 +33,13 @@ fn rot(disk: &mut SimDisk, offset: u64) {
     assert!(disk.flip_bit(&path, pos, 3));
 }
 
-/// The device does not read the sector in which the record's batch has its middle.
+/// Makes the sector in the middle of the record's batch unreadable.
 fn spoil(disk: &mut SimDisk, offset: u64) {
     let (path, pos) = place_of(disk, offset);
     disk.spoil(&path, pos);
 }
 
-/// The segment file of a record is gone.
+/// Deletes the segment file that holds a record.
 fn lose_file(disk: &mut SimDisk, offset: u64) {
     let (path, _) = place_of(disk, offset);
     disk.lose_file(&path);
@@ -69,7 +69,7 @@ impl Nodes {
         losses.flat_map(|damage| damage.offsets).collect()
     }
 
-    /// Has a node read all that it has on disk.
+    /// Scrubs the node's whole log.
     fn scrub(&mut self, node: u32) {
         let since = self.now().wall_ms;
         self.run_until("the scrub is done", |n| {
@@ -85,7 +85,7 @@ impl Nodes {
     }
 }
 
-/// A new replica reads the leader's whole log, and the leader meets its own damage.
+/// A new replica fetches the whole log, which makes the leader find its own damage.
 #[test]
 fn a_leader_heals_itself_and_its_followers_go_on() {
     let mut nodes = Nodes::with_records();
@@ -146,7 +146,7 @@ fn what_nobody_has_stays_damaged() {
     }
     nodes.write(2, 1, 100);
     nodes.run_until("the log goes on", |n| n.log_end(3) == Offset(61));
-    // The operator gives it up on the leader, and the others follow.
+    // The operator gives up the range on the leader, and the followers do the same.
     let order = RepairOrder {
         partition: partition(),
         kind: RepairKind::Range,
@@ -168,7 +168,7 @@ fn what_nobody_has_stays_damaged() {
     assert_eq!(batch::batches(&nodes.compare()).count(), 61);
 }
 
-/// A file that is gone, sectors that the device does not read, and rot beside them: on a follower and on the leader.
+/// A missing file, unreadable sectors and adjacent bit rot, on a follower and on the leader.
 #[test]
 fn a_segment_file_is_written_anew_from_others() {
     let harms: [fn(&mut SimDisk); 4] = [
@@ -188,7 +188,7 @@ fn a_segment_file_is_written_anew_from_others() {
             nodes.scrub(node);
             nodes.run_until("nothing is damaged", |n| n.damaged(node).is_empty());
             assert!(nodes.restored(node) > 0, "case {case}, node {node}");
-            // Until a snapshot knows, a start refuses it again.
+            // Until a snapshot records the repair, recovery rejects the file again.
             nodes.run(100 * MS);
             nodes.write(1, 3, 100);
             nodes.restart(node, |_| ());
@@ -211,7 +211,7 @@ fn a_segment_file_is_written_anew_from_others() {
     }
 }
 
-/// Neither disk can read the whole segment, and together they have it.
+/// Neither disk can read the whole segment, but together they have all of it.
 #[test]
 fn two_disks_that_fail_in_different_places_make_each_other_whole() {
     let mut nodes = Nodes::with_copies(2);
@@ -243,7 +243,7 @@ fn what_nobody_can_heal_holds_up_nothing_else() {
     nodes.run_until("the rest is healed", |n| n.damaged(2) == [5]);
 }
 
-/// No replica serves the deleted front of what is damaged.
+/// No replica serves the part of the damaged range below the log start.
 #[test]
 fn damage_around_the_log_start_is_repaired() {
     let faults: [fn(&mut SimDisk); 3] = [

@@ -1,4 +1,4 @@
-//! What Kafka clients hear in moments that a real cluster passes through too quickly to be caught in them.
+//! Kafka responses in transient states that are too brief to test on a real cluster.
 
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ fn broker(node: u32, kafka_port: u16) -> BrokerInfo {
     }
 }
 
-/// The control thread is busy, or the controller gone without a word.
+/// The control thread is busy, or the controller has failed silently.
 #[test]
 fn a_client_hears_in_its_own_time_that_nothing_was_heard() {
     let mut rig = Rig::new(1);
@@ -71,7 +71,7 @@ fn a_client_hears_in_its_own_time_that_nothing_was_heard() {
     assert!(!rig.shard(0).frontend.has_kafka_deadlines());
 }
 
-/// What becomes of a batch in one version of Produce.
+/// Produces a batch with the given version of Produce, and returns the result.
 fn produced(rig: &mut Rig, version: i16, topic: TopicId, records: BufSlice) -> PartitionAppended {
     let name = rig.shard(0).metadata.topic(topic).unwrap().name.clone();
     let request = ProduceRequest {
@@ -94,7 +94,7 @@ fn produced(rig: &mut Rig, version: i16, topic: TopicId, records: BufSlice) -> P
 #[test]
 fn records_of_old_clients_and_of_wrong_clocks_are_refused_by_name() {
     let mut rig = Rig::new(1);
-    // Records of this test are of the 5th millisecond since 1970; the broker's clock is further.
+    // The test's records have the timestamp 5, far behind the broker's clock.
     let now = rig.now().wall_ms;
     let old = rig.topic(
         1,
@@ -141,7 +141,7 @@ fn records_of_old_clients_and_of_wrong_clocks_are_refused_by_name() {
     }
 }
 
-/// Until its followers were heard, a new leader does not know what is committed.
+/// A new leader does not know the high watermark until its followers have fetched.
 #[test]
 fn offsets_of_a_new_leader_come_later_and_its_successor_is_named() {
     let mut rig = Rig::new(1);
@@ -189,7 +189,7 @@ fn offsets_of_a_new_leader_come_later_and_its_successor_is_named() {
     assert_eq!(moved.error, WireError::NotLeaderOrFollower.code());
     let leader = moved.leader.expect("clients need not ask who leads");
     assert_eq!((leader.node, leader.epoch), (2, 3));
-    // Only with its address: a consumer may not know this broker yet.
+    // The new leader is named only together with its address, because a consumer may not know that broker yet.
     for (version, leader) in [(15, None), (16, Some(2))] {
         let request = FetchRequest {
             topics: vec![TopicWanted {
@@ -208,7 +208,7 @@ fn offsets_of_a_new_leader_come_later_and_its_successor_is_named() {
     }
 }
 
-/// Else a small request would make much work, and keep much memory while it waits.
+/// Otherwise a small request could cause much work, and hold much memory while it is parked.
 #[test]
 fn what_is_named_twice_is_answered_once() {
     let mut rig = Rig::new(1);
@@ -251,7 +251,7 @@ fn what_is_named_twice_is_answered_once() {
     assert_eq!(told, [1, 0]);
 }
 
-/// A consumer says which epoch it knows, and of which its last record was.
+/// A consumer sends its current leader epoch and the epoch of its last record.
 #[test]
 fn epochs_that_a_consumer_names_are_compared() {
     let mut rig = Rig::new(1);
@@ -280,7 +280,7 @@ fn epochs_that_a_consumer_names_are_compared() {
         ((2, 2, 5), 0, nothing, nothing),
         ((1, -1, 5), WireError::FencedLeaderEpoch.code(), (1, 2), nothing),
         ((3, -1, 5), WireError::UnknownLeaderEpoch.code(), nothing, nothing),
-        // It read a fourth record of the first epoch, which had three.
+        // The consumer read a fourth record in the first epoch, which has only three.
         ((2, 1, 4), 0, nothing, (1, 3)),
     ];
     for ((current_epoch, last_epoch, offset), error, leader, diverging) in cases {
@@ -311,7 +311,7 @@ fn epochs_that_a_consumer_names_are_compared() {
             (error, leader, diverging),
             "{wanted:?}"
         );
-        // Where the leader is comes with its name.
+        // The leader's address comes with its id.
         let places = answer.endpoints.unwrap_or_default();
         let places: Vec<(i32, i32)> = places.iter().map(|at| (at.node, at.port)).collect();
         assert_eq!(
@@ -325,8 +325,8 @@ fn epochs_that_a_consumer_names_are_compared() {
     }
 }
 
-/// It read another topic of this name, whose leaders had changed more often: its offsets mean nothing here. Where the new log ended
-/// below them it would notice; where not, it would miss what comes first.
+/// The consumer read an earlier topic of this name, which had higher leader epochs, so its offsets are meaningless. It
+/// would notice if the new log ended below them, but otherwise would skip the first records.
 #[test]
 fn who_read_an_earlier_topic_of_the_name_begins_anew() {
     let mut rig = Rig::new(1);
@@ -370,7 +370,7 @@ fn who_read_an_earlier_topic_of_the_name_begins_anew() {
     }
 }
 
-/// Java's tools repeat the question as soon as it is answered.
+/// The Java tools retry as soon as they get the response.
 #[test]
 fn who_looks_for_a_coordinator_is_slowed_down() {
     let mut rig = Rig::new(1);
@@ -391,7 +391,8 @@ fn who_looks_for_a_coordinator_is_slowed_down() {
     assert!(rig.now().mono - before >= 20 * MS && !rig.shard(0).frontend.has_kafka_deadlines());
 }
 
-/// A leader that died leads until the next is elected; kafka-python asks no more when it hears of a leader without an address.
+/// A dead leader stays the leader until the next election, and kafka-python stops retrying when it gets a leader
+/// without an address.
 #[test]
 fn a_leader_that_clients_cannot_dial_is_none() {
     let mut rig = Rig::new(1);
@@ -401,7 +402,7 @@ fn a_leader_that_clients_cannot_dial_is_none() {
         record.replicas = vec![2, 3, 4];
         record.leader = leader;
     }
-    // 3 is gone, and 4 has no port for them.
+    // Broker 3 is gone, and broker 4 has no Kafka port.
     rig.post(Order::Brokers {
         brokers: vec![broker(1, 9092), broker(2, 9092), broker(4, 0)],
         controller: NodeId(3),

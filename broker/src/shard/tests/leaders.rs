@@ -1,4 +1,4 @@
-//! Leaders at the edge of their reign: one with too few followers, and one that has only just begun.
+//! Leaders with too few in-sync replicas, newly elected leaders, and deposed leaders.
 
 use ringfence_engine::io::FileClass;
 use ringfence_engine::io::sim::{Fault, FaultKind, OpKind, When};
@@ -29,7 +29,7 @@ fn error(result: &WorkResult) -> Option<WireError> {
     }
 }
 
-/// A leader of two replicas, of which both have to be in sync, and a batch for it that cannot be acknowledged.
+/// A leader of two replicas with `min.insync.replicas=2`, and a batch that it cannot acknowledge.
 fn with_a_batch_that_waits(prepare: impl FnOnce(&mut Nodes)) -> Nodes {
     let mut nodes = Nodes::new(2);
     nodes.settings[0] = ("min.insync.replicas", "2");
@@ -41,7 +41,7 @@ fn with_a_batch_that_waits(prepare: impl FnOnce(&mut Nodes)) -> Nodes {
     nodes
 }
 
-/// Node 2 leaves the in-sync set: its leader is alone, and says so well before the request's time is up.
+/// Removes node 2 from the ISR, and checks that the produce fails well before its timeout.
 fn check_too_few(mut nodes: Nodes) {
     nodes.lead(1, 1, &[1], &[1]);
     nodes.run(200 * MS);
@@ -58,7 +58,7 @@ fn too_few_in_sync_is_told_to_who_waits_for_followers() {
     check_too_few(nodes);
 }
 
-/// The set shrinks while the store makes the batch's place: it is appended after that.
+/// The ISR shrinks while the store allocates space for the batch, so the append comes after the shrink.
 #[test]
 fn too_few_in_sync_is_told_to_who_waited_for_a_place() {
     let nodes = with_a_batch_that_waits(|nodes| {
@@ -70,8 +70,8 @@ fn too_few_in_sync_is_told_to_who_waited_for_a_place() {
     check_too_few(nodes);
 }
 
-/// All hear of the new leader at once, and its followers ask before its epoch is durable. An acknowledgement waits until they have
-/// asked again.
+/// All nodes learn of the new leader at once, so the followers fetch before its epoch is durable. An acknowledgement
+/// waits for their retry.
 #[test]
 fn a_new_leader_acknowledges_as_soon_as_its_epoch_is_durable() {
     const SLOW: u64 = 5;
@@ -82,7 +82,7 @@ fn a_new_leader_acknowledges_as_soon_as_its_epoch_is_durable() {
     nodes.run_until("all have it", |n| {
         (2..=3).all(|node| n.log_end(node) == Offset(3))
     });
-    // Then nothing else is on its way to the journal.
+    // Let the other journal writes finish.
     nodes.run(50 * MS);
     let slow = Fault::new(FaultKind::Stall(SLOW * MS), When::From(0)).at_most(1);
     let slow = slow.class(FileClass::Journal).kind(OpKind::Write);
@@ -107,7 +107,7 @@ fn a_new_leader_acknowledges_as_soon_as_its_epoch_is_durable() {
     assert!((SLOW..4 * SLOW).contains(&took), "{took} ms");
 }
 
-/// Whoever waits at a leader hears at once that another one leads: a producer whose batch is not everywhere, a consumer at the end of the log.
+/// A parked produce and a parked consumer fetch both fail at once when another node becomes the leader.
 #[test]
 fn who_waits_hears_that_another_node_leads() {
     let mut nodes = with_a_batch_that_waits(|_| ());
@@ -147,7 +147,7 @@ fn how_far_a_follower_is_behind_is_told() {
     nodes.lead(1, 1, &[1, 2], &[1, 2]);
     nodes.run(1_100 * MS);
     assert_eq!(nodes.stats(1).followers.get()[0].partitions, 0);
-    // Node 2 takes itself for the leader of a later epoch, and asks nobody.
+    // Node 2 believes that it leads a later epoch, so it does not fetch.
     nodes.lead(2, 2, &[1, 2], &[2]);
     nodes.write(1, 7, 1_000);
     nodes.run(1_100 * MS);

@@ -163,7 +163,7 @@ fn a_batch_is_acknowledged_when_the_journal_has_it_and_read_only_then() {
     assert_eq!(parts, [(None, batch(100).len(), Some(1))]);
 }
 
-/// A fetch of everything there is, answered at once.
+/// Fetches all available records without waiting.
 fn rig_fetch(
     rig: &mut Rig,
     client: rig::Client,
@@ -210,8 +210,8 @@ fn a_retry_is_answered_with_the_original_and_only_when_that_is_durable() {
     );
 }
 
-/// A topic that was made anew does not know its producers, which go on in the middle of their sequence. What was refused before, or
-/// elsewhere, must still come first.
+/// A recreated topic does not know its producers, which continue mid-sequence. Batches that were rejected earlier, or
+/// by another broker, must still be appended first.
 #[test]
 fn an_unknown_producer_begins_with_the_lowest_sequence_that_it_sends() {
     const AGAIN: Option<WireError> = Some(WireError::NotLeaderOrFollower);
@@ -245,11 +245,11 @@ fn an_unknown_producer_begins_with_the_lowest_sequence_that_it_sends() {
         gap,
         "never taken for a retry"
     );
-    // A new one begins at 0, whatever overtook that.
+    // A new producer starts at 0, even if a later batch arrived first.
     assert_eq!(send(&mut rig, Acks::Leader, 78, 1), AGAIN);
     assert_eq!(send(&mut rig, Acks::Leader, 78, 0), None);
     assert_eq!(send(&mut rig, Acks::Leader, 78, 1), None);
-    // What is given up holds up nobody for ever.
+    // An abandoned batch does not block its producer forever.
     assert_eq!(send(&mut rig, Acks::Leader, 79, 5), AGAIN);
     rig.run(11_000 * MS);
     assert_eq!(send(&mut rig, Acks::Leader, 79, 6), AGAIN);
@@ -377,7 +377,7 @@ fn a_long_poll_collects_until_there_is_enough_or_the_wait_is_over() {
     assert_eq!(rig.stats(0).parked_fetches.get(), 0);
 }
 
-/// Each may bring far more than there is room for; nobody waits for another, and each has at least a batch.
+/// Each fetch could return far more than the memory limit. None waits for another, and each gets at least one batch.
 #[test]
 fn many_reads_at_once_share_the_memory() {
     const ROOM: usize = 4 << 20;
@@ -432,7 +432,7 @@ fn parked_fetches_cost_no_work_and_leave_nothing_behind() {
     assert!(shard.frontend.is_idle() && shard.fetch_bytes == 0);
 }
 
-/// They wait at the shard that has the partition, which bounds them: whoever writes there is not kept out.
+/// Fetches are parked and limited on the shard that owns the partition, so they do not block its producers.
 #[test]
 fn fetches_that_wait_at_another_shard_keep_no_producer_out() {
     const COUNT: usize = 4_500;
@@ -456,7 +456,7 @@ fn fetches_that_wait_at_another_shard_keep_no_producer_out() {
     }
 }
 
-/// Each of them costs memory; whoever came last may wait.
+/// Each parked fetch costs memory, and the newest one may still wait.
 #[test]
 fn too_many_waiting_fetches_end_the_oldest_waits() {
     let mut rig = Rig::with(
@@ -795,8 +795,8 @@ fn a_mail_of_an_unknown_call_is_ignored() {
     assert!(matches!(rig.ask(client, &metadata()), Response::Metadata(_)));
 }
 
-/// An append may wait in the store for its segment's place while another leader begins: nobody but that one may say what became
-/// of it, and the partition follows only when the store has answered.
+/// An append can wait in the store for segment space while leadership moves. Only the new leader can decide its
+/// outcome, and the replica starts fetching only after the store has completed it.
 #[test]
 fn an_append_that_waited_while_another_leader_began_is_not_acknowledged() {
     let mut rig = Rig::new(1);
@@ -830,7 +830,7 @@ fn an_append_that_waited_while_another_leader_began_is_not_acknowledged() {
     rig.run(200 * MS);
     let parts = produced(rig.answer(client));
     assert_eq!(parts, [(Some(WireError::NotLeaderOrFollower), None)]);
-    // It leads again: the record stands in the log, and counts like any other.
+    // The node leads again. The record is in its log, and counts like any other.
     lead(&mut rig, 1, 3);
     let parts = produced(rig.ask(client, &produce(Acks::Leader, vec![(at(id, 0), batch(10))])));
     assert_eq!(parts, [(None, Some(1))]);

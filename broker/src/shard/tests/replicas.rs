@@ -1,5 +1,4 @@
-//! Nodes with one shard each that keep replicas of one partition. Every connection works at once; what the controller says is
-//! said by the test.
+//! Single-shard nodes that replicate one partition. Connections have no latency, and the test acts as the controller.
 
 use std::collections::{HashMap, VecDeque};
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -23,7 +22,7 @@ use crate::shard::{NodeInfo, Shard};
 use crate::stats::{CutCause, ShardStats};
 
 const STEP: u64 = 100_000;
-/// Whoever asks for work; no node has such a shard.
+/// The home shard of the test's requests. No node has such a shard.
 const ASKER: ShardId = ShardId(99);
 
 struct Node {
@@ -63,7 +62,7 @@ pub(super) fn partition() -> PartitionId {
 }
 
 impl Nodes {
-    /// Nodes 1 to `count`, all with a replica; nobody leads.
+    /// Creates nodes 1 to `count`, each with a replica and without a leader.
     pub(super) fn new(count: u32) -> Nodes {
         let nodes: Vec<u32> = (1..=count).collect();
         let disks = nodes
@@ -103,7 +102,7 @@ impl Nodes {
         &mut self.nodes[node as usize - 1]
     }
 
-    /// How often logs of the node were cut for that.
+    /// The node's number of truncations with this cause.
     fn cuts(&self, node: u32, cause: CutCause) -> u64 {
         self.stats(node).cuts[cause as usize].get()
     }
@@ -127,7 +126,7 @@ impl Nodes {
         }
     }
 
-    /// Node `leader` leads epoch `epoch` with these in sync; `hear` are told.
+    /// Makes node `leader` the leader of `epoch` with this ISR, and informs the nodes in `hear`.
     pub(super) fn lead(&mut self, leader: u32, epoch: u32, isr: &[u32], hear: &[u32]) {
         self.record.leader = Some(leader);
         self.record.leader_epoch = epoch;
@@ -137,7 +136,7 @@ impl Nodes {
         self.run(3 * MS);
     }
 
-    /// Tells a node who leads.
+    /// Sends the current partition record to a node.
     pub(super) fn tell(&mut self, node: u32) {
         let mut topic = topic(1, 1, &self.settings);
         let record = self.record.clone();
@@ -156,7 +155,7 @@ impl Nodes {
         self.step(node, Event::Mail { from, mail });
     }
 
-    /// Ends a process and starts the next one on what its disk has then.
+    /// Restarts a node on its disk, after `touch` has modified it.
     pub(super) fn restart(&mut self, node: u32, touch: impl FnOnce(&mut SimDisk)) {
         for wire in 0..self.wires.len() {
             if let Some(side) = self.wires[wire].iter().position(|end| end.node == node) {
@@ -174,7 +173,7 @@ impl Nodes {
         self.run(3 * MS);
     }
 
-    /// Appends records of `len` bytes at a leader that waits for nobody.
+    /// Appends records of `len` bytes on a leader, without waiting for followers.
     pub(super) fn write(&mut self, leader: u32, records: usize, len: usize) {
         for _ in 0..records {
             let batch = ProduceBatch {
@@ -193,7 +192,7 @@ impl Nodes {
         }
     }
 
-    /// Has a node do something.
+    /// Runs a task on a node and returns its result.
     pub(super) fn work(&mut self, node: u32, kind: WorkKind) -> WorkResult {
         self.begin(node, kind);
         for _ in 0..1_000 {
@@ -205,7 +204,7 @@ impl Nodes {
         panic!("node {node} has no answer");
     }
 
-    /// Asks a node to do something within a second.
+    /// Starts a task on a node, with a timeout of one second.
     pub(super) fn begin(&mut self, node: u32, kind: WorkKind) {
         let work = Work {
             call: CallRef { home: ASKER, call: 1 },
@@ -217,7 +216,7 @@ impl Nodes {
         self.step(node, Event::Mail { from, mail });
     }
 
-    /// What came of it, when it is over.
+    /// The task's result, if it has finished.
     pub(super) fn answer(&mut self) -> Option<WorkResult> {
         self.results.pop()
     }
@@ -388,7 +387,7 @@ impl Nodes {
         view.expect("it has a replica").log_end
     }
 
-    /// All batches of a replica as they are served; an error where one cannot be read.
+    /// Reads all batches of a replica. Fails if one is unreadable.
     pub(super) fn log(&mut self, node: u32) -> Result<Vec<u8>, String> {
         let view = self.store(node).view(partition()).expect("it has a replica");
         let (mut next, mut bytes) = (view.log_start, Vec::new());
@@ -432,7 +431,7 @@ impl Nodes {
         Ok(bytes)
     }
 
-    /// All replicas have the same log; returns it.
+    /// Asserts that all replicas have the same log, and returns it.
     pub(super) fn compare(&mut self) -> Vec<u8> {
         let first = self.log(1).expect("a healthy log");
         for node in 2..=self.nodes.len() as u32 {
@@ -449,7 +448,7 @@ impl Nodes {
     }
 }
 
-/// Every node knows every other one.
+/// Sends the broker list to every node.
 fn nodes_hear(nodes: &mut Nodes) {
     let infos = nodes.nodes.iter().zip(1..).map(|(own, node)| BrokerInfo {
         node: NodeId(node),
@@ -515,8 +514,8 @@ fn ends(nodes: &mut Nodes, node: u32) -> Vec<Option<(u32, u64)>> {
     (0..=3).map(end).collect()
 }
 
-/// The follower's table is `0@0 1@100 2@250` and the leader's `0@0 1@100 2@250 3@280`; both logs end at 300. The follower hears that they
-/// part at 280, cuts there, and fetches the rest under epoch 3.
+/// The follower's epoch table is `0@0 1@100 2@250` and the leader's `0@0 1@100 2@250 3@280`; both logs end at 300. The
+/// follower learns that they diverge at 280, truncates there, and fetches the rest in epoch 3.
 #[test]
 fn a_follower_cuts_where_its_leader_began_anew() {
     let mut nodes = Nodes::new(2);
@@ -540,7 +539,7 @@ fn a_follower_cuts_where_its_leader_began_anew() {
     assert_eq!(ends(&mut nodes, 2), whole);
     let log = nodes.compare();
     assert_eq!(batch::batches(&log).count(), 300);
-    // By the average of the segment.
+    // The byte count is estimated from the segment's average record size.
     let (told, gone) = (
         nodes.stats(2).cut_bytes[CutCause::Diverged as usize].get(),
         log.len() as u64 / 300 * 20,
@@ -551,7 +550,8 @@ fn a_follower_cuts_where_its_leader_began_anew() {
     );
 }
 
-/// Its leader would ask for it to be in sync again, and acknowledgements would wait for one that is gone.
+/// Otherwise the leader would propose the stopping broker for the ISR again, and acknowledgements would wait for it
+/// after it is gone.
 #[test]
 fn who_leaves_copies_only_what_it_has_to() {
     for (isr, goes_on) in [(&[1, 2][..], false), (&[1, 2, 3], true)] {
@@ -570,8 +570,8 @@ fn who_leaves_copies_only_what_it_has_to() {
     }
 }
 
-/// Where the topic would have anybody lead, those who follow prove nothing to a leader that the controller may have given up; else they do,
-/// and who has no followers has nobody to fear.
+/// After the controller session expires, fetches from the ISR prove leadership only if the topic forbids unclean
+/// elections. A leader without followers cannot be replaced.
 #[test]
 fn out_of_touch_with_the_controller_followers_prove_less_where_anybody_may_lead() {
     for (count, unclean, refused) in [(2, "false", false), (2, "true", true), (1, "true", false)] {
@@ -600,7 +600,8 @@ fn out_of_touch_with_the_controller_followers_prove_less_where_anybody_may_lead(
     }
 }
 
-/// A batch is taken in the last moment of the session and is on disk after it. Then it is a promise only if whoever may lead has it.
+/// A batch is appended just before the session expires and is synced after it. It is acknowledged only if every
+/// possible leader has it.
 #[test]
 fn what_is_on_disk_after_the_session_is_promised_if_others_have_it() {
     let refused = Some(WireError::NotLeaderOrFollower);
@@ -635,7 +636,7 @@ fn what_is_on_disk_after_the_session_is_promised_if_others_have_it() {
     }
 }
 
-/// The epoch in which the logs parted is none of the 100 that the leader's table holds.
+/// The logs diverged in an epoch older than the 100 in the leader's table.
 #[test]
 fn a_follower_that_parted_in_an_old_epoch_comes_back() {
     let mut nodes = Nodes::new(2);
@@ -645,7 +646,7 @@ fn a_follower_that_parted_in_an_old_epoch_comes_back() {
         nodes.write(leader, 3, 2_000);
         nodes.run_until("both have it", |n| n.log_end(1) == n.log_end(2));
     }
-    // Node 1 leads epoch 20 and 160 more; node 2 leads one of them and has records that nobody else has.
+    // Node 1 leads epoch 20 and 160 more. Node 2 leads one epoch in between, and has records that no other replica has.
     nodes.lead(2, 21, &[2], &[2]);
     nodes.write(2, 5, 2_000);
     for epoch in 22..=180 {
@@ -659,7 +660,7 @@ fn a_follower_that_parted_in_an_old_epoch_comes_back() {
         nodes.store(1).end_offset_for(partition(), question).is_err(),
         "it has to be read"
     );
-    // A consumer that says what it has is told the same as a follower.
+    // A consumer that sends its last fetched epoch gets the same divergence as a follower.
     let asked = FetchPartition {
         partition: partition(),
         epoch: None,
@@ -690,8 +691,8 @@ fn a_follower_that_parted_in_an_old_epoch_comes_back() {
     assert_eq!(batch::batches(&log).count(), 60 + 2 * 159);
 }
 
-/// Node 1 deleted its first records. By an unclean election node 2 leads, which was away, and writes on past where node 1's log begins: what
-/// it has from before is not the new leader's.
+/// Node 1 has deleted its first records. Node 2, which was down, wins an unclean election and writes past node 1's log
+/// start. Node 1's remaining records are not the new leader's.
 #[test]
 fn a_log_that_begins_behind_where_it_parts_begins_anew() {
     for deleted in [8, 10] {
@@ -727,7 +728,7 @@ fn a_log_that_begins_behind_where_it_parts_begins_anew() {
     }
 }
 
-/// Each has led more epochs alone than its table holds, and both were started anew.
+/// Each node has led more epochs alone than its table holds, and both were restarted.
 #[test]
 fn logs_with_many_epochs_of_their_own_come_together() {
     let mut nodes = Nodes::new(2);

@@ -26,7 +26,7 @@ use crate::stats::ShardStats;
 
 pub(super) const MS: u64 = 1_000_000;
 const STEP: u64 = 50_000;
-/// When a disk that hangs is a stall; short, because simulated time passes in small steps.
+/// The time after which a hanging disk counts as stalled. It is short because simulated time passes in small steps.
 pub(super) const STALL_LIMIT: u64 = 500 * MS;
 
 pub(crate) fn limits() -> Limits {
@@ -38,22 +38,22 @@ pub(crate) fn limits() -> Limits {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(super) struct Client(usize);
 
-/// What a Kafka client asked.
+/// A request that a Kafka client has sent.
 pub(super) struct Asked {
     pub(super) client: Client,
     header: kafka::Header,
 }
 
 struct Wire {
-    /// Where the connection lives now; `None` while it moves or is closed.
+    /// The connection's shard and id; `None` during a handover or after it is closed.
     at: Option<(usize, ConnId)>,
     closed: bool,
     /// Bytes the broker sent and the client has not decoded.
     inbox: Vec<u8>,
-    /// Apis of requests without an answer, by correlation.
+    /// The APIs of the requests in flight, by correlation id.
     asked: HashMap<u64, Api>,
     correlation: u64,
-    /// A buffer that the shard lent out, and how much of it is to come.
+    /// A buffer that the shard lent out, and the bytes to read into it.
     fill: Option<(AppendBuf, usize)>,
 }
 
@@ -71,7 +71,7 @@ pub(super) struct Rig {
     envelopes: VecDeque<(ShardId, Envelope)>,
     pub(super) news: Vec<(usize, News)>,
     wires: Vec<Wire>,
-    /// Connections between two shards, by descriptor.
+    /// Connections in handover, by descriptor.
     moving: HashMap<i32, Client>,
     time: u64,
     token: u64,
@@ -132,7 +132,7 @@ impl Rig {
         seat.shard.step(now, event, &mut seat.out);
     }
 
-    /// Executes what a shard decided.
+    /// Executes the effects in a shard's outbox.
     fn flush(&mut self, shard: usize) {
         let seat = &mut self.seats[shard];
         for (op, disk_op) in seat.out.disk.ops.drain(..) {
@@ -268,7 +268,7 @@ impl Rig {
         }
     }
 
-    /// An order to every shard, done; what failed.
+    /// Runs a control command on every shard. Returns the number of failures.
     pub(super) fn order(&mut self, make: impl Fn(u64) -> Order) -> usize {
         self.token += 1;
         let token = self.token;
@@ -309,19 +309,19 @@ impl Rig {
         id
     }
 
-    /// A connection to a shard that has not said Hello.
+    /// Opens a connection to a shard, without Hello.
     pub(super) fn dial(&mut self, shard: usize) -> Client {
         self.dial_at(shard, 0)
     }
 
-    /// Asks one thing as a Kafka client on a connection of its own.
+    /// Sends one Kafka request on a new connection, and returns the response.
     pub(super) fn ask_kafka<T: Field>(&mut self, api: kafka::Api, version: i16, body: &dyn Field) -> T {
         let asked = self.send_kafka(api, version, body);
         self.run(20 * MS);
         self.hear_kafka(&asked)
     }
 
-    /// The same, and control answers what it is asked for that.
+    /// Like `ask_kafka`, and also responds to the resulting requests to the control thread.
     pub(super) fn administer<T: Field>(
         &mut self,
         api: kafka::Api,
@@ -339,13 +339,13 @@ impl Rig {
         self.dial_at(0, KAFKA_LISTENER)
     }
 
-    /// Asks as a Kafka client on a connection of its own, and does not wait.
+    /// Sends a Kafka request on a new connection without waiting.
     pub(super) fn send_kafka(&mut self, api: kafka::Api, version: i16, body: &dyn Field) -> Asked {
         let client = self.dial_kafka();
         self.send_kafka_on(client, api, version, body)
     }
 
-    /// The same on a connection that is there.
+    /// Like `send_kafka`, on an existing connection.
     pub(super) fn send_kafka_on(
         &mut self,
         client: Client,
@@ -365,23 +365,23 @@ impl Rig {
         Asked { client, header }
     }
 
-    /// The answer that has come.
+    /// Decodes the response that has arrived.
     pub(super) fn hear_kafka<T: Field>(&mut self, asked: &Asked) -> T {
         let answer = BufSlice::copy_of(&std::mem::take(&mut self.wires[asked.client.0].inbox));
         kafka::read_answer(&asked.header, &answer).expect("one answer").1
     }
 
-    /// Takes a client's bytes away.
+    /// Discards the bytes that a client has received.
     pub(super) fn forget(&mut self, client: Client) {
         self.wires[client.0].inbox = Vec::new();
     }
 
-    /// Whether anything has come.
+    /// Whether the client has received anything.
     pub(super) fn has_heard(&self, client: Client) -> bool {
         !self.wires[client.0].inbox.is_empty()
     }
 
-    /// Control answers the first of what it was asked, at most so many; how many these were.
+    /// Responds to a limited number of the oldest requests to the control thread. Returns how many there were.
     pub(super) fn answer_admin(
         &mut self,
         most: usize,
@@ -419,7 +419,7 @@ impl Rig {
         Client(self.wires.len() - 1)
     }
 
-    /// A connection past its Hello.
+    /// Opens a connection and completes its Hello.
     pub(super) fn connect(&mut self, shard: usize) -> Client {
         let client = self.dial(shard);
         self.send(client, &hello(None));
@@ -431,7 +431,7 @@ impl Rig {
         self.wires[client.0].closed
     }
 
-    /// The client goes away.
+    /// Disconnects the client.
     pub(super) fn hang_up(&mut self, client: Client) {
         if let Some((shard, conn)) = self.wires[client.0].at {
             self.lose(shard, conn);
@@ -439,7 +439,7 @@ impl Rig {
         self.settle();
     }
 
-    /// The bytes of a request, noted as asked.
+    /// Encodes a request and records it as in flight.
     pub(super) fn bytes(&mut self, client: Client, request: &Request<BufSlice>) -> Vec<u8> {
         let wire = &mut self.wires[client.0];
         wire.correlation += 1;
@@ -471,7 +471,7 @@ impl Rig {
         self.settle();
     }
 
-    /// Answers that arrived since the last look, in order.
+    /// Takes the responses that have arrived, in order.
     pub(super) fn answers(&mut self, client: Client) -> Vec<Response<BufSlice>> {
         let wire = &mut self.wires[client.0];
         let mut answers = Vec::new();
@@ -484,14 +484,14 @@ impl Rig {
         answers
     }
 
-    /// The one answer that arrived.
+    /// Takes the only response that has arrived.
     pub(super) fn answer(&mut self, client: Client) -> Response<BufSlice> {
         let mut answers = self.answers(client);
         assert_eq!(answers.len(), 1, "{answers:?}");
         answers.remove(0)
     }
 
-    /// Asks and waits for the one answer.
+    /// Sends a request and waits for its response.
     pub(super) fn ask(&mut self, client: Client, request: &Request<BufSlice>) -> Response<BufSlice> {
         self.send(client, request);
         self.run(20 * MS);
@@ -616,7 +616,7 @@ pub(super) fn fetch(wait_ms: u32, min_bytes: u32, ranges: &[(PartitionId, u64)])
     })
 }
 
-/// Error, base offset of each part of a produce answer.
+/// The error and base offset of each partition in a produce response.
 pub(super) fn produced(response: Response<BufSlice>) -> Vec<(Option<crate::error::WireError>, Option<u64>)> {
     let Response::Produce(answer) = response else {
         panic!("{response:?}")
@@ -627,7 +627,7 @@ pub(super) fn produced(response: Response<BufSlice>) -> Vec<(Option<crate::error
         .collect()
 }
 
-/// Error, bytes, high watermark of each part of a fetch answer.
+/// The error, bytes and high watermark of each partition in a fetch response.
 pub(super) fn fetched(
     response: Response<BufSlice>,
 ) -> Vec<(Option<crate::error::WireError>, usize, Option<u64>)> {
@@ -644,7 +644,7 @@ pub(super) fn fetched(
 }
 
 impl Rig {
-    /// An order to every shard, not waited for.
+    /// Sends a control command to every shard without waiting.
     pub(super) fn post(&mut self, order: Order) {
         let copies: Vec<Order> = match order {
             Order::Topics { token, epoch, topics } => self
@@ -664,7 +664,7 @@ impl Rig {
         }
     }
 
-    /// A message to shard 0.
+    /// Sends a message to shard 0.
     pub(super) fn post_mail(&mut self, mail: Mail) {
         self.mail.push_back((Peer::Shard(ShardId(0)), 0, mail));
     }

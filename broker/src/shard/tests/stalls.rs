@@ -1,4 +1,4 @@
-//! A shard whose disk hangs steps aside: new records are refused at once, everything else goes on.
+//! A shard with a stalled disk rejects new records at once, and keeps serving everything else.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ fn two_shards(rig: &mut Rig) -> [PartitionId; 2] {
     parts
 }
 
-/// How shard 0 stands.
+/// The status report of shard 0.
 fn standing(rig: &mut Rig) -> ShardStanding {
     rig.news.clear();
     rig.post(Order::Report { token: 77 });
@@ -59,12 +59,12 @@ fn a_shard_whose_journal_hangs_refuses_at_once_and_says_so_until_it_answers() {
         (1, 0)
     );
 
-    // New records: refused in the step that sees them, by this shard alone.
+    // Only this shard rejects new records, and it does so in the same step.
     rig.send(other, &both(2));
     rig.run(MS);
     let parts = produced(rig.answer(other));
     assert_eq!(parts, [(Some(WireError::DiskStalled), None), (None, Some(2))]);
-    // Reads, up to what is durable, and metadata.
+    // Reads of durable records and metadata requests still work.
     let read = fetched(rig.ask(other, &fetch(0, 0, &[(hanging, 0)])));
     assert_eq!((read[0].0, read[0].2), (None, Some(1)));
     assert!(matches!(rig.ask(other, &metadata()), Response::Metadata(_)));
@@ -75,7 +75,7 @@ fn a_shard_whose_journal_hangs_refuses_at_once_and_says_so_until_it_answers() {
         told.fenced
     );
 
-    // What was on its way when it began is answered when its time is up, and nobody says that it is lost.
+    // A produce in flight when the stall began times out, which leaves its outcome open.
     rig.run(600 * MS);
     let parts = produced(rig.answer(client));
     assert_eq!(parts, [(Some(WireError::RequestTimedOut), None), (None, Some(1))]);
@@ -89,7 +89,7 @@ fn a_shard_whose_journal_hangs_refuses_at_once_and_says_so_until_it_answers() {
     assert_eq!(rig.stats(0).disk_stalls.get(), 1);
     assert!((3_000..3_100).contains(&rig.stats(0).disk_stalled_ms.get()));
     assert_eq!(standing(&mut rig).fenced, "");
-    // Sent again it is found where it was stored.
+    // The retry is recognised as a duplicate, and gets the original offset.
     assert_eq!(produced(rig.ask(client, &both(1))), [(None, Some(1)); 2]);
     assert_eq!(produced(rig.ask(client, &both(2))), [(None, Some(2)); 2]);
     let read = fetched(rig.ask(other, &fetch(0, 0, &[(hanging, 0)])));
@@ -100,7 +100,7 @@ fn a_shard_whose_journal_hangs_refuses_at_once_and_says_so_until_it_answers() {
     );
 }
 
-/// Acknowledged before the journal has it: with a journal that hangs, "soon after" would be never.
+/// Such records are acknowledged before they are synced. With a stalled journal they might never be.
 #[test]
 fn a_hanging_journal_refuses_records_of_topics_in_memory_too() {
     let mut rig = Rig::new(1);
@@ -118,7 +118,8 @@ fn a_hanging_journal_refuses_records_of_topics_in_memory_too() {
     assert_eq!(produced(rig.ask(client, &request)), [(None, Some(1))]);
 }
 
-/// Segments hang, the journal does not: clients notice when memory is full, and then within the limit.
+/// Segment writes hang but the journal works. Clients notice only when memory is full, and then get an error within the
+/// stall limit.
 #[test]
 fn write_back_that_hangs_does_not_keep_clients_waiting() {
     let mut rig = Rig::new(1);
