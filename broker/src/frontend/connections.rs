@@ -37,7 +37,7 @@ pub(super) struct Connections {
     id: ShardId,
     max_frame: u32,
     max_in_flight: u16,
-    /// A broker's connection is a session of its replicas.
+    /// Connections from other brokers. Each is a follower fetch session.
     brokers: HashMap<ConnId, Replica>,
     sessions: u64,
     leaving: HashMap<ConnId, (ShardId, HelloRequest, u64)>,
@@ -204,7 +204,7 @@ impl Connections {
         Some((arrival.peer, arrival.rest))
     }
 
-    /// The replica session that ends with the connection.
+    /// Forgets a connection, and returns the follower session that ends with it.
     pub(super) fn closed(&mut self, conn: ConnId) -> Option<Replica> {
         self.leaving.remove(&conn);
         self.brokers.remove(&conn)

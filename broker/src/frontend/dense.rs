@@ -20,7 +20,7 @@ pub(crate) const READS_SPARSE_BATCHES: u64 = 1;
 
 /// Bytes that are decompressed and written per turn.
 const TURN_BYTES: usize = 512 << 10;
-/// What setting up a decoder counts for.
+/// The budget, in bytes, that setting up a decoder costs.
 const BATCH_COST: usize = 2 << 10;
 
 #[derive(Debug, Default)]
@@ -50,7 +50,8 @@ impl DenseFetches {
         }
     }
 
-    /// Returns the response if it needs no rewriting; else [`Self::turn`] will, and it counts against its connection.
+    /// Returns the response if it needs no rewriting. Otherwise queues it for [`Self::turn`] and charges its bytes to
+    /// the connection.
     pub(super) fn pass(
         &mut self,
         listener: &mut Listener,
@@ -116,7 +117,7 @@ impl Rewrite {
         }
         let unchanged: usize = response.partitions.iter().map(|part| length(&part.records)).sum();
         let room = limits.max_bytes.saturating_sub(unchanged).max(1);
-        // Equal shares, or the first partitions would grow into the room of the others.
+        // Equal shares, or the first partitions would use up the others' budget.
         let share = room / parts.len().max(1);
         parts.iter_mut().for_each(|part| part.room = part.room.min(share));
         Rewrite {
@@ -140,7 +141,7 @@ impl Rewrite {
 
 #[derive(Debug)]
 struct Part {
-    /// Its place in the response.
+    /// Its index in the response.
     index: usize,
     from: Offset,
     room: usize,
@@ -152,11 +153,11 @@ struct Part {
 }
 
 impl Part {
-    /// A densifier stops early only where the room ends, so the output is contiguous.
+    /// A densifier stops early only at the size limit, so the output is contiguous.
     fn advance(&mut self, budget: &mut usize) -> Poll<()> {
         while self.out.len() < self.room.max(1) {
             if let Some((densifier, stored)) = &mut self.batch {
-                // The consumer reports a batch that cannot be read.
+                // An unreadable batch is passed on unchanged, and the consumer reports it.
                 let dense = ready!(densifier.advance(budget)).ok();
                 self.out.extend_from_slice(dense.as_deref().unwrap_or(stored));
                 self.batch = None;

@@ -36,7 +36,7 @@ pub(super) struct FetchPlan {
     parts: Vec<Part>,
     /// Position in the request of the first part.
     rotation: usize,
-    /// What each owner waits for, until the first response of a round.
+    /// The bytes that each owner waits for; `None` after the first response of a round.
     awaited: Option<usize>,
     may_wait: bool,
     refills: u8,
@@ -84,12 +84,12 @@ impl FetchPlan {
         self.limits.deadline
     }
 
-    /// Responds with what there is.
+    /// Makes the fetch respond with what it has, without waiting for `min_bytes`.
     pub(super) fn stop_waiting(&mut self) {
         self.may_wait = false;
     }
 
-    /// Work for the owners, once all have responded; none when the response is complete.
+    /// Returns the next round's work, once all owners have responded; empty when the response is complete.
     pub(super) fn next_round(&mut self, now: u64) -> Vec<(ShardId, WorkKind)> {
         let bytes: usize = self.parts.iter().map(|part| part.bytes).sum();
         let missing = self.limits.min_bytes.saturating_sub(bytes);
@@ -120,7 +120,7 @@ impl FetchPlan {
                 *bytes += budget.saturating_sub(part.bytes);
                 parts.push((index, part.remainder()));
             }
-            // What whole batches leave of a budget is not worth another round.
+            // Budget left over because batches are not split is not worth another round.
             let is_spent = is_read || (part.bytes > 0 && part.has_backlog());
             left = left.saturating_sub(if is_spent {
                 budget.max(part.bytes)
@@ -150,7 +150,7 @@ impl FetchPlan {
         work.collect()
     }
 
-    /// Takes an owner's response; true when the other owners have to stop waiting.
+    /// Records an owner's response. Returns whether the other owners must stop waiting.
     pub(super) fn take(&mut self, results: Vec<(u32, FetchedPartition<BufSlice>)>) -> bool {
         let mut bytes = 0;
         for (index, result) in results {
@@ -240,7 +240,7 @@ impl Part {
     fn extend(&mut self, mut result: FetchedPartition<BufSlice>) {
         if let Some(earlier) = self.result.as_mut().filter(|_| self.bytes > 0) {
             if !is_readable(&result) {
-                // Clients ignore records beside an error; their next fetch meets it again.
+                // Clients ignore records that come with an error. Their next fetch gets the error instead.
                 return;
             }
             result.records.splice(..0, earlier.records.drain(..));

@@ -14,7 +14,7 @@ use crate::native::{
 macro_rules! results {
     ($($kind:ident: $failed:expr, $response:expr;)*) => {
         impl WorkResult {
-            /// Some partition of the work; all of them have the same owner.
+            /// Any one partition of the result; all of them have the same owner.
             pub(super) fn first_partition(&self) -> Option<PartitionId> {
                 match self {
                     $(WorkResult::$kind(parts) => parts.first().map(|(_, part)| part.partition),)*
@@ -120,7 +120,7 @@ pub(super) fn errors(response: &Response<BufSlice>) -> Vec<WireError> {
     }
 }
 
-/// Puts errors at the places of items that were taken out of the request, given in ascending order.
+/// Inserts errors for the items that were removed from the request. `failed` is in ascending order of position.
 pub(super) fn insert_failed(response: &mut Response<BufSlice>, failed: Vec<(usize, PartitionId, WireError)>) {
     fn insert<T>(
         parts: &mut Vec<T>,

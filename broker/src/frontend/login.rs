@@ -58,7 +58,7 @@ pub(super) fn on_frame(
     }
 }
 
-/// Takes the result of a [`Step::Check`].
+/// Handles the result of a [`Step::Check`].
 pub(super) fn checked(
     sessions: &mut Sessions,
     conn: ConnId,

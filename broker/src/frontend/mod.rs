@@ -1,7 +1,7 @@
 //! Request handling at the shard that has the connection: both protocols, up to the work for a partition's owner.
 //!
-//! The frontend knows no partition state and no store. What it needs of them it queues as [`Action`]s, which the shard
-//! drains in order and before the next frame, so that the order of a connection's produce requests holds.
+//! The frontend has no access to partition state or the store. It queues [`Action`]s instead, which the shard drains in
+//! order and before the next frame. That preserves the order of a connection's produce requests.
 
 mod connections;
 mod dense;
@@ -55,7 +55,7 @@ use router::Router;
 use sessions::Sessions;
 use std::collections::BTreeMap;
 
-/// Number of the Kafka listener at a shard's reactor: the native one is there before it.
+/// The index of the Kafka listener in a shard's reactor. The native listener comes first.
 pub const KAFKA_LISTENER: u16 = 1;
 pub(crate) const NATIVE_LISTENER: u16 = 0;
 
@@ -70,7 +70,7 @@ pub(crate) struct Context<'a> {
 pub(crate) enum Action {
     /// Work on its own partitions; the result goes to [`Frontend::work_done`].
     Work(Work),
-    /// That work shall stop waiting.
+    /// Makes that work stop waiting.
     Hurry(CallRef),
     /// The result goes to [`Frontend::respond_to_follower`].
     FollowerFetch {
@@ -82,7 +82,7 @@ pub(crate) enum Action {
     FollowerGone(Replica),
     /// The result goes to [`Frontend::respond_with_report`].
     Report(NativeCall, PartitionId),
-    /// To any shard, this one too.
+    /// A message to any shard, including this one.
     Send(ShardId, Message),
     /// The result of [`Frontend::submit_log`].
     LogDone(Term, LogResult),
@@ -95,7 +95,7 @@ pub(crate) struct Frontend {
     connections: Connections,
     sessions: Sessions,
     authorizer: Option<Arc<Authorizer>>,
-    /// Of native requests in work.
+    /// The authorization filters of native requests in progress.
     screens: BTreeMap<(ConnId, Seq), Screen>,
     security_calls: Vec<SecurityCall>,
     failure_log: LogBudget,
@@ -200,7 +200,7 @@ impl Frontend {
                 self.sessions.open(conn, listener, peer);
                 self.review_login(now, conn);
             }
-            // The end of input. Brokers repeat their requests on a new connection; a client's are finished.
+            // End of input. A broker repeats its requests on a new connection, but a client's requests are completed.
             NetEvent::Received { conn, data: [] } if self.connections.broker(conn).is_some() => {
                 self.listener.close(conn, false, net);
             }
@@ -308,10 +308,10 @@ impl Frontend {
         ))
     }
 
-    /// On the native port it goes into an envelope, with its correlation id.
+    /// Sends a Kafka response. On the native port it is wrapped in an envelope with the same correlation id.
     fn respond_kafka(&mut self, cx: &mut Context<'_>, conn: ConnId, seq: Seq, mut frame: Vec<BufSlice>) {
         if self.listener.protocol(conn) == Some(Protocol::Native) && !frame.is_empty() {
-            // The correlation id follows the length, in whichever piece.
+            // The correlation id follows the length, and may span pieces.
             let id = frame.iter().flat_map(|piece| piece.iter()).skip(4).take(4);
             let id = id.fold(0, |id, byte| id << 8 | u64::from(*byte));
             frame = envelope::wrap(FLAG_ANSWER, id, frame);
@@ -356,7 +356,7 @@ impl Frontend {
         self.router.group_done(call, result);
     }
 
-    /// Partitions that the fetch session of a connection watches have changed.
+    /// Reports changes of partitions that a connection's fetch session watches.
     pub(crate) fn partitions_changed(&mut self, cx: &Context<'_>, conn: ConnId, partitions: &[PartitionId]) {
         self.kafka.sessions().changed(cx, conn, partitions);
     }
@@ -370,7 +370,7 @@ impl Frontend {
         );
     }
 
-    /// Works until the shard is needed; `None` when nothing is left to do.
+    /// Processes queued work until there is an action for the shard; `None` when nothing is left.
     pub(crate) fn next_action(&mut self, cx: &mut Context<'_>) -> Option<Action> {
         loop {
             if let Some(action) = self.actions.pop_front() {
@@ -414,7 +414,8 @@ impl Frontend {
         if cx.metadata.security().is_none()
             && !self.sessions.caller(conn).is_some_and(|caller| caller.is_broker)
         {
-            // Any response would be a wrong and final denial. The client tries another broker.
+            // Users and ACLs are not loaded, so any response would be a wrong and fatal denial. The client tries
+            // another broker.
             return self.listener.close(conn, true, &mut cx.out.net);
         }
         let error = match protocol {
@@ -438,7 +439,7 @@ impl Frontend {
                     );
                 }
                 Ok(frame) => {
-                    // An unknown API is refused as a Hello; the client finds it by its correlation.
+                    // The refusal of an unknown API has Hello's number; the client matches it by correlation id.
                     let api = Api::from_number(frame.header.api).unwrap_or(Api::Hello);
                     let call = NativeCall {
                         conn,
@@ -583,7 +584,7 @@ impl Frontend {
         Ok(())
     }
 
-    /// Free memory is shared with others: one fetch takes a quarter at most.
+    /// Limits one fetch to a quarter of the free memory, which other requests share.
     fn limit_bytes(&self, conn: Option<ConnId>, wanted: u32) -> u32 {
         let room = (self.listener.free_bytes_for(conn) / 4).max(1);
         (wanted as usize).min(self.limits.max_fetch_bytes).min(room) as u32
@@ -600,7 +601,7 @@ impl Frontend {
         request.max_bytes = self.limit_bytes(conn, request.max_bytes);
     }
 
-    /// Every operation of a client passes here.
+    /// Every client operation passes through here.
     fn submit(&mut self, cx: &mut Context<'_>, mut operation: Operation, reply_to: ReplyTo) {
         if let Operation::Admin(request) = &operation
             && let Request::DeleteTopic(topic) = &**request

@@ -1,4 +1,4 @@
-//! What a native request asks for, and the responses that need only metadata.
+//! Dispatch of native requests, and the responses that need only metadata.
 
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{LeaderEpoch, PartitionId};
@@ -25,7 +25,7 @@ pub(super) enum Dispatch {
     FollowerAck(Replica, Vec<Ack>),
 }
 
-/// A request after Hello; `peer` is the broker that sent it, if one did.
+/// Dispatches a request after Hello. `peer` is the sender if that is a broker.
 pub(super) fn dispatch(
     cache: &MetadataCache,
     peer: Option<Replica>,
@@ -83,7 +83,7 @@ fn invalid(message: &str) -> Refusal {
     Refusal::because(WireError::InvalidRequest, message)
 }
 
-/// A small request must not have a huge response.
+/// Removes repeated topics, so that a small request cannot have a huge response.
 pub(super) fn name_once(request: &mut MetadataRequest) {
     let (mut names, mut ids) = (
         std::collections::BTreeSet::new(),
@@ -129,7 +129,8 @@ fn metadata(cache: &MetadataCache, request: &MetadataRequest) -> MetadataAnswer 
     }
 }
 
-/// Tells a client who leads what this node does not: it need not ask, and the next request is on its way at once.
+/// Adds the current leaders of partitions that this node does not lead, so that the client can retry without a Metadata
+/// request.
 pub(super) fn name_leaders(cache: &MetadataCache, response: &mut Response<BufSlice>) {
     let leader = |(at, error): (PartitionId, Option<WireError>)| leader_now(cache, at, error?);
     match response {
@@ -145,11 +146,11 @@ pub(super) fn name_leaders(cache: &MetadataCache, response: &mut Response<BufSli
     }
 }
 
-/// Who leads a partition of which a client was refused with `error`, as far as this node knows that it is not as the client thinks.
+/// Returns the current leader if `error` means that the client's view of it is stale.
 fn leader_now(cache: &MetadataCache, at: PartitionId, error: WireError) -> Option<LeaderNow> {
     let may_be_own = match error {
         WireError::FencedLeaderEpoch => true,
-        // A leader that may be deposed takes itself for one still.
+        // A leader that may have been deposed is still the leader in its own metadata.
         WireError::NotLeaderOrFollower | WireError::UnknownTopicOrPartition => false,
         _ => return None,
     };
@@ -196,7 +197,7 @@ pub(crate) fn broker_info(node: &NodeInfo) -> BrokerInfo {
     }
 }
 
-/// A topic's settings of its own, as the wire has them.
+/// A topic's config overrides in wire form.
 fn own_settings(topic: &Topic) -> Vec<Setting> {
     let setting = |(key, value): (&str, &str)| Setting {
         key: key.to_owned(),
@@ -205,7 +206,7 @@ fn own_settings(topic: &Topic) -> Vec<Setting> {
     topic.config.overrides().map(setting).collect()
 }
 
-/// A topic's partitions, as the wire has them.
+/// A topic's partitions in wire form.
 pub(crate) fn partition_infos(topic: &Topic, shards_of: impl Fn(Option<u32>) -> u16) -> Vec<PartitionInfo> {
     let nodes = |ids: &[u32]| ids.iter().map(|id| NodeId(*id)).collect();
     (0u32..)

@@ -13,7 +13,7 @@ use crate::security::{Access, ResourceType};
 /// The only authorization error that version 1 of the protocol has.
 pub(super) const DENIED: WireError = WireError::TopicAuthorizationFailed;
 
-/// What was taken out of a request, and what has to be taken out of its response.
+/// The denied items of a request, and the filter for its response.
 #[derive(Debug)]
 pub(super) struct Screen {
     access: Access,
@@ -46,7 +46,8 @@ pub(super) fn require_cluster(access: &Access, operation: AclOperation) -> Resul
         .ok_or_else(|| denial(access, operation, "the cluster"))
 }
 
-/// Both the name and the topic that the id stands for are checked. An unknown id says nothing either.
+/// Checks both the name and the topic that the id refers to. An unknown id is checked too, so a denial does not reveal
+/// whether it exists.
 pub(super) fn require_delete(
     access: &Access,
     cache: &MetadataCache,
@@ -78,7 +79,7 @@ impl Screen {
         };
         let access = &screen.access;
         match request {
-            // Filtered in the response, or refused unless a broker's.
+            // These are filtered in the response, or refused unless they come from a broker.
             Request::Hello(_) | Request::ListTopics | Request::FetchAck(_) | Request::Session(_) => {}
             Request::Metadata(request) => {
                 screen.named = (request.scope == Scope::Listed).then_some(request.names.len());
@@ -131,7 +132,7 @@ impl Screen {
         items.retain(|item| {
             let error = match cache.topic(partition(item).topic) {
                 Some(topic) => (!self.access.topic(operation, &topic.name)).then_some(DENIED),
-                // Its owner may know the topic already, but here there is no name to check.
+                // The owner may already know the topic, but without its name it cannot be authorized here.
                 None => Some(WireError::UnknownTopicOrPartition),
             };
             self.denied
@@ -156,7 +157,7 @@ impl Screen {
         }
     }
 
-    /// Producers size their batches by that one.
+    /// `max.message.bytes` is always visible, because producers size their batches by it.
     fn shows(&self, topic: &str, key: &str) -> bool {
         key == "max.message.bytes" || self.access.allows(DescribeConfigs, ResourceType::Topic, topic)
     }

@@ -14,7 +14,7 @@ use crate::native::{
     Request, Response,
 };
 
-/// One slice of a load.
+/// The size of each read while the coordinator loads a partition.
 const READ_BYTES: u32 = 256 << 10;
 
 /// The settings that an operator may change.

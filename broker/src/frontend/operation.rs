@@ -1,4 +1,4 @@
-//! What both protocols ask of the broker, without an API number or an encoding.
+//! The operations that both protocols share, independent of API numbers and encodings.
 
 use ringfence_engine::io::ConnId;
 use ringfence_engine::io::buf::BufSlice;
@@ -15,9 +15,9 @@ use crate::native::{
 #[derive(Debug)]
 pub(crate) enum Operation {
     Produce(ProduceRequest<BufSlice>),
-    /// A consumer's.
+    /// A consumer's fetch.
     Fetch(FetchRequest),
-    /// A replica's fetch of records that it has damaged.
+    /// A replica's fetch of records to repair its damaged copy.
     Lend(FetchPartition),
     EpochEnd(Vec<EpochQuestion>),
     ListOffsets(Vec<OffsetQuestion>),
@@ -36,7 +36,7 @@ pub(crate) enum Operation {
 
 #[derive(Debug)]
 pub(crate) enum OperationResult {
-    /// Of the operations that both protocols have.
+    /// The result of an operation that both protocols have.
     Common(Response<BufSlice>),
     Group(Box<GroupResult>),
 }
@@ -71,7 +71,7 @@ pub(crate) struct NativeCall {
     pub(super) correlation: u64,
 }
 
-/// Who gets the result of an operation.
+/// The recipient of an operation's result.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum ReplyTo {
     Native(NativeCall),
@@ -81,7 +81,7 @@ pub(super) enum ReplyTo {
         request: u64,
         part: u32,
     },
-    /// `acks=0`: there is no response. An error closes the connection, which is all that its producer can notice.
+    /// `acks=0`: there is no response. An error closes the connection, which is the producer's only signal.
     Unacknowledged {
         conn: ConnId,
         seq: Seq,

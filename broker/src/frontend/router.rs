@@ -60,7 +60,7 @@ enum CallState {
     Single,
 }
 
-/// What one other shard has of ours.
+/// The outstanding work that was forwarded to one other shard.
 #[derive(Debug, Clone, Copy, Default)]
 struct Forwarded {
     bytes: usize,
@@ -69,7 +69,7 @@ struct Forwarded {
 
 /// How the items of an operation become work.
 struct Scatter<T, F> {
-    /// Empty, of the operation's kind.
+    /// An empty result of the operation's kind.
     results: WorkResult,
     deadline: u64,
     /// The partition of an item, and its bytes.
@@ -98,7 +98,7 @@ pub(super) struct Router {
     shards: u16,
     limits: Limits,
     calls: Table<Call>,
-    /// Calls that may wait for long, by connection.
+    /// Calls that may wait a long time, by connection.
     parked: BTreeSet<(ConnId, u64)>,
     /// By owner.
     forwarded: Vec<Forwarded>,
@@ -134,7 +134,8 @@ impl Router {
         self.parked.len()
     }
 
-    /// Kafka requests wait their turn; native ones, which would be refused, keep some room.
+    /// Kafka requests can queue, so they use only half the capacity. The rest is for native ones, which would be
+    /// refused.
     pub(super) fn has_admin_room(&self) -> bool {
         self.admin_calls < MAX_ADMIN_CALLS / 2
     }
@@ -288,7 +289,7 @@ impl Router {
         self.advance(cx, key);
     }
 
-    /// Gives each owner its items; those of an owner that has too much of ours fail with a retriable error.
+    /// Sends each owner its items. If an owner's forwarding quota is used up, its items fail with a retriable error.
     fn scatter<T>(
         &mut self,
         cx: &mut Context<'_>,
@@ -376,7 +377,7 @@ impl Router {
         }
     }
 
-    /// Takes an owner's result.
+    /// Handles an owner's result.
     pub(super) fn work_done(&mut self, cx: &mut Context<'_>, done: WorkDone) {
         let key = done.call.call;
         let owner = done.result.first_partition().map(|id| id.shard(self.shards));
@@ -453,7 +454,7 @@ impl Router {
         range.map(|(_, key)| *key).collect()
     }
 
-    /// Has the fetches of a connection, or of all, respond with what there is.
+    /// Makes the fetches of one connection, or of all, respond with what they have.
     pub(super) fn hurry_fetches(&mut self, conn: Option<ConnId>, out: &mut Outbox) {
         for key in self.parked_of(conn) {
             if let Some(Call {
@@ -539,7 +540,7 @@ impl Router {
         }
     }
 
-    /// Takes a block of producer ids; without one, those who wait are refused.
+    /// Handles a new block of producer ids. With `None`, the waiting requests are refused.
     pub(super) fn grant_producer_ids(&mut self, ids: Option<Range<i64>>, out: &mut Outbox) {
         if let Some(ids) = ids {
             self.producer_ids = ids;

@@ -1,4 +1,4 @@
-//! Who is at the other end of each connection: its certificate, and its SASL login.
+//! The identity of each connection's peer: its certificate and its SASL login.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -16,7 +16,7 @@ pub(super) const ILLEGAL_SASL_STATE: i16 = 34;
 
 #[derive(Debug)]
 enum Stage {
-    /// No request is taken: TLS or a password check is under way, or the login failed.
+    /// No request is accepted: a TLS handshake or password check is in progress, or the login failed.
     Blocked,
     AwaitsHandshake,
     /// After version 0 of the handshake, tokens come without a request around them.
@@ -55,7 +55,7 @@ impl Sessions {
         }
     }
 
-    /// A connection of which the transport may tell more, or has already.
+    /// Registers a plaintext connection. A TLS connection is registered by `identify`, which may come first.
     pub(super) fn open(&mut self, conn: ConnId, listener: u16, peer: SocketAddr) {
         if !self.sessions.contains_key(&conn)
             && self
@@ -107,7 +107,7 @@ impl Sessions {
             .map(|session| &session.caller)
     }
 
-    /// Without any security, a claim is all there is.
+    /// Whether the peer may act as broker `node`. Without TLS or an authorizer, its claim is trusted.
     pub(super) fn may_act_as_broker(&self, conn: ConnId, node: u32) -> bool {
         self.caller(conn)
             .and(self.sessions.get(&conn))

@@ -348,7 +348,7 @@ messages! {
         topics: Vec<String> [0..],
     }
 
-    /// The same of its assignment.
+    /// The part of a classic consumer's assignment that all its versions share.
     struct ConsumerAssignment {
         version: i16 [0..],
         topics: Vec<TopicPartitions> [0..],

@@ -24,7 +24,8 @@ impl From<Header> for RequestHeader {
 }
 
 impl RequestHeader {
-    /// A client has to be able to read ApiVersions before it knows what is served.
+    /// An ApiVersions response has no header tags, because a client must read it before it knows the supported
+    /// versions.
     fn response_has_tags(&self) -> bool {
         self.shape.flexible && self.key != Api::ApiVersions as i16
     }
@@ -55,7 +56,7 @@ impl RequestHeader {
         out.finish()
     }
 
-    /// The correlation and the body of a frame, from its length on.
+    /// Decodes the correlation id and body of a frame that includes its length.
     pub(crate) fn read_response<T: Field>(&self, frame: &BufSlice) -> Result<(i32, T), DecodeError> {
         let mut input = Reader::new(frame, LENGTH, self.shape);
         let correlation = i32::take(&mut input)?;

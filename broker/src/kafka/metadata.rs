@@ -1,14 +1,14 @@
-//! ApiVersions, Metadata, DescribeCluster, FindCoordinator: what there is, and where.
+//! ApiVersions, Metadata, DescribeCluster and FindCoordinator.
 
 use ringfence_engine::types::TopicId;
 
 use super::wire::messages;
 
-/// Stands for "not asked for" where operations that a client may do would be.
+/// The value of an authorized-operations field that was not requested.
 pub const OPERATIONS_UNKNOWN: i32 = i32::MIN;
 
 messages! {
-    /// Asks what is spoken here.
+    /// Requests the supported API versions.
     struct ApiVersionsRequest {
         software: String [3..],
         software_version: String [3..],
@@ -19,30 +19,30 @@ messages! {
         }
     }
 
-    /// What is spoken here.
+    /// The supported API versions.
     struct ApiVersionsResponse {
         error: i16 [0..],
         apis: Vec<ApiSpoken> [0..],
         throttle_ms: i32 [1..],
     }
 
-    /// One kind of request, and its versions.
+    /// The version range of one API.
     struct ApiSpoken {
         api: i16 [0..],
         first: i16 [0..],
         last: i16 [0..],
     }
 
-    /// Asks for topics.
+    /// Requests topic metadata.
     struct MetadataRequest {
-        /// None is all of them; an empty list is all in version 0 only.
+        /// `None` means all topics. An empty list means all in version 0 only.
         topics: Option<Vec<TopicNamed>> [0..],
         create_missing: bool [4..] = true,
         cluster_operations: bool [8..=10],
         topic_operations: bool [8..],
     }
 
-    /// By id where that is not zero, else by name.
+    /// A requested topic: by id if that is not zero, otherwise by name.
     struct TopicNamed {
         id: TopicId [10..],
         name: Option<String> [0..],
@@ -88,7 +88,7 @@ messages! {
         offline: Vec<i32> [5..],
     }
 
-    /// Asks for the brokers.
+    /// Requests the list of brokers.
     struct DescribeClusterRequest {
         operations: bool [0..],
         /// 1 brokers, 2 controllers.
@@ -117,7 +117,7 @@ messages! {
         fenced: bool [2..],
     }
 
-    /// Asks who coordinates groups or transactions.
+    /// Requests the coordinators of groups or transactions.
     struct FindCoordinatorRequest {
         key: String [..=3],
         /// 0 a group, 1 transactions.
@@ -136,7 +136,7 @@ messages! {
         coordinators: Vec<Coordinator> [4..],
     }
 
-    /// Of one group.
+    /// The coordinator of one key.
     struct Coordinator {
         key: String [0..],
         node: i32 [0..] = -1,

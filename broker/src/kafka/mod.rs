@@ -1,10 +1,10 @@
 //! Kafka's protocol: the messages, in exactly the versions that are served.
 //!
-//! Pure codec, like [`crate::native`]: [`open`] makes a typed request of a frame, [`answer`] makes a frame of an answer. What the
-//! requests mean is in [`crate::frontend`], where they become the same internal requests as native ones.
+//! A pure codec, like [`crate::native`]: [`open`] decodes a request frame, and [`answer`] encodes a response.
+//! [`crate::frontend`] turns the requests into the same internal operations as native ones.
 //!
-//! The messages are written down here rather than taken from a library: the one there is reserves whatever a count on the wire says,
-//! which ends the process on four bytes, and copies records into every answer. It is the yardstick of the tests.
+//! The messages are defined here because the available library allocates whatever a count on the wire claims, so four
+//! bytes can abort the process, and copies records into every response. The tests use it as the reference.
 
 pub(crate) mod extended;
 pub(crate) mod groups;
@@ -49,13 +49,14 @@ pub const LENGTH: usize = 4;
 /// A frame holds at least api, version, correlation and an empty client id.
 const LEAST: i32 = 10;
 
-/// The error that answers a version which is not spoken.
+/// The error code for an unsupported version.
 const UNSUPPORTED_VERSION: i16 = 35;
 
-/// Length of the frame that begins with `start`, its length field included; `None` while that is not all there.
+/// Returns the length of the frame that begins with `start`, including its length field; `None` until that field is
+/// complete.
 ///
 /// # Errors
-/// When it is longer than `max`, or too short to be one.
+/// When the frame is longer than `max`, or too short to be valid.
 pub fn frame_len(start: &[u8], max: usize) -> Result<Option<usize>, FrameError> {
     let Some(length) = start.first_chunk::<LENGTH>() else {
         return Ok(None);
@@ -76,7 +77,7 @@ pub fn frame_len(start: &[u8], max: usize) -> Result<Option<usize>, FrameError> 
 
 macro_rules! apis {
     ($($(#[$doc:meta])* $name:ident($request:ty) = $key:literal, $first:literal..=$last:literal, flexible $flexible:literal;)*) => {
-        /// The kinds of requests: number, versions served, from which one on they are flexible. Defined here and nowhere else.
+        /// The APIs: key, supported versions and first flexible version. Defined here and nowhere else.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
         #[repr(i16)]
         pub enum Api {
@@ -138,7 +139,7 @@ macro_rules! apis {
                 })
             }
 
-            /// What a client would ask.
+            /// A random request body.
             #[cfg(test)]
             pub(crate) fn sample(api: Api, from: &mut tests::Source) -> Box<dyn Field> {
                 match api {
@@ -151,19 +152,20 @@ macro_rules! apis {
 use apis;
 
 apis! {
-    /// Appends record batches. Versions below 3 carry older formats of records, and are refused; without them old clients would not compress.
+    /// Appends record batches. Versions below 3 carry older record formats and are refused. They are still advertised,
+    /// because old clients would otherwise not compress.
     Produce(ProduceRequest) = 0, 0..=13, flexible 9;
     /// Reads records.
     Fetch(FetchRequest) = 1, 4..=18, flexible 12;
-    /// Offsets of times.
+    /// Offsets for timestamps.
     ListOffsets(ListOffsetsRequest) = 2, 1..=11, flexible 6;
     /// Brokers, topics, leaders.
     Metadata(MetadataRequest) = 3, 0..=13, flexible 9;
     /// The broker that coordinates a group.
     FindCoordinator(FindCoordinatorRequest) = 10, 0..=6, flexible 3;
-    /// What is served.
+    /// The supported API versions.
     ApiVersions(ApiVersionsRequest) = 18, 0..=5, flexible 3;
-    /// Makes topics.
+    /// Creates topics.
     CreateTopics(CreateTopicsRequest) = 19, 2..=7, flexible 5;
     /// Deletes topics.
     DeleteTopics(DeleteTopicsRequest) = 20, 1..=6, flexible 4;
@@ -177,19 +179,19 @@ apis! {
     DescribeConfigs(DescribeConfigsRequest) = 32, 1..=4, flexible 4;
     /// Replaces settings of topics.
     AlterConfigs(AlterConfigsRequest) = 33, 0..=2, flexible 2;
-    /// Chooses data directories for replicas, of which a broker has one.
+    /// Assigns replicas to log directories; a broker has only one.
     AlterReplicaLogDirs(AlterLogDirsRequest) = 34, 1..=2, flexible 2;
-    /// What is in the data directory.
+    /// Replica sizes and free space of the log directory.
     DescribeLogDirs(LogDirsRequest) = 35, 1..=5, flexible 2;
-    /// More partitions for topics.
+    /// Adds partitions to topics.
     CreatePartitions(CreatePartitionsRequest) = 37, 0..=3, flexible 2;
-    /// Elections.
+    /// Elects partition leaders.
     ElectLeaders(ElectLeadersRequest) = 43, 0..=2, flexible 2;
     /// Changes settings of topics.
     IncrementalAlterConfigs(IncrementalAlterConfigsRequest) = 44, 0..=1, flexible 1;
-    /// Moves partitions.
+    /// Starts or cancels reassignments.
     AlterPartitionReassignments(AlterReassignmentsRequest) = 45, 0..=1, flexible 0;
-    /// Partitions on the move.
+    /// Ongoing reassignments.
     ListPartitionReassignments(ListReassignmentsRequest) = 46, 0..=0, flexible 0;
     /// The brokers.
     DescribeCluster(DescribeClusterRequest) = 60, 0..=2, flexible 0;
@@ -197,29 +199,29 @@ apis! {
     DescribeProducers(DescribeProducersRequest) = 61, 0..=0, flexible 0;
 }
 
-/// What a request begins with.
+/// A request header.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Header {
-    /// What is asked.
+    /// The API.
     pub api: Api,
-    /// In which version.
+    /// The API version.
     pub version: i16,
-    /// Repeated in the answer.
+    /// The correlation id, repeated in the response.
     pub correlation: i32,
-    /// What the client calls itself.
+    /// The client id.
     pub client: Option<String>,
 }
 
-/// What is in a frame.
+/// A decoded frame.
 #[derive(Debug)]
 pub enum Opened {
     /// A request, and how many items its lists have.
     Request(Header, Request, usize),
-    /// The question what is spoken, in a version that is not: this is the answer, in the first version (KIP-511).
+    /// An ApiVersions request in an unsupported version. This is its response, in version 0 (KIP-511).
     Newer(Vec<BufSlice>),
 }
 
-/// Why a frame is no request that is served; the connection is closed, as Kafka does.
+/// Why a frame is not a supported request. The connection is closed, as in Kafka.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {
     #[error("unknown API key {0}")]
@@ -230,7 +232,7 @@ pub enum OpenError {
     Message(#[from] DecodeError),
 }
 
-/// Reads a frame, from its length on.
+/// Decodes a request frame that includes its length.
 ///
 /// # Errors
 /// See [`OpenError`].
@@ -298,21 +300,21 @@ pub fn request(header: &Header, body: &dyn Field) -> Vec<BufSlice> {
     RequestHeader::from(header.clone()).request(body)
 }
 
-/// Reads the answer to a request, from its length on: its correlation, and what it says.
+/// Decodes the correlation id and body of a response frame that includes its length.
 ///
 /// # Errors
-/// When it is no such answer.
+/// When the frame is not a valid response of this type.
 pub fn read_answer<T: Field>(header: &Header, frame: &BufSlice) -> Result<(i32, T), DecodeError> {
     RequestHeader::from(header.clone()).read_response(frame)
 }
 
-/// The frame of an answer, in pieces: records are not copied.
+/// Encodes a response frame in pieces, without copying records.
 #[must_use]
 pub fn answer(header: &Header, body: &dyn Field) -> Vec<BufSlice> {
     RequestHeader::from(header.clone()).response(body)
 }
 
-/// What is served.
+/// The supported API versions.
 #[must_use]
 pub fn versions() -> ApiVersionsResponse {
     let public = Api::ALL.iter().map(|api| (*api as i16, api.versions()));

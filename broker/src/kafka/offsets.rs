@@ -1,9 +1,9 @@
-//! ListOffsets, OffsetForLeaderEpoch, DeleteRecords, InitProducerId, DescribeProducers: positions in logs, and who writes them.
+//! ListOffsets, OffsetForLeaderEpoch, DeleteRecords, InitProducerId and DescribeProducers.
 
 use super::wire::messages;
 
 messages! {
-    /// Which offsets belong to times?
+    /// Requests the offsets for timestamps.
     struct ListOffsetsRequest {
         replica: i32 [0..] = -1,
         isolation: i8 [2..],
@@ -11,13 +11,13 @@ messages! {
         timeout_ms: i32 [10..],
     }
 
-    /// Of one topic.
+    /// The timestamps to look up in one topic.
     struct TopicTimes {
         name: String [0..],
         partitions: Vec<PartitionTime> [0..],
     }
 
-    /// Of one partition.
+    /// The timestamp to look up in one partition.
     struct PartitionTime {
         index: i32 [0..],
         current_epoch: i32 [4..] = -1,
@@ -25,19 +25,19 @@ messages! {
         timestamp: i64 [0..],
     }
 
-    /// These.
+    /// The offsets found.
     struct ListOffsetsResponse {
         throttle_ms: i32 [2..],
         topics: Vec<TopicOffsets> [0..],
     }
 
-    /// Of one topic.
+    /// The offsets found in one topic.
     struct TopicOffsets {
         name: String [0..],
         partitions: Vec<PartitionOffset> [0..],
     }
 
-    /// Of one partition.
+    /// The offset found in one partition.
     struct PartitionOffset {
         index: i32 [0..],
         error: i16 [0..],
@@ -46,39 +46,39 @@ messages! {
         leader_epoch: i32 [4..] = -1,
     }
 
-    /// Where do epochs end?
+    /// OffsetForLeaderEpoch: requests the end offsets of leader epochs.
     struct EpochEndsRequest {
-        /// -1 a consumer; -2 was a debugging one.
+        /// -1 for a consumer; -2 for a debugging consumer.
         replica: i32 [3..] = -1,
         topics: Vec<TopicEpochs> [0..],
     }
 
-    /// Of one topic.
+    /// The epochs to look up in one topic.
     struct TopicEpochs {
         name: String [0..],
         partitions: Vec<PartitionEpoch> [0..],
     }
 
-    /// Of one partition.
+    /// The epoch to look up in one partition.
     struct PartitionEpoch {
         index: i32 [0..],
         current_epoch: i32 [2..] = -1,
         epoch: i32 [0..],
     }
 
-    /// There.
+    /// The end offsets of the requested epochs.
     struct EpochEndsResponse {
         throttle_ms: i32 [2..],
         topics: Vec<TopicEpochEnds> [0..],
     }
 
-    /// Of one topic.
+    /// The epoch ends of one topic.
     struct TopicEpochEnds {
         name: String [0..],
         partitions: Vec<PartitionEpochEnd> [0..],
     }
 
-    /// Of one partition.
+    /// The epoch end of one partition.
     struct PartitionEpochEnd {
         error: i16 [0..],
         index: i32 [0..],
@@ -92,39 +92,39 @@ messages! {
         timeout_ms: i32 [0..],
     }
 
-    /// Of one topic.
+    /// The new log starts requested for one topic.
     struct TopicCuts {
         name: String [0..],
         partitions: Vec<PartitionCut> [0..],
     }
 
-    /// Of one partition.
+    /// The new log start requested for one partition.
     struct PartitionCut {
         index: i32 [0..],
-        /// The first that stays; -1 is the high watermark.
+        /// The first offset to keep; -1 is the high watermark.
         offset: i64 [0..],
     }
 
-    /// What is left.
+    /// The log starts after the deletion.
     struct DeleteRecordsResponse {
         throttle_ms: i32 [0..],
         topics: Vec<TopicStarts> [0..],
     }
 
-    /// Of one topic.
+    /// The log starts of one topic.
     struct TopicStarts {
         name: String [0..],
         partitions: Vec<PartitionStart> [0..],
     }
 
-    /// Of one partition.
+    /// The log start of one partition.
     struct PartitionStart {
         index: i32 [0..],
         log_start: i64 [0..] = -1,
         error: i16 [0..],
     }
 
-    /// Asks for a producer id.
+    /// Requests a producer id.
     struct InitProducerIdRequest {
         transactional_id: Option<String> [0..],
         transaction_timeout_ms: i32 [0..],
@@ -132,7 +132,7 @@ messages! {
         producer_epoch: i16 [3..] = -1,
     }
 
-    /// That.
+    /// The assigned producer id and epoch.
     struct InitProducerIdResponse {
         throttle_ms: i32 [0..],
         error: i16 [0..],
@@ -140,7 +140,7 @@ messages! {
         producer_epoch: i16 [0..] = -1,
     }
 
-    /// Who writes to partitions?
+    /// Requests the idempotent producers of partitions.
     struct DescribeProducersRequest {
         topics: Vec<TopicIndexes> [0..],
     }
@@ -151,19 +151,19 @@ messages! {
         partitions: Vec<i32> [0..],
     }
 
-    /// These.
+    /// The producers of the requested partitions.
     struct DescribeProducersResponse {
         throttle_ms: i32 [0..],
         topics: Vec<TopicProducers> [0..],
     }
 
-    /// Of one topic.
+    /// The producers of one topic.
     struct TopicProducers {
         name: String [0..],
         partitions: Vec<PartitionProducers> [0..],
     }
 
-    /// Of one partition.
+    /// The producers of one partition.
     struct PartitionProducers {
         index: i32 [0..],
         error: i16 [0..],

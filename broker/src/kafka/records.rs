@@ -8,44 +8,44 @@ messages! {
     /// Batches to append.
     struct ProduceRequest {
         transactional_id: Option<String> [3..],
-        /// -1 all in sync, 1 the leader, 0 nobody, and no answer.
+        /// -1 waits for the ISR and 1 for the leader; 0 gets no response.
         acks: i16 [0..],
         timeout_ms: i32 [0..],
         topics: Vec<TopicProduced> [0..],
     }
 
-    /// Of one topic.
+    /// The batches for one topic.
     struct TopicProduced {
         name: String [0..=12],
         id: TopicId [13..],
         partitions: Vec<PartitionProduced> [0..],
     }
 
-    /// Of one partition.
+    /// The batch for one partition.
     struct PartitionProduced {
         index: i32 [0..],
         /// One batch.
         records: Records [0..],
     }
 
-    /// What became of them.
+    /// The result of each batch.
     struct ProduceResponse {
         topics: Vec<TopicAppended> [0..],
         throttle_ms: i32 [1..],
         @tagged {
-            /// Where new leaders are (KIP-951).
+            /// The addresses of new leaders (KIP-951).
             0 => endpoints: Vec<Endpoint> [10..],
         }
     }
 
-    /// Of one topic.
+    /// The results of one topic.
     struct TopicAppended {
         name: String [0..=12],
         id: TopicId [13..],
         partitions: Vec<PartitionAppended> [0..],
     }
 
-    /// Of one partition.
+    /// The result of one partition.
     struct PartitionAppended {
         index: i32 [0..],
         error: i16 [0..],
@@ -55,24 +55,24 @@ messages! {
         record_errors: Vec<RecordError> [8..],
         message: Option<String> [8..],
         @tagged {
-            /// Who leads now, where that is the trouble (KIP-951).
+            /// The current leader, after a leadership error (KIP-951).
             0 => leader: LeaderNow [10..],
         }
     }
 
-    /// A record that is the reason of an error.
+    /// A record that caused an error.
     struct RecordError {
         index: i32 [8..],
         message: Option<String> [8..],
     }
 
-    /// Who leads a partition.
+    /// A partition's current leader and leader epoch.
     struct LeaderNow {
         node: i32 [0..] = -1,
         epoch: i32 [0..] = -1,
     }
 
-    /// Where a broker is.
+    /// A broker's address.
     struct Endpoint {
         node: i32 [0..],
         host: String [0..],
@@ -99,20 +99,20 @@ messages! {
         }
     }
 
-    /// Who asks, when that is no consumer.
+    /// Identifies a fetching follower.
     struct ReplicaState {
         node: i32 [0..] = -1,
         epoch: i64 [0..] = -1,
     }
 
-    /// Of one topic.
+    /// The partitions to fetch from one topic.
     struct TopicWanted {
         name: String [..=12],
         id: TopicId [13..],
         partitions: Vec<PartitionWanted> [0..],
     }
 
-    /// Of one partition.
+    /// The fetch position and limit of one partition.
     struct PartitionWanted {
         index: i32 [0..],
         /// The leader epoch that the client knows; -1 is any.
@@ -123,49 +123,50 @@ messages! {
         max_bytes: i32 [0..],
     }
 
-    /// What an incremental session does not want any more.
+    /// Partitions to remove from an incremental fetch session.
     struct TopicForgotten {
         name: String [..=12],
         id: TopicId [13..],
         partitions: Vec<i32> [7..],
     }
 
-    /// What was read.
+    /// The fetched records.
     struct FetchResponse {
         throttle_ms: i32 [1..],
         error: i16 [7..],
-        /// 0: every fetch names all it wants.
+        /// The fetch session id; 0 without a session.
         session: i32 [7..],
         topics: Vec<TopicFetched> [0..],
         @tagged {
-            /// Where new leaders are (KIP-951).
+            /// The addresses of new leaders (KIP-951).
             0 => endpoints: Vec<Endpoint> [16..],
         }
     }
 
-    /// Of one topic.
+    /// The data fetched from one topic.
     struct TopicFetched {
         name: String [..=12],
         id: TopicId [13..],
         partitions: Vec<PartitionFetched> [0..],
     }
 
-    /// Of one partition.
+    /// The data fetched from one partition.
     struct PartitionFetched {
         index: i32 [0..],
         error: i16 [0..],
         high_watermark: i64 [0..] = -1,
-        /// Without transactions the high watermark.
+        /// Equals the high watermark, because there are no transactions.
         last_stable: i64 [4..] = -1,
         log_start: i64 [5..] = -1,
         aborted: Option<Vec<Aborted>> [4..],
         preferred_replica: i32 [11..] = -1,
         records: Records [0..],
         @tagged {
-            /// Where the log parts from the one that the client read.
+            /// Where this log diverges from the one that the client read.
             0 => diverging: DivergingEpoch [12..],
-            /// Who leads now, where that is the trouble (KIP-951). The field is as old as 12, but `endpoints` is not: who only
-            /// hears the number of a broker that it does not know yet may give up (kafka-python 3.0.12).
+            /// The current leader, after a leadership error (KIP-951). Kafka has the field from version 12, but
+            /// `endpoints` only from 16, and a client that gets the id of an unknown broker without its address may
+            /// give up (kafka-python 3.0.12).
             1 => leader: LeaderNow [16..],
         }
     }
@@ -176,7 +177,7 @@ messages! {
         first_offset: i64 [0..],
     }
 
-    /// The largest epoch that both know, and its end here.
+    /// The largest epoch that both logs share, and its end offset on this broker.
     struct DivergingEpoch {
         epoch: i32 [0..] = -1,
         end: i64 [0..] = -1,

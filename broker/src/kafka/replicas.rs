@@ -1,60 +1,60 @@
-//! Where replicas are, who leads, and what they take: ElectLeaders, reassignments, log directories.
+//! ElectLeaders, partition reassignments and log directories.
 
 use super::offsets::TopicIndexes;
 use super::wire::messages;
 
 messages! {
-    /// Asks for elections.
+    /// Requests leader elections.
     struct ElectLeadersRequest {
         /// 0 the preferred leader, 1 an unclean one.
         kind: i8 [1..],
-        /// None is all.
+        /// `None` means all partitions.
         topics: Option<Vec<TopicIndexes>> [0..],
         timeout_ms: i32 [0..],
     }
 
-    /// What came of them.
+    /// The election results.
     struct ElectLeadersResponse {
         throttle_ms: i32 [0..],
         error: i16 [1..],
         topics: Vec<TopicElected> [0..],
     }
 
-    /// Of one topic.
+    /// The election results of one topic.
     struct TopicElected {
         name: String [0..],
         partitions: Vec<PartitionResult> [0..],
     }
 
-    /// Of one partition.
+    /// The result of one partition.
     struct PartitionResult {
         index: i32 [0..],
         error: i16 [0..],
         message: Option<String> [0..],
     }
 
-    /// Moves partitions.
+    /// Starts or cancels reassignments.
     struct AlterReassignmentsRequest {
         timeout_ms: i32 [0..],
-        /// Whether there may be another number of replicas afterwards.
+        /// Whether the replication factor may change.
         other_factor: bool [1..] = true,
         topics: Vec<TopicToMove> [0..],
     }
 
-    /// Of one topic.
+    /// The reassignments of one topic.
     struct TopicToMove {
         name: String [0..],
         partitions: Vec<PartitionToMove> [0..],
     }
 
-    /// Of one partition.
+    /// The reassignment of one partition.
     struct PartitionToMove {
         index: i32 [0..],
-        /// None takes a move back.
+        /// The target replicas; `None` cancels the reassignment.
         replicas: Option<Vec<i32>> [0..],
     }
 
-    /// What came of it.
+    /// The result of each reassignment request.
     struct AlterReassignmentsResponse {
         throttle_ms: i32 [0..],
         other_factor: bool [1..] = true,
@@ -63,20 +63,20 @@ messages! {
         topics: Vec<TopicMoved> [0..],
     }
 
-    /// Of one topic.
+    /// The results of one topic.
     struct TopicMoved {
         name: String [0..],
         partitions: Vec<PartitionResult> [0..],
     }
 
-    /// What moves?
+    /// Requests the ongoing reassignments.
     struct ListReassignmentsRequest {
         timeout_ms: i32 [0..],
-        /// None is all.
+        /// `None` means all partitions.
         topics: Option<Vec<TopicIndexes>> [0..],
     }
 
-    /// This.
+    /// The ongoing reassignments.
     struct ListReassignmentsResponse {
         throttle_ms: i32 [0..],
         error: i16 [0..],
@@ -84,13 +84,13 @@ messages! {
         topics: Vec<TopicMoving> [0..],
     }
 
-    /// Of one topic.
+    /// The ongoing reassignments of one topic.
     struct TopicMoving {
         name: String [0..],
         partitions: Vec<PartitionMoving> [0..],
     }
 
-    /// Of one partition.
+    /// The ongoing reassignment of one partition.
     struct PartitionMoving {
         index: i32 [0..],
         replicas: Vec<i32> [0..],
@@ -98,42 +98,42 @@ messages! {
         removing: Vec<i32> [0..],
     }
 
-    /// Chooses data directories for replicas.
+    /// Assigns replicas to log directories.
     struct AlterLogDirsRequest {
         dirs: Vec<LogDirChosen> [0..],
     }
 
-    /// One of them.
+    /// A log directory and the replicas assigned to it.
     struct LogDirChosen {
         path: String [0..],
         topics: Vec<TopicIndexes> [0..],
     }
 
-    /// What came of it.
+    /// The result of each log directory assignment.
     struct AlterLogDirsResponse {
         throttle_ms: i32 [0..],
         topics: Vec<TopicPlaced> [0..],
     }
 
-    /// Of one topic.
+    /// The results of one topic.
     struct TopicPlaced {
         name: String [0..],
         partitions: Vec<PartitionPlaced> [0..],
     }
 
-    /// Of one partition.
+    /// The result of one partition.
     struct PartitionPlaced {
         index: i32 [0..],
         error: i16 [0..],
     }
 
-    /// What is in the data directory?
+    /// Requests replica sizes and disk space.
     struct LogDirsRequest {
-        /// None is all.
+        /// `None` means all partitions.
         topics: Option<Vec<TopicIndexes>> [0..],
     }
 
-    /// This.
+    /// The broker's log directories.
     struct LogDirsResponse {
         throttle_ms: i32 [0..],
         error: i16 [3..],
@@ -152,13 +152,13 @@ messages! {
         }
     }
 
-    /// Of one topic.
+    /// The replica sizes of one topic.
     struct TopicSizes {
         name: String [0..],
         partitions: Vec<PartitionSize> [0..],
     }
 
-    /// Of one partition.
+    /// The size of one replica.
     struct PartitionSize {
         index: i32 [0..],
         bytes: i64 [0..],

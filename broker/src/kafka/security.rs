@@ -201,7 +201,7 @@ messages! {
         throttle_ms: i32 [0..],
         error: i16 [0..],
         message: Option<String> [0..],
-        /// Never any, so their layout is left out.
+        /// Always empty or null, so the entries' layout is not defined.
         entries: Option<Vec<Blob>> [0..],
     }
 }

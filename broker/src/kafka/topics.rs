@@ -5,14 +5,14 @@ use ringfence_engine::types::TopicId;
 use super::wire::messages;
 
 messages! {
-    /// Makes topics.
+    /// Creates topics.
     struct CreateTopicsRequest {
         topics: Vec<TopicToMake> [0..],
         timeout_ms: i32 [0..],
         validate_only: bool [1..],
     }
 
-    /// One of them.
+    /// A topic to create.
     struct TopicToMake {
         name: String [0..],
         /// -1 is the default.
@@ -23,7 +23,7 @@ messages! {
         settings: Vec<SettingGiven> [0..],
     }
 
-    /// Which brokers a partition shall have.
+    /// The replica assignment of one partition.
     struct Assignment {
         index: i32 [0..],
         brokers: Vec<i32> [0..],
@@ -35,13 +35,13 @@ messages! {
         value: Option<String> [0..],
     }
 
-    /// What came of it.
+    /// The result of each topic creation.
     struct CreateTopicsResponse {
         throttle_ms: i32 [2..],
         topics: Vec<TopicMade> [0..],
     }
 
-    /// Of one topic.
+    /// The result of one topic.
     struct TopicMade {
         name: String [0..],
         id: TopicId [7..],
@@ -68,19 +68,19 @@ messages! {
         timeout_ms: i32 [0..],
     }
 
-    /// By name, or by id where there is none.
+    /// A topic to delete, by name or by id.
     struct TopicToDelete {
         name: Option<String> [6..],
         id: TopicId [6..],
     }
 
-    /// What came of it.
+    /// The result of each topic deletion.
     struct DeleteTopicsResponse {
         throttle_ms: i32 [1..],
         topics: Vec<TopicDeleted> [0..],
     }
 
-    /// Of one topic.
+    /// The result of one topic.
     struct TopicDeleted {
         name: Option<String> [0..],
         id: TopicId [6..],
@@ -88,17 +88,17 @@ messages! {
         message: Option<String> [5..],
     }
 
-    /// Gives topics more partitions.
+    /// Adds partitions to topics.
     struct CreatePartitionsRequest {
         topics: Vec<TopicToGrow> [0..],
         timeout_ms: i32 [0..],
         validate_only: bool [0..],
     }
 
-    /// One of them.
+    /// A topic to add partitions to.
     struct TopicToGrow {
         name: String [0..],
-        /// All of them, the present ones too.
+        /// The new partition count, including the existing partitions.
         total: i32 [0..],
         assignments: Option<Vec<Brokers>> [0..],
     }
@@ -108,41 +108,41 @@ messages! {
         brokers: Vec<i32> [0..],
     }
 
-    /// What came of it.
+    /// The results of CreatePartitions.
     struct CreatePartitionsResponse {
         throttle_ms: i32 [0..],
         topics: Vec<TopicGrown> [0..],
     }
 
-    /// Of one topic.
+    /// The result of one topic.
     struct TopicGrown {
         name: String [0..],
         error: i16 [0..],
         message: Option<String> [0..],
     }
 
-    /// Asks for settings.
+    /// Requests settings.
     struct DescribeConfigsRequest {
         resources: Vec<ResourceWanted> [0..],
         synonyms: bool [1..],
         documentation: bool [3..],
     }
 
-    /// Of one topic or broker.
+    /// A topic or broker to describe.
     struct ResourceWanted {
         kind: i8 [0..],
         name: String [0..],
-        /// None is all.
+        /// `None` means all keys.
         keys: Option<Vec<String>> [0..],
     }
 
-    /// These.
+    /// The requested settings.
     struct DescribeConfigsResponse {
         throttle_ms: i32 [0..],
         resources: Vec<ResourceDescribed> [0..],
     }
 
-    /// Of one topic or broker.
+    /// The settings of one topic or broker.
     struct ResourceDescribed {
         error: i16 [0..],
         message: Option<String> [0..],
@@ -163,20 +163,20 @@ messages! {
         documentation: Option<String> [3..],
     }
 
-    /// Where a value comes from, or would.
+    /// One source of a setting's value, whether effective or overridden.
     struct Synonym {
         name: String [0..],
         value: Option<String> [0..],
         source: i8 [0..],
     }
 
-    /// Changes settings, the others stay.
+    /// Changes the named settings and keeps the others.
     struct IncrementalAlterConfigsRequest {
         resources: Vec<ResourceToAlter> [0..],
         validate_only: bool [0..],
     }
 
-    /// Of one topic or broker.
+    /// The changes to one topic or broker.
     struct ResourceToAlter {
         kind: i8 [0..],
         name: String [0..],
@@ -186,31 +186,31 @@ messages! {
     /// One change.
     struct SettingChange {
         name: String [0..],
-        /// 0 set, 1 back to the default, 2 append to a list, 3 take out of it.
+        /// 0 set, 1 reset to the default, 2 append to a list, 3 subtract from a list.
         operation: i8 [0..],
         value: Option<String> [0..],
     }
 
-    /// Gives topics these settings and no others.
+    /// Replaces all config overrides of topics.
     struct AlterConfigsRequest {
         resources: Vec<ResourceToSet> [0..],
         validate_only: bool [0..],
     }
 
-    /// Of one topic or broker.
+    /// The new settings of one topic or broker.
     struct ResourceToSet {
         kind: i8 [0..],
         name: String [0..],
         settings: Vec<SettingGiven> [0..],
     }
 
-    /// What came of either.
+    /// The response to AlterConfigs and IncrementalAlterConfigs.
     struct AlterConfigsResponse {
         throttle_ms: i32 [0..],
         resources: Vec<ResourceAltered> [0..],
     }
 
-    /// Of one topic or broker.
+    /// The result of one topic or broker.
     struct ResourceAltered {
         error: i16 [0..],
         message: Option<String> [0..],

@@ -1,18 +1,18 @@
-//! Reading and writing Kafka's messages: big-endian, and in two shapes. From a version on, which differs by api, a message is
-//! *flexible*: lengths are varints, and each structure ends with tagged fields, of which unknown ones are skipped.
+//! Kafka's big-endian wire encoding. From a version that differs by API, a message is *flexible*: lengths are varints,
+//! and each structure ends with tagged fields, of which unknown ones are skipped.
 //!
-//! Decoding takes no more memory than a small multiple of the bytes that are there, whatever lengths and counts say: items are
-//! counted against [`MOST_ITEMS`], and nothing is reserved that the rest of the message could not fill. Records are never copied:
-//! they stay slices of the frame, both ways.
+//! Decoding allocates at most a small multiple of the input, whatever its lengths and counts claim: items count against
+//! [`MOST_ITEMS`], and nothing is reserved that the rest of the message could not fill. Records are never copied in
+//! either direction, but stay slices of the frame.
 
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::TopicId;
 use thiserror::Error;
 
-/// Most items of all lists of one message together: partitions, topics, settings.
+/// The maximum total number of list items in one message, such as partitions, topics and settings.
 pub const MOST_ITEMS: usize = 1 << 20;
 
-/// Why bytes are no such message. There is no way to go on after that: the connection is closed.
+/// Why a message cannot be decoded. The connection is closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum DecodeError {
     #[error("the message ends inside a value")]
@@ -31,7 +31,7 @@ pub enum DecodeError {
 
 type Result<T> = std::result::Result<T, DecodeError>;
 
-/// Shape of a message.
+/// The version and encoding of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shape {
     /// Version of the api.
@@ -48,11 +48,11 @@ impl Shape {
     };
 }
 
-/// Takes values out of a message.
+/// Decodes values from a message.
 #[derive(Debug)]
 pub struct Reader<'a> {
     frame: &'a [u8],
-    /// The same bytes, where records can refer to them.
+    /// The same bytes as a shared buffer, so that records can be sliced without copying.
     shared: Option<&'a BufSlice>,
     at: usize,
     items: usize,
@@ -61,7 +61,7 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Begins at `at` of a frame.
+    /// Starts reading `frame` at the position `at`.
     #[must_use]
     pub fn new(frame: &'a BufSlice, at: usize, shape: Shape) -> Reader<'a> {
         Reader {
@@ -117,7 +117,7 @@ impl<'a> Reader<'a> {
     /// A varint of up to 32 bits.
     ///
     /// # Errors
-    /// When it is longer, or not all there.
+    /// When it is longer or truncated.
     pub fn varint(&mut self) -> Result<u32> {
         let mut value = 0u64;
         for shift in (0..35).step_by(7) {
@@ -147,10 +147,10 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Text as it stands in headers, which stay in the old shape.
+    /// Reads a nullable string in the non-flexible encoding, which headers always use.
     ///
     /// # Errors
-    /// When it is not all there, or no text.
+    /// When it is truncated or not UTF-8.
     pub fn old_text(&mut self) -> Result<Option<String>> {
         match i64::from(i16::take(self)?) {
             -1 => Ok(None),
@@ -166,15 +166,15 @@ impl<'a> Reader<'a> {
         Ok(text.to_owned())
     }
 
-    /// Skips what no version here knows.
+    /// Skips the tagged fields.
     ///
     /// # Errors
-    /// When it is not all there.
+    /// When they are truncated.
     pub fn skip_tagged(&mut self) -> Result<()> {
         self.tagged(|_, _| Ok(false))
     }
 
-    /// Hands the tagged fields out by number; `take` says whether it has read one.
+    /// Calls `take` with the tag of each tagged field, and skips whatever it does not read.
     pub(crate) fn tagged(&mut self, mut take: impl FnMut(&mut Self, u32) -> Result<bool>) -> Result<()> {
         for _ in 0..self.varint()? {
             let (tag, length) = (self.varint()?, self.varint()? as usize);
@@ -192,7 +192,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Puts an answer together: what is written, and records between it, which are only referred to.
+/// Encodes a message as pieces: written bytes, with references to records between them.
 #[derive(Debug)]
 pub struct Writer {
     done: Vec<BufSlice>,
@@ -202,7 +202,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Nothing yet.
+    /// An empty writer.
     #[must_use]
     pub fn new(shape: Shape) -> Writer {
         Writer {
@@ -232,7 +232,7 @@ impl Writer {
         }
     }
 
-    /// Writes tagged fields that are there, by rising number.
+    /// Writes the tagged fields that are present. They must be in ascending order of tag.
     pub(crate) fn tagged(&mut self, fields: &[(u32, Option<&dyn Field>)]) {
         let there = fields.iter().filter_map(|(tag, field)| Some((*tag, (*field)?)));
         self.varint(there.clone().count() as u32);
@@ -250,7 +250,7 @@ impl Writer {
         self.bytes
     }
 
-    /// Everything in pieces, with the length of all in front of them.
+    /// Returns the frame in pieces, starting with its length.
     #[must_use]
     pub fn finish(mut self) -> Vec<BufSlice> {
         let length: usize = self.done.iter().map(|piece| piece.len()).sum::<usize>() + self.bytes.len();
@@ -270,15 +270,15 @@ impl Writer {
 
 /// A value in a message.
 pub trait Field {
-    /// Takes it out.
+    /// Decodes the value.
     ///
     /// # Errors
-    /// When the bytes are no such value.
+    /// When the bytes are not a valid value.
     fn take(input: &mut Reader<'_>) -> Result<Self>
     where
         Self: Sized;
 
-    /// Writes it.
+    /// Encodes the value.
     fn put(&self, out: &mut Writer);
 }
 
@@ -321,7 +321,7 @@ impl Field for TopicId {
 impl Field for Option<String> {
     fn take(input: &mut Reader<'_>) -> Result<Option<String>> {
         let length = input.length(|input| i16::take(input).map(i64::from))?;
-        // Kafka takes no longer ones, though the flexible shape could say more.
+        // Kafka refuses longer strings, although the flexible encoding could express them.
         match length {
             Some(length) if length > i16::MAX as usize => Err(DecodeError::Length(length as i64)),
             length => length.map(|length| input.text(length)).transpose(),
@@ -335,7 +335,7 @@ impl Field for Option<String> {
     }
 }
 
-/// A message for people may be longer than a length here can say.
+/// Truncates free text, such as an error message, to the maximum string length.
 fn shortened(text: &str) -> &str {
     let mut end = text.len().min(i16::MAX as usize);
     while !text.is_char_boundary(end) {
@@ -382,7 +382,7 @@ impl<T: Field> Field for Option<Vec<T>> {
 
 impl<T: Field> Field for Vec<T> {
     fn take(input: &mut Reader<'_>) -> Result<Vec<T>> {
-        // Some clients say null for none.
+        // Some clients send null for an empty list.
         Ok(<Option<Vec<T>> as Field>::take(input)?.unwrap_or_default())
     }
 
@@ -433,12 +433,12 @@ impl<T: Field> Field for Nullable<T> {
     }
 }
 
-/// Record batches, as slices of where they are.
+/// Record batches, as slices of the buffers that hold them.
 #[derive(Debug, Clone, Default)]
 pub struct Records(pub Vec<BufSlice>);
 
 impl Records {
-    /// Their bytes.
+    /// The total size in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.iter().map(|piece| piece.len()).sum()
@@ -464,7 +464,7 @@ impl Field for Records {
     }
 
     fn put(&self, out: &mut Writer) {
-        // None at all is an empty piece, never null: some clients take null for an error.
+        // No records are written as length 0, never null, because some clients treat null as an error.
         out.length(Some(self.len()), |out, length| length.put(out));
         if !self.is_empty() {
             let before = std::mem::take(&mut out.bytes);
@@ -475,9 +475,9 @@ impl Field for Records {
     }
 }
 
-/// Defines structures by their fields in order, each with the versions that have it; where it is missing it has its default, or what
-/// follows `=`. Tagged fields are written when they are there. `@unstored` fields came after a structure was published, which cannot gain
-/// members: they are written as constants and skipped when read.
+/// Defines structures by their fields in order, each with its version range. In other versions a field has its default,
+/// or the value after `=`. Tagged fields are written when present. `@unstored` fields were added after a public
+/// structure was released, which cannot gain members: they are written as constants and skipped when read.
 macro_rules! messages {
     ($(
         $(#[$doc:meta])*

@@ -1,6 +1,7 @@
-//! Replicas that people choose for new partitions, instead of leaving that to the cluster.
+//! Validation of manual replica assignments for new partitions.
 //!
-//! An assignment has the brokers of each new partition in order of index, the preferred leader first; an empty one chooses nothing.
+//! An assignment lists the replicas of each new partition in index order, preferred leader first. An empty one leaves
+//! the placement to the cluster.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,7 @@ fn refuse<T>(message: String) -> Result<T, TopicError> {
     Err(TopicError::Assignment(message))
 }
 
-/// Checks that a partition can be on these brokers, `homes` being all that take new ones.
+/// Checks that `replicas` are distinct and all among `available`, the brokers that accept new partitions.
 pub(crate) fn check_brokers(replicas: &[NodeId], homes: &[u32]) -> Result<(), TopicError> {
     let distinct: BTreeSet<u32> = replicas.iter().map(|node| node.0).collect();
     let named = || {
@@ -40,10 +41,10 @@ fn check(assignment: &[Vec<NodeId>], factor: usize, homes: &[u32]) -> Result<(),
         .try_for_each(|replicas| check_brokers(replicas, homes))
 }
 
-/// The number of partitions and of replicas that a new topic's assignment comes to, if it has one.
+/// Returns the partition count and replication factor that a new topic's assignment implies, if it has one.
 ///
 /// # Errors
-/// When the request counts them too, or its replicas cannot be there.
+/// When the request also sets either number, or the assignment is invalid.
 pub(crate) fn of_new(request: &CreateTopic, homes: &[u32]) -> Result<Option<(u32, u16)>, TopicError> {
     let Some(first) = request.assignment.first() else {
         return Ok(None);
@@ -55,14 +56,14 @@ pub(crate) fn of_new(request: &CreateTopic, homes: &[u32]) -> Result<Option<(u32
         return refuse("a partition has no replicas".to_owned());
     }
     check(&request.assignment, first.len(), homes)?;
-    // No more than brokers, which are distinct; `check_partitions` sees to the other one.
+    // Replicas are distinct brokers, so their count fits. `check_partitions` bounds the partition count.
     Ok(Some((request.assignment.len() as u32, first.len() as u16)))
 }
 
 /// Checks the assignment, if there is one, of `added` partitions of a topic with `factor` replicas.
 ///
 /// # Errors
-/// When it is for another number of them, or its replicas cannot be there.
+/// When it covers a different number of partitions, or is invalid.
 pub(crate) fn check_added(
     assignment: &[Vec<NodeId>],
     added: u32,

@@ -18,38 +18,38 @@ use crate::table::Map;
 /// What a shard knows about its node.
 #[derive(Debug, Clone, Default)]
 pub struct NodeInfo {
-    /// The cluster.
+    /// The cluster id.
     pub cluster: ClusterId,
-    /// The node.
+    /// The node id.
     pub node: NodeId,
-    /// Its boot generation.
+    /// The node's boot generation.
     pub generation: u64,
-    /// Host that clients dial.
+    /// The advertised host.
     pub host: String,
-    /// Native port that clients dial.
+    /// The advertised native port.
     pub port: u16,
     /// Shards of the node.
     pub shards: u16,
-    /// Where Kafka clients dial, when the node serves them.
+    /// The advertised Kafka address, if the node has a Kafka listener.
     pub kafka: Option<HostPort>,
-    /// Where the node stands; may be empty.
+    /// The node's rack; may be empty.
     pub rack: String,
-    /// Whether a topic that a Kafka client asks for is made when it is missing.
+    /// Whether a missing topic is created automatically when a Kafka client requests it.
     pub creates_topics: bool,
-    /// The data directory, as people know it.
+    /// The path of the data directory, for display.
     pub data_dir: String,
-    /// How much space it has.
+    /// Total and free space of the data directory.
     pub space: Arc<DiskSpace>,
-    /// What was set for the node.
+    /// The settings that were configured explicitly.
     pub settings: Arc<BTreeMap<String, String>>,
 }
 
 #[derive(Debug)]
 pub(crate) struct MetadataCache {
     node: NodeInfo,
-    /// Of a shard's listeners, by index.
+    /// Names of the shard's listeners, by index.
     listener_names: Vec<String>,
-    /// `None` while a node that needs them waits for its users and ACLs.
+    /// `None` while a node that needs users and ACLs has not loaded them yet.
     security: Option<Arc<SecurityState>>,
     by_id: Map<TopicId, Arc<Topic>>,
     /// Clients choose the names, so the hash is keyed. Its order is random, and is never used.
@@ -58,7 +58,7 @@ pub(crate) struct MetadataCache {
     brokers: BTreeMap<u32, BrokerInfo>,
     controller: NodeId,
     is_clustered: bool,
-    /// Bytes of names that were looked up: what a request may not multiply.
+    /// Total bytes of the names looked up. Tests use it to check that a request cannot amplify this work.
     #[cfg(test)]
     pub(crate) looked_up: std::cell::Cell<usize>,
     throttle: u64,
@@ -90,7 +90,7 @@ impl MetadataCache {
         self.security = Some(state);
     }
 
-    /// Where the clients of one of this shard's listeners reach a broker.
+    /// Returns the address of `broker` for clients of one of this shard's listeners.
     pub(crate) fn endpoint<'a>(&'a self, broker: &'a BrokerInfo, listener: u16) -> Option<(&'a str, u16)> {
         match usize::from(listener) {
             0 => Some((&broker.host, broker.port)),
@@ -133,7 +133,7 @@ impl MetadataCache {
         self.topics_version
     }
 
-    /// Of each partition the newest record stays, whatever came late.
+    /// Inserts or replaces a topic. Each partition keeps its newest record, even if updates arrive out of order.
     pub(crate) fn put_topic(&mut self, mut topic: Arc<Topic>) {
         let version = |record: &PartitionRecord| (record.leader_epoch, record.partition_epoch);
         let known = self
@@ -195,7 +195,7 @@ impl MetadataCache {
         self.is_clustered = true;
     }
 
-    /// Whether the node belongs to a cluster and has not heard of its topics: it must not say that there are none.
+    /// Whether the node belongs to a cluster and has no metadata yet. It must not report topics as missing meanwhile.
     pub(crate) fn is_joining(&self) -> bool {
         self.is_clustered && self.brokers.is_empty()
     }

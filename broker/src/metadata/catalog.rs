@@ -1,7 +1,7 @@
-//! Decisions on cluster identity, boots, topics and producer ids, each one guarded transaction.
+//! Operations on the cluster id, boots, topics and producer ids. Each is one guarded transaction.
 //!
-//! Absence never deletes: a topic leaves only by a tombstone that names its id, and the tombstone goes when every
-//! shard has made the drop durable. Identity is the topic id; a name may be reused the moment it is free.
+//! Absence from the metadata deletes nothing: only a tombstone with the topic's id does. The tombstone is removed once
+//! every shard has made the deletion durable. A topic is identified by its id, so its name can be reused at once.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -23,60 +23,60 @@ use crate::error::WireError;
 use crate::group::topic::check_stored_name;
 use crate::native::{AddPartitions, Refusal};
 
-/// Brokers of a node that is its own.
+/// The broker count of a single node.
 const NODES: u16 = 1;
 
 /// Producer ids in one durable block.
 pub const PRODUCER_BLOCK: i64 = 1000;
 
-/// A topic as everyone who serves it sees it; immutable, replaced by a newer one on change.
+/// A topic's metadata. It is immutable: a change replaces the whole value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Topic {
-    /// Identity.
+    /// The topic id.
     pub id: TopicId,
-    /// Name.
+    /// The topic name.
     pub name: String,
-    /// Settings of its own.
+    /// The topic's config overrides.
     pub config: TopicConfig,
-    /// All settings in force on this node.
+    /// The effective settings on this node.
     pub settings: TopicSettings,
     /// State of each partition, by index.
     pub partitions: Vec<PartitionRecord>,
 }
 
 impl Topic {
-    /// Replicas that every partition has at least, as soon as all have moved: so many can have to be in sync.
+    /// The smallest replica count of any partition once its reassignment completes. It bounds `min.insync.replicas`.
     #[must_use]
     pub fn replication_factor(&self) -> u16 {
         self.copies().min().unwrap_or(0)
     }
 
-    /// Replicas of new partitions: as many as any has. *A topic gets two more copies, partition by partition; one that is added meanwhile
-    /// would keep a single one.*
+    /// The replica count for added partitions: the largest of any partition. Otherwise a partition added while the
+    /// replication factor is being raised would keep the old factor.
     #[must_use]
     pub(crate) fn most_copies(&self) -> u16 {
         self.copies().max().unwrap_or(0)
     }
 
-    /// Whether a partition has fewer replicas than it should have with so many brokers.
+    /// Whether a partition has fewer replicas than the topic's goal requires with this many brokers.
     pub(crate) fn lacks_replicas(&self, index: u32, brokers: usize) -> bool {
         let record = self.config.goal.zip(self.partitions.get(index as usize));
         record.is_some_and(|(goal, record)| record.replicas.len() - record.adding.len() < goal.due(brokers))
     }
 
-    /// Of each partition; a broker may not have heard of all of them yet.
+    /// The target replica count of each partition, skipping those whose record this broker has not received yet.
     fn copies(&self) -> impl Iterator<Item = u16> {
         let copies = self.partitions.iter().map(PartitionRecord::copies);
         copies.filter(|count| *count > 0)
     }
 }
 
-/// What topics may have at most, and whether they can go.
+/// The broker's limits on topics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TopicLimits {
-    /// Partitions.
+    /// The maximum partition count.
     pub partitions: u32,
-    /// Bytes of a record batch: what the journals take at once.
+    /// The maximum size of a record batch, which is the most that a journal accepts in one append.
     pub message_bytes: usize,
     /// `delete.topic.enable`.
     pub deletion: bool,
@@ -108,12 +108,12 @@ impl TopicLimits {
         }
     }
 
-    /// Checks what a topic sets itself; a default may be more than a small journal takes.
+    /// Checks only the topic's overrides, because a default may exceed the limit of a small journal.
     pub(crate) fn check_settings(self, config: &TopicConfig) -> Result<(), TopicError> {
         self.check_change(&TopicConfig::default(), config)
     }
 
-    /// The same for a topic that has the settings `stored`. They stay valid when the journal shrinks.
+    /// Checks a change from the overrides `stored`. Stored values stay valid when the journal shrinks.
     pub(crate) fn check_change(self, stored: &TopicConfig, config: &TopicConfig) -> Result<(), TopicError> {
         config.check_lags()?;
         let own_limit = |config: &TopicConfig| {
@@ -130,7 +130,7 @@ impl TopicLimits {
     }
 }
 
-/// Whether a topic may be deleted. Without authentication everybody is the same, and the topic decides; who asks will count here, too.
+/// Refuses the deletion of a topic that has `deletion.protection`. ACLs are checked by the frontend.
 pub(crate) fn authorize_deletion(topic: &Topic) -> Result<(), TopicError> {
     match topic.settings.protected {
         true => Err(TopicError::Protected(topic.name.clone())),
@@ -179,7 +179,7 @@ pub enum TopicError {
     NoDeletion,
     #[error("topic '{0}' is protected: set its deletion.protection to false first")]
     Protected(String),
-    /// Someone else changed the same records at the same time.
+    /// Another writer changed the same records concurrently.
     #[error("the topic was changed concurrently; retry")]
     Conflict,
     #[error(transparent)]
@@ -187,7 +187,7 @@ pub enum TopicError {
 }
 
 impl TopicError {
-    /// What a client is told.
+    /// The error and message for the client.
     #[must_use]
     pub fn refusal(&self) -> Refusal {
         let kind = match self {
@@ -217,19 +217,19 @@ impl TopicError {
 /// A topic to create.
 #[derive(Debug, Clone)]
 pub struct NewTopic<'a> {
-    /// Its name.
+    /// The topic name.
     pub name: &'a str,
     /// A fresh random id.
     pub id: TopicId,
     /// Number of partitions.
     pub partitions: u32,
-    /// Replicas of each.
+    /// Replicas per partition.
     pub replication_factor: u16,
-    /// Settings of its own.
+    /// The topic's config overrides.
     pub config: TopicConfig,
 }
 
-/// The catalogue of a cluster of one node.
+/// The catalog of a single node.
 #[derive(Debug)]
 pub struct Catalog<S> {
     store: S,
@@ -239,45 +239,45 @@ pub struct Catalog<S> {
     limits: TopicLimits,
 }
 
-/// What a start of the node found and decided.
+/// The result of [`boot`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Boot {
-    /// Identity of the cluster; new when the store was empty.
+    /// The cluster id; new if the store was empty.
     pub cluster_id: [u8; 16],
-    /// Number of this start, from 1: the leader epoch of every partition this node leads.
+    /// The number of this start, from 1. It is the leader epoch of every partition that this node leads.
     pub epoch: LeaderEpoch,
-    /// When the store was made, milliseconds since 1970.
+    /// When the store was created, in milliseconds since 1970.
     pub created_ms: i64,
     /// See [`BootRecord::rebooted`].
     pub rebooted: bool,
-    /// See [`BootRecord::lives`]; the last one is this.
+    /// See [`BootRecord::lives`]; the last one is the current incarnation.
     pub lives: Vec<u64>,
 }
 
-/// What a start of the node brings along.
+/// The inputs of [`boot`].
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Start<'a> {
-    /// Random, for the cluster's identity, should there be none.
+    /// A random cluster id, used if the store has none.
     pub fresh_id: [u8; 16],
-    /// Random, for this life.
+    /// A random id for this incarnation.
     pub life: u64,
-    /// The machine's present run, as its kernel names it; empty when that is not known.
+    /// The kernel's boot id; empty if unknown.
     pub machine: &'a str,
     /// Milliseconds since 1970.
     pub now_ms: i64,
 }
 
 impl Boot {
-    /// Number of this life of the node among all it ever had, also on other disks: it rises.
+    /// A number that rises with every incarnation of the node, even across a replaced disk.
     #[must_use]
     pub fn generation(&self) -> u64 {
-        // Below 2^53, so that every reader of JSON gets it whole.
+        // The result stays below 2^53, so JSON readers do not round it.
         const STARTS: u64 = 1 << 20;
         self.created_ms.unsigned_abs() / 1000 * STARTS + u64::from(self.epoch.0)
     }
 }
 
-/// Identity of the cluster, when the store knows one.
+/// Returns the cluster id, if the store has one.
 ///
 /// # Errors
 /// When the store fails or the record is damaged.
@@ -288,10 +288,10 @@ pub fn cluster_id(store: &impl MetadataStore) -> Result<Option<[u8; 16]>, Metada
     }
 }
 
-/// Raises the boot counter, durably, and reads or makes the cluster's identity.
+/// Durably increments the boot counter, and reads or creates the cluster id.
 ///
 /// # Errors
-/// When the store fails, a record is damaged, or the counter is used up.
+/// When the store fails, a record is damaged, or the counter is exhausted.
 pub fn boot(store: &mut impl MetadataStore, start: Start<'_>) -> Result<Boot, MetadataError> {
     let Start { fresh_id, now_ms, .. } = start;
     let mut transaction = Transaction::default();
@@ -331,7 +331,7 @@ pub fn boot(store: &mut impl MetadataStore, start: Start<'_>) -> Result<Boot, Me
             rebooted: record.rebooted,
             lives: record.lives,
         }),
-        // The store is held by this process alone; a conflict means the records changed under us.
+        // This process holds the store exclusively, so a conflict indicates damage.
         Commit::Conflict { key } => Err(MetadataError::Damaged {
             key,
             reason: "it changed during start-up".to_owned(),
@@ -340,7 +340,7 @@ pub fn boot(store: &mut impl MetadataStore, start: Start<'_>) -> Result<Boot, Me
 }
 
 impl<S: MetadataStore> Catalog<S> {
-    /// A catalogue over `store` for node `node` in its boot `epoch`.
+    /// Creates a catalog over `store` for `node`, whose boot counter is `epoch`.
     pub fn new(
         store: S,
         node: u32,
@@ -406,7 +406,7 @@ impl<S: MetadataStore> Catalog<S> {
             .collect()
     }
 
-    /// Creates a topic; with `validate_only` just says whether it could be.
+    /// Creates a topic; with `validate_only`, only validates the request.
     ///
     /// # Errors
     /// See [`TopicError`].
@@ -442,7 +442,7 @@ impl<S: MetadataStore> Catalog<S> {
         Ok(Arc::new(self.build(new.name, new.id, record, states)))
     }
 
-    /// Deletes a topic: the name is free at once, the tombstone orders its files away.
+    /// Deletes a topic. Its name is free at once, and a tombstone causes the shards to delete its files.
     ///
     /// # Errors
     /// See [`TopicError`].
@@ -483,7 +483,7 @@ impl<S: MetadataStore> Catalog<S> {
         Ok(Arc::new(topic))
     }
 
-    /// Forgets a deletion that every shard has made durable.
+    /// Removes the tombstone of a deletion that every shard has made durable.
     ///
     /// # Errors
     /// When the store fails.
@@ -558,7 +558,7 @@ impl<S: MetadataStore> Catalog<S> {
     /// to ids.
     ///
     /// # Errors
-    /// When the store fails, someone else took a block at the same time, or the ids are used up.
+    /// When the store fails, another writer took a block concurrently, or the ids are exhausted.
     pub fn producer_block(&mut self) -> Result<Range<i64>, TopicError> {
         let found = fetch::<ProducerIdRecord>(&self.store, PRODUCER_IDS)?;
         let (first, version) = found.map_or((0, Version(0)), |(record, version)| (record.next, version));
@@ -576,7 +576,7 @@ impl<S: MetadataStore> Catalog<S> {
         Ok(first..next)
     }
 
-    /// What this data directory followed last.
+    /// Returns the controller epoch and store revision that this data directory last followed.
     ///
     /// # Errors
     /// When the store fails.
@@ -585,7 +585,7 @@ impl<S: MetadataStore> Catalog<S> {
         Ok(found.map_or_else(FollowedRecord::default, |(record, _)| record))
     }
 
-    /// Notes what it follows from now on, durably.
+    /// Durably records the controller epoch and store revision that this data directory follows.
     ///
     /// # Errors
     /// When the store fails.
@@ -593,7 +593,7 @@ impl<S: MetadataStore> Catalog<S> {
         self.note(FOLLOWED, encode(followed))
     }
 
-    /// The cluster vouches for what is here ([`BootRecord::settle`]).
+    /// Records that the cluster has verified this node's replicas ([`BootRecord::settle`]).
     ///
     /// # Errors
     /// When the store fails.
@@ -629,7 +629,7 @@ impl<S: MetadataStore> Catalog<S> {
         fetch(&self.store, &topic_key(name))?.ok_or_else(|| TopicError::Unknown(name.to_owned()))
     }
 
-    /// A topic from its record and its partition records.
+    /// Reads a topic's partition records and combines them with its topic record.
     fn assemble(&self, name: &str, record: TopicRecord) -> Result<Topic, MetadataError> {
         let id = topic_id(name, &record.id)?;
         let mut states = Vec::new();
@@ -663,7 +663,7 @@ impl<S: MetadataStore> Catalog<S> {
     }
 }
 
-/// Whether `nodes` brokers can hold so many replicas, and these can be enough.
+/// Checks that `nodes` brokers can hold `factor` replicas, and that these satisfy `min.insync.replicas`.
 pub(crate) fn check_replicas(settings: &TopicSettings, factor: u16, nodes: u16) -> Result<(), TopicError> {
     if nodes == 0 {
         return Err(TopicError::NoBroker);
@@ -716,7 +716,7 @@ mod tests {
         }
     }
 
-    /// Deletions that are not over: id and number of partitions.
+    /// The id and partition count of each unfinished deletion.
     fn deletions(catalog: &Catalog<Embedded>) -> Vec<(TopicId, u32)> {
         let tombstones = catalog.tombstones().unwrap().into_iter();
         tombstones

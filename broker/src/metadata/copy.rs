@@ -1,7 +1,7 @@
 //! A broker's own durable copy of the cluster's topics, from which the controller rebuilds an etcd that was restored or lost.
 //!
-//! It is written before the broker obeys an update. Leaders and ISRs are left out: logs are compared after a restore, and a failover then
-//! rewrites only the stamp.
+//! The copy is written before the broker applies an update. It omits leaders and ISRs, because logs are compared after
+//! a restore. A failover therefore rewrites only the stamp.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -21,11 +21,11 @@ const DELETED: &str = "copy/deleted";
 const TOPICS: &str = "copy/topics/";
 /// Marks the entry of a heartbeat's `dropped` that holds a compressed copy.
 const CARRIER: [u8; 8] = *b"rf-copy.";
-/// An older deleted topic returns, empty, with a backup that has it.
+/// Deletions to remember. A topic deleted before these returns, empty, if a backup that has it is restored.
 const MAX_DELETED: usize = 1_000;
 const MAX_UNPACKED_BYTES: usize = 1 << 30;
 
-/// Where a partition's replicas are.
+/// A partition's replica assignment.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Assignment {
@@ -96,7 +96,7 @@ pub(crate) struct Head {
     pub(crate) stamp: Stamp,
     /// No partition had a higher leader epoch.
     pub(crate) leader_epoch: u32,
-    /// It was gathered from the logs of one broker: it has no settings, and no other replicas.
+    /// The copy was rebuilt from one broker's logs, so it lacks topic settings and the other replicas.
     pub(crate) is_partial: bool,
 }
 
@@ -105,20 +105,20 @@ struct Deleted {
     ids: VecDeque<String>,
 }
 
-/// See the module.
+/// A broker's copy of the cluster's topics; see the module documentation.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct MetadataCopy {
     pub(crate) head: Head,
     /// By id.
     topics: BTreeMap<String, CopiedTopic>,
     deleted: Deleted,
-    /// Writes that the store has not taken yet.
+    /// Writes that are not committed to the store yet.
     #[serde(skip)]
     unsaved: BTreeMap<String, Option<Vec<u8>>>,
 }
 
 impl MetadataCopy {
-    /// The controller refuses a heartbeat with this error to get the copy with the next.
+    /// The controller refuses a heartbeat with this error to request the copy in the next one.
     pub const WANTED: WireError = WireError::StaleBrokerEpoch;
 
     /// The copy in a broker's own store; empty if there is none.
@@ -143,7 +143,7 @@ impl MetadataCopy {
         self.head.stamp != Stamp::default()
     }
 
-    /// The transaction that stores a copy of topics that no controller has sent.
+    /// Returns the transaction that stores a copy of topics that did not come from a controller.
     pub(crate) fn import<'a>(head: Head, topics: impl Iterator<Item = &'a Topic>) -> Transaction {
         let mut copy = MetadataCopy::default();
         topics.for_each(|topic| copy.put(topic));
@@ -154,7 +154,7 @@ impl MetadataCopy {
         copy.transaction()
     }
 
-    /// Takes an update that `records` has just produced, durably.
+    /// Durably applies an update that `records` has just produced.
     ///
     /// # Errors
     /// When the store fails. The copy in memory is current then, and the next call writes what is missing.
@@ -229,7 +229,7 @@ impl MetadataCopy {
         self.deleted.ids.contains(&id.to_string())
     }
 
-    /// Adds its stamp to a heartbeat, and all of it if the controller [wants](MetadataCopy::WANTED) that.
+    /// Adds the stamp to a heartbeat, and the whole copy if the controller [requested](MetadataCopy::WANTED) it.
     pub fn attach(&self, request: &mut SessionRequest, is_wanted: bool) {
         request.ends.push(self.head.stamp.carrier());
         if is_wanted {

@@ -1,12 +1,12 @@
 //! Embedded metadata store of a single node: one redb file in the data directory, and a second copy of it.
 //!
-//! A commit is synced before it returns (redb's immediate durability), so what a transaction promised survives a
-//! kill and a power cut. Without metadata no record can be found, so one bad bit must not cost them: every commit goes to
-//! both files, both are checked at the start, and whichever is whole and knows more is the truth. Part of the shell in
-//! spirit: it does file I/O, on the control thread only.
+//! A commit is synced before it returns (redb's immediate durability), so it survives a kill and a power failure. No
+//! record can be found without the metadata, so one bad bit must not lose it: every commit goes to both files, both are
+//! checked at startup, and the intact one with the higher revision wins. This module does file I/O, on the control
+//! thread only.
 //!
-//! Invariant: a copy that missed a commit is removed before that commit returns. So the copy alone is never behind what was
-//! promised.
+//! Invariant: a copy that missed a commit is removed before that commit returns, so a surviving copy has every
+//! acknowledged commit.
 //!
 //! After an I/O error redb refuses everything, and after a failed sync the file cannot be trusted. So the committed records
 //! are also kept in memory. They serve all reads, and a failed file is replaced by a new one written from them, without the
@@ -39,7 +39,7 @@ pub struct Embedded {
     committed: Memory,
     /// The file, or the error that made it unusable.
     database: Result<Database, MetadataError>,
-    /// The second copy, when there is one that holds the same.
+    /// The second copy, if one exists and is up to date.
     copy: Option<Database>,
 }
 
@@ -68,14 +68,14 @@ struct Opened {
 }
 
 impl Embedded {
-    /// Whether there are metadata at `path`, or a copy of them.
+    /// Whether the metadata file at `path` or its copy exists.
     #[must_use]
     pub fn exists(path: &Path) -> bool {
         path.exists() || copy_of(path).exists()
     }
 
-    /// Opens the file, or makes it; repairs it when the last process was killed. A file that is damaged, missing or older
-    /// than its copy is replaced by that, and kept under the name `<file>.damaged`.
+    /// Opens or creates the file, and repairs it if the last process was killed. A file that is damaged, missing or
+    /// older than its copy is restored from the copy. The old file is kept as `<file>.damaged`.
     ///
     /// # Errors
     /// When another process holds it, or neither file can be read and written.
@@ -108,8 +108,8 @@ impl Embedded {
         })
     }
 
-    /// Sees to it that there is a second copy, if there is space for one. Not done when opening: first the caller makes
-    /// sure that this is the right file.
+    /// Creates the second copy if it is missing and there is space. This is separate from opening, so that the caller
+    /// can first check that the file is the right one.
     ///
     /// # Errors
     /// When an outdated copy cannot be removed.
@@ -129,7 +129,7 @@ impl Embedded {
         Ok(())
     }
 
-    /// Why nothing can be committed, until [`Embedded::recover`] succeeds.
+    /// The error that blocks commits until [`Embedded::recover`] succeeds.
     pub(crate) fn failure(&self) -> Option<&MetadataError> {
         self.database.as_ref().err()
     }
@@ -151,7 +151,7 @@ Ok(database)
         std::iter::once(self.path.clone()).chain(copy)
     }
 
-    /// New partitions must bring their own space; the reserve is for everything else.
+    /// Allocates extra space for new partitions, so that the reserve remains for other changes.
     fn make_room(&self, transaction: &Transaction) -> Result<(), MetadataError> {
         let partitions = transaction
             .writes
@@ -177,7 +177,7 @@ Ok(database)
         Ok(outcome)
     }
 
-    /// Gives the copy a transaction that the first file has applied as `outcome`.
+    /// Applies to the copy a transaction that the main file has applied with `outcome`.
     fn repeat(&mut self, transaction: &Transaction, outcome: &Commit) -> Result<(), MetadataError> {
         let Some(copy) = &self.copy else { return Ok(()) };
         let found = match commit_to(copy, transaction) {
@@ -245,7 +245,7 @@ fn revision(database: &Database) -> Result<u64, MetadataError> {
     }
 }
 
-/// Puts what `source` holds in the place of a file that is not usable.
+/// Moves an unusable file aside and replaces it with the contents of `source`.
 fn replace(path: &Path, source: &Memory, reason: &str) -> Result<Opened, MetadataError> {
     tracing::error!(path = %path.display(), reason, "the metadata file is not usable; restoring it from its copy");
     let aside = path.with_extension("redb.damaged");
@@ -267,13 +267,13 @@ fn rewrite(path: &Path, contents: &Memory) -> Result<Database, MetadataError> {
     create(path).map_err(storage)
 }
 
-/// Makes a file with what `source` holds, whole before it has its name: a power cut would otherwise leave a name
-/// without redb's header, which no later start takes.
+/// Writes `source` to a temporary file, syncs it and renames it. Otherwise a power failure could leave a file without
+/// redb's header, which no later start could open.
 fn write_new(path: &Path, source: &Memory) -> Result<(), MetadataError> {
     let temporary = path.with_extension("redb.tmp");
     remove(&temporary)?;
     if let Err(error) = fill(&temporary, source) {
-        // It may hold the last free blocks of the disk.
+        // The temporary file may hold the last free blocks of the disk.
         remove(&temporary)?;
         return Err(named(path)(error.to_string()));
     }
@@ -295,11 +295,11 @@ fn fill(path: &Path, source: &Memory) -> Result<(), redb::Error> {
     drop(records);
     write.open_table(COUNTERS)?.insert(REVISION, source.revision())?;
     write.commit()?;
-    // Closing syncs too, and dropping would hide an error of that.
+    // Closing also syncs, and dropping would hide a sync error.
     Ok(database.close()?)
 }
 
-/// Removes a file for good, if there is one.
+/// Durably removes a file, if it exists.
 fn remove(path: &Path) -> Result<(), MetadataError> {
     match fs::remove_file(path).and_then(|()| sync_parent(path)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(named(path)(error.to_string())),
@@ -448,7 +448,7 @@ mod tests {
         assert_eq!(keys, ["t/a", "t/b"]);
     }
 
-    /// The file as a SIGKILL leaves it is the file as it is while the store is still open.
+    /// A copy of the file taken while the store is open is what a SIGKILL would leave.
     #[test]
     fn commits_survive_a_kill() {
         let dir = tempfile::tempdir().unwrap();
@@ -499,7 +499,7 @@ mod tests {
             assert_eq!(value_of(&store, "a"), b"1");
             store.keep_copy().unwrap();
         }
-        // And the other way round.
+        // A damaged copy is rebuilt from the main file.
         fs::write(copy_of(&path), [0; 9000]).unwrap();
         let mut store = Embedded::open(&path).unwrap();
         store.keep_copy().unwrap();
@@ -515,7 +515,7 @@ mod tests {
         let mut store = Embedded::open(&path).unwrap();
         store.keep_copy().unwrap();
         let _ = store.commit(put("a", 0, "1")).unwrap();
-        // What the copy holds under the key makes it refuse the next one.
+        // This write to the copy alone makes the next transaction conflict there.
         let _ = commit_to(store.copy.as_ref().unwrap(), &put("a", 1, "x")).unwrap();
         let _ = store.commit(put("a", 1, "2")).unwrap();
         assert!(store.copy.is_none() && !copy_of(&path).exists());

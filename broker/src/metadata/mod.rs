@@ -1,9 +1,9 @@
-//! The metadata store port: versioned records, read and changed by guarded transactions.
+//! The metadata store interface: versioned records, changed by guarded transactions.
 //!
-//! A record is bytes under a key, with a version that changes at every write. A transaction names the versions it
-//! was decided on and applies as a whole or not at all (compare-and-set), so a decision on stale records cannot be
-//! written. What was committed is durable before `commit` returns. Records and their meaning: [`records`]; decisions
-//! on topics: [`catalog`]. A single node keeps them in a file ([`embedded`]), a cluster in etcd ([`etcd`]).
+//! A record is a value under a key, with a version that changes at every write. A transaction names the versions that
+//! it was based on and applies atomically (compare-and-set), so a decision based on stale records cannot be written. A
+//! transaction is durable before `commit` returns. [`records`] defines the records, and [`catalog`] the topic
+//! operations. A single node stores them in a file ([`embedded`]), a cluster in etcd ([`etcd`]).
 
 pub(crate) mod assignment;
 pub(crate) mod cache;
@@ -23,7 +23,7 @@ use thiserror::Error;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Version(pub u64);
 
-/// Number of a controller's reign in a cluster, from 1: of two orders the one with the higher epoch counts.
+/// The number of a controller's term, from 1. A higher epoch fences commands from a lower one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct ControllerEpoch(pub u32);
 
@@ -39,7 +39,7 @@ pub struct Versioned {
 /// A change that applies only when every guard holds.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Transaction {
-    /// Keys and the versions they must have; version 0 demands absence.
+    /// Keys and the versions they must have; version 0 requires that the key is absent.
     pub guards: Vec<(String, Version)>,
     /// Keys and their new values; `None` removes the record.
     pub writes: Vec<(String, Option<Vec<u8>>)>,
@@ -62,43 +62,43 @@ impl Transaction {
     }
 }
 
-/// What became of a transaction.
+/// The outcome of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
 pub enum Commit {
     /// Applied and durable; the records written have this version.
     Applied(Version),
-    /// A guard did not hold: nothing was changed. Read again and decide again.
+    /// A guard did not hold, and nothing was changed. The caller must read again before it retries.
     Conflict {
         /// The first key whose version differed.
         key: String,
     },
 }
 
-/// Why the store cannot answer.
+/// Why a store operation failed.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum MetadataError {
-    /// The medium failed or is full, or nobody answered; nothing may be concluded about the last commit.
+    /// The storage failed, is full or did not respond. The outcome of the last commit is unknown.
     #[error("the metadata store failed: {0}")]
     Storage(String),
     /// Another process holds the store.
     #[error("the metadata store is in use by another process")]
     InUse,
-    /// The store takes nothing more until its operator makes room; reads go on. Nothing was changed.
+    /// The store refuses writes until the operator frees space; reads still work. Nothing was changed.
     #[error("the metadata store is out of space; make room and clear its alarm")]
     Full,
-    /// More than the store takes in one transaction. Nothing was changed: split it.
+    /// The transaction exceeds the store's limits and must be split. Nothing was changed.
     #[error("a metadata transaction of {operations} operations and {bytes} bytes is too large")]
     TooLarge { operations: usize, bytes: usize },
-    /// The controller that asked is no longer the one. Nothing was changed, and nothing of its term will be.
+    /// The caller is no longer the controller. Nothing was changed, and no later write of its term will apply.
     #[error("another controller has taken over")]
     Deposed,
-    /// A record does not hold what its key promises.
+    /// A record cannot be decoded or has invalid contents.
     #[error("metadata record '{key}' is damaged: {reason}")]
     Damaged { key: String, reason: String },
 }
 
-/// Where cluster metadata live.
+/// A store of cluster metadata.
 pub trait MetadataStore {
     /// The record under `key`.
     ///

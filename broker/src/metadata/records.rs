@@ -1,6 +1,7 @@
 //! The records of the metadata store: keys, contents, encoding.
 //!
-//! Values are JSON with a format number, readable by people and by the next version; unknown fields are ignored.
+//! Values are JSON with a format number, so that operators and later releases can read them. Unknown fields are
+//! ignored.
 
 use ringfence_engine::types::{LeaderEpoch, TopicId};
 use serde::de::DeserializeOwned;
@@ -21,17 +22,18 @@ pub const BOOT: &str = "boot";
 pub(super) const CLEAN_SHUTDOWN: &str = "clean-shutdown";
 /// Key of [`ProducerIdRecord`].
 pub const PRODUCER_IDS: &str = "producer-ids";
-/// Key of who is the controller of a cluster: its own bytes, there while its lease lasts.
+/// Key that identifies the current controller. Its value is opaque here, and it exists while the controller's lease
+/// lasts.
 pub const CONTROLLER: &str = "controller";
 /// Key of [`FollowedRecord`], in a broker's own store.
 pub const FOLLOWED: &str = "followed";
 /// Key of [`ControllerEpochRecord`].
 pub const CONTROLLER_EPOCH: &str = "controller-epoch";
-/// Key of [`RestoredRecord`]; there since etcd was restored for the first time.
+/// Key of [`RestoredRecord`]; exists from the first restore of etcd on.
 pub const RESTORED: &str = "restored";
 /// Key that every transaction of a controller writes: its version is the revision of the last one.
 pub const LAST_WRITE: &str = "last-write";
-/// Key of [`ThrottleRecord`]; there while a throttle is set.
+/// Key of [`ThrottleRecord`]; exists while a throttle is set.
 pub const THROTTLE: &str = "throttle";
 /// Prefix of the keys of [`TopicRecord`]s.
 pub const TOPICS: &str = "topics/";
@@ -82,30 +84,32 @@ pub struct ClusterRecord {
     pub created_ms: i64,
 }
 
-/// Starts of this node. On a single node the leader epoch of every partition.
+/// The node's boot counter and incarnations. On a single node the counter is the leader epoch of every partition.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BootRecord {
-    /// From 1; at most `i32::MAX`.
+    /// The number of starts, from 1; at most `i32::MAX`.
     pub starts: u32,
-    /// The machine's run in which it started last, as its kernel names it.
+    /// The kernel's boot id at the last start.
     #[serde(default)]
     pub machine: String,
-    /// It started without a clean shutdown since the cluster last verified its replicas, so they may lack acknowledged records.
+    /// The node started without a clean shutdown since the cluster last verified its replicas, so they may lack
+    /// acknowledged records.
     #[serde(default)]
     pub rebooted: bool,
-    /// Random numbers of the last lives of a cluster's node, back to the last one that the cluster vouched for.
+    /// Random ids of the node's latest incarnations, back to the last one that the cluster verified.
     #[serde(default)]
     pub lives: Vec<u64>,
 }
 
-/// Lives that are remembered when the cluster vouches for none of them.
+/// Earlier incarnations to remember while the cluster verifies none of them.
 const LIVES: usize = 1000;
 
 impl BootRecord {
-    /// A life begins; `life` is a random number, `machine` the machine's run, or empty when that is not known.
+    /// Starts an incarnation. `life` is its random id, and `machine` the kernel's boot id, or empty if unknown.
     ///
-    /// What is in doubt stays so over any number of starts: *power goes everywhere; node 1 lacks record 9, starts, and is killed before it was
-    /// compared with the others. It starts again in the same run of its machine, leads, and cuts them.*
+    /// Unverified replicas stay unverified across restarts. Otherwise a node that lost a record in a power failure, and
+    /// was killed again before the log comparison, could restart with the same boot id, lead, and make the others
+    /// truncate that record.
     pub fn begin(&mut self, life: u64, machine: &str) {
         self.rebooted |= self.starts > 0 && (self.machine != machine || machine.is_empty());
         machine.clone_into(&mut self.machine);
@@ -124,7 +128,7 @@ impl BootRecord {
         }
     }
 
-    /// The cluster knows this life, and all that it has was compared or caught up.
+    /// Records that the cluster knows this incarnation, and that all its replicas were compared or have caught up.
     pub fn settle(&mut self) {
         self.rebooted = false;
         self.lives.drain(..self.lives.len().saturating_sub(1));
@@ -138,42 +142,42 @@ pub(super) struct CleanShutdownRecord {
     pub(super) starts: u32,
 }
 
-/// Producer ids given out.
+/// The producer id counter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProducerIdRecord {
-    /// First id never given to any block.
+    /// The first id that is not in any allocated block.
     pub next: i64,
 }
 
-/// What a broker followed last.
+/// The newest controller state that a broker has followed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FollowedRecord {
     /// The controller's epoch.
     pub epoch: u32,
-    /// A revision of the store that it heard of.
+    /// The latest store revision that the broker has seen.
     pub seen: u64,
 }
 
-/// Reigns of controllers.
+/// The controller epoch counter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControllerEpochRecord {
-    /// The last one; from 1, at most `i32::MAX`.
+    /// The latest epoch; from 1, at most `i32::MAX`.
     pub epoch: u32,
 }
 
-/// The records were older than the cluster: etcd was restored from a backup.
+/// Records that etcd was restored from a backup, and so was older than the brokers' state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoredRecord {
-    /// What a partition's record says below this leader epoch counts no more; 0 when all of them are right again.
+    /// Partition records with a leader epoch below this are stale; 0 once all of them are current again.
     pub floor: u32,
-    /// The last controller epoch of the time that was forgotten.
+    /// The last controller epoch of the history that the restore lost.
     pub forgotten: u32,
 }
 
-/// What brokers may send to replicas outside the in-sync sets.
+/// The cluster-wide throttle on replication to replicas outside the ISR.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ThrottleRecord {
-    /// Of each broker.
+    /// The limit per broker.
     pub bytes_per_second: u64,
 }
 
@@ -188,7 +192,7 @@ pub struct TopicRecord {
     pub id: String,
     /// Number of partitions.
     pub partitions: u32,
-    /// Settings of its own.
+    /// The topic's config overrides.
     pub settings: TopicConfig,
     /// Milliseconds since 1970.
     pub created_ms: i64,
@@ -197,50 +201,51 @@ pub struct TopicRecord {
 /// State of one partition.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PartitionRecord {
-    /// The leading node; `None` while there is none.
+    /// The leader; `None` while there is none.
     pub leader: Option<u32>,
-    /// Its epoch. On a single node the boot counter overrules it upwards.
+    /// The leader epoch. A single node uses its boot counter instead if that is higher.
     pub leader_epoch: u32,
-    /// Version of leader and in-sync set.
+    /// The version of the leader and ISR.
     pub partition_epoch: u32,
     /// Assigned nodes, preferred leader first.
     pub replicas: Vec<u32>,
-    /// Nodes in sync.
+    /// The in-sync replicas.
     pub isr: Vec<u32>,
-    /// Nodes that left `isr` when it fell below the minimum: the watermark has stood since, so they have everything below it.
+    /// Replicas whose removal took the ISR below `min.insync.replicas`. The high watermark has not advanced since, so
+    /// they have every committed record.
     #[serde(default)]
     pub eligible: Vec<u32>,
-    /// The leader was elected although others may have had more: only then may a follower let go of what was committed.
+    /// The leader won an unclean election. Only then may a follower truncate committed records.
     #[serde(default)]
     pub unclean: bool,
     /// Replicas that a reassignment adds; they are among `replicas`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub adding: Vec<u32>,
-    /// Replicas that it removes when those are in sync; among `replicas` until then.
+    /// Replicas that the reassignment removes once `adding` are in the ISR. They stay in `replicas` until then.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub removing: Vec<u32>,
-    /// The replicas before the move that is under way, in their order; nobody but the controller knows them.
+    /// The replicas before the ongoing reassignment, in order. They are not sent to brokers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub before: Vec<u32>,
-    /// Nodes that are replicas no more and have not deleted their copy yet.
+    /// Former replicas that have not deleted their copy yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dropping: Vec<u32>,
 }
 
 impl PartitionRecord {
-    /// How many replicas it shall have in the end; it may be on the move.
+    /// The replica count once any ongoing reassignment completes.
     #[must_use]
     pub fn copies(&self) -> u16 {
         self.replicas.len().saturating_sub(self.removing.len()) as u16
     }
 
-    /// Whether nobody leads it, and nobody may without a loss.
+    /// Whether the partition has no leader and no candidate for a clean election.
     #[must_use]
     pub fn has_nobody(&self) -> bool {
         self.leader.is_none() && self.isr.is_empty() && self.eligible.is_empty()
     }
 
-    /// A partition on one node, led from `epoch` on.
+    /// A partition whose only replica is `node`, which leads it from `epoch` on.
     #[must_use]
     pub fn single(node: u32, epoch: LeaderEpoch) -> PartitionRecord {
         PartitionRecord {
@@ -258,7 +263,7 @@ impl PartitionRecord {
         }
     }
 
-    /// A partition that nobody has led yet; all its replicas are empty, so all are in sync.
+    /// A partition that has never had a leader. All its replicas are empty, so all are in the ISR.
     #[must_use]
     pub fn unled(replicas: Vec<u32>) -> PartitionRecord {
         PartitionRecord {
@@ -280,39 +285,39 @@ pub struct PartitionChunk {
 /// A deleted topic whose files may still exist somewhere; its id is in the key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tombstone {
-    /// The name it had.
+    /// The topic's name.
     pub name: String,
-    /// Number of partitions it had.
+    /// The topic's partition count.
     pub partitions: u32,
     /// Milliseconds since 1970.
     pub deleted_ms: i64,
-    /// Nodes that may have files of it; empty on a node that is its own.
+    /// Nodes that may still have its files; empty on a single node.
     #[serde(default)]
     pub replicas: Vec<u32>,
 }
 
-/// A broker of a cluster, in the last life that the controller admitted; its number is in the key.
+/// A broker's registration, as of the last incarnation that the controller admitted. The node id is in the key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BrokerRecord {
-    /// Boot generation of that life.
+    /// The boot generation of that incarnation.
     pub generation: u64,
-    /// Its random number.
+    /// The random id of that incarnation.
     #[serde(default)]
     pub life: u64,
-    /// Its data directory: 32 hexadecimal digits.
+    /// The id of its data directory: 32 hexadecimal digits.
     pub disk: String,
-    /// Where clients and other brokers reach it.
+    /// The advertised host of the native listener.
     pub host: String,
-    /// The port there.
+    /// The advertised native port.
     pub port: u16,
     /// Its number of shards.
     pub shards: u16,
-    /// Where it stands; may be empty.
+    /// Its rack; may be empty.
     pub rack: String,
-    /// Where Kafka clients reach it; empty when it does not serve them.
+    /// The advertised host of the Kafka listener; empty if it has none.
     #[serde(default)]
     pub kafka_host: String,
-    /// The port there; 0 when it does not serve them.
+    /// The advertised Kafka port; 0 if it has none.
     #[serde(default)]
     pub kafka_port: u16,
 }
@@ -324,7 +329,7 @@ struct Envelope<T> {
     record: T,
 }
 
-/// What every record says of itself.
+/// The field that every record has.
 #[derive(Deserialize)]
 struct Label {
     format: u32,
@@ -352,11 +357,11 @@ pub fn decode<T: DeserializeOwned>(key: &str, bytes: &[u8]) -> Result<T, Metadat
         key: key.to_owned(),
         reason,
     };
-    // A list would pass for the fields in their order.
+    // serde would also accept an array of the fields in order.
     if !bytes.trim_ascii_start().starts_with(b"{") {
         return Err(damaged("not a JSON object".to_owned()));
     }
-    // In two passes: a flattened field would be kept as a tree first, which takes a new controller twice as long.
+    // Two passes, because a flattened field is first buffered as a tree, which doubles a new controller's load time.
     let label: Label = serde_json::from_slice(bytes).map_err(|error| damaged(error.to_string()))?;
     if label.format != FORMAT {
         return Err(damaged(format!(

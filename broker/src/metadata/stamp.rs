@@ -25,7 +25,7 @@ pub(crate) fn carried(prefix: [u8; 8], id: TopicId) -> Option<u64> {
 /// The metadata as of one controller write.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Stamp {
-    /// The controller epoch. A restored etcd hands out the same ones again.
+    /// The controller epoch. A restored etcd issues the same epochs again.
     pub(crate) epoch: u32,
     /// Tells terms with the same epoch apart; 0 under a controller of an earlier release.
     pub(crate) term: u64,
@@ -39,12 +39,12 @@ impl Stamp {
         (self.epoch, self.revision)
     }
 
-    /// Whether it names what `--recover-metadata` found in a data directory.
+    /// Whether the stamp marks metadata that `--recover-metadata` found in a data directory.
     pub(crate) fn is_import(self) -> bool {
         self.term != 0 && self.revision == 0
     }
 
-    /// As an entry of a heartbeat's `ends`.
+    /// Encodes the stamp as an entry of a heartbeat's `ends`.
     pub(super) fn carrier(self) -> ReplicaEnd {
         ReplicaEnd {
             partition: PartitionId {
@@ -78,7 +78,7 @@ pub(crate) struct Notice {
 }
 
 impl Notice {
-    /// As an entry of a response's `gone`.
+    /// Encodes the notice as an entry of a response's `gone`.
     pub(crate) fn carrier(self) -> TopicGone {
         TopicGone {
             id: carrier_id(NOTICE, self.term),
@@ -86,7 +86,7 @@ impl Notice {
         }
     }
 
-    /// Takes it out of a response's `gone`.
+    /// Removes the notice from a response's `gone` and returns it.
     pub(crate) fn take(gone: &mut Vec<TopicGone>) -> Notice {
         let Some(term) = gone.first().and_then(|first| carried(NOTICE, first.id)) else {
             return Notice::default();

@@ -15,7 +15,8 @@ layout! {
         pub partitions: u32,
         /// Replicas of each partition; 0 is the broker's default.
         pub replication_factor: u16,
-        /// Brokers of each partition, preferred leader first; none leaves them to the cluster. With them both numbers are 0.
+        /// The replicas of each partition, preferred leader first; empty leaves the placement to the cluster. If given,
+        /// both counts must be 0.
         pub assignment: Vec<Vec<NodeId>>,
         /// Settings that differ from the defaults.
         pub settings: Vec<Setting>,
@@ -37,7 +38,7 @@ layout! {
     pub struct DeleteTopic {
         /// Its name.
         pub name: String,
-        /// The id it must have; zero is any.
+        /// The id that the topic must have; zero matches any.
         pub id: TopicId,
     }
 
@@ -47,7 +48,7 @@ layout! {
         pub name: String,
         /// New values.
         pub set: Vec<Setting>,
-        /// Keys that go back to their defaults.
+        /// Keys to reset to their defaults.
         pub unset: Vec<String>,
     }
 
@@ -57,13 +58,13 @@ layout! {
         pub name: String,
         /// The new total.
         pub total: u32,
-        /// Brokers of each new partition, preferred leader first; none leaves them to the cluster.
+        /// The replicas of each new partition, preferred leader first; empty leaves the placement to the cluster.
         pub assignment: Vec<Vec<NodeId>>,
         /// Only check whether it could be done.
         pub validate_only: bool,
     }
 
-    /// Asks for one topic.
+    /// Describes one topic.
     pub struct DescribeTopic {
         /// Its name.
         pub name: String,
@@ -81,7 +82,7 @@ layout! {
         pub replication_factor: u16,
     }
 
-    /// Everything about one topic.
+    /// A topic's settings and partitions.
     pub struct TopicDescription {
         /// Its name.
         pub name: String,
@@ -101,59 +102,60 @@ layout! {
         pub key: String,
         /// For instance `604800000`.
         pub value: String,
-        /// Whether the topic sets it itself; else it is the default.
+        /// Whether the value is a topic override rather than the default.
         pub own: bool,
     }
 }
 
 choice! {
-    /// Who shall lead.
+    /// The type of a leader election.
     pub enum ElectionKind as u8, "kind of election" {
         /// The first assigned replica, if it is in sync.
         Preferred = 0,
-        /// Where nobody in sync lives: the live replica with the longest log. What others had more is lost.
+        /// If no in-sync replica is live: the live replica with the longest log. Records that only other replicas had
+        /// are lost.
         Unclean = 1,
     }
 }
 
 layout! {
-    /// Asks for elections in a topic.
+    /// Requests leader elections in a topic.
     pub struct ElectRequest {
-        /// Who shall lead.
+        /// The type of election.
         pub kind: ElectionKind,
         /// The topic's name.
         pub topic: String,
-        /// Which partitions; none is all.
+        /// The partitions; empty means all.
         pub partitions: Vec<u32>,
     }
 
-    /// What came of an election.
+    /// The result of one partition's election.
     pub struct ElectionResult {
         /// The partition.
         pub partition: u32,
-        /// Why it did not come to what was asked for.
+        /// Why the requested leader was not elected.
         pub error: Option<WireError>,
-        /// Who leads now.
+        /// The current leader.
         pub leader: Option<NodeId>,
     }
 
-    /// Moves partitions to other brokers, or takes such moves back.
+    /// Starts or cancels partition reassignments.
     pub struct ReassignRequest {
         /// The topic's name.
         pub topic: String,
-        /// Where which partition shall be.
+        /// The reassignments.
         pub moves: Vec<Move>,
     }
 
-    /// Where a partition shall be.
+    /// The reassignment of one partition.
     pub struct Move {
         /// The partition.
         pub partition: u32,
-        /// Its replicas in the end, preferred leader first; none takes a move back that is not finished.
+        /// The target replicas, preferred leader first; empty cancels an ongoing reassignment.
         pub replicas: Vec<NodeId>,
     }
 
-    /// A topic that is being deleted: its name is free, and brokers still have files of it.
+    /// A topic that is being deleted: its name is free, but some brokers still have its files.
     pub struct TopicDeletion {
         /// The name that it had.
         pub name: String,
@@ -163,21 +165,21 @@ layout! {
         pub partitions: u32,
         /// When it was deleted, milliseconds since 1970.
         pub deleted_ms: i64,
-        /// Brokers that are at it.
+        /// Live brokers that are deleting their replicas.
         pub deleting: Vec<NodeId>,
-        /// Brokers that are away: they delete their part when they are back.
+        /// Offline brokers, which delete their replicas when they return.
         pub away: Vec<NodeId>,
     }
 
-    /// Forgets a broker that is gone for good. It must be away, and hold no replica.
+    /// Unregisters a broker permanently. It must be offline and hold no replica.
     pub struct ForgetBroker {
         /// The broker.
         pub node: NodeId,
     }
 
-    /// Bounds what brokers send to replicas outside the in-sync sets.
+    /// Throttles replication to replicas outside the ISR.
     pub struct ThrottleRequest {
-        /// Of each broker; 0 leaves it to its own settings.
+        /// The limit per broker; 0 reverts to each broker's own setting.
         pub bytes_per_second: u64,
     }
 }

@@ -1,4 +1,4 @@
-//! ClusterInfo: how brokers, shards and partitions stand at the moment of the answer.
+//! ClusterInfo: the current state of brokers, shards and partitions.
 
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, ShardId, TopicId};
 
@@ -6,7 +6,7 @@ use super::metadata::BrokerInfo;
 use super::wire::{ClusterId, NodeId, layout};
 
 layout! {
-    /// The whole picture.
+    /// The cluster's state as one broker sees it.
     pub struct ClusterInfo {
         /// The cluster.
         pub cluster: ClusterId,
@@ -18,10 +18,10 @@ layout! {
         pub topics: Vec<TopicName>,
         /// The partitions, by topic and index.
         pub partitions: Vec<PartitionStanding>,
-        /// Shards of the answering broker.
+        /// Shards of the responding broker.
         pub shards: Vec<ShardStanding>,
-        /// Bytes per second that each broker sends to replicas outside the in-sync sets, as the cluster was told; 0 leaves it to the
-        /// brokers' settings.
+        /// The cluster-wide replication throttle, in bytes per second per broker; 0 if each broker uses its own
+        /// setting.
         pub throttle: u64,
     }
 
@@ -33,7 +33,8 @@ layout! {
         pub name: String,
     }
 
-    /// One partition; the offsets are those of the answering broker's replica, `None` where it has none or does not know them.
+    /// The status of one partition. The offsets are those of the responding broker's replica, and `None` if it has no
+    /// replica or does not know them.
     pub struct PartitionStanding {
         /// The partition.
         pub partition: PartitionId,
@@ -41,21 +42,21 @@ layout! {
         pub leader: Option<NodeId>,
         /// The leader's epoch.
         pub leader_epoch: LeaderEpoch,
-        /// Version of leader and in-sync set.
+        /// The version of the leader and ISR.
         pub partition_epoch: u32,
-        /// The shard of the leader that owns it.
+        /// The shard that owns the partition on the leader.
         pub shard: ShardId,
         /// Assigned nodes.
         pub replicas: Vec<NodeId>,
-        /// Nodes in sync.
+        /// The in-sync replicas.
         pub isr: Vec<NodeId>,
-        /// Nodes that left the set when it fell below the minimum: they may lead again.
+        /// Replicas whose removal took the ISR below `min.insync.replicas`. They may still win a clean election.
         pub eligible: Vec<NodeId>,
-        /// The leader was elected although others may have had more.
+        /// The leader won an unclean election.
         pub unclean: bool,
         /// Replicas that a reassignment adds.
         pub adding: Vec<NodeId>,
-        /// Replicas that it removes when those are in sync.
+        /// Replicas that the reassignment removes once `adding` are in the ISR.
         pub removing: Vec<NodeId>,
         /// First readable offset.
         pub log_start: Option<Offset>,
@@ -65,25 +66,25 @@ layout! {
         pub durable_end: Option<Offset>,
         /// Next offset to be assigned.
         pub log_end: Option<Offset>,
-        /// Bytes of its records on the answering broker; 0 where it has none.
+        /// Bytes of its records on the responding broker; 0 without a replica.
         pub bytes: u64,
-        /// Why it takes no writes; empty when it does.
+        /// Why the partition refuses writes; empty if it accepts them.
         pub fenced: String,
     }
 
-    /// Figures of one shard.
+    /// The status and metrics of one shard.
     pub struct ShardStanding {
         /// The broker.
         pub node: NodeId,
         /// The shard.
         pub shard: ShardId,
-        /// Why it takes no writes; empty when it does.
+        /// Why the shard refuses writes; empty if it accepts them.
         pub fenced: String,
         /// Gauges and counters under their metric names: journal, write-back, memory, connections.
         pub figures: Vec<Figure>,
     }
 
-    /// One number.
+    /// One metric.
     pub struct Figure {
         /// Name with its unit, for instance `journal_used_bytes`.
         pub name: String,

@@ -1,4 +1,4 @@
-//! Inspect and Repair: what partitions do not serve as it was written, and what the operator decides about it.
+//! Inspect and Repair: report damaged offset ranges, and let the operator accept their loss.
 
 use ringfence_engine::types::{Offset, PartitionId};
 
@@ -8,115 +8,116 @@ use crate::error::WireError;
 choice! {
     /// What an inspection does.
     pub enum Inspection as u8, "inspection" {
-        /// Tells what is known.
+        /// Reports the known damage.
         Tell = 0,
-        /// Has the partitions scrubbed, too, unless that was done since.
+        /// Also scrubs the partitions, unless a scrub began at or after `since_ms`.
         Scrub = 1,
     }
 }
 
 layout! {
-    /// How do the bytes of partitions stand? To be repeated with the time of the first answer until every scrub is done.
+    /// Requests the damage status of partitions. Repeat it with the `since_ms` of the first response until every scrub
+    /// is done.
     pub struct InspectRequest {
-        /// Tell, or scrub.
+        /// Whether to scrub or only report.
         pub inspection: Inspection,
-        /// A scrub that began then or later counts, in milliseconds since 1970 by the broker's clock; -1 is now.
+        /// A scrub that began at or after this time counts. Milliseconds since 1970 by the broker's clock; -1 is now.
         pub since_ms: i64,
         /// The partitions.
         pub partitions: Vec<PartitionId>,
     }
 
-    /// How the bytes of a partition stand.
+    /// The damage status of one partition.
     pub struct Inspected {
         /// The partition.
         pub partition: PartitionId,
-        /// Why there is no answer.
+        /// Why the partition was not inspected.
         pub error: Option<WireError>,
-        /// The time that was asked for; that of this answer where it was -1.
+        /// The request's `since_ms`, or the time of this response if that was -1.
         pub since_ms: i64,
-        /// A scrub that began since is done.
+        /// A scrub that began at or after `since_ms` has finished.
         pub scrubbed: bool,
         /// Bytes that the scrub under way has checked.
         pub bytes: u64,
         /// Bytes in segment files.
         pub total: u64,
-        /// Bytes of the journal that are lost and may have held records behind the log's end: the partition is fenced.
+        /// Lost journal bytes that may have held records after the log end. If there are any, the partition is fenced.
         pub unnamed_bytes: u64,
-        /// How many ranges are not served as they were written.
+        /// The number of damaged or lost ranges.
         pub ranges: u32,
         /// The first thousand of them, by offset.
         pub losses: Vec<Loss>,
     }
 
-    /// A range of offsets that is not served as it was written.
+    /// A range of offsets whose records are damaged or lost.
     pub struct Loss {
         /// First offset.
         pub first: Offset,
         /// Offset after the last one.
         pub next: Offset,
-        /// Bytes that held them, or the damaged ones among them; 0 when that is not known.
+        /// The size of the range, or of its damaged part; 0 if unknown.
         pub bytes: u64,
-        /// When it was found, or given up, in milliseconds since 1970.
+        /// When the damage was found or the loss accepted, in milliseconds since 1970.
         pub since_ms: i64,
-        /// The operator gave it up: readers are led past it.
+        /// The operator has accepted the loss, so readers skip the range.
         pub given_up: bool,
-        /// Why.
+        /// The cause of the damage.
         pub cause: String,
     }
 }
 
 choice! {
-    /// What is to be given up.
+    /// Which loss to accept.
     pub enum RepairKind as u8, "repair" {
         /// The damaged ranges from `first` to `next`.
         Range = 0,
         /// Every damaged range.
         Damaged = 1,
-        /// What followed the log's end and recovery could not name.
+        /// Records after the log end whose offsets recovery could not determine.
         LogEnd = 2,
     }
 }
 
 layout! {
-    /// An order to give up what is lost in a partition, or the question what that would mean.
+    /// Accepts a loss in one partition, or previews the effect.
     pub struct RepairOrder {
         /// The partition.
         pub partition: PartitionId,
-        /// What.
+        /// Which loss to accept.
         pub kind: RepairKind,
         /// First offset of a range.
         pub first: Offset,
         /// Offset after the last one of a range.
         pub next: Offset,
-        /// Do it; else only tell.
+        /// Whether to accept the loss; false only reports it.
         pub confirmed: bool,
     }
 
-    /// What an order gives up.
+    /// The result of a [`RepairOrder`].
     pub struct Repaired {
         /// The partition.
         pub partition: PartitionId,
-        /// Why nothing, or not all of it, is given up.
+        /// Why the loss was not accepted, or only in part.
         pub error: Option<WireError>,
         /// More about the error.
         pub message: String,
-        /// It is given up, durably.
+        /// The loss is durably accepted.
         pub done: bool,
         /// End of the log.
         pub log_end: Offset,
-        /// Bytes of the journal that are lost and may have held records behind the log's end.
+        /// Lost journal bytes that may have held records after the log end.
         pub unnamed_bytes: u64,
         /// The ranges.
         pub losses: Vec<LossReport>,
     }
 
-    /// A range and what lies around it.
+    /// A lost range and the batches next to it.
     pub struct LossReport {
         /// The range.
         pub loss: Loss,
-        /// The batch before it; none when there is none, or it cannot be read either.
+        /// The preceding batch; empty if there is none or it is unreadable too.
         pub before: Vec<Neighbour>,
-        /// The batch behind it.
+        /// The following batch.
         pub behind: Vec<Neighbour>,
     }
 
@@ -128,11 +129,11 @@ layout! {
         pub next: Offset,
         /// Largest timestamp, in milliseconds since 1970; -1 for none.
         pub timestamp: i64,
-        /// Who sent it; -1 when it has no producer id.
+        /// The producer id; -1 if the batch has none.
         pub producer_id: i64,
-        /// Its first and its last sequence.
+        /// The sequence number of the first record.
         pub first_sequence: i64,
-        /// See above.
+        /// The sequence number of the last record.
         pub last_sequence: i64,
     }
 }

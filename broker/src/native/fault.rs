@@ -1,7 +1,7 @@
 //! Fault injection: rules of the fault plan, added, listed and cleared at run time.
 //!
-//! Words of a rule are names of the engine's tables (`io/fault.rs`); on the wire they are text, so that a broker refuses
-//! what it does not know by name.
+//! A rule's effect, class and operation are names from the engine's tables (`io/fault.rs`). They are text on the wire,
+//! so that a broker can name an unknown one in its error.
 
 use ringfence_engine::types::ShardId;
 
@@ -14,25 +14,25 @@ layout! {
         pub effect: String,
         /// Class of file: journal, checkpoint, segment, index, epochs, metadata; empty is any.
         pub class: String,
-        /// Operation: write, read, sync and so on; empty is all that the effect can happen to.
+        /// Operation: write, read, sync and so on; empty is every operation that the effect applies to.
         pub operation: String,
         /// Text that the path contains; empty is any path.
         pub path: String,
-        /// The one shard it holds on; else all.
+        /// The shard that the rule applies to; `None` is all.
         pub shard: Option<ShardId>,
-        /// Matching operations of a shard that are let through first.
+        /// The number of matching operations to let through first, per shard.
         pub after: u64,
-        /// Chance of each operation after those, in millionths: 1 to 1,000,000.
+        /// The probability that each later operation is hit, in millionths: 1 to 1,000,000.
         pub per_million: u32,
-        /// Most times that it fires on a shard; 0 is no bound.
+        /// The maximum number of times that it fires per shard; 0 is unlimited.
         pub times: u64,
         /// Milliseconds of a stall; 0 with other effects.
         pub stall_ms: u32,
     }
 
-    /// Adds rules behind those that are there. All of them or none.
+    /// Appends rules to the plan, atomically.
     pub struct FaultAdd {
-        /// Whether every shard's random stream starts anew from `seed`.
+        /// Whether every shard's random stream restarts from `seed`.
         pub reseed: bool,
         /// The seed.
         pub seed: u64,
@@ -40,35 +40,35 @@ layout! {
         pub rules: Vec<FaultRule>,
     }
 
-    /// The rules hold on every shard.
+    /// The rules are active on every shard.
     pub struct FaultAdded {
-        /// Their numbers, in the order of the request.
+        /// The rule ids, in request order.
         pub ids: Vec<u32>,
     }
 
-    /// Takes rules away.
+    /// Removes rules.
     pub struct FaultClear {
-        /// Their numbers; none is all.
+        /// The rule ids; empty means all.
         pub ids: Vec<u32>,
     }
 
-    /// The rules hold on no shard any more.
+    /// The rules are removed from every shard.
     pub struct FaultCleared {
-        /// How many there were.
+        /// The number of rules removed.
         pub rules: u32,
     }
 
-    /// The plan as it stands.
+    /// The current fault plan.
     pub struct FaultPlanInfo {
         /// Seed of the random streams.
         pub seed: u64,
-        /// The rules, in the order in which they are asked.
+        /// The rules, in evaluation order.
         pub rules: Vec<FaultStanding>,
     }
 
-    /// A rule and what it has done.
+    /// A rule and its counters.
     pub struct FaultStanding {
-        /// Its number.
+        /// The rule id.
         pub id: u32,
         /// The rule.
         pub rule: FaultRule,
@@ -76,13 +76,13 @@ layout! {
         pub counts: Vec<FaultCount>,
     }
 
-    /// What a rule has done on a shard.
+    /// A rule's counters on one shard.
     pub struct FaultCount {
         /// The shard.
         pub shard: ShardId,
         /// Operations that matched.
         pub seen: u64,
-        /// Operations that it struck.
+        /// Operations that a fault was injected into.
         pub fired: u64,
     }
 }

@@ -15,19 +15,20 @@ choice! {
         Uncommitted = 0,
         /// Everything below the last stable offset.
         Committed = 1,
-        /// For brokers, of one partition: what any replica, leader or not, knows to be committed. To heal damage with.
+        /// A broker's fetch of one partition to repair damage. Any replica serves it, from the records that it knows
+        /// are committed.
         Repair = 2,
     }
 }
 
 layout! {
-    /// Ranges to read; answered when `min_bytes` are there or `max_wait_ms` is over.
+    /// Reads records. The broker responds once it has `min_bytes`, or after `max_wait_ms`.
     pub struct FetchRequest {
         /// Longest wait in milliseconds for `min_bytes`.
         pub max_wait_ms: u32,
-        /// Least number of record bytes worth an answer; 0 answers at once.
+        /// The minimum record bytes to wait for; 0 responds at once.
         pub min_bytes: u32,
-        /// About how many record bytes to answer with; at least one whole batch is served.
+        /// A soft limit on the record bytes of the response; at least one whole batch is served.
         pub max_bytes: u32,
         /// What a consumer may see.
         pub isolation: Isolation,
@@ -41,13 +42,13 @@ layout! {
 
     /// A range of one partition.
     pub struct FetchPartition {
-        /// Where from.
+        /// The partition.
         pub partition: PartitionId,
         /// The leader epoch the requester knows; `None` accepts any.
         pub epoch: Option<LeaderEpoch>,
         /// First offset wanted.
         pub offset: Offset,
-        /// About how many bytes of this partition.
+        /// A soft limit on the bytes from this partition.
         pub max_bytes: u32,
         /// Epoch of the follower's last record, for the divergence check; `None` for a consumer.
         pub last_fetched_epoch: Option<LeaderEpoch>,
@@ -56,12 +57,12 @@ layout! {
     }
 }
 
-/// What was read, in the order of the request.
+/// The fetched records, in request order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FetchAnswer<B> {
     /// One per range.
     pub partitions: Vec<FetchedPartition<B>>,
-    /// Where this broker does not lead, and knows who does; for consumers.
+    /// For consumers: the current leaders, where known, of partitions that this broker does not lead.
     pub leaders: Vec<LeaderNow>,
 }
 
@@ -84,13 +85,13 @@ pub struct FetchedPartition<B> {
     pub diverging_epoch: Option<LeaderEpoch>,
     /// When the requester's log diverges: where that epoch ends.
     pub diverging_end: Option<Offset>,
-    /// Whole record batches, in order; the first may begin below the offset asked for. A decoded answer holds them
-    /// in at most one piece.
+    /// Whole record batches, in order; the first may begin below the requested offset. A decoded response holds them in
+    /// at most one piece.
     pub records: Vec<B>,
 }
 
 impl<B> FetchedPartition<B> {
-    /// An answer that carries nothing but an error.
+    /// An entry with only an error.
     #[must_use]
     pub fn failed(partition: PartitionId, error: WireError) -> FetchedPartition<B> {
         FetchedPartition {
@@ -120,7 +121,7 @@ layout! {
         len: u32,
     }
 
-    /// What a follower has synced since its last fetch. Has no answer.
+    /// Reports what a follower has synced since its last fetch. It has no response.
     pub struct FetchAck {
         /// The acknowledging node.
         pub replica: NodeId,

@@ -4,9 +4,8 @@
 //! length u32 | version u8 | api u8 | flags u16 | correlation u64 | crc32 u32 | head_len u32 | head | tail
 //! ```
 //!
-//! `length` counts what follows it. The crc covers bytes 0..16, `head_len` and the head; the tail is record batches,
-//! which carry a CRC-32C of their own, so that no byte is summed twice. Only Produce requests and Fetch answers have
-//! a tail.
+//! `length` counts the bytes that follow it. The crc covers bytes 0..16, `head_len` and the head. It omits the tail,
+//! because record batches have their own CRC-32C. Only Produce requests and Fetch responses have a tail.
 
 use std::ops::{Deref, Range};
 
@@ -24,10 +23,10 @@ pub const PREFIX: usize = HEADER + 4;
 /// Largest frame, unless configured otherwise.
 pub const DEFAULT_MAX_FRAME: usize = 100 << 20;
 
-/// Largest frame before Hello: enough for a Hello, little enough for strangers.
+/// Largest frame before Hello. It fits a Hello, and bounds the memory that an unidentified peer can claim.
 pub const HELLO_MAX_FRAME: usize = 4096;
 
-/// Flag: the frame is an answer.
+/// Flag: the frame is a response.
 pub const FLAG_ANSWER: u16 = 1;
 
 /// Flag (with [`FLAG_ANSWER`]): the request was refused as a whole; the head is a [`super::Refusal`].
@@ -35,8 +34,8 @@ pub const FLAG_REFUSED: u16 = 2;
 
 const KNOWN_FLAGS: u16 = FLAG_ANSWER | FLAG_REFUSED;
 
-/// Why bytes are no frame. All but `Api` and `Version` leave no way to find the next frame's beginning or trust
-/// this one's content: the connection is closed.
+/// Why a frame is invalid. After any error but `Api` and `Version`, neither this frame's content nor the next frame's
+/// start can be trusted, so the connection is closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum FrameError {
     #[error("a frame of {length} bytes exceeds the limit of {max}")]
@@ -49,10 +48,10 @@ pub enum FrameError {
     Checksum { expected: u32, found: u32 },
     #[error("unknown flags {0:#06x}")]
     Flags(u16),
-    /// Answered with `UnsupportedVersion`.
+    /// Refused with `UnsupportedVersion`.
     #[error("unknown api {0}")]
     Api(u8),
-    /// Answered with `UnsupportedVersion`.
+    /// Refused with `UnsupportedVersion`.
     #[error("version {version} of {} is not supported", api.name())]
     Version { api: Api, version: u8 },
 }
@@ -68,15 +67,15 @@ pub struct Header {
     pub api: u8,
     /// [`FLAG_ANSWER`], [`FLAG_REFUSED`].
     pub flags: u16,
-    /// Chosen by the requester, repeated in the answer.
+    /// Chosen by the requester, repeated in the response.
     pub correlation: u64,
     /// crc32 (IEEE) over bytes 0..16, `head_len` and the head.
     pub crc: u32,
 }
 
 impl Header {
-    /// Reads the header at the beginning of `bytes`; `None` when fewer than [`HEADER`] bytes are there. A length
-    /// that cannot be right is refused as soon as its four bytes are there.
+    /// Reads the header at the start of `bytes`; `None` if there are fewer than [`HEADER`] bytes. An invalid length is
+    /// refused as soon as its four bytes have arrived.
     pub fn peek(bytes: &[u8], max_frame: usize) -> Result<Option<Header>, FrameError> {
         let Some(length) = bytes.first_chunk().map(|raw| u32::from_le_bytes(*raw)) else {
             return Ok(None);
@@ -150,7 +149,7 @@ impl Header {
     }
 }
 
-/// Bytes of records, cut out of a frame without copying them.
+/// Record bytes that can be sliced out of a frame without copying.
 pub trait Records: Deref<Target = [u8]> + Clone {
     /// The part `range` of these bytes.
     ///
@@ -182,7 +181,7 @@ pub struct Frame<B> {
 }
 
 impl<B: Records> Frame<B> {
-    /// Checks the frame that `bytes` is, from the length field to its last byte, and nothing else.
+    /// Validates `bytes` as exactly one frame, including its length field.
     pub fn open(bytes: B, max_frame: usize) -> Result<Frame<B>, FrameError> {
         let header = Header::peek(&bytes, max_frame)?.ok_or(FrameError::TooShort(0))?;
         if header.frame_len() != bytes.len() {
@@ -227,7 +226,7 @@ fn checksum(header: &[u8], head: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// A frame ready to be sent: its beginning, then the records as they are.
+/// An encoded frame: the head, then the uncopied records.
 #[derive(Debug, Clone)]
 pub struct Encoded<B> {
     /// Header, `head_len` and head.
@@ -255,7 +254,7 @@ impl<B: Records> Encoded<B> {
 }
 
 impl Encoded<BufSlice> {
-    /// The whole frame in pieces; of the records nothing is copied.
+    /// The whole frame in pieces, without copying the records.
     #[must_use]
     pub fn into_pieces(self) -> Vec<BufSlice> {
         let mut pieces = Vec::with_capacity(1 + self.tail.len());
@@ -265,7 +264,7 @@ impl Encoded<BufSlice> {
     }
 }
 
-/// Puts the head of a frame together: `fill` appends the layout, `tail` is the number of record bytes that follow.
+/// Builds the head of a frame. `fill` appends the layout, and `tail` is the number of record bytes that follow.
 ///
 /// # Panics
 /// When the frame would exceed 32 bits of length; callers bound their lists by `max_frame` long before.

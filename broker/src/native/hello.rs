@@ -5,7 +5,7 @@ use ringfence_engine::types::ShardId;
 use super::wire::{ClusterId, NodeId, choice, layout};
 
 choice! {
-    /// What the other end is.
+    /// The role of the connecting peer.
     pub enum Role as u8, "role" {
         /// A client: producers, consumers, tools.
         Client = 0,
@@ -15,27 +15,27 @@ choice! {
 }
 
 layout! {
-    /// Who asks, and where the connection should live.
+    /// Identifies the peer, and selects the shard for the connection.
     pub struct HelloRequest {
-        /// What the requester is.
+        /// The peer's role.
         pub role: Role,
-        /// The cluster it believes in; all zero is any.
+        /// The expected cluster id; all zero matches any.
         pub cluster: ClusterId,
         /// Its node, when it is a broker.
         pub node: Option<NodeId>,
         /// Its boot generation, when it is a broker; else 0.
         pub generation: u64,
-        /// The shard that shall serve this connection; `None` is the one that accepted it.
+        /// The shard that should serve this connection; `None` keeps the one that accepted it.
         pub shard: Option<ShardId>,
         /// Name and version of the software, for logs.
         pub software: String,
     }
 
-    /// Where the connection ended up, and what may be sent on it.
+    /// Identifies the broker and shard, and gives the connection's limits.
     pub struct HelloAnswer {
         /// The cluster.
         pub cluster: ClusterId,
-        /// The answering broker.
+        /// The responding broker.
         pub node: NodeId,
         /// Its boot generation.
         pub generation: u64,
@@ -43,11 +43,11 @@ layout! {
         pub shard: ShardId,
         /// Shards of this broker.
         pub shards: u16,
-        /// Largest frame, in bytes, that it takes.
+        /// The largest frame that the broker accepts, in bytes.
         pub max_frame: u32,
-        /// Requests it works on at once per connection; more wait in the socket.
+        /// The maximum requests in flight per connection; further ones wait in the socket.
         pub max_in_flight: u16,
-        /// Layout versions of every api it speaks.
+        /// The supported layout versions of each api.
         pub apis: Vec<ApiVersions>,
         /// Name and version of the software.
         pub software: String,
@@ -57,15 +57,15 @@ layout! {
     pub struct ApiVersions {
         /// Number of the api.
         pub api: u8,
-        /// Oldest version spoken.
+        /// Oldest supported version.
         pub first: u8,
-        /// Newest version spoken.
+        /// Newest supported version.
         pub last: u8,
     }
 }
 
 impl ApiVersions {
-    /// What this build speaks.
+    /// The versions that this build supports.
     #[must_use]
     pub fn ours() -> Vec<ApiVersions> {
         super::Api::ALL
@@ -81,7 +81,7 @@ impl ApiVersions {
 
 #[cfg(test)]
 impl HelloAnswer {
-    /// Stands in until the other end has said who it is.
+    /// A placeholder for tests.
     pub(crate) fn nobody() -> HelloAnswer {
         HelloAnswer {
             cluster: ClusterId::default(),

@@ -1,4 +1,4 @@
-//! Metadata: which topics there are and who leads their partitions.
+//! Metadata: brokers, topics and partition leaders.
 
 use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId, TopicId};
 
@@ -54,13 +54,13 @@ layout! {
         pub kafka_host: String,
         /// Advertised Kafka port; 0 when it has none.
         pub kafka_port: u16,
-        /// Where it stands, for the placement of replicas and for clients that prefer near ones; may be empty.
+        /// The broker's rack, for replica placement and rack-aware clients; may be empty.
         pub rack: String,
     }
 
-    /// One topic; with an error only `name` or `id` is meaningful, as asked.
+    /// One topic. With an error, only the requested `name` or `id` is meaningful.
     pub struct TopicInfo {
-        /// Why there is no more to tell.
+        /// Why the topic is not described.
         pub error: Option<WireError>,
         /// Its name.
         pub name: String,
@@ -74,33 +74,33 @@ layout! {
 
     /// One partition.
     pub struct PartitionInfo {
-        /// Why it cannot be used now.
+        /// Why the partition is unavailable.
         pub error: Option<WireError>,
-        /// Its number.
+        /// The partition index.
         pub index: u32,
         /// Leader; `None` while there is none.
         pub leader: Option<NodeId>,
         /// The leader's epoch.
         pub leader_epoch: LeaderEpoch,
-        /// Version of leader and in-sync set; clients keep the entry with the highest.
+        /// The version of the leader and ISR; clients keep the entry with the highest.
         pub partition_epoch: u32,
-        /// The shard of the leader that owns the partition.
+        /// The shard that owns the partition on the leader.
         pub shard: ShardId,
         /// Assigned nodes, preferred leader first.
         pub replicas: Vec<NodeId>,
-        /// Nodes in sync.
+        /// The in-sync replicas.
         pub isr: Vec<NodeId>,
     }
 
-    /// Who leads a partition now, told to a client that asked another broker for it.
+    /// A partition's current leader, for a client that sent its request to another broker.
     pub struct LeaderNow {
         /// The partition.
         pub partition: PartitionId,
         /// The leader's epoch.
         pub epoch: LeaderEpoch,
-        /// Version of leader and in-sync set; an older one is no news.
+        /// The version of the leader and ISR; clients ignore an older one.
         pub partition_epoch: u32,
-        /// The shard of the leader that owns the partition.
+        /// The shard that owns the partition on the leader.
         pub shard: ShardId,
         /// The leader.
         pub broker: BrokerInfo,

@@ -1,8 +1,8 @@
 //! The native protocol: little-endian frames with fixed layouts; `docs/internals/native-protocol.md` specifies them to the byte.
 //!
-//! Pure codec: bytes in, typed requests and answers out, and back. Decoding is total (every length and count is
-//! checked before memory is taken, trailing bytes are refused) and never copies records: they stay slices of the
-//! frame they came in. A request and its answer are defined side by side, one file per family.
+//! A pure codec between bytes and typed requests and responses. Decoding is total: every length and count is checked
+//! before allocation, and trailing bytes are refused. Records are never copied, but stay slices of their frame. A
+//! request and its response are defined together, one file per family.
 
 mod frame;
 pub mod wire;
@@ -92,7 +92,7 @@ macro_rules! apis {
                 }
             }
 
-            /// The versions of the layout that this build speaks.
+            /// The layout versions that this build supports.
             #[must_use]
             pub fn versions(self) -> RangeInclusive<u8> {
                 match self {
@@ -104,7 +104,7 @@ macro_rules! apis {
 }
 
 apis! {
-    /// First on every connection: who asks, and which shard the connection is for.
+    /// The first request of a connection: identifies the peer and selects a shard.
     Hello = 1, 1..=1;
     /// Topics, partitions, leaders, brokers' addresses.
     Metadata = 2, 1..=1;
@@ -114,7 +114,7 @@ apis! {
     Fetch = 4, 1..=1;
     /// A follower's durable ends between fetches.
     FetchAck = 5, 1..=1;
-    /// Where a leader epoch ends.
+    /// The end offset of a leader epoch.
     EpochEnd = 6, 1..=1;
     /// Earliest, latest, or first offset at a time.
     ListOffsets = 7, 1..=1;
@@ -142,23 +142,23 @@ apis! {
     Reassign = 23, 1..=1;
     /// Topics that are being deleted.
     ListDeletions = 24, 1..=1;
-    /// Takes a broker out of the records that is gone for good.
+    /// Unregisters a broker permanently.
     ForgetBroker = 25, 1..=1;
-    /// Paces the copies that no acknowledgement waits for.
+    /// Throttles replication to replicas outside the ISR.
     Throttle = 26, 1..=1;
-    /// How brokers, shards and partitions stand.
+    /// The state of brokers, shards and partitions.
     ClusterInfo = 32, 1..=1;
     /// Adds rules to the fault plan.
     FaultAdd = 33, 1..=1;
-    /// The fault plan and what it has done.
+    /// The fault plan and its counters.
     FaultList = 34, 1..=1;
-    /// Takes rules out of the fault plan.
+    /// Removes rules from the fault plan.
     FaultClear = 35, 1..=1;
-    /// Damage of partitions, and their scrub.
+    /// Reports damage in partitions, and scrubs them.
     Inspect = 36, 1..=1;
-    /// Gives up what is lost.
+    /// Accepts the loss of damaged records.
     Repair = 37, 1..=1;
-    /// A broker's session with the controller.
+    /// A broker's heartbeat to the controller.
     Session = 48, 1..=1;
 }
 

@@ -1,43 +1,43 @@
-//! EpochEnd, ListOffsets, InitProducer, DeleteRecords, DescribeProducers: small questions about positions and identities.
+//! EpochEnd, ListOffsets, InitProducer, DeleteRecords and DescribeProducers.
 
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
 
 use super::wire::layout;
 use crate::error::WireError;
 
-/// Asks [`OffsetQuestion`] for the log end that consumers see (the high watermark).
+/// In an [`OffsetQuestion`], selects the high watermark.
 pub const TIMESTAMP_LATEST: i64 = -1;
 
-/// Asks [`OffsetQuestion`] for the log start.
+/// In an [`OffsetQuestion`], selects the log start.
 pub const TIMESTAMP_EARLIEST: i64 = -2;
 
-/// Asks [`OffsetQuestion`] for the record with the largest time.
+/// In an [`OffsetQuestion`], selects the record with the largest timestamp.
 pub const TIMESTAMP_NEWEST: i64 = -3;
 
 layout! {
-    /// Where does an epoch end?
+    /// Requests the end offset of a leader epoch (Kafka's OffsetForLeaderEpoch).
     pub struct EpochQuestion {
         /// The partition.
         pub partition: PartitionId,
         /// The leader epoch the requester knows; `None` accepts any.
         pub current: Option<LeaderEpoch>,
-        /// The epoch asked about.
+        /// The epoch to look up.
         pub epoch: LeaderEpoch,
     }
 
-    /// Where an epoch ends.
+    /// The end offset of a leader epoch.
     pub struct EpochEnd {
         /// The partition.
         pub partition: PartitionId,
-        /// Why there is no answer.
+        /// Why the lookup failed.
         pub error: Option<WireError>,
-        /// The largest epoch not above the one asked about; `None` when there is none.
+        /// The largest epoch not above the requested one; `None` when there is none.
         pub epoch: Option<LeaderEpoch>,
         /// Its exclusive end.
         pub end: Option<Offset>,
     }
 
-    /// Which offset belongs to a time?
+    /// Requests the offset for a timestamp.
     pub struct OffsetQuestion {
         /// The partition.
         pub partition: PartitionId,
@@ -51,13 +51,14 @@ layout! {
     pub struct OffsetFound {
         /// The partition.
         pub partition: PartitionId,
-        /// Why there is no answer.
+        /// Why the lookup failed.
         pub error: Option<WireError>,
         /// Timestamp of the record found; -1 for earliest, latest, and nothing found.
         pub timestamp: i64,
         /// Its offset; `None` when every record is older.
         pub offset: Option<Offset>,
-        /// The leader epoch of the record there, or of the one to come; the present one when there is neither.
+        /// The leader epoch of the record at that offset, or of the next one to be written; otherwise the current
+        /// epoch.
         pub epoch: Option<LeaderEpoch>,
     }
 
@@ -65,11 +66,11 @@ layout! {
     pub struct RecordsCut {
         /// The partition.
         pub partition: PartitionId,
-        /// The first that stays; `None` deletes everything that consumers see.
+        /// The first offset to keep; `None` deletes up to the high watermark.
         pub before: Option<Offset>,
     }
 
-    /// What is left of it.
+    /// The result of deleting records from one partition.
     pub struct RecordsDeleted {
         /// The partition.
         pub partition: PartitionId,
@@ -83,13 +84,13 @@ layout! {
     pub struct PartitionProducers {
         /// The partition.
         pub partition: PartitionId,
-        /// Why there is no answer.
+        /// Why the producers are not listed.
         pub error: Option<WireError>,
         /// By id.
         pub producers: Vec<ProducerStanding>,
     }
 
-    /// One of them.
+    /// The state of one idempotent producer.
     pub struct ProducerStanding {
         /// Its id.
         pub producer_id: i64,
@@ -97,7 +98,7 @@ layout! {
         pub producer_epoch: i16,
         /// Sequence of its last record; -1 when that is not known.
         pub last_sequence: i32,
-        /// When that came, in milliseconds since 1970.
+        /// When that record arrived, in milliseconds since 1970.
         pub last_ms: i64,
     }
 
@@ -111,7 +112,7 @@ layout! {
 }
 
 impl RecordsDeleted {
-    /// An answer that carries nothing but an error.
+    /// An entry with only an error.
     #[must_use]
     pub fn failed(partition: PartitionId, error: WireError) -> RecordsDeleted {
         RecordsDeleted {
@@ -123,7 +124,7 @@ impl RecordsDeleted {
 }
 
 impl PartitionProducers {
-    /// An answer that carries nothing but an error.
+    /// An entry with only an error.
     #[must_use]
     pub fn failed(partition: PartitionId, error: WireError) -> PartitionProducers {
         PartitionProducers {

@@ -12,7 +12,7 @@ choice! {
     pub enum Acks as i8, "acks" {
         /// Synced on every in-sync replica.
         All = -1,
-        /// Never; no answer is sent. A refused batch closes the connection, which is all its sender can notice.
+        /// Never: there is no response. A refused batch closes the connection, which is the producer's only signal.
         None = 0,
         /// Synced on the leader.
         Leader = 1,
@@ -22,10 +22,10 @@ choice! {
 /// Batches to append, at most one per partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProduceRequest<B> {
-    /// When to answer.
+    /// When to acknowledge.
     pub acks: Acks,
-    /// After this many milliseconds a batch not acknowledged yet is answered with `RequestTimedOut`; it may still
-    /// become durable.
+    /// A batch that is unacknowledged after this many milliseconds fails with `RequestTimedOut`. It may still become
+    /// durable.
     pub timeout_ms: u32,
     /// The batches.
     pub batches: Vec<ProduceBatch<B>>,
@@ -34,7 +34,7 @@ pub struct ProduceRequest<B> {
 /// One batch for one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProduceBatch<B> {
-    /// Where to.
+    /// The target partition.
     pub partition: PartitionId,
     /// The leader epoch the client knows; `None` accepts any.
     pub epoch: Option<LeaderEpoch>,
@@ -43,15 +43,15 @@ pub struct ProduceBatch<B> {
 }
 
 layout! {
-    /// What became of each batch, in the order of the request.
+    /// The result of each batch, in request order.
     pub struct ProduceAnswer {
         /// One per batch.
         pub partitions: Vec<ProducedPartition>,
-        /// Where this broker does not lead, and knows who does.
+        /// The current leaders, where known, of partitions that this broker does not lead.
         pub leaders: Vec<LeaderNow>,
     }
 
-    /// What became of one batch.
+    /// The result of one batch.
     pub struct ProducedPartition {
         /// The partition.
         pub partition: PartitionId,
@@ -59,11 +59,11 @@ layout! {
         pub error: Option<WireError>,
         /// Offset of its first record.
         pub base_offset: Option<Offset>,
-        /// The time stamped on it (milliseconds since 1970), or -1 when the producer's times were kept.
+        /// The log append time in milliseconds since 1970, or -1 if the producer's timestamps were kept.
         pub log_append_time: i64,
         /// First readable offset of the partition.
         pub log_start: Option<Offset>,
-        /// What exactly was wrong; empty without an error.
+        /// Details of the error; empty without one.
         pub message: String,
     }
 
@@ -116,12 +116,12 @@ impl<B: Records> ProduceRequest<B> {
     }
 }
 
-/// Length of records as the wire has it; a frame has 32 bits of length, so records in it have too.
+/// Converts a record length to its wire type. It fits, because a frame's length has 32 bits.
 pub(super) fn record_len(len: usize) -> u32 {
     u32::try_from(len).expect("records are bounded by max_frame")
 }
 
-/// Cuts a tail into consecutive pieces whose lengths are known to add up to it.
+/// Splits a tail into consecutive pieces whose lengths are known to add up to it.
 pub(super) struct Cutter<'a, B> {
     tail: &'a B,
     at: usize,

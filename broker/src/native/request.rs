@@ -24,15 +24,15 @@ pub enum Request<B> {
     Fetch(FetchRequest),
     /// See [`FetchAck`].
     FetchAck(FetchAck),
-    /// Ends of epochs.
+    /// End offsets of leader epochs.
     EpochEnd(Vec<EpochQuestion>),
-    /// Offsets of times.
+    /// Offsets for timestamps.
     ListOffsets(Vec<OffsetQuestion>),
     /// A fresh producer id.
     InitProducer,
     /// Deletes the first records of partitions.
     DeleteRecords(Vec<RecordsCut>),
-    /// Who writes to these partitions?
+    /// The idempotent producers of these partitions.
     DescribeProducers(Vec<PartitionId>),
     /// See [`CreateTopic`].
     CreateTopic(CreateTopic),
@@ -56,7 +56,7 @@ pub enum Request<B> {
     ForgetBroker(ForgetBroker),
     /// See [`ThrottleRequest`].
     Throttle(ThrottleRequest),
-    /// The whole picture.
+    /// The state of brokers, shards and partitions.
     ClusterInfo,
     /// See [`FaultAdd`].
     FaultAdd(FaultAdd),
@@ -66,7 +66,7 @@ pub enum Request<B> {
     FaultClear(FaultClear),
     /// See [`InspectRequest`].
     Inspect(InspectRequest),
-    /// What to give up.
+    /// The losses to accept.
     Repair(Vec<RepairOrder>),
     /// See [`SessionRequest`].
     Session(Box<SessionRequest>),

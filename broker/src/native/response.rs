@@ -1,4 +1,4 @@
-//! All answers.
+//! All responses.
 
 use super::frame::{Encoded, FLAG_ANSWER, FLAG_REFUSED, Frame, Records, frame_head};
 use super::wire::{DecodeError, Reader, Wire, layout};
@@ -12,21 +12,21 @@ use crate::error::WireError;
 layout! {
     /// Why a request was refused as a whole.
     pub struct Refusal {
-        /// What kind of refusal; `None` only when the other end broke the protocol.
+        /// The error; `None` only if the peer violated the protocol.
         pub error: Option<WireError>,
-        /// What exactly was wrong, and what to do.
+        /// Details of the error, and what to do about it.
         pub message: String,
     }
 }
 
 impl Refusal {
-    /// A refusal in the words of `error` itself.
+    /// A refusal with the default message of `error`.
     #[must_use]
     pub fn of(error: WireError) -> Refusal {
         Refusal::because(error, error.message())
     }
 
-    /// A refusal with its own words.
+    /// A refusal with a custom message.
     #[must_use]
     pub fn because(error: WireError, message: impl Into<String>) -> Refusal {
         Refusal {
@@ -36,7 +36,7 @@ impl Refusal {
     }
 }
 
-/// An answer; `B` is how it holds record bytes. [`Response::Refused`] may answer any request.
+/// A response; `B` is how it holds record bytes. Any request may get [`Response::Refused`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Response<B> {
     /// The request was refused as a whole.
@@ -49,11 +49,11 @@ pub enum Response<B> {
     Produce(ProduceAnswer),
     /// See [`FetchAnswer`].
     Fetch(FetchAnswer<B>),
-    /// Never sent: an acknowledgement is answered only when it is refused.
+    /// Never sent: a FetchAck gets a response only when it is refused.
     FetchAck,
-    /// One per question.
+    /// One per request entry.
     EpochEnd(Vec<EpochEnd>),
-    /// One per question.
+    /// One per request entry.
     ListOffsets(Vec<OffsetFound>),
     /// See [`ProducerAssigned`].
     InitProducer(ProducerAssigned),
@@ -63,7 +63,7 @@ pub enum Response<B> {
     DescribeProducers(Vec<PartitionProducers>),
     /// See [`TopicCreated`].
     CreateTopic(TopicCreated),
-    /// The topic is gone from the metadata; its files follow.
+    /// The topic is removed from the metadata; its files are deleted afterwards.
     DeleteTopic,
     /// The new settings are in force.
     AlterTopic,
@@ -75,13 +75,13 @@ pub enum Response<B> {
     AddPartitions,
     /// One per partition.
     Elect(Vec<ElectionResult>),
-    /// The moves have begun, or were taken back.
+    /// The reassignments have started, or were cancelled.
     Reassign,
     /// By id.
     ListDeletions(Vec<TopicDeletion>),
-    /// The broker is in no record any more.
+    /// The broker is unregistered.
     ForgetBroker,
-    /// The brokers hear of it at once.
+    /// The throttle is set, and is sent to the brokers at once.
     Throttle,
     /// See [`ClusterInfo`].
     ClusterInfo(ClusterInfo),
@@ -93,14 +93,14 @@ pub enum Response<B> {
     FaultClear(FaultCleared),
     /// One per partition.
     Inspect(Vec<Inspected>),
-    /// One per order.
+    /// One per request entry.
     Repair(Vec<Repaired>),
     /// See [`SessionAnswer`].
     Session(SessionAnswer),
 }
 
 impl<B: Records> Response<B> {
-    /// The frame that answers a request of `api`.
+    /// Encodes the response to a request of `api`.
     #[must_use]
     pub fn encode(self, api: Api, correlation: u64) -> Encoded<B> {
         let flags = match &self {
@@ -162,7 +162,7 @@ impl<B: Records> Response<B> {
         }
     }
 
-    /// Reads the answer to a request of `api` out of a frame.
+    /// Decodes the response to a request of `api` from a frame.
     pub fn decode(api: Api, frame: &Frame<B>) -> Result<Response<B>, DecodeError> {
         let flags = frame.header.flags;
         if flags & FLAG_ANSWER == 0 {

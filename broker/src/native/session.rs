@@ -1,4 +1,4 @@
-//! Session: a broker and the controller of its cluster keep in touch.
+//! Session: a broker's heartbeats to the controller, and the metadata updates in their responses.
 
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, ShardId, TopicId};
 
@@ -7,81 +7,84 @@ use super::wire::{DiskId, NodeId, layout};
 use crate::metadata::ControllerEpoch;
 
 layout! {
-    /// The broker lives, and wants to know what changed. It asks again as soon as it is answered, or has more to say; a broker
-    /// that says nothing for a session's time counts as gone.
+    /// A heartbeat that long-polls for metadata changes. The broker sends the next one as soon as it gets a response or
+    /// has something to report. A broker that is silent for a session timeout is considered dead.
     pub struct SessionRequest {
-        /// The broker, in its present life.
+        /// The broker's current incarnation.
         pub broker: BrokerInfo,
-        /// Its data directory: a broker with another one than before has none of the records that its place in the in-sync
-        /// sets stands for.
+        /// The id of its data directory. A broker with a new one has none of the records that its ISR memberships
+        /// imply.
         pub disk: DiskId,
-        /// The latest epoch of a controller that its data directory has followed.
+        /// The latest controller epoch that its data directory has followed.
         pub followed: ControllerEpoch,
-        /// The latest revision of the store that it heard of. One that the store has not had is proof that it was restored from a backup.
+        /// The latest store revision that it has seen. One that the store has not reached proves a restore from a
+        /// backup.
         pub seen: u64,
-        /// Epoch of the controller whose records it has; 0 is none.
+        /// The epoch of the controller that its metadata came from; 0 if it has none.
         pub controller_epoch: ControllerEpoch,
-        /// Revision of these records.
+        /// The revision of that metadata.
         pub known: u64,
         /// How long the controller may wait for a change.
         pub max_wait_ms: u32,
-        /// It wants to stop: others shall lead what it leads.
+        /// The broker requests a controlled shutdown, so its leaderships should move to other replicas.
         pub leaving: bool,
-        /// Shards that take no writes any more.
+        /// Shards that no longer accept writes.
         pub fenced: Vec<ShardId>,
-        /// Its copies that take no records.
+        /// Its failed replicas.
         pub suspect: Vec<SuspectCopy>,
         /// It started without a clean shutdown and its replicas are not verified yet: they may lack acknowledged records.
         pub rebooted: bool,
-        /// Random numbers of this life, which is the last one, and of those before it back to the last one that was in the cluster: a data
-        /// directory that was put back to an earlier state does not know what it lacks.
+        /// Random ids of its incarnations, from the last one that joined the cluster to the current one. They expose a
+        /// data directory that was rolled back, which cannot detect that by itself.
         pub lives: Vec<u64>,
-        /// In-sync sets that it asks for, of partitions it leads.
+        /// ISR change requests for partitions that it leads.
         pub wanted: Vec<IsrWanted>,
-        /// What it has deleted since it was last answered.
+        /// The replicas that it has deleted since the last response.
         pub dropped: Vec<PartitionsDropped>,
-        /// Answers to [`SessionAnswer::asked`]. The last entry of a partition is its log end; the log start (without an epoch) and the
-        /// ends of earlier epochs may precede it.
+        /// The log ends requested by [`SessionAnswer::asked`]. The last entry of a partition is its log end; the log
+        /// start (without an epoch) and the ends of earlier epochs may precede it.
         pub ends: Vec<ReplicaEnd>,
     }
 
-    /// A copy that takes no records: the start found it damaged, or writing its files failed.
+    /// A replica that accepts no records, because recovery found it damaged or a write to its files failed.
     pub struct SuspectCopy {
         /// The partition.
         pub partition: PartitionId,
-        /// The latest epoch in which it may have told a leader how far it goes. It begins anew in a later one.
+        /// The latest leader epoch in which it may have reported its progress to a leader. It is resynced in a later
+        /// one.
         pub epoch: LeaderEpoch,
     }
 
-    /// Another in-sync set than the record of this version has.
+    /// A leader's request to change the ISR (Kafka's AlterPartition).
     pub struct IsrWanted {
         /// The partition.
         pub partition: PartitionId,
         /// The epoch in which the broker leads it.
         pub leader_epoch: LeaderEpoch,
-        /// The version of the record that it was decided on.
+        /// The partition epoch that the request is based on, for the compare-and-set.
         pub partition_epoch: u32,
-        /// Who is in sync.
+        /// The proposed ISR.
         pub isr: Vec<InSync>,
     }
 
-    /// A node in sync, in one of its lives.
+    /// One incarnation of a broker, as a member of a proposed ISR.
     pub struct InSync {
         /// The node.
         pub node: NodeId,
-        /// Boot generation in which it said so; 0 where the leader goes by the record.
+        /// The boot generation in which the follower reported its progress; 0 if the leader only knows it from the
+        /// stored ISR.
         pub generation: u64,
     }
 
-    /// Partitions of a topic that a broker has no more.
+    /// Partitions of one topic whose replicas a broker has deleted.
     pub struct PartitionsDropped {
         /// The topic.
         pub topic: TopicId,
-        /// Which; none is the whole topic.
+        /// The partition indexes; empty means the whole topic.
         pub partitions: Vec<u32>,
     }
 
-    /// How far a replica's log goes.
+    /// The log end of a replica.
     pub struct ReplicaEnd {
         /// The partition.
         pub partition: PartitionId,
@@ -91,28 +94,28 @@ layout! {
         pub end: Offset,
     }
 
-    /// What changed in the controller's records since the revision that the broker has. Each record comes in its latest form, so
-    /// nothing has to arrive in order or at all; what does not fit into one answer comes in the next.
+    /// The metadata changes since the broker's revision. Each record is sent in its latest form, so responses may be
+    /// lost or reordered. Changes that do not fit into one response follow in the next.
     pub struct SessionAnswer {
-        /// The controller's epoch: what an earlier one says counts no more.
+        /// The controller epoch. The broker ignores responses from earlier epochs.
         pub controller_epoch: ControllerEpoch,
-        /// Revision of the store that these records are of; 0 with an answer that says nothing.
+        /// The store revision that these records reflect; 0 in an empty response.
         pub store: u64,
-        /// The broker has this revision now.
+        /// The broker's revision after it applies this response.
         pub revision: u64,
-        /// What it had before is void: these are all records, or the first of them.
+        /// A full resync: the broker discards its metadata, and this is all of the new metadata or its first page.
         pub anew: bool,
-        /// There is nothing newer than this.
+        /// The controller has no further changes.
         pub complete: bool,
         /// Live brokers.
         pub brokers: Vec<BrokerInfo>,
-        /// Bytes per second that a broker sends to replicas outside the in-sync sets; 0 leaves it to its own settings.
+        /// The replication throttle in bytes per second; 0 if each broker uses its own setting.
         pub throttle: u64,
-        /// Topics of which something changed.
+        /// Topics that have changed.
         pub topics: Vec<TopicState>,
-        /// Topics that were deleted: the broker deletes what it has of them, and says so.
+        /// Deleted topics. The broker deletes its replicas of them and reports that in `dropped`.
         pub gone: Vec<TopicGone>,
-        /// How far do these replicas go?
+        /// Partitions whose log ends the controller requests, for a log comparison.
         pub asked: Vec<PartitionId>,
     }
 
@@ -130,37 +133,37 @@ layout! {
         pub id: TopicId,
         /// Its name.
         pub name: String,
-        /// Settings of its own.
+        /// The topic's config overrides.
         pub settings: Vec<Setting>,
         /// How many partitions it has.
         pub count: u32,
-        /// Those that changed.
+        /// The partitions that have changed.
         pub partitions: Vec<PartitionState>,
     }
 
     /// A partition's record.
     pub struct PartitionState {
-        /// Its number.
+        /// The partition index.
         pub index: u32,
-        /// Who leads it.
+        /// The leader; `None` while there is none.
         pub leader: Option<NodeId>,
         /// The leader's epoch.
         pub leader_epoch: LeaderEpoch,
-        /// Version of the record.
+        /// The version of the record.
         pub partition_epoch: u32,
         /// Assigned nodes, preferred leader first.
         pub replicas: Vec<NodeId>,
-        /// Nodes in sync.
+        /// The in-sync replicas.
         pub isr: Vec<NodeId>,
-        /// Nodes that left the set when it fell below the minimum.
+        /// Replicas whose removal took the ISR below `min.insync.replicas`.
         pub eligible: Vec<NodeId>,
-        /// The leader was elected although others may have had more.
+        /// The leader won an unclean election.
         pub unclean: bool,
         /// Replicas that a reassignment adds.
         pub adding: Vec<NodeId>,
-        /// Replicas that it removes when those are in sync.
+        /// Replicas that the reassignment removes once `adding` are in the ISR.
         pub removing: Vec<NodeId>,
-        /// Nodes that are replicas no more and have to delete their copy.
+        /// Former replicas that must delete their copy.
         pub dropping: Vec<NodeId>,
     }
 }

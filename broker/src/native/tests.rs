@@ -194,7 +194,7 @@ fn sample_response(api: Api, from: &mut Entropy<'_>) -> Response<&'static [u8]> 
     }
 }
 
-/// Decodes `bytes` as a request and as an answer; whatever decodes must encode to the same length again.
+/// Decodes `bytes` as a request and as a response; whatever decodes must encode to the same length again.
 fn decode_anyhow(bytes: &[u8]) {
     let Ok(frame) = Frame::open(bytes, MAX) else {
         return;

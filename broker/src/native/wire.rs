@@ -1,8 +1,7 @@
 //! Reading and writing of fixed little-endian layouts, total on any input.
 //!
-//! Nothing here allocates more than the bytes at hand justify: a list's count is checked against the bytes left
-//! (count x least size of an item) before its memory is taken. Layouts nest only as far as the types do; no layout
-//! contains itself.
+//! Allocation is bounded by the input: a list's count times the minimum item size is checked against the remaining
+//! bytes first. No layout is recursive, so nesting is bounded too.
 
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, ShardId, TopicId};
 use thiserror::Error;
@@ -13,7 +12,7 @@ use crate::metadata::ControllerEpoch;
 /// Longest string on the wire, in bytes of UTF-8.
 pub const MAX_STRING: usize = 1024;
 
-/// Why bytes are not the layout they should be.
+/// Why a layout cannot be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum DecodeError {
     #[error("{needed} bytes needed, {left} left")]
@@ -75,7 +74,7 @@ impl<'a> Reader<'a> {
 
 /// A value with a fixed layout.
 pub trait Wire: Sized {
-    /// Least number of bytes the value takes.
+    /// The minimum encoded size in bytes.
     const MIN: usize;
 
     /// Appends the value.
@@ -131,8 +130,8 @@ impl Wire for bool {
     }
 }
 
-/// `u16` length and that many bytes of UTF-8. A string longer than [`MAX_STRING`] is cut at a character when it
-/// is written: only free text may be that long, names and settings are checked before they get here.
+/// `u16` length and that many bytes of UTF-8. Writing truncates a string to [`MAX_STRING`], at a character boundary.
+/// Only free text can be that long, because names and settings are validated earlier.
 impl Wire for String {
     const MIN: usize = 2;
 
@@ -322,7 +321,7 @@ impl Wire for Option<WireError> {
     }
 }
 
-/// Number of a node in its cluster; at most `i32::MAX`.
+/// A node id; at most `i32::MAX`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct NodeId(pub u32);
 
@@ -348,7 +347,7 @@ impl std::fmt::Debug for ClusterId {
     }
 }
 
-/// Identity of a node's data directory: random, from its first start on.
+/// Identity of a node's data directory: random, chosen at its first start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct DiskId(pub [u8; 16]);
 

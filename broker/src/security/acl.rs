@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::kafka::security::{AclBinding, AclFilter};
 
-/// In a filter.
+/// The filter value that matches everything.
 pub(crate) const ANY: i8 = 1;
 const MATCH: i8 = 2;
 pub(crate) const LITERAL: i8 = 3;
@@ -145,7 +145,7 @@ impl TryFrom<AclBinding> for Acl {
 }
 
 impl Acl {
-    /// Whether it decides about `wanted`. Only permissions imply others: denying READ does not deny DESCRIBE.
+    /// Whether the ACL applies to `wanted`. Only ALLOW implies other operations: denying READ does not deny DESCRIBE.
     pub(super) fn covers(&self, wanted: AclOperation) -> bool {
         use AclOperation::*;
         let implying: &[AclOperation] = match (self.permission, wanted) {

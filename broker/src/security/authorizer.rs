@@ -81,7 +81,7 @@ impl Patterns {
         names.entry(acl.name.clone()).or_default().add(acl);
     }
 
-    /// Those that match every name that starts with `name`.
+    /// The prefixed and wildcard rules that match every name starting with `name`.
     fn covering(&self, name: &str) -> impl Iterator<Item = &Rules> {
         let prefixes = self
             .prefix_lengths
@@ -101,7 +101,7 @@ pub(crate) struct Authorizer {
 }
 
 impl Authorizer {
-    /// `None` when the settings have none. Until it has a state, only superusers are allowed.
+    /// `None` if no authorizer is configured. Until it has a state, only superusers and brokers are allowed.
     pub(crate) fn new(
         settings: &BTreeMap<String, String>,
         stats: Arc<ShardStats>,
@@ -125,7 +125,8 @@ impl Authorizer {
         Arc::make_mut(self).state = Some(Arc::clone(state));
     }
 
-    /// With a prefixed `pattern`: for at least some of the names that start with `name`.
+    /// Whether the operation is allowed. With a prefixed `pattern`: for at least some of the names that start with
+    /// `name`.
     fn decide(
         &self,
         caller: &Caller,
@@ -174,7 +175,7 @@ impl Access {
         }
     }
 
-    /// For the items of a request that a right on the cluster covers.
+    /// Returns an access that allows every item if the caller has `operation` on the cluster.
     pub(crate) fn unless_cluster_allows(&self, operation: AclOperation) -> Access {
         let authorizer = self
             .authorizer
@@ -235,7 +236,7 @@ impl Access {
         self.allows_cluster(AclOperation::Create) || self.topic(AclOperation::Create, topic)
     }
 
-    /// A producer id is for whoever may write to some topic.
+    /// Any caller that may write to some topic may get a producer id.
     pub(crate) fn may_get_producer_id(&self) -> bool {
         let Some(authorizer) = &self.authorizer else {
             return true;

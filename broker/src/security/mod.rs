@@ -1,4 +1,4 @@
-//! Who a client is and what it may do. Sans-IO; see `docs/security.md`.
+//! Authentication and authorization. Sans-IO; see `docs/security.md`.
 
 pub(crate) mod acl;
 pub(crate) mod admin;
@@ -20,7 +20,7 @@ pub(crate) const UNPROVEN_BROKER: &str = "only a broker may do this, with a cert
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Identity {
     pub(crate) is_encrypted: bool,
-    /// Of a verified client certificate.
+    /// The subject of a verified client certificate.
     pub(crate) subject: Option<String>,
     /// The node id that the peer has proven.
     pub(crate) broker: Option<u32>,

@@ -68,7 +68,7 @@ impl fmt::Debug for Password {
     }
 }
 
-/// Too slow for a shard.
+/// A PLAIN password check. It takes milliseconds, so it must not run on a shard.
 #[derive(Debug)]
 pub(crate) struct PasswordCheck {
     user: String,

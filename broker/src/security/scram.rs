@@ -124,7 +124,7 @@ impl Verifier {
         )
     }
 
-    /// Nobody knows its password, and its salt is the same for each attempt.
+    /// A verifier for an unknown user. No password matches it, and its salt is the same at each attempt.
     pub(super) fn decoy(hash: Hash, user: &str) -> Verifier {
         static SECRET: LazyLock<[u8; SALT_BYTES]> = LazyLock::new(random);
         Verifier::new(

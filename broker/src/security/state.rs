@@ -87,7 +87,8 @@ fn user_record(name: &str, hash: Hash, verifier: Option<Verifier>, superseded: b
     )
 }
 
-/// The least is the credential that was set last. The mark outlasts a rebuild of the metadata, which the version does not.
+/// Orders a user's credentials, newest first. `superseded` survives a rebuild of the metadata, which `version` does
+/// not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Age {
     superseded: bool,
@@ -106,7 +107,7 @@ pub(crate) struct SecurityState {
 }
 
 impl SecurityState {
-    /// A record that cannot be read fails the whole: it may be a denial.
+    /// Fails if any record is unreadable, because that record may be a DENY.
     pub(crate) fn from_records(records: &[(String, Versioned)]) -> Result<SecurityState, MetadataError> {
         let mut state = SecurityState::default();
         for (key, Versioned { value, version }) in records {
@@ -158,7 +159,8 @@ impl SecurityState {
         &self.users
     }
 
-    /// The one that was set last, unless a hash is named. An unknown user gets a decoy, so that the exchange and its cost look the same.
+    /// Returns the user's credential for `hash`, or the newest one. An unknown user gets a decoy, so that the exchange
+    /// and its cost look the same.
     pub(crate) fn verifier(&self, user: &str, hash: Option<Hash>) -> Verifier {
         let hash = hash
             .or_else(|| Some(self.latest.get(user)?.hash))
@@ -173,7 +175,7 @@ impl SecurityState {
         self.users.get(user)?.values().find(|other| other.hash != hash)
     }
 
-    /// Marks that credential as the older one.
+    /// Returns the write that marks the user's other credential as older than the one with `hash`.
     pub(super) fn supersede(&self, user: &str, hash: Hash) -> Option<Write> {
         let other = self.other_credential(user, hash)?;
         Some(user_record(user, other.hash, Some(other.clone()), true))

@@ -1,4 +1,4 @@
-//! Who a verified certificate says that its holder is.
+//! The identity that a verified certificate gives its holder.
 
 use std::io;
 use std::sync::Arc;
@@ -52,7 +52,7 @@ impl BrokerNames {
 
     /// The peer of a session whose handshake is complete.
     pub(crate) fn identify(&self, session: &CommonState) -> io::Result<Identity> {
-        // As ANONYMOUS it would escape the denials of its subject.
+        // Treating the peer as ANONYMOUS would let it escape the DENY rules for its subject.
         let unreadable =
             || io::Error::other("the peer's certificate does not conform to RFC 5280; reissue it");
         let presented = session.peer_certificates().and_then(<[_]>::first);

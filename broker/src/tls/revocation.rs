@@ -22,7 +22,7 @@ struct List {
     /// The issuer's key and the distribution point. Only lists that agree in these replace each other.
     scope: [Option<Vec<u8>>; 2],
     issued: u64,
-    /// Length and digits, which order as the number does.
+    /// The CRL number as length and digits, which sort in numeric order.
     number: Option<(usize, Vec<u8>)>,
     next_update: Option<u64>,
     serials: BTreeSet<Vec<u8>>,

@@ -1,4 +1,4 @@
-//! Whom a truststore and its revocation lists admit.
+//! Which peers a truststore and its revocation lists admit.
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer,
@@ -59,7 +59,7 @@ fn material(trusted: &[&Holder], lists: &[Crl]) -> Material {
     }
 }
 
-/// As a client and as a server.
+/// Whether the peer is admitted as a client and as a server.
 fn roles(material: &Material, peer: &Holder, host: &str) -> [bool; 2] {
     let (truststore, now) = (material.truststore().unwrap(), UnixTime::now());
     let name = host.try_into().unwrap();

@@ -1,6 +1,7 @@
-//! Which peers a truststore vouches for: the holder of each of its certificates, and those to whom its CAs have issued one.
+//! Which peers a truststore admits: the holder of each of its certificates, and the holders of certificates that its
+//! CAs issued.
 //!
-//! webpki alone would take every entry for a CA, and would not look entries up in the revocation lists.
+//! webpki alone would treat every entry as a CA, and would not check the entries against the revocation lists.
 
 use std::sync::Arc;
 
@@ -29,7 +30,7 @@ struct Entry {
 }
 
 impl Entry {
-    /// As for OpenSSL, an old root without basic constraints counts too.
+    /// As in OpenSSL, an old root without basic constraints counts as a CA too.
     fn is_authority(&self) -> bool {
         let fields = &self.fields;
         let (Ok(constraints), Ok(usage)) = (fields.get::<BasicConstraints>(), fields.get::<KeyUsage>())
@@ -57,7 +58,7 @@ impl Entry {
     }
 }
 
-/// Leaves out what is revoked, and what only a revoked entry vouches for.
+/// Removes revoked entries, and entries whose only issuer is revoked.
 fn without_revoked(entries: Vec<Entry>, revocations: &Revocations) -> Vec<Entry> {
     let (mut revoked, mut kept): (Vec<_>, Vec<_>) = entries
         .into_iter()
@@ -147,7 +148,7 @@ impl Truststore {
         }
     }
 
-    /// The entry that the peer has presented as its own certificate, if it has.
+    /// Fails if the presented chain is revoked. Otherwise returns the entry that equals the peer's certificate, if any.
     fn look_up(
         &self,
         presented: &CertificateDer<'_>,

@@ -25,14 +25,14 @@ const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
 const GROUP: i8 = 32;
 
-/// What to do with a setting.
+/// The operations of IncrementalAlterConfigs.
 const SET: i8 = 0;
 const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
 const RESOURCE_TWICE: &str = "it is named twice in this request";
-/// Settings of a broker that hold for all of them here, and can change while they run.
+/// The broker settings that can change at run time. Here they apply to the whole cluster.
 const THROTTLES: [&str; 2] = [
     "leader.replication.throttled.rate",
     "follower.replication.throttled.rate",
@@ -40,7 +40,7 @@ const THROTTLES: [&str; 2] = [
 
 const READ_AT_START: &str = "broker settings are read at startup: change the configuration file or flags";
 
-/// One change of settings, or why there cannot be one; `None` is one that changes nothing.
+/// The request that changes one resource, or why it is refused; `None` if nothing changes.
 type Change = Result<Option<Request<BufSlice>>, Refusal>;
 
 /// Each kind of resource has its own code for a denial.
@@ -62,7 +62,7 @@ impl Handler<'_> {
     }
 
     pub(super) fn describe_configs(&self, mut request: DescribeConfigsRequest) -> Plan {
-        // Each is told once: a small request must not have a huge answer.
+        // Deduplicate, so that a small request cannot have a huge response.
         let mut seen = BTreeSet::new();
         request
             .resources
@@ -104,7 +104,7 @@ impl Handler<'_> {
                 Ok(describer.topic(&topic.config, &topic.settings))
             }
             BROKER if wanted.name == self.metadata.node().node.0.to_string() => Ok(describer.broker()),
-            // What holds for all brokers: nothing is set so.
+            // The cluster-wide broker defaults, of which there are none.
             BROKER if wanted.name.is_empty() => Ok(Vec::new()),
             BROKER => {
                 let message = format!(
@@ -133,7 +133,8 @@ impl Handler<'_> {
         self.alter(changes, request.validate_only)
     }
 
-    /// What Kafka's reassignment tool changes in brokers. It tells each of them, and all tell the cluster the same.
+    /// Maps the broker settings that Kafka's reassignment tool changes to the cluster-wide throttle. The tool sends the
+    /// same change to every broker.
     fn throttle_by(&self, changes: &[SettingChange]) -> Change {
         let mut wanted = None;
         for change in changes {
@@ -141,7 +142,7 @@ impl Handler<'_> {
             match (THROTTLES.contains(&&*change.name), change.operation, value) {
                 (true, SET, Ok(rate)) if rate > 0 => wanted = Some(rate),
                 (true, DELETE, _) => wanted = Some(0),
-                // What was never set can be taken away, which the tool does.
+                // The tool also deletes settings that were never set.
                 (false, DELETE, _) if !self.metadata.node().settings.contains_key(&change.name) => {}
                 _ => return Err(Refusal::because(WireError::InvalidRequest, READ_AT_START)),
             }

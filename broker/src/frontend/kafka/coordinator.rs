@@ -77,7 +77,7 @@ impl Handler<'_> {
             TRANSACTION => NO_TRANSACTIONS,
             _ => GroupError::INVALID_REQUEST.because("only consumer groups have coordinators"),
         };
-        // With one message for all: a small request must not have a huge response.
+        // Only the first failed key gets a message, so that a small request cannot have a huge response.
         cause.get_or_insert_with(|| error.message.to_owned());
         let found = keys
             .into_iter()

@@ -1,8 +1,8 @@
 //! Incremental fetch sessions (KIP-227), whose cost follows the partitions that change.
 //!
-//! A request runs as an ordinary fetch of the session's active partitions. When an idle one changes meanwhile, that fetch
-//! is hurried and, if it found too little, repeated. A session ends with its connection: the next one may reach another
-//! shard, and clients recover with a full fetch.
+//! A request runs as an ordinary fetch of the session's active partitions. When an idle partition changes meanwhile,
+//! that fetch stops waiting and, if it found too little, is repeated. A session ends with its connection, because the
+//! next connection may reach another shard. Clients recover with a full fetch.
 
 mod partitions;
 
@@ -34,9 +34,10 @@ const INVALID_SESSION_EPOCH: i16 = 71;
 const SESSION_TOPIC_ID_ERROR: i16 = 106;
 /// From this version on topics are named by id.
 const BY_TOPIC_ID: i16 = 13;
-/// A request that is repeated more often reads all partitions: a large `min_bytes` must not cost a round for each.
+/// After this many rounds a request reads all partitions, so that a large `min_bytes` does not cost a round per
+/// partition.
 const MAX_ROUNDS: u32 = 8;
-/// No topic has a longer name; sessions keep none.
+/// No topic has a longer name, and sessions refuse to store one.
 const MAX_NAME_BYTES: usize = 249;
 
 #[derive(Debug)]
@@ -65,7 +66,7 @@ pub(in crate::frontend) struct FetchSessions {
     shard: ShardId,
     shards: u16,
     max_wait_ms: u64,
-    /// Partitions that the sessions may still take.
+    /// How many more partitions the sessions may hold.
     room: usize,
     last_id: i32,
     sessions: BTreeMap<ConnId, Session>,
@@ -136,7 +137,7 @@ impl FetchSessions {
         None
     }
 
-    /// A full fetch ends the connection's session. Whether it gets a new one.
+    /// Handles a full fetch, which ends the connection's session. Returns whether a new session was opened.
     fn reopen(&mut self, conn: ConnId, by_topic_id: bool, request: &mut FetchRequest) -> bool {
         if let Some(old) = self.sessions.get(&conn) {
             if old.request.is_some() || (request.session_epoch == FINAL_EPOCH && request.session != old.id) {
@@ -168,7 +169,7 @@ impl FetchSessions {
         true
     }
 
-    /// Moves the request's partitions into its session. The error 0 ends a session that has none left.
+    /// Moves the request's partitions into its session. A session without partitions is closed with the error code 0.
     fn update(
         &mut self,
         conn: ConnId,
@@ -234,7 +235,7 @@ impl FetchSessions {
             .push_back(Output::Submit(operation, ReplyTo::FetchSession(conn)));
     }
 
-    /// Takes the result of a round.
+    /// Handles the result of a round.
     pub(in crate::frontend) fn fetched(
         &mut self,
         cx: &Context<'_>,
@@ -278,7 +279,7 @@ impl FetchSessions {
         );
     }
 
-    /// Watched partitions have changed.
+    /// Activates watched partitions that have changed.
     pub(in crate::frontend) fn changed(
         &mut self,
         cx: &Context<'_>,
@@ -302,7 +303,7 @@ impl FetchSessions {
         }
     }
 
-    /// Ends the wait of a connection's request, or of all, with the next tick.
+    /// Makes the parked request of one connection, or of all, expire at the next tick.
     pub(in crate::frontend) fn hurry(&mut self, conn: Option<ConnId>) {
         let sessions = match conn {
             Some(conn) => self.sessions.range_mut(conn..=conn),

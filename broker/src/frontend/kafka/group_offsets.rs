@@ -108,7 +108,7 @@ impl GroupHandler<'_> {
         )
     }
 
-    /// Leaves in `topic` what can be committed, and returns the errors of all its partitions.
+    /// Removes from `topic` the partitions that cannot be committed, and returns the error codes of all its partitions.
     fn screen_commit(&self, topic: &mut CommitTopic) -> TopicErrors {
         let known = self.topic(&topic.name, topic.id);
         let mut partitions = Vec::new();
@@ -183,7 +183,7 @@ impl GroupHandler<'_> {
         })
     }
 
-    /// Gives the topics their names. Returns those that the response may have to report an error for itself.
+    /// Resolves topic ids to names. Returns the topics that the response may have to report per-partition errors for.
     fn screen_fetch(&self, group: &mut OffsetFetchGroup) -> Vec<TopicPartitions> {
         let Some(topics) = &mut group.topics else {
             return Vec::new();

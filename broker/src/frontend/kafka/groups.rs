@@ -127,7 +127,7 @@ impl<'a> GroupHandler<'a> {
 
     pub(super) fn plan(&self, request: Request) -> Plan {
         match request {
-            // It would say that topics do not exist. The client asks another broker.
+            // Without metadata this broker would report topics as missing. Closing makes the client try another broker.
             _ if self.metadata.is_joining() => Plan::Close,
             Request::SaslHandshake(_) => Plan::respond(SaslHandshakeResponse {
                 error: ILLEGAL_SASL_STATE,
@@ -175,7 +175,7 @@ impl<'a> GroupHandler<'a> {
         Ok(self.operation(topic::partition_of(offsets, &group), group, request))
     }
 
-    /// The same where the empty group id, which old clients commit under, is not allowed.
+    /// Like `call`, but refuses the empty group id, which old clients commit under.
     pub(super) fn call_named(&self, group: String, request: GroupRequest) -> Call {
         if group.is_empty() {
             return self
@@ -239,7 +239,7 @@ impl<'a> GroupHandler<'a> {
             self.call_named(request.group.clone(), GroupRequest::Sync(request)),
             |result| match result {
                 Ok(GroupResponse::Sync(response)) => response,
-                // Clients do not expect that error here; on this one they rejoin.
+                // Clients do not expect LOAD_IN_PROGRESS here. REBALANCE_IN_PROGRESS makes them rejoin.
                 Err(GroupError::LOAD_IN_PROGRESS) => SyncGroupResponse {
                     error: GroupError::REBALANCE_IN_PROGRESS.code,
                     ..SyncGroupResponse::default()

@@ -1,5 +1,5 @@
-//! Turns a Kafka request into a [`Plan`], with nothing but metadata. Errors that are known at once keep their place
-//! among the results of the other partitions.
+//! Turns a Kafka request into a [`Plan`], using only metadata. Errors that are known at once keep their position among
+//! the results of the other partitions.
 
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, TopicId};
@@ -34,7 +34,8 @@ impl Handler<'_> {
                 | Kafka::InitProducerId(_)
         );
         match request {
-            // It would say that there are no topics and no other brokers. The client asks another one.
+            // Without metadata this broker would report no topics and no other brokers. Closing makes the client try
+            // another one.
             _ if self.metadata.is_joining() && !is_known => Plan::Close,
             Kafka::ApiVersions(_) => {
                 Plan::respond(self.versions(Addressee::read(frame, self.version).unwrap_or_default()))
@@ -66,13 +67,13 @@ impl Handler<'_> {
         }
     }
 
-    /// The topic that a client means, by its id where there is one.
+    /// Looks a topic up by its id if there is one, and otherwise by name.
     pub(super) fn resolve_topic(&self, name: &str, id: TopicId) -> Result<&Topic, WireError> {
         let (topic, unknown) = match id == TopicId::default() {
             true => (self.metadata.named(name), WireError::UnknownTopicOrPartition),
             false => (self.metadata.topic(id), WireError::UnknownTopicId),
         };
-        // It may know nothing yet: then others know.
+        // A broker without metadata cannot know that the topic is missing, so it redirects the client.
         let unknown = match self.metadata.is_joining() {
             true => WireError::NotLeaderOrFollower,
             false => unknown,
@@ -80,7 +81,7 @@ impl Handler<'_> {
         topic.map(|topic| &**topic).ok_or(unknown)
     }
 
-    /// A name that is denied says nothing about whether the topic exists.
+    /// Resolves and authorizes a topic. A denial by name does not reveal whether the topic exists.
     pub(super) fn authorized_topic(
         &self,
         operation: AclOperation,
@@ -100,7 +101,8 @@ impl Handler<'_> {
         }
     }
 
-    /// Whether a client speaks of an epoch that a partition led here never had: it read another one of the same name, which is gone.
+    /// Whether a client names an epoch that a partition led here has never had. It then read a deleted topic of the
+    /// same name.
     pub(super) fn is_unheard_of(
         &self,
         at: PartitionId,
@@ -111,12 +113,14 @@ impl Handler<'_> {
         let latest = record.filter(|record| record.leader == Some(self.metadata.node().node.0));
         latest.is_some_and(|record| {
             let is_later = |epoch: LeaderEpoch| epoch.0 > record.leader_epoch;
-            // Who knows of a later leader is told that this one does not.
+            // If the client's current epoch is newer too, this broker is the stale one, and the epoch check reports
+            // that.
             epoch.is_some_and(is_later) && !current.is_some_and(is_later)
         })
     }
 
-    /// Sorts the partitions of a request out: `wish` makes the internal question of those that are known here, unless all are `refused`.
+    /// Resolves and authorizes the partitions of a request. `to_item` builds the internal request item for each known
+    /// partition. With `refused`, all fail with that error.
     pub(super) fn places<T, Q>(
         &self,
         operation: AclOperation,
@@ -145,8 +149,8 @@ impl Handler<'_> {
         (places.collect(), questions)
     }
 
-    /// Gives each place its answer: `answers` has one for each that was asked about, in order, or none at all when the request was
-    /// refused. `error` finds the error in one, `part` and `topic` make the message.
+    /// Matches results to the resolved partitions. `results` has one entry per submitted partition, in order, or is the
+    /// error of the whole request. `error` extracts an entry's error, and `part` and `topic` build the response.
     pub(super) fn fill<A, P, T>(
         &self,
         places: Vec<Places>,
@@ -185,7 +189,8 @@ impl Handler<'_> {
             .collect()
     }
 
-    /// What a client hears of an error with a partition that is there: without a replica of it this node is just the wrong one to ask.
+    /// Maps an internal error to a Kafka client's. If the partition exists but has no replica here, this broker is just
+    /// not its leader.
     pub(super) fn client_error(&self, at: PartitionId, error: WireError) -> WireError {
         let topic = self.metadata.topic(at.topic);
         let exists = topic.is_some_and(|topic| (at.index as usize) < topic.partitions.len());
@@ -193,16 +198,16 @@ impl Handler<'_> {
             WireError::UnknownTopicOrPartition | WireError::UnknownTopicId if exists => {
                 WireError::NotLeaderOrFollower
             }
-            // It was asked for by a name that was known.
+            // The topic was known when the request was resolved, possibly by name.
             WireError::UnknownTopicId => WireError::UnknownTopicOrPartition,
-            // Java's consumer knows that word in metadata only.
+            // Java's consumer expects this error only in Metadata responses.
             WireError::LeaderNotAvailable => WireError::NotLeaderOrFollower,
             error => error.in_kafka(),
         }
     }
 }
 
-/// The partition of a number from the wire.
+/// Validates a partition index from the wire.
 pub(super) fn partition(topic: &Topic, index: i32) -> Result<PartitionId, WireError> {
     match u32::try_from(index) {
         Ok(index) if (index as usize) < topic.partitions.len() => Ok(PartitionId {
@@ -213,7 +218,7 @@ pub(super) fn partition(topic: &Topic, index: i32) -> Result<PartitionId, WireEr
     }
 }
 
-/// The partitions of one topic in a request, each as it is known here, or why it is not.
+/// The partitions of one topic in a request, each with its id or its error.
 #[derive(Debug)]
 pub(super) struct Places {
     pub(super) name: String,
@@ -221,21 +226,21 @@ pub(super) struct Places {
     pub(super) partitions: Vec<(i32, Result<PartitionId, WireError>)>,
 }
 
-/// What one partition of a request is answered.
+/// The result for one partition of a request.
 pub(super) struct Found<A> {
     pub(super) index: i32,
-    /// `None` when it is not known here, or the whole request was refused.
+    /// `None` if the partition is unknown here, or the whole request was refused.
     pub(super) at: Option<PartitionId>,
-    /// As a Kafka client hears it.
+    /// The error as mapped for a Kafka client.
     pub(super) error: Option<WireError>,
-    /// The internal answer, if it was asked about.
+    /// The internal result, if the partition was submitted.
     pub(super) answer: Option<A>,
 }
 
-/// What is asked for one item of a request, or why it is refused at once. `None`: it was only to be checked, and is fine.
+/// The admin request for one item, or why it is refused at once. `None` if the item is valid and needs no request.
 pub(super) type Wish = Result<Option<Request<BufSlice>>, Refusal>;
 
-/// The only answer, or why the request was refused; `take` takes out what it should be.
+/// Returns the only response, or why the request was refused. `take` extracts the expected variant.
 pub(super) fn only<T>(
     answers: Vec<Response<BufSlice>>,
     take: impl FnOnce(Response<BufSlice>) -> Option<T>,
@@ -247,12 +252,12 @@ pub(super) fn only<T>(
     }
 }
 
-/// What came of one item of a request.
+/// The outcome of one item of a request.
 #[derive(Default)]
 pub(super) struct Outcome {
     pub(super) error: i16,
     pub(super) message: Option<String>,
-    /// The topic that was made, or could be.
+    /// The topic that was created, or would be with `validate_only`.
     pub(super) made: Option<TopicCreated>,
 }
 
@@ -277,7 +282,7 @@ pub(super) fn refused(refusal: &Refusal) -> Outcome {
     }
 }
 
-/// Error and message of a refusal.
+/// The Kafka error code and message of a refusal.
 pub(super) fn told(refusal: &Refusal) -> (i16, Option<String>) {
     let error = refusal.error.unwrap_or(WireError::UnknownServerError);
     (error.in_kafka().code(), Some(refusal.message.clone()))
@@ -287,22 +292,22 @@ pub(super) fn code(error: Option<WireError>) -> i16 {
     error.map_or(0, |error| error.in_kafka().code())
 }
 
-/// Followers speak the native protocol: only consumers are served, which say -1.
+/// Followers use the native protocol, so only consumers (replica id -1) are served.
 pub(super) fn refuse_replica(replica: i32) -> Option<WireError> {
     (replica != -1).then_some(WireError::InvalidRequest)
 }
 
-/// A number from the wire where less than nothing means nothing.
+/// Clamps a negative wire value to 0.
 pub(super) fn at_least_0(value: i32) -> u32 {
     u32::try_from(value).unwrap_or(0)
 }
 
-/// Epochs and the like: -1 is none.
+/// Decodes an optional wire value such as an epoch; a negative one is `None`.
 pub(super) fn known<T>(value: i32, make: impl FnOnce(u32) -> T) -> Option<T> {
     u32::try_from(value).ok().map(make)
 }
 
-/// The same the other way; what does not fit is none.
+/// Encodes an optional value; `None` and values out of range become -1.
 pub(super) fn or_minus_1(value: Option<u32>) -> i32 {
     value.and_then(|value| i32::try_from(value).ok()).unwrap_or(-1)
 }

@@ -21,15 +21,15 @@ use crate::metadata::records::PartitionRecord;
 use crate::native::{BrokerInfo, CreateTopic, Request};
 use crate::security::{AclOperation, ResourceType};
 
-/// Topics that one request makes, at most.
+/// The maximum number of topics that one request auto-creates.
 const MOST_MADE: usize = 100;
 
-/// Whoever asks a broker for controllers is at the wrong one (KIP-919).
+/// Endpoint types (KIP-919). A broker serves only `BROKERS`.
 const BROKERS: i8 = 1;
 const CONTROLLERS: i8 = 2;
 const MISMATCHED_ENDPOINT_TYPE: i16 = 114;
 const UNSUPPORTED_ENDPOINT_TYPE: i16 = 115;
-/// The client's metadata are stale: another broker has this address now.
+/// The client's metadata is stale: another broker has this address now.
 const REBOOTSTRAP_REQUIRED: i16 = 129;
 
 impl Handler<'_> {
@@ -69,7 +69,8 @@ impl Handler<'_> {
         brokers.into_iter().filter_map(known).collect()
     }
 
-    /// A node, if clients can dial it. No answer names another as leader or controller: some clients then try in vain for ever.
+    /// Returns the node if clients can connect to it. Responses name no other as leader or controller, because some
+    /// clients would retry forever.
     pub(super) fn reachable(&self, node: u32) -> Option<u32> {
         let serves = match self.metadata.brokers().is_empty() {
             true => node == self.metadata.node().node.0,
@@ -83,7 +84,7 @@ impl Handler<'_> {
     }
 
     pub(super) fn metadata(&self, mut request: MetadataRequest) -> Plan {
-        // Each is told once: a small request must not have a huge answer.
+        // Deduplicate, so that a small request cannot have a huge response.
         let mut seen = BTreeSet::new();
         if let Some(topics) = &mut request.topics {
             topics.retain(|topic| seen.insert((topic.id, topic.name.clone())));
@@ -116,7 +117,7 @@ impl Handler<'_> {
                 .into_iter()
                 .zip(answers.iter().map(|answer| outcome(Some(answer)).error));
             let refused = refused.filter(|(_, error)| *error != 0).map(|(name, error)| {
-                // Somebody else may have made it: this broker hears of it soon.
+                // Another client may have created the topic, and this broker will learn of it soon.
                 let passing = WireError::from_code(error)
                     .is_some_and(|error| error.retriable() || error == WireError::TopicAlreadyExists);
                 (
@@ -137,7 +138,7 @@ impl Handler<'_> {
         Plan::admin(requests, respond)
     }
 
-    /// Names that no topic has.
+    /// The requested names that no topic has.
     fn missing(&self, topics: &[TopicNamed]) -> Vec<String> {
         let names = topics.iter().filter(|topic| topic.id == TopicId::default());
         let names = names.filter_map(|topic| topic.name.clone());
@@ -148,7 +149,7 @@ impl Handler<'_> {
         missing
     }
 
-    /// `refused` are topics that could not be made, by name, and why.
+    /// `refused` has the name and error of each topic that could not be auto-created, sorted by name.
     fn metadata_response(
         &self,
         request: &MetadataRequest,

@@ -39,9 +39,9 @@ use groups::GroupHandler;
 use handler::Handler;
 use plan::{Finish, Plan};
 
-/// About what an item of a request takes in memory. On the wire it may be a few bytes.
+/// The approximate memory of one request item, which may be only a few bytes on the wire.
 const ITEM_BYTES: usize = 96;
-/// Parts of one request that the control thread has at a time.
+/// The maximum number of operations of one request that the control thread has at a time.
 const MAX_ADMIN_PARTS: usize = 64;
 const TIMED_OUT: &str = "the request timed out; it may still take effect";
 
@@ -51,7 +51,7 @@ pub(super) enum Output {
     Respond(ConnId, Seq, Vec<BufSlice>),
     Close(ConnId),
     Security(Box<AdminCall>),
-    /// The connection's fetches shall stop waiting.
+    /// Makes the connection's fetches stop waiting.
     Hurry(ConnId),
     Send(ShardId, Message),
 }
@@ -85,9 +85,9 @@ struct Pending {
     deadline: Option<u64>,
     results: Vec<Option<OperationResult>>,
     missing: usize,
-    /// The last of its operations, which wait for room at the control thread.
+    /// Its remaining operations, which wait for capacity at the control thread.
     queued: VecDeque<Operation>,
-    /// It is in [`KafkaApis::turns`].
+    /// Whether it is in [`KafkaApis::turns`].
     has_turn: bool,
     finish: Finish,
 }
@@ -125,7 +125,7 @@ impl KafkaApis {
         }
     }
 
-    /// Takes a request, and returns the memory that it holds besides its frame.
+    /// Handles a request, and returns the memory that it holds besides its frame.
     pub(super) fn on_frame(
         &mut self,
         cx: &Context<'_>,

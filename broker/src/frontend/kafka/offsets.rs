@@ -22,20 +22,22 @@ use crate::native::{
 };
 use crate::security::{AclOperation, CLUSTER_AUTHORIZATION_FAILED};
 
-/// Kafka's code for DeleteRecords on a topic that is only compacted, and what stands for it until the response is written.
+/// Kafka's code for DeleteRecords on a compact-only topic, and the internal error that stands in for it.
 const POLICY_VIOLATION: i16 = 44;
 const ONLY_COMPACTED: WireError = WireError::InvalidConfig;
 
-/// Earliest and latest offset of what is not in tiered storage: there is none, so the first is the earliest and the second none.
+/// Special timestamps for tiered storage. There is none here, so the first means the earliest offset and the others
+/// find nothing.
 const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 const EARLIEST_PENDING_UPLOAD: i64 = -6;
-/// The one error after which every producer asks for its id again.
+/// The only error after which every producer retries InitProducerId.
 const COORDINATOR_LOAD_IN_PROGRESS: i16 = 14;
 /// From this version on clients know OFFSET_NOT_AVAILABLE.
 const KNOWS_NOT_AVAILABLE: i16 = 5;
 
-/// Leaves each partition of a request in it once: a small request must neither have a huge answer nor make much work. Topics have names or ids.
+/// Removes repeated partitions, so that a small request cannot cause a huge response or much work. Topics are keyed by
+/// name and id.
 pub(super) fn name_once<'a, P: 'a>(
     topics: impl Iterator<Item = ((&'a str, TopicId), &'a mut Vec<P>)>,
     index: impl Fn(&P) -> i32,
@@ -305,7 +307,7 @@ impl Handler<'_> {
             });
         }
         let is_incomplete = (request.producer_id == -1) != (request.producer_epoch == -1);
-        // There are no transactions yet, so that error is final too.
+        // Transactions are not supported, so a transactional id is a fatal error too.
         if is_incomplete || request.transactional_id.is_some() {
             let answer = InitProducerIdResponse {
                 error: WireError::InvalidRequest.code(),

@@ -1,4 +1,4 @@
-//! What has to happen for a Kafka request, and how the results become its response.
+//! The operations that a Kafka request needs, and how their results become its response.
 
 use ringfence_engine::io::buf::BufSlice;
 
@@ -9,20 +9,21 @@ use crate::kafka::records::FetchRequest;
 use crate::kafka::wire::Field;
 use crate::native::{Request, Response};
 
-/// Makes the response of the results, one per operation, in order.
+/// Builds the response from the results, one per operation, in order.
 pub(super) type Finish = Box<dyn FnOnce(&Handler<'_>, Vec<OperationResult>) -> Box<dyn Field>>;
 
 pub(super) enum Plan {
     Submit(Vec<Operation>, Finish),
-    /// Operations for the control thread, submitted as it has room. It may never respond, hence a timeout in milliseconds.
+    /// Operations for the control thread, submitted as it has capacity. It may never respond, hence a timeout in
+    /// milliseconds.
     Admin(Vec<Operation>, u64, Finish),
-    /// A produce without a response, and an error that is known already.
+    /// An `acks=0` produce, and its first error if one is known already.
     Unacknowledged(Operation, Option<WireError>),
-    /// Responds after so many milliseconds.
+    /// Responds after this many milliseconds.
     Delay(u64, Finish),
     /// A fetch that opens, uses or closes a session.
     SessionFetch(FetchRequest),
-    /// About users or ACLs.
+    /// A request about users or ACLs.
     Security(crate::security::admin::AdminRequest),
     Close,
 }
@@ -77,7 +78,7 @@ impl Plan {
         Plan::admin(requests, respond)
     }
 
-    /// With the client's timeout. Some clients send 0 to say that they did not choose one.
+    /// Applies the client's timeout. Some clients send 0 to mean the default.
     pub(super) fn within(self, timeout_ms: i32) -> Plan {
         match (self, u64::try_from(timeout_ms)) {
             (Plan::Admin(operations, _, finish), Ok(timeout_ms @ 1..)) => {

@@ -32,8 +32,8 @@ const FIRST_WITH_BATCHES: i16 = 3;
 const FIRST_WITH_ZSTD: i16 = 7;
 const ZSTD: u16 = 4;
 
-/// From these versions of Fetch and Produce on clients know KAFKA_STORAGE_ERROR. Before, they hear something on which they look for another
-/// leader and try again, too.
+/// From these versions of Fetch and Produce on, clients know KAFKA_STORAGE_ERROR. Older ones get
+/// NOT_LEADER_OR_FOLLOWER, on which they also refresh their metadata and retry.
 const FETCH_KNOWS_STORAGE_ERROR: i16 = 6;
 const PRODUCE_KNOWS_STORAGE_ERROR: i16 = 4;
 
@@ -44,7 +44,8 @@ fn in_words_of(knows_storage_error: bool, error: Option<WireError>) -> Option<Wi
     })
 }
 
-/// Refuses the batches for which Kafka has another error than the native protocol. The owner of the partition checks the rest.
+/// Refuses the batches for which Kafka has a different error than the native protocol. The partition's owner checks the
+/// rest.
 fn check_framing(records: &[u8], knows_zstd: bool) -> Result<(), WireError> {
     match BatchHeader::parse(records) {
         Err(BatchError::TooShort { .. }) => Err(WireError::InvalidRecord),
@@ -54,12 +55,12 @@ fn check_framing(records: &[u8], knows_zstd: bool) -> Result<(), WireError> {
     }
 }
 
-/// New leaders that an answer names, for clients that need not ask for them then (KIP-951).
+/// The new leaders that a response names, which saves clients a Metadata request (KIP-951).
 #[derive(Default)]
 struct Leaders(BTreeSet<u32>);
 
 impl Leaders {
-    /// Who leads, where an error says that it is another than the client thinks.
+    /// Returns the current leader if `error` means that the client's view of it is stale.
     fn note(
         &mut self,
         handler: &Handler<'_>,
@@ -69,7 +70,7 @@ impl Leaders {
         let at = at?;
         let may_be_own = match error {
             Some(WireError::FencedLeaderEpoch) => true,
-            // A leader that may be deposed takes itself for one still.
+            // A leader that may have been deposed is still the leader in its own metadata.
             Some(WireError::NotLeaderOrFollower) => false,
             _ => return None,
         };
@@ -210,7 +211,7 @@ impl Handler<'_> {
             .flat_map(|topic| &topic.partitions)
             .any(|(_, at)| at.is_err());
         let fetch = Fetch {
-            // What is wrong has to be told now.
+            // Errors are reported without waiting.
             max_wait_ms: if wrong { 0 } else { at_least_0(request.max_wait_ms) },
             min_bytes: at_least_0(request.min_bytes),
             max_bytes: at_least_0(request.max_bytes),
@@ -230,7 +231,7 @@ impl Handler<'_> {
     }
 }
 
-/// What turns the result of a fetch into its response.
+/// The state needed to turn a fetch's result into its response.
 #[derive(Debug)]
 pub(super) struct FetchLayout {
     places: Vec<Places>,

@@ -30,10 +30,10 @@ const REPLICA_NOT_AVAILABLE: i16 = 9;
 const PREFERRED: i8 = 0;
 const UNCLEAN: i8 = 1;
 
-/// Partitions of a topic, each with an answer that is known at once, or with none.
+/// A topic's partitions, each with its refusal if that is known at once.
 type Pending = (String, Vec<(i32, Option<Refusal>)>);
 
-/// What became of a part of a request.
+/// The response entry for one partition.
 fn result(index: i32, refusal: Option<&Refusal>) -> PartitionResult {
     let (error, message) = refusal.map_or((0, None), told);
     PartitionResult {
@@ -43,7 +43,7 @@ fn result(index: i32, refusal: Option<&Refusal>) -> PartitionResult {
     }
 }
 
-/// The partition of a number from the wire.
+/// Looks up a partition index from the wire.
 fn record(topic: Option<&Topic>, index: i32) -> Result<&PartitionRecord, Refusal> {
     let index = usize::try_from(index).unwrap_or(usize::MAX);
     let record = topic.and_then(|topic| topic.partitions.get(index));
@@ -105,7 +105,7 @@ impl Handler<'_> {
                 let refusal = record(topic, index).and_then(|record| needs_election(record, kind));
                 (index, refusal.err())
             });
-            // Who asks for all hears of those that something was done about.
+            // A request for all partitions omits those that need no election.
             let idle = |refusal: &Refusal| refusal.error == Some(WireError::ElectionNotNeeded);
             let checked: Vec<_> = checked
                 .filter(|(_, refusal)| !(all && refusal.as_ref().is_some_and(idle)))
@@ -209,7 +209,7 @@ impl Handler<'_> {
         Plan::admin(requests, respond).within(timeout_ms)
     }
 
-    /// The move that is asked for; none when the partition is there already.
+    /// Validates a reassignment; `None` if the partition already has these replicas.
     fn to_move(
         &self,
         record: &PartitionRecord,
@@ -298,7 +298,8 @@ impl Handler<'_> {
         Plan::respond(answer)
     }
 
-    /// Kafka's reassignment tool names the directories that it was told, to have things as they were.
+    /// A broker has one log directory, so this only validates. Kafka's reassignment tool sends the current directories
+    /// on a rollback.
     pub(super) fn alter_log_dirs(&self, request: AlterLogDirsRequest) -> Plan {
         let is_allowed = self.access.cluster(AclOperation::Alter);
         let error = |path: &str, topic: Option<&Topic>, index: i32| match record(topic, index) {
@@ -365,12 +366,12 @@ impl Handler<'_> {
     }
 }
 
-/// A number of bytes as Kafka has them.
+/// Converts a byte count to Kafka's signed type.
 fn known(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
-/// Whether there is anything to elect.
+/// Fails with `ElectionNotNeeded` if the election would change nothing.
 fn needs_election(record: &PartitionRecord, kind: ElectionKind) -> Result<(), Refusal> {
     let settled = match kind {
         ElectionKind::Preferred => {
@@ -384,7 +385,7 @@ fn needs_election(record: &PartitionRecord, kind: ElectionKind) -> Result<(), Re
     }
 }
 
-/// Errors of elections by partition, or why there were none.
+/// The election errors by partition, or why the whole request failed.
 fn by_partition(answer: Response<BufSlice>) -> Result<BTreeMap<u32, Option<WireError>>, Refusal> {
     match answer {
         Response::Elect(results) => Ok(results
@@ -418,7 +419,7 @@ fn pairs(topics: &[TopicIndexes]) -> BTreeSet<(&str, i32)> {
     pairs.collect()
 }
 
-/// What this broker has of the topics asked for.
+/// The sizes of this broker's replicas of the requested partitions.
 fn sizes(info: &ClusterInfo, wanted: Option<&[TopicIndexes]>) -> Vec<TopicSizes> {
     let names: BTreeMap<TopicId, &str> = info.topics.iter().map(|topic| (topic.id, &*topic.name)).collect();
     let wanted = wanted.map(pairs);

@@ -30,8 +30,8 @@ const MAX_PREVIEWED_TOPICS: usize = 10_000;
 /// From this version on clients know that deletion may be disabled.
 const KNOWS_DISABLED: i16 = 3;
 
-/// Leaves the first of those with the same name, since clients take no answer that has a name twice; returns the names that
-/// came more than once.
+/// Keeps the first item of each name, because clients reject a response that has a name twice. Returns the repeated
+/// names.
 pub(super) fn once<T, N: Ord + Clone>(items: &mut Vec<T>, name: impl Fn(&T) -> N) -> BTreeSet<N> {
     let (mut seen, mut twice) = (BTreeSet::new(), BTreeSet::new());
     items.retain(|item| {
@@ -146,7 +146,7 @@ impl Handler<'_> {
             (false, (name, id)) => self.to_delete(name.as_deref(), *id),
         });
         let wishes = wishes.collect();
-        // The answer names both, but they are gone by then.
+        // The response has both name and id, so look them up before the topic is deleted.
         let known = wanted.into_iter().map(|(name, id)| {
             let topic = match &name {
                 Some(name) => self.metadata.named(name),

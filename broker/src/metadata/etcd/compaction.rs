@@ -12,7 +12,8 @@ use crate::metadata::Version;
 
 /// Less history than this is not worth a compaction.
 const MIN_GROWTH_BYTES: u64 = 1 << 20;
-/// Most revisions between compactions. etcd may not tell its size, and counts freed pages only after further writes.
+/// The maximum number of revisions between compactions. etcd may not report its size, and counts freed pages only after
+/// further writes.
 const REVISIONS: u64 = 200;
 
 /// The setting `etcd.compaction`. Compaction is global: it discards the history of etcd's other users too.
@@ -66,7 +67,7 @@ impl Compactor {
         }
     }
 
-    /// Compacts up to `revision` if that is due and allowed; whether it did.
+    /// Compacts up to `revision` if that is due and allowed. Returns whether it did.
     pub(crate) async fn step(
         &mut self,
         store: &Etcd,
@@ -97,7 +98,7 @@ impl Compactor {
         Ok(compacted)
     }
 
-    /// A compaction visits every key, so it waits for growth in proportion to them.
+    /// A compaction visits every key, so the growth threshold is proportional to the live data.
     fn is_due(&self, revision: Version, in_use: Option<u64>) -> bool {
         let threshold = self.live_bytes + MIN_GROWTH_BYTES.max(self.live_bytes / 4);
         in_use.is_some_and(|bytes| bytes >= threshold) || revision.0 >= self.attempted_at.0 + REVISIONS

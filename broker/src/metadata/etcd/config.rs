@@ -1,4 +1,4 @@
-//! Where the etcd of a cluster is, and how to get in.
+//! The address and credentials of a cluster's etcd.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -7,23 +7,23 @@ use std::time::Duration;
 
 use thiserror::Error;
 
-/// Port of etcd's clients.
+/// etcd's default client port.
 const PORT: u16 = 2379;
-/// Time between two keep-alive pings on a connection that is waited on; etcd refuses less than 5 s.
+/// The interval between keep-alive pings while a response is awaited; etcd refuses less than 5 s.
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(6);
 
 /// How to reach the metadata of a cluster. As text: `etcd://HOST[:PORT][,HOST[:PORT]...][/PREFIX]`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EtcdConfig {
-    /// `HOST:PORT` of the members, one at least.
+    /// `HOST:PORT` of each member; at least one.
     pub endpoints: Vec<String>,
-    /// What the keys of this cluster begin with; ends in `/`.
+    /// The prefix of this cluster's keys; ends in `/`.
     pub prefix: String,
-    /// Who we are, where etcd asks for it.
+    /// Credentials, if etcd requires authentication.
     pub user: Option<EtcdUser>,
-    /// Set when the members speak TLS.
+    /// Set when the members use TLS.
     pub tls: Option<EtcdTls>,
-    /// How long one request may take, over all members it is tried on.
+    /// The timeout of one request, including its retries on other members.
     pub timeout: Duration,
 }
 
@@ -36,16 +36,16 @@ pub struct EtcdUser {
     pub password: String,
 }
 
-/// PEM files.
+/// PEM files for TLS connections to etcd.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EtcdTls {
-    /// Certificates of those who may vouch for a member.
+    /// The CA certificates that members are verified against.
     pub ca: PathBuf,
-    /// Our own certificate and its key, where etcd asks for one.
+    /// The client certificate and its key, if etcd requires one.
     pub identity: Option<(PathBuf, PathBuf)>,
 }
 
-/// Why a text does not say where etcd is.
+/// Why an etcd address cannot be parsed.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum EtcdAddressError {
     /// It does not begin with `etcd://`.
@@ -57,7 +57,7 @@ pub enum EtcdAddressError {
 }
 
 impl EtcdConfig {
-    /// Members without TLS and users, and the usual prefix.
+    /// A configuration with the default prefix, and without TLS or credentials.
     #[must_use]
     pub fn new(endpoints: Vec<String>) -> EtcdConfig {
         EtcdConfig {
@@ -96,7 +96,7 @@ impl FromStr for EtcdConfig {
     }
 }
 
-/// `HOST:PORT` of `HOST[:PORT]`; an IPv6 address is in brackets.
+/// Normalizes `HOST[:PORT]` to `HOST:PORT`. An IPv6 address is in brackets.
 fn endpoint(text: &str) -> Result<String, EtcdAddressError> {
     let wrong = || EtcdAddressError::Endpoint(text.into());
     let (host, port) = match text.rsplit_once(':') {

@@ -85,7 +85,8 @@ fn describe(error: &Error) -> String {
     text
 }
 
-/// Whether etcd refused a call for this reason. Its texts are part of its interface: its own client tells errors by them.
+/// Whether etcd refused a call with this message. The messages are part of its interface: its own client matches on
+/// them.
 pub(super) fn says(error: &Error, reason: &str) -> bool {
     matches!(error, Error::GRpcStatus(status) if status.message().contains(reason))
 }

@@ -1,7 +1,7 @@
-//! Who is the controller: one key with a lease.
+//! Controller election: one key with a lease.
 //!
-//! The transaction that takes the key also raises the controller epoch, so no two reigns have the same one. A reign is
-//! known by the revision at which its key was made; the key is never written again.
+//! The transaction that creates the key also raises the controller epoch, so no two terms share an epoch. The key is
+//! never rewritten, and its create revision identifies the term.
 
 use std::time::Duration;
 
@@ -12,73 +12,73 @@ use super::{Etcd, revision, version};
 use crate::metadata::records::{CONTROLLER, CONTROLLER_EPOCH, ControllerEpochRecord, decode, encode};
 use crate::metadata::{ControllerEpoch, MetadataError, Version};
 
-/// Attempts at an election. One fails when a whole reign of somebody else fits between a read and a write.
+/// Election attempts. One fails if another broker's whole term fits between the read and the write.
 const ATTEMPTS: usize = 10;
 
-/// The right to change records, until somebody else has it.
+/// A controller's right to change records during its term.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leadership {
-    /// Number of the reign.
+    /// The controller epoch of the term.
     pub epoch: ControllerEpoch,
-    /// Revision at which the controller key was made: the name of the reign in etcd.
+    /// The revision at which the controller key was created, which identifies the term in etcd.
     pub create_revision: Version,
-    /// The lease that keeps the key.
+    /// The id of the key's lease.
     pub lease: i64,
-    /// How long it lasts, counted from the moment before it was asked for or last renewed. At least what was wished.
+    /// The lease's TTL, counted from just before the grant or the last renewal was sent. At least the requested TTL.
     pub ttl: Duration,
 }
 
-/// A controller as others see it.
+/// The current controller, as read from etcd.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Controller {
-    /// The name of its reign, to depose it.
+    /// Identifies its term for [`Etcd::depose`].
     pub create_revision: Version,
-    /// What it said about itself when it took the key.
+    /// The value that it stored in the controller key.
     pub value: Vec<u8>,
 }
 
-/// How an election ended.
+/// The outcome of a controller election.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
 pub enum Campaign {
-    /// We are the controller.
+    /// This broker is the controller.
     Won(Leadership),
-    /// This one is.
+    /// Another broker is the controller.
     Lost(Controller),
 }
 
-/// What became of a lease.
+/// The outcome of a lease renewal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use]
 pub enum Renewal {
-    /// It lasts its full time again. The key may be gone nevertheless: somebody may have deposed us.
+    /// The lease has its full TTL again. The key may still be gone, if another broker has deposed this controller.
     Renewed,
-    /// It ended, and the reign with it.
+    /// The lease has expired, which ends the term.
     Gone,
 }
 
 impl Etcd {
-    /// Who is the controller.
+    /// Returns the current controller, if there is one.
     ///
     /// # Errors
-    /// When etcd does not answer.
+    /// When etcd does not respond.
     pub async fn controller(&self) -> Result<Option<Controller>, MetadataError> {
         Ok(self.controller_at().await?.0)
     }
 
-    /// The same, with the revision at which it is so: that of all that was committed before this was asked, or a later one.
+    /// Also returns the revision of the read, which covers everything committed before the call.
     pub(crate) async fn controller_at(&self) -> Result<(Option<Controller>, Version), MetadataError> {
         let answer = self.get(CONTROLLER).await?;
         Ok((answer.kvs().first().map(controller), revision(answer.header())))
     }
 
-    /// Becomes the controller if there is none. `value` tells the others who and where it is; `ttl` is how long it stays
-    /// without being renewed, in whole seconds (etcd has a least time of its own, 2 s by default).
+    /// Tries to become the controller if there is none. `value` gives the other brokers its identity and address. `ttl`
+    /// is the lease's TTL, rounded up to whole seconds (etcd has its own minimum, 2 s by default).
     ///
     /// # Errors
-    /// When etcd does not answer. Should the key have been taken all the same, it goes with its lease.
+    /// When etcd does not respond. If the key was created anyway, it expires with its lease.
     pub async fn campaign(&self, ttl: Duration, value: &[u8]) -> Result<Campaign, MetadataError> {
-        // Spares etcd the lease.
+        // Avoids granting a lease when there already is a controller.
         if let Some(present) = self.controller().await? {
             return Ok(Campaign::Lost(present));
         }
@@ -129,7 +129,7 @@ impl Etcd {
         Err(MetadataError::Storage(reason))
     }
 
-    /// The epoch of the next reign, and the version of the record that holds the last one.
+    /// Returns the next controller epoch, and the version of the record that holds the last one.
     async fn next_epoch(&self) -> Result<(ControllerEpoch, Version), MetadataError> {
         let Some(found) = self.read(CONTROLLER_EPOCH).await? else {
             return Ok((ControllerEpoch(1), Version(0)));
@@ -144,10 +144,10 @@ impl Etcd {
         Ok((ControllerEpoch(last.epoch + 1), found.version))
     }
 
-    /// Keeps the lease for another full time. Call it several times in that; after an error, again.
+    /// Renews the lease for its full TTL. Call it several times per TTL, and retry after an error.
     ///
     /// # Errors
-    /// When etcd does not answer: the lease runs on from the last renewal.
+    /// When etcd does not respond. The TTL then still counts from the last renewal.
     pub async fn renew(&self, leadership: &Leadership) -> Result<Renewal, MetadataError> {
         let lease = leadership.lease;
         let call = |mut client: Client| async move {
@@ -160,10 +160,10 @@ impl Etcd {
         Ok(self.members.ask(call).await?)
     }
 
-    /// Ends our own reign, so that others need not wait for the lease.
+    /// Ends this controller's term, so that the other brokers need not wait for the lease to expire.
     ///
     /// # Errors
-    /// When etcd does not answer; then the reign ends with the lease.
+    /// When etcd does not respond. The term then ends when the lease expires.
     pub async fn resign(&self, leadership: Leadership) -> Result<(), MetadataError> {
         self.revoke(leadership.lease).await
     }
@@ -178,15 +178,15 @@ impl Etcd {
         Ok(self.members.ask(call).await?)
     }
 
-    /// Ends the reign that began at `create_revision`, and no other. Whether it was still on.
+    /// Ends the term that began at `create_revision`, and no other. Returns whether that term was still current.
     ///
     /// # Errors
-    /// When etcd does not answer; then it may or may not have ended.
+    /// When etcd does not respond. The term may or may not have ended.
     pub async fn depose(&self, create_revision: Version) -> Result<bool, MetadataError> {
         let request = Txn::new()
             .when([self.is_controller(create_revision)])
             .and_then([TxnOp::delete(self.key(CONTROLLER), None)]);
-        // Safe to repeat, so a silent member does not cost the whole timeout.
+        // The call is idempotent, so it is retried and an unresponsive member does not cost the whole timeout.
         let call = |mut client: Client| {
             let request = request.clone();
             async move { client.txn(request).await }

@@ -9,7 +9,7 @@ use super::failure::says;
 use super::{Etcd, MAX_BYTES, Snapshot, end_of, revision, signed, versioned};
 use crate::metadata::{MetadataError, Version};
 
-/// So many records fit into a response even if each has the largest size.
+/// This many records fit into a response even if each has the maximum size.
 const SAFE_RECORDS: usize = 64;
 const MAX_RESPONSE_BYTES: usize = SAFE_RECORDS * (MAX_BYTES + 1024);
 /// Pages to aim for, as long as their size stays within the next two bounds.
@@ -43,7 +43,7 @@ impl PageSize {
         self.limit = wanted.clamp(1, self.ceiling);
     }
 
-    /// A page failed, perhaps because large records followed small ones. Whether a smaller one is worth a try.
+    /// Shrinks the page after a failure, which large records after small ones can cause. Returns whether to retry.
     fn shrink(&mut self) -> bool {
         let failed = std::mem::replace(&mut self.limit, SAFE_RECORDS);
         self.ceiling = (failed / 4).max(SAFE_RECORDS);

@@ -1,4 +1,4 @@
-//! Calls about etcd itself: whether it takes writes, its size, and compaction.
+//! Calls about etcd itself: whether it accepts writes, its size, and compaction.
 
 use etcd_client::{Client, Compare, CompareOp, GetOptions, Txn, TxnOp};
 
@@ -35,7 +35,7 @@ impl Etcd {
         Ok(revision(self.members.ask(call).await?.header()))
     }
 
-    /// The size of the member in use; `None` if our user may not ask.
+    /// Returns the database size of the current member; `None` if our user lacks the permission.
     pub(crate) async fn size(&self) -> Result<Option<DatabaseSize>, Failure> {
         let call = |mut client: Client| async move { if_permitted(client.status().await) };
         Ok(self.members.ask(call).await?.map(|status| DatabaseSize {

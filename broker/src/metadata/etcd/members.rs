@@ -1,7 +1,8 @@
-//! The members of an etcd cluster, and which of them is asked.
+//! The members of an etcd cluster, and failover between them.
 //!
-//! One member is asked until it fails; then the next one is. What changes nothing is tried on each of them. What changes
-//! something is sent once, to a member that answered the last call: so a member that is down costs no doubtful outcome.
+//! Calls go to one member until it fails, and then to the next. Idempotent calls are retried on every member. Other
+//! writes are sent once, to a member that responded to the last call, so that a dead member rarely causes an unknown
+//! outcome.
 
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,7 +18,6 @@ use super::tls::{Dialer, Reloader};
 use crate::metadata::MetadataError;
 use crate::metadata::records::CONTROLLER;
 
-/// All members.
 pub(super) struct Members {
     members: Vec<Member>,
     options: ConnectOptions,
@@ -30,9 +30,9 @@ pub(super) struct Members {
 struct Member {
     /// `HOST:PORT`.
     endpoint: String,
-    /// Made when it is first asked: a user must be let in, and the member may be down.
+    /// Connected on first use, because connecting may need a login and the member may be down.
     client: tokio::sync::Mutex<Option<Connected>>,
-    /// With this member's number.
+    /// The certificate reloader and this member's index.
     tls: Option<(Arc<Reloader>, usize)>,
 }
 
@@ -42,18 +42,18 @@ struct Connected {
     dialer: Option<Arc<Dialer>>,
 }
 
-/// Who is asked.
+/// The member that calls currently go to.
 #[derive(Debug, Clone, Copy)]
 struct Choice {
     member: usize,
-    /// It answered the last call.
+    /// Whether it responded to the last call.
     answers: bool,
-    /// How often a member was left.
+    /// The number of failovers to the next member.
     switches: u64,
 }
 
 impl Members {
-    /// Reads the files of TLS; connects to nobody.
+    /// Reads the TLS files, but does not connect.
     pub(super) fn new(config: &EtcdConfig) -> Result<Members, MetadataError> {
         if config.endpoints.is_empty() {
             return Err(MetadataError::Storage("no etcd endpoint is configured".into()));
@@ -82,7 +82,7 @@ impl Members {
         })
     }
 
-    /// Makes a call that changes nothing, or may be made twice: on one member after the other until one answers.
+    /// Makes an idempotent call, trying the members in turn until one responds.
     pub(super) async fn ask<T, F>(&self, call: impl Fn(Client) -> F) -> Result<T, Failure>
     where
         F: Future<Output = Result<T, Error>>,
@@ -113,7 +113,7 @@ impl Members {
         self.choice().switches
     }
 
-    /// Makes a call that changes something: once. After an error it may or may not have had its effect.
+    /// Makes a call that must not be repeated. After an error it may or may not have taken effect.
     pub(super) async fn order<T, F>(&self, call: impl Fn(Client) -> F) -> Result<T, Failure>
     where
         F: Future<Output = Result<T, Error>>,
@@ -147,10 +147,10 @@ impl Members {
         result
     }
 
-    /// Notes how a call went; a member that failed is left for the next one.
+    /// Records the result of a call, and fails over to the next member after a failure.
     fn learn(&self, member: usize, answers: bool) {
         let mut choice = self.choice();
-        // Another call may have moved on meanwhile.
+        // A concurrent call may have failed over already.
         if choice.member == member {
             choice.answers = answers;
             if !answers {
@@ -161,7 +161,7 @@ impl Members {
     }
 
     fn choice(&self) -> MutexGuard<'_, Choice> {
-        // Plain values are whole whoever panicked.
+        // The value is plain data, so it is consistent even after a panic.
         self.choice.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -209,7 +209,7 @@ fn options(config: &EtcdConfig) -> ConnectOptions {
         .with_connect_timeout(config.timeout)
         .with_keep_alive(PROBE_INTERVAL, config.timeout)
         .with_keep_alive_while_idle(false)
-        // A member cut off from the others says so at once, and ends what is watched there.
+        // A member that has lost its quorum then fails calls at once and ends its watches.
         .with_require_leader(true);
     if let Some(user) = &config.user {
         options = options

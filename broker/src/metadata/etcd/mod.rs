@@ -1,10 +1,10 @@
 //! Metadata of a cluster in etcd: records under a prefix, changed by one controller at a time.
 //!
-//! The version of a record is the revision of etcd at its last write. Whoever changes records as the controller gives its
-//! [`Leadership`]: etcd applies nothing once that is over, however late the request arrives. Reads are linearizable.
+//! The version of a record is etcd's revision at its last write. The controller passes its [`Leadership`] with each
+//! write, and etcd applies nothing after that term has ended, however late the request arrives. Reads are linearizable.
 //!
-//! Runs on a tokio runtime. Each request ends within the time that the configuration gives it; a snapshot and an election are
-//! several, and end with the first that fails.
+//! Runs on a tokio runtime. Each request ends within the configured timeout. A snapshot and an election take several
+//! requests, and stop at the first failure.
 
 mod compaction;
 mod config;
@@ -36,12 +36,13 @@ use outcome::Expected;
 use super::records::CONTROLLER;
 use super::{Commit, MetadataError, Transaction, Version, Versioned};
 
-/// Most guards, and most writes, of a transaction; the controller's own guard counts. etcd's default limit.
+/// The maximum number of guards, and of writes, in a transaction (etcd's default limit). The controller's own guard
+/// counts.
 pub const MAX_OPERATIONS: usize = 128;
-/// Most bytes of keys and values in a transaction; etcd takes 1.5 MiB with everything around them.
+/// The maximum bytes of keys and values in a transaction. etcd's limit is 1.5 MiB including overhead.
 pub const MAX_BYTES: usize = 1 << 20;
 
-/// Listings begun anew because etcd forgot their revision meanwhile.
+/// Attempts at a listing. One fails if etcd compacts its revision meanwhile.
 const LISTINGS: usize = 5;
 
 /// A connection to the metadata of a cluster; clones share it.
@@ -51,12 +52,12 @@ pub struct Etcd {
     prefix: Arc<str>,
 }
 
-/// All records at one moment.
+/// All records at one revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Snapshot {
-    /// The moment: nothing written later is in it, everything else is.
+    /// The snapshot has every write up to this revision, and none after it.
     pub revision: Version,
-    /// By key.
+    /// Sorted by key.
     pub records: Vec<(String, Versioned)>,
 }
 
@@ -64,7 +65,7 @@ impl Etcd {
     /// Connects, and makes sure that records can be read.
     ///
     /// # Errors
-    /// When no member answers in time, or lets us read; or a file of TLS cannot be read.
+    /// When no member responds in time or permits the read, or a TLS file cannot be read.
     pub async fn connect(config: &EtcdConfig) -> Result<Etcd, MetadataError> {
         let store = Etcd {
             members: Arc::new(Members::new(config)?),
@@ -77,7 +78,7 @@ impl Etcd {
     /// The record under `key`.
     ///
     /// # Errors
-    /// When etcd does not answer.
+    /// When etcd does not respond.
     pub async fn read(&self, key: &str) -> Result<Option<Versioned>, MetadataError> {
         let mut answer = self.get(key).await?;
         Ok(answer.take_kvs().pop().map(versioned))
@@ -86,7 +87,7 @@ impl Etcd {
     /// Every record under the prefix, at one revision.
     ///
     /// # Errors
-    /// When etcd does not answer, or a key is not text.
+    /// When etcd does not respond, or a key is not UTF-8.
     pub async fn snapshot(&self) -> Result<Snapshot, MetadataError> {
         for _ in 0..LISTINGS {
             if let Some(snapshot) = listing::list(self).await? {
@@ -97,7 +98,7 @@ impl Etcd {
         Err(MetadataError::Storage(reason.into()))
     }
 
-    /// Applies `transaction` when its guards hold and, if given, `leadership` is not over.
+    /// Applies `transaction` if its guards hold and the term of `leadership`, if given, has not ended.
     ///
     /// # Errors
     /// [`MetadataError::Storage`] leaves open whether it was applied, or still will be: only a later write to one of its
@@ -117,7 +118,7 @@ impl Etcd {
         let asked = leadership.map(|_| CONTROLLER).into_iter();
         let found = asked.chain(guards.iter().map(|(key, _)| key.as_str()));
         let found = found.map(|key| TxnOp::get(self.key(key), Some(GetOptions::new().with_keys_only())));
-        // etcd takes a key once: the last write counts.
+        // etcd allows only one write per key in a transaction, so the last one wins.
         let writes: BTreeMap<String, Option<Vec<u8>>> = writes.into_iter().collect();
         let expected = Expected::of(self, &guards, &writes).await?;
         let writes = writes.iter().map(|(key, value)| match value {
@@ -138,7 +139,7 @@ impl Etcd {
         refusal(&answer, &guards, leadership)
     }
 
-    /// The records whose keys start with `prefix`, under keys without it.
+    /// A view of the records whose keys start with `prefix`, with that prefix stripped.
     pub(crate) fn below(&self, prefix: &str) -> Etcd {
         Etcd {
             members: Arc::clone(&self.members),
@@ -171,7 +172,7 @@ impl Etcd {
         Compare::mod_revision(self.key(key), CompareOp::Equal, signed(version.0))
     }
 
-    /// Holds while the controller is the one whose key was made at `created`; with 0 while there is none.
+    /// Holds while the controller key has the create revision `created`; with 0, while there is no controller.
     fn is_controller(&self, created: Version) -> Compare {
         Compare::create_revision(self.key(CONTROLLER), CompareOp::Equal, signed(created.0))
     }
@@ -191,7 +192,7 @@ fn check_size(
     leadership: Option<&Leadership>,
 ) -> Result<(), MetadataError> {
     let operations = writes.len().max(guards.len() + usize::from(leadership.is_some()));
-    // A guard's key is sent twice: to be compared, and to be looked at when it differs.
+    // A guard's key is sent twice: for the comparison, and for the read in the failure branch.
     let guarded: usize = guards.iter().map(|(key, _)| 2 * key.len()).sum();
     let size = |(key, value): &(String, Option<Vec<u8>>)| key.len() + value.as_ref().map_or(0, Vec::len);
     let bytes = guarded + writes.iter().map(size).sum::<usize>();
@@ -201,7 +202,7 @@ fn check_size(
     Ok(())
 }
 
-/// Why a transaction was not applied, from the versions that etcd found in the same moment.
+/// Determines why a transaction was not applied, from the versions that its failure branch read.
 fn refusal(
     answer: &TxnResponse,
     guards: &[(String, Version)],
@@ -242,16 +243,16 @@ fn revision(header: Option<&etcd_client::ResponseHeader>) -> Version {
     version(header.map_or(0, |header| header.revision()))
 }
 
-/// A number as etcd has it; one that it cannot have is none that it has given.
+/// Converts to etcd's signed type. It saturates, to a value that etcd never issues.
 fn signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
-/// The first key behind all that begin with `prefix`.
+/// The first key after all keys that begin with `prefix`.
 fn end_of(prefix: &str) -> Vec<u8> {
     let mut end = prefix.as_bytes().to_vec();
     if let Some(last) = end.last_mut() {
-        *last += 1; // no byte of a text is 255
+        *last += 1; // UTF-8 never contains the byte 255.
     }
     end
 }

@@ -1,4 +1,4 @@
-//! The outcome of a transaction that etcd answered with NOSPACE.
+//! The outcome of a transaction that etcd failed with NOSPACE.
 //!
 //! etcd checks its quota before it proposes a transaction and again when it applies it. If only the second check fails,
 //! it applies the transaction and still reports the error. Nothing is in flight by then, so the keys tell what happened.
@@ -43,7 +43,7 @@ impl<'a> Expected<'a> {
         leadership: Option<&Leadership>,
     ) -> Result<Commit, MetadataError> {
         let applied = self.applied_at(store).await?;
-        // Checked last: only while the term lasts can nobody else have written these keys.
+        // Checked last: only while the term lasts is it certain that no other controller wrote these keys.
         if let Some(leadership) = leadership {
             let term = store.controller().await?.map(|found| found.create_revision);
             if term != Some(leadership.create_revision) {

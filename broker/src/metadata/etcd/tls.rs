@@ -11,7 +11,7 @@ use tonic::transport::Endpoint;
 use super::config::{EtcdConfig, EtcdTls, PROBE_INTERVAL};
 use crate::tls::{Material, RELOAD_EVERY, TlsError};
 
-/// One state of the files.
+/// The endpoints for one version of the certificate files.
 pub(super) struct Dialer {
     material: Material,
     /// By member.
@@ -59,7 +59,7 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
 pub(super) struct Reloader {
     config: EtcdConfig,
     files: EtcdTls,
-    /// With when the files were last read; `None` while they are.
+    /// The dialer, and when the files were last read; `None` during a reload.
     state: Mutex<(Arc<Dialer>, Option<Instant>)>,
 }
 
@@ -86,7 +86,8 @@ impl Reloader {
         Arc::clone(dialer)
     }
 
-    /// Files that cannot be used change nothing; the broker's watch over its certificates reports them.
+    /// Returns a new dialer if the files have changed. Unusable files are ignored; the broker's certificate watcher
+    /// reports them.
     fn changed(&self, old: &Dialer) -> Option<Dialer> {
         let material = Material::of_etcd(&self.files).ok()?;
         if material == old.material || material.may_replace(&old.material).is_err() {

@@ -1,7 +1,7 @@
-//! News of who is the controller.
+//! Watches the controller key.
 //!
-//! Whatever ends a watch (a lost connection, a compaction, a member without a leader), the key is read again and watched from there:
-//! changes in between may be missed, the last one never is.
+//! When a watch ends (a lost connection, a compaction, a member without a leader), the key is read again and watched
+//! from that revision. Intermediate changes may be missed, but the latest never is.
 //!
 //! A watch on a frozen member looks like one without changes, so a quiet watch is checked by reading the key.
 
@@ -16,14 +16,15 @@ use super::{Etcd, signed};
 use crate::metadata::Version;
 use crate::metadata::records::CONTROLLER;
 
-/// Time before a failed call is made again.
+/// The delay before a failed call is retried.
 const PAUSE: Duration = Duration::from_millis(200);
-/// How long a watch may be quiet before it is checked. With a member's share of the timeout, less than a controller's lease.
+/// How long a watch may be quiet before the key is polled. Added to a member's share of the timeout, it is less than
+/// the controller's lease.
 const POLL: Duration = Duration::from_millis(400);
-/// Changes that wait for the reader; then etcd keeps them.
+/// Changes buffered for the receiver. Further ones wait in etcd.
 const WAITING: usize = 16;
 
-/// Who the controller is; `None` while there is none.
+/// The current controller; `None` while there is none.
 type News = Option<Controller>;
 
 struct Watcher {
@@ -33,7 +34,8 @@ struct Watcher {
 }
 
 impl Etcd {
-    /// Tells who is the controller, and then every change, until the receiver is dropped. Silent while etcd is away.
+    /// Reports the current controller and then every change, until the receiver is dropped. Reports nothing while etcd
+    /// is unreachable.
     ///
     /// # Panics
     /// Outside of a tokio runtime.
@@ -42,8 +44,8 @@ impl Etcd {
         self.watch(None)
     }
 
-    /// Tells every change after `revision`: for those who know how it was then, from a [`super::Snapshot`]. May begin with
-    /// what they know.
+    /// Reports every change after `revision`, for callers that have a [`super::Snapshot`] at that revision. The first
+    /// report may repeat the snapshot's state.
     ///
     /// # Panics
     /// Outside of a tokio runtime.
@@ -71,7 +73,7 @@ impl Etcd {
 }
 
 impl Watcher {
-    /// Never ends by itself.
+    /// Runs until the task is cancelled.
     async fn run(mut self, mut known: Option<Version>) {
         loop {
             let revision = match known.take() {
@@ -83,7 +85,7 @@ impl Watcher {
         }
     }
 
-    /// Tells who is the controller now; the revision of that.
+    /// Reads and reports the current controller. Returns the revision of the read.
     async fn present(&mut self) -> Version {
         loop {
             match self.store.controller_at().await {
@@ -97,7 +99,7 @@ impl Watcher {
         }
     }
 
-    /// Tells every change after `revision`, until the watch ends.
+    /// Reports every change after `revision`, until the watch ends.
     async fn follow(&mut self, revision: Version) {
         let key = self.store.key(CONTROLLER);
         let options = WatchOptions::new().with_start_revision(signed(revision.0 + 1));
@@ -129,7 +131,8 @@ impl Watcher {
         }
     }
 
-    /// Reads the key and tells any change. Whether the watch missed nothing and is still on the member in use.
+    /// Reads the key and reports any change. Returns whether the watch missed nothing and is still on the current
+    /// member.
     async fn poll(&mut self, switches: u64) -> bool {
         let Ok(controller) = self.store.controller().await else {
             return false;
@@ -142,7 +145,7 @@ impl Watcher {
     async fn tell(&mut self, news: News) {
         if self.told.as_ref() != Some(&news) {
             self.told = Some(news.clone());
-            // Fails when nobody listens any more; then the task is about to end.
+            // Fails only if the receiver was dropped, and then the task is about to end.
             let _ = self.news.send(news).await;
         }
     }

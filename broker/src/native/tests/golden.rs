@@ -1,7 +1,7 @@
-//! Golden fixtures: one request and one answer of every api, compared byte by byte with `broker/fixtures/native`.
+//! Golden fixtures: one request and one response of every api, compared byte by byte with `broker/fixtures/native`.
 //!
-//! `UPDATE_FIXTURES=1 cargo test -p ringfence-broker golden` writes them anew after a deliberate change; a change of
-//! an existing layout needs a new version of its api instead.
+//! `UPDATE_FIXTURES=1 cargo test -p ringfence-broker golden` rewrites them after a deliberate change. A change to an
+//! existing layout needs a new version of its api instead.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;

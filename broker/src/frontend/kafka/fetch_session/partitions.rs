@@ -1,4 +1,5 @@
-//! The partitions of one fetch session: what the client wants of each, what it was told, and which have to be read.
+//! The partitions of one fetch session: their fetch parameters, the state last sent to the client, and which must be
+//! read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -71,7 +72,7 @@ impl Partitions {
         }
     }
 
-    /// Whether the partition was idle.
+    /// Marks a partition as active, and returns whether it was idle.
     pub(super) fn activate(&mut self, at: PartitionId) -> bool {
         self.watched
             .remove(&at)
@@ -99,7 +100,7 @@ impl Partitions {
         topics.collect()
     }
 
-    /// Leaves in the response what is news to the client, and returns the partitions to watch from now on.
+    /// Removes unchanged partitions from the response, and returns the partitions to watch from now on.
     pub(super) fn report(
         &mut self,
         handler: &Handler<'_>,
