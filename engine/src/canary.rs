@@ -1,13 +1,13 @@
 //! Canaries: deliberate bugs, each of which breaks one rule of the store, to test that the tests notice.
 //!
-//! They exist only with the cargo feature `canary`, which no default enables and which the broker refuses to be built
-//! with; without it every hook is a constant `false`. `docs/internals/fault-coverage.md` has the table: canary, rule, timeline, and what
-//! catches it.
+//! They exist only with the cargo feature `canary`, which is off by default and prevents building the broker. Without
+//! it every hook is a constant `false`. `docs/internals/fault-coverage.md` lists each canary, the rule that it breaks,
+//! and the test that catches it.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// Whether this build can have deliberate bugs. A program that keeps anybody's data must refuse to be built then.
+/// Whether this build can have deliberate bugs. A program that stores real data must refuse to compile if so.
 pub const BUILT_IN: bool = cfg!(feature = "canary");
 
 /// A deliberate bug, named after what is missing or wrong.
@@ -15,27 +15,27 @@ pub const BUILT_IN: bool = cfg!(feature = "canary");
 pub enum Canary {
     /// The journal is written without O_DSYNC, so records are acknowledged from the kernel's cache.
     AckBeforeSync,
-    /// Journal files do not count their lives, so that frames of an earlier one can pass for this one's.
+    /// Journal files have no incarnation, so frames from a file's previous use can be mistaken for current ones.
     NoIncarnation,
-    /// A start goes on in the term of the life before it.
+    /// A restart keeps the term of the previous run.
     NoNewTerm,
     /// A snapshot is written without waiting for the segments that it refers to.
     CheckpointBeforeSync,
     /// A snapshot is written while what it refers to may still be in the device's cache.
     CheckpointBeforeFlush,
-    /// A cut lets a running checkpoint go on without the records that both need until the cut is durable.
+    /// A truncation removes records that a running checkpoint relies on until the truncation is durable.
     CutIgnoresCheckpoint,
-    /// Journal files are freed below the newer snapshot, so the older one finds no journal.
+    /// Journal files are reused below the newer snapshot, so the older one cannot be replayed from.
     FreedBelowNewer,
     /// The journal's grain is 4096 bytes on a disk with larger physical blocks: frames share a block.
     SmallGrain,
-    /// The `Truncate` record does not carry the bytes of the cut block.
+    /// The `Truncate` record does not carry the surviving bytes of the last block.
     TruncateWithoutPrefix,
-    /// A retry is answered as if the original were durable.
+    /// A retried batch is acknowledged before the original is durable.
     DuplicateBeforeDurable,
     /// A partition's directory is named after its topic, not after the topic's id.
     DropByName,
-    /// Nothing promises the last frame before a quiet time.
+    /// An idle journal writes no `Mark` frame to record that its last frame is durable.
     NoMark,
     /// The names of a new journal's files are not synced.
     NoDirectorySync,
@@ -43,18 +43,18 @@ pub enum Canary {
     TrustedCache,
     /// The entries of a snapshot are not tied to its number.
     UnnumberedSnapshot,
-    /// The record of a batch that goes straight to its segment does not wait for its blocks.
+    /// An extent's journal record is written before the extent's blocks are durable.
     ExtentBeforeWritten,
-    /// Batches go straight to a segment whose name a power cut may take.
+    /// Extents are written to a segment whose name is not durable yet.
     ExtentWithoutName,
-    /// What a cut takes away stays known of its producers: their retries pass for duplicates.
+    /// Truncation does not roll back producer state, so retries of truncated batches are mistaken for duplicates.
     ProducersOutliveCut,
-    /// Snapshots leave out what a full disk has no place for.
+    /// Snapshots omit accepted bytes that a full disk has no space for.
     DisplacedLeftOut,
 }
 
 impl Canary {
-    /// All of them.
+    /// All variants.
     pub const ALL: [Canary; 19] = [
         Canary::AckBeforeSync,
         Canary::NoIncarnation,
@@ -93,7 +93,7 @@ impl FromStr for Canary {
     }
 }
 
-/// The canaries that [`Canary`] cannot take: it is exhaustive, so a new variant would break its users.
+/// Further canaries. [`Canary`] is exhaustive, so adding a variant to it would break its users.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Mutant {
@@ -107,7 +107,7 @@ pub enum Mutant {
     FlushOneDevice,
     /// The embedded engine acknowledges an append when the store accepts it.
     EmbeddedAckBeforeSync,
-    /// A checkpoint does not wait for the deletions that wait for their turn, so a crash leaves their directories behind.
+    /// A checkpoint does not wait for queued partition deletions, so a crash leaves their directories behind.
     CheckpointAheadOfDrops,
     /// Records above the high watermark supersede committed ones.
     CleansUncommitted,
@@ -117,15 +117,15 @@ pub enum Mutant {
     SwapBeforeSync,
     /// A cleaned segment replaces segments that replay may still write to.
     SwapBeforeCheckpoints,
-    /// The cleaner takes a damaged range for an empty one.
+    /// The cleaner treats a damaged range as empty.
     CleanerSkipsDamage,
     /// A truncation keeps a cleaned log, although it removes the records that justified the cleaning.
     TruncatesBelowHorizon,
-    /// Repair mixes the batches of replicas whatever tombstones they have purged.
+    /// Repair mixes batches from replicas regardless of which tombstones they have purged.
     SpliceIgnoresHorizon,
     /// A follower refuses a batch that is larger than its journal's frames.
     JournalLimitsCopies,
-    /// Timers go by the host's clock, however it steps.
+    /// Timers follow the host's clock, even when it steps.
     TrustsWallClock,
     /// Extents are written without `RWF_DSYNC`.
     ExtentWithoutFlush,
@@ -139,7 +139,7 @@ thread_local! {
 }
 
 impl Mutant {
-    /// Gives all code on this thread the bug, or takes it away.
+    /// Enables a bug for all code on this thread, or disables it with `None`.
     #[cfg(any(test, feature = "canary"))]
     pub fn set(mutant: Option<Mutant>) {
         MUTANT.set(mutant);

@@ -1,8 +1,9 @@
 //! Wall time for timers that outlive the process, on a host whose clock may be wrong for a while.
 //!
-//! A [`Clock`] keeps a *steady* time: the host's time at startup, advanced by the monotonic clock. When the host's clock steps, nobody can
-//! tell which of the two is right. So the later one is stored and the earlier one decides what has expired, until the step has lasted
-//! for [`SETTLE_MS`]. Then the host's time becomes the steady one, and a [`Correction`] moves the stored times along.
+//! A [`Clock`] keeps a *steady* time: the host's time at startup, advanced by the monotonic clock. When the host's
+//! clock steps, either of the two may be the right one. So the later one is stored and the earlier one decides what has
+//! expired, until the step has lasted for [`SETTLE_MS`]. Then the host's time becomes the steady one, and a
+//! [`Correction`] shifts the stored times to match.
 
 use std::ops::RangeInclusive;
 
@@ -24,7 +25,8 @@ fn is_near(a: i64, b: i64) -> bool {
     a.abs_diff(b) <= TOLERANCE_MS.cast_unsigned()
 }
 
-/// Watches the host's clock. Its offsets are wall time minus monotonic time, and its moments are monotonic; all in milliseconds.
+/// Tracks steps of the host's clock. Offsets are wall time minus monotonic time; other fields are monotonic times. All
+/// are in milliseconds.
 #[derive(Debug, Clone)]
 pub struct Clock {
     steady_offset: i64,
@@ -49,7 +51,7 @@ impl Clock {
         }
     }
 
-    /// The same clock, for times that were stored elsewhere until now.
+    /// A copy of this clock that starts at `now`, for taking over times that another host or run has stored.
     #[must_use]
     pub fn restarted(&self, now: Now) -> Clock {
         Clock {
@@ -58,7 +60,7 @@ impl Clock {
         }
     }
 
-    /// Takes note of a step of the host's clock; returns its size.
+    /// Records a step of the host's clock, if there was one, and returns its size.
     pub fn observe(&mut self, now: Now) -> Option<i64> {
         let offset = now.wall_ms.saturating_sub(mono_ms(now));
         if is_near(offset, self.host_offset) {
@@ -68,13 +70,13 @@ impl Clock {
         Some(offset.saturating_sub(std::mem::replace(&mut self.host_offset, offset)))
     }
 
-    /// The time, for storing and for judging stored times.
+    /// The current time, for storing and for checking stored times for expiry.
     pub fn read(&mut self, now: Now) -> WallTime {
         self.observe(now);
         self.peek(now)
     }
 
-    /// The same without taking note of a step, which is enough for judging.
+    /// Like [`Clock::read`], but does not record a step. This is enough for expiry checks.
     pub(crate) fn peek(&self, now: Now) -> WallTime {
         if Mutant::TrustsWallClock.is_on() {
             return WallTime::trusted(now);
@@ -94,7 +96,8 @@ impl Clock {
         }
     }
 
-    /// Once the host's clock has run for [`SETTLE_MS`] since its last step or the start: what to do with every stored time.
+    /// Returns the correction to apply to every stored time, once the host's clock has run for [`SETTLE_MS`] since its
+    /// last step or the start.
     pub fn settle(&mut self, now: Now) -> Option<Correction> {
         let before = self.read(now);
         if self.is_settled || mono_ms(now) - self.stepped < SETTLE_MS {
@@ -136,13 +139,13 @@ impl WallTime {
         self.steady.max(self.host)
     }
 
-    /// It is at least this late.
+    /// A lower bound on the true time.
     #[must_use]
     pub fn earliest(self) -> i64 {
         self.steady.min(self.host)
     }
 
-    /// The time that no passing step affects, for what is not stored.
+    /// The steady time, which temporary steps do not affect. For timers that are not stored.
     #[must_use]
     pub fn steady(self) -> i64 {
         self.steady
@@ -165,17 +168,18 @@ impl WallTime {
         } else if !is_ahead(stamp, self.host) {
             since(self.host, stamp).min(since(self.steady, self.stepped))
         } else {
-            // The clock that gave it has been set back since.
+            // The clock that produced the stamp has been set back since.
             since(self.steady, self.stepped)
         }
     }
 
-    /// Whether a record's timestamp surely lies more than `keep_ms` back.
+    /// Whether a record's timestamp is certainly more than `keep_ms` old.
     pub(crate) fn has_outlived(self, timestamp: i64, keep_ms: u64) -> bool {
         u64::try_from(self.earliest().saturating_sub(timestamp)).is_ok_and(|age| age > keep_ms)
     }
 
-    /// `LogAppendTime` for a batch that its producer stamped with `created`. No correction reaches it, so that third clock decides.
+    /// The `LogAppendTime` for a batch with the producer timestamp `created`. It cannot be corrected later, so the
+    /// producer's clock decides between the steady and the host time.
     pub(crate) fn append_time(self, created: i64) -> i64 {
         let [early, late] = [self.earliest(), self.stamp()].map(|time| time.abs_diff(created));
         match early < late.min(CONFIRMS_MS) {
@@ -185,7 +189,7 @@ impl WallTime {
     }
 }
 
-/// By more than two tolerated steps can explain.
+/// Whether `stamp` is ahead of `now` by more than two tolerated steps.
 fn is_ahead(stamp: i64, now: i64) -> bool {
     stamp.saturating_sub(now) > 2 * TOLERANCE_MS
 }
@@ -206,7 +210,7 @@ impl Correction {
         self.by
     }
 
-    /// Corrects a stamp; returns whether it changed. 0 stands for an unknown time, and stays.
+    /// Corrects a stamp, and returns whether it changed. 0 means an unknown time, and is left unchanged.
     pub fn apply(&self, stamp: &mut i64) -> bool {
         let corrected = match *stamp {
             0 => 0,

@@ -21,40 +21,40 @@ pub struct StoreConfig {
     pub journal_file_bytes: u64,
     /// Number of journal files.
     pub journal_files: usize,
-    /// Whether a start makes new journals when those that are there have other sizes; else it takes them as they are.
+    /// Whether startup recreates journals whose size differs from these settings. Otherwise it keeps their size.
     pub resize_journal: bool,
-    /// A group is cut into frames of about this size.
+    /// A commit group is split into frames of about this size.
     pub frame_bytes: usize,
-    /// Nanoseconds that a group waits for company (default 0).
+    /// Nanoseconds that a commit group waits for more records (default 0).
     pub linger_ns: u64,
     /// A checkpoint begins at the latest after this many bytes of journal (or 16 times the snapshot's size).
     pub checkpoint_bytes: u64,
     /// Budget for tails, caches and snapshots in memory.
     pub memory_bytes: u64,
-    /// Accepted bytes not yet written to segments beyond which appends wait for write-back.
+    /// Appends wait for write-back once this many accepted bytes are not yet in segments.
     pub dirty_bytes: u64,
-    /// Bytes of large batches that go through the journal before load counts as lasting, and large batches go straight to
-    /// their segments.
+    /// Bytes of large batches that go through the journal before the load counts as sustained. Large batches are then
+    /// written directly to their segments, as extents.
     pub burst_bytes: u64,
-    /// Least size of a large batch; `usize::MAX` keeps all of them in the journal.
+    /// The minimum size of a large batch; `usize::MAX` sends all batches through the journal.
     pub extent_bytes: usize,
     /// Write-back pieces are at least this large unless a smaller one pins the checkpoint.
     pub write_back_bytes: u64,
     /// Write-back operations in flight at once.
     pub write_back_depth: usize,
-    /// Largest write to a segment while nothing else is on its way to the device: whoever comes next waits for no more.
+    /// The largest segment write while the device is otherwise idle. It bounds the delay for the next journal write.
     pub calm_bytes: u64,
-    /// Files that may be open at once; beyond it no segment is opened for writing, and those who wait for that are refused. What the process
-    /// may have open is also there for connections.
+    /// The maximum number of open files, which leaves descriptors for connections. At the limit no segment is opened
+    /// for writing, and appends that need one are refused.
     pub open_files: usize,
-    /// A journal write in flight for so many nanoseconds, or appends without room for as long, are a stall: appends are
-    /// refused until it is over. 0: never.
+    /// The disk counts as stalled when a journal write, or an append's wait for room, takes this many nanoseconds.
+    /// Appends are refused until the stall ends. 0 disables the check.
     pub stall_ns: u64,
-    /// An empty frame carries durable_lsn when no frame did for this long.
+    /// After this many nanoseconds without a frame, an empty `Mark` frame records the durable LSN.
     pub mark_ns: u64,
     /// Time between a file's rename to `-delete` and its unlinking.
     pub delete_delay_ms: u64,
-    /// How often retention looks at the partitions.
+    /// How often retention checks the partitions.
     pub retention_check_ms: u64,
     /// Entries kept in a partition's epoch table (`leader.epoch.checkpoint.max.entries`).
     pub epoch_entries: usize,
@@ -62,11 +62,11 @@ pub struct StoreConfig {
     pub producers: usize,
     /// A producer is forgotten after this long without a batch (`producer.id.expiration.ms`).
     pub producer_expiry_ms: u64,
-    /// Bytes per second that the scrub re-reads of segment files; 0 switches its rounds off.
+    /// Bytes per second that the scrub reads from segment files; 0 disables periodic scrubs.
     pub scrub_bytes_per_second: u64,
-    /// A round of the scrub begins at most so often.
+    /// The minimum interval between the starts of scrub rounds.
     pub scrub_interval_ms: u64,
-    /// The deliberate bug of this store, in builds that test the tests.
+    /// The deliberate bug of this store, in builds with canaries.
     #[cfg(feature = "canary")]
     pub canary: Option<crate::canary::Canary>,
 }
@@ -81,8 +81,8 @@ pub enum ConfigError {
 }
 
 impl StoreConfig {
-    /// What the buffers of a shard take before those that are free go back to the kernel: tails up to half of the budget, and what is dirty
-    /// beside them.
+    /// The shard's share of the buffer pool's limit, above which free buffers are released to the kernel: half of the
+    /// memory budget for tails, plus the dirty bytes.
     #[must_use]
     pub fn buffer_bytes(&self) -> u64 {
         self.memory_bytes / 2 + self.dirty_bytes
@@ -144,10 +144,10 @@ impl StoreConfig {
         (self.journal_file_bytes - grain as u64) * self.journal_files as u64
     }
 
-    /// Checks the relations.
+    /// Checks that the settings are consistent.
     ///
     /// # Errors
-    /// The first one that does not hold.
+    /// The first constraint that is violated.
     pub fn check(&self, grain: usize) -> Result<(), ConfigError> {
         let grain = grain as u64;
         let least = 65 * grain;
@@ -168,7 +168,7 @@ impl StoreConfig {
         self.canary == Some(canary)
     }
 
-    /// Never: this build has no deliberate bugs.
+    /// Always false: this build has no deliberate bugs.
     #[cfg(not(feature = "canary"))]
     #[inline(always)]
     pub(crate) const fn has(&self, _: Canary) -> bool {

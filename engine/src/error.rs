@@ -9,7 +9,7 @@ use thiserror::Error;
 use crate::formats::batch::BatchError;
 use crate::types::{LeaderEpoch, Offset, PartitionId};
 
-/// The environment failed in a way the process must not outlive; each has its own exit status.
+/// An environment failure that ends the process. Each has its own exit status.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Fatal {
     /// The ring is dead or was set up wrongly (exit status 70).
@@ -23,8 +23,8 @@ pub enum Fatal {
     Identity(String),
 }
 
-/// Why a partition or shard takes no more writes. A fence is set in the step that saw the failure and never lifted
-/// by a retry.
+/// Why a partition or shard accepts no more writes. A fence is set in the step that sees the failure, and no retry
+/// lifts it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum FenceReason {
     /// A journal write or header failed: the whole shard is fenced.
@@ -37,10 +37,10 @@ pub enum FenceReason {
     /// the next start replays it.
     #[error("a sync failed; restart the broker to replay the journal")]
     SyncFailed,
-    /// Recovery found damage below the promised durable end.
+    /// Recovery found damage below the recorded durable end.
     #[error("recovery found damaged bytes below the durable end")]
     Damaged,
-    /// The partition's directory or active segment is missing although snapshot or journal know data in it.
+    /// The partition's directory or active segment is missing, although the snapshot or journal records data in it.
     #[error("files of this partition are missing")]
     FilesMissing,
 }
@@ -61,7 +61,7 @@ pub enum AppendError {
         asked: LeaderEpoch,
         current: LeaderEpoch,
     },
-    /// A copy of the leader's batch does not continue this log.
+    /// A batch replicated from the leader does not start at this log's end.
     #[error("the batch begins at {base}, the log ends at {log_end}")]
     NotNext { base: Offset, log_end: Offset },
     #[error("sequence {found} of producer {producer_id} is out of order, expected {expected}")]
@@ -70,8 +70,8 @@ pub enum AppendError {
         found: i32,
         expected: i32,
     },
-    /// With a `full` table no new producer is admitted; else it may go on, when nothing before that batch is
-    /// on its way ([`crate::partition::requests::AppendRequest`]).
+    /// With `full`, the producer table admits no new producer. Otherwise the append may be retried once no earlier
+    /// batch of the producer can still arrive ([`crate::partition::requests::AppendRequest`]).
     #[error("producer {producer_id} is not known and {}", why_unknown(*found, *full))]
     UnknownProducer {
         producer_id: i64,
@@ -93,7 +93,7 @@ pub enum AppendError {
     /// Retriable: the disk hangs, see [`crate::store::stall`].
     #[error("the disk is stalled; retry, writes resume when it recovers")]
     Stalled,
-    /// Placing the partition's files failed for another reason than space.
+    /// Creating or allocating the partition's files failed for a reason other than lack of space.
     #[error("allocating the segment failed: {0}")]
     Place(crate::io::DiskError),
 }
@@ -107,7 +107,7 @@ fn why_unknown(sequence: i32, full: bool) -> String {
 }
 
 impl AppendError {
-    /// The refusal of an append whose placing failed with `error`.
+    /// The error for an append whose segment allocation failed with `error`.
     #[must_use]
     pub fn of_place(error: crate::io::DiskError) -> AppendError {
         match error {
@@ -152,34 +152,34 @@ pub enum CommandError {
         log_start: Offset,
         log_end: Offset,
     },
-    /// Retriable: the disk is full, and what must be written first, or the command's record, finds no place; nothing was
-    /// changed.
+    /// Retriable: the disk is full, and has no space for the command's record or for data that must be written first.
+    /// Nothing was changed.
     #[error("no space left; free space or add a volume, then retry")]
     NoSpace,
-    /// The place of a cut could not be found, because the segment could not be read there; nothing was changed.
+    /// The segment could not be read to find the truncation position. Nothing was changed.
     #[error("the truncation point could not be read: {0}")]
     Unreadable(ReadError),
-    /// Retriable: another cut or drop of the partition is under way.
+    /// Retriable: another truncation or deletion of the partition is in progress.
     #[error("another truncation of the partition is in progress; retry")]
     Busy,
-    /// Offsets were to be given up that are not damaged, or only a part of a damaged range.
+    /// The offsets to give up are not damaged, or cover only part of a damaged range.
     #[error("offsets {}..{} do not match whole damaged ranges; the damaged ranges are: {}", asked.start, asked.end, listed(damaged))]
     NotDamaged {
         asked: Range<u64>,
         damaged: Vec<Range<u64>>,
     },
-    /// Bytes from another replica are not what stood in a damaged range.
+    /// The bytes from another replica do not match the original contents of a damaged range.
     #[error("the bytes match no damaged range")]
     NoCopy,
     /// Bytes from another replica could not be written.
     #[error("writing the segment failed: {0}")]
     Disk(crate::io::DiskError),
-    /// A loss was to be accepted and recovery left none unnamed.
+    /// The command accepts an unidentified data loss, but recovery has not fenced the partition for one.
     #[error("the partition is not fenced because of an unidentified loss")]
     NotFenced,
 }
 
-/// Ranges for people; the first few of many.
+/// Formats ranges for an error message, abbreviating a long list.
 fn listed(ranges: &[Range<u64>]) -> String {
     const MOST: usize = 20;
     let shown = ranges

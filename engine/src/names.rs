@@ -1,5 +1,5 @@
-//! The names that the engine creates in a data directory. Any other name belongs to somebody else: it is never read,
-//! followed or deleted.
+//! The names that the engine creates in a data directory. Entries with any other name are never read, followed or
+//! deleted.
 
 use std::fmt;
 use std::ops::Range;
@@ -10,10 +10,10 @@ use crate::types::{Offset, PartitionId};
 pub const JOURNAL: &str = "journal";
 /// Directory of the partitions: `logs/<topic id>-<partition>/`.
 pub const LOGS: &str = "logs";
-/// Ending of every name set aside.
+/// The suffix of files and directories that await deletion.
 pub const DELETE_SUFFIX: &str = "-delete";
-/// The snapshot files of a shard, written in turn. While one is written the two before it stay whole: a crash then leaves
-/// two, of which one may rot.
+/// The snapshot files of a shard, written in rotation. A crash while one is written leaves the two previous ones
+/// intact, so recovery tolerates corruption of either.
 pub const SNAPSHOT_FILES: [&str; 3] = ["checkpoint-a", "checkpoint-b", "checkpoint-c"];
 /// Extension of a segment file that a repair is still writing.
 pub(crate) const REFILL: &str = "refill";
@@ -41,7 +41,7 @@ impl SegmentName {
         }
     }
 
-    /// Reads the name of a file with this extension.
+    /// Parses the name of a file with this extension.
     #[must_use]
     pub fn parse(name: &str, extension: &str) -> Option<SegmentName> {
         let mut parts = name.strip_suffix(extension)?.strip_suffix('.')?.split('.');
@@ -68,7 +68,8 @@ impl SegmentName {
         self.cleaned.map(|(next, _)| next)
     }
 
-    /// Higher than that of every segment that it was made from; 0 if it was never cleaned.
+    /// The generation, which is higher than that of every segment that this one was cleaned from; 0 if it was never
+    /// cleaned.
     #[must_use]
     pub fn generation(self) -> u64 {
         self.cleaned.map_or(0, |(_, generation)| generation)
@@ -131,7 +132,7 @@ pub fn is_partition_file(name: &str) -> bool {
             .any(|extension| segment_base(name, extension).is_some())
 }
 
-/// Whether the engine gives `name` to a directory.
+/// Whether the engine uses `name` for a directory.
 #[must_use]
 pub fn is_directory(name: &str) -> bool {
     [JOURNAL, LOGS].contains(&name) || number(name).is_some() || is_partition_dir(name)

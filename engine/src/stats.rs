@@ -11,10 +11,10 @@ pub struct StoreStats {
     pub written_back_bytes: u64,
     /// Write-back operations completed.
     pub write_backs: u64,
-    /// Large batches that went straight to their segments, and the bytes of their blocks.
+    /// Batches written directly to their segments, and the bytes of their blocks.
     pub extents: u64,
     pub extent_bytes: u64,
-    /// Retries answered from the producer table.
+    /// Retried batches that the producer table recognised as duplicates.
     pub duplicates: u64,
     /// Appends refused because the disk is full.
     pub no_space: u64,
@@ -24,15 +24,15 @@ pub struct StoreStats {
     pub checkpoints: u64,
     /// Bytes of the last snapshot.
     pub snapshot_bytes: u64,
-    /// Longest slice of checkpoint work, nanoseconds of the driver's clock are not visible here: partitions per slice.
+    /// Slices of checkpoint work. Each captures a bounded number of partitions.
     pub checkpoint_slices: u64,
     /// Segment files removed.
     pub segments_removed: u64,
     /// Bytes read from segments.
     pub read_bytes: u64,
-    /// Reads answered from memory.
+    /// Reads served from memory.
     pub memory_reads: u64,
-    /// Reads answered from disk.
+    /// Reads served from disk.
     pub disk_reads: u64,
     /// Intervals or batches that failed their checks.
     pub damage_found: u64,
@@ -40,16 +40,17 @@ pub struct StoreStats {
     pub scrubbed_bytes: u64,
     pub scrub_rounds: u64,
     pub scrub_round_ms: i64,
-    /// Damaged ranges that the scrub found, that it found right again, and wrong bytes that it wrote again from memory.
+    /// Damaged ranges that the scrub found, those that it found intact again, and corrupt byte ranges that it rewrote
+    /// from memory.
     pub scrub_found: u64,
     pub scrub_healed: u64,
     pub scrub_mended: u64,
-    /// Damaged ranges that copies from other replicas replaced, and the bytes of those.
+    /// Damaged ranges repaired from other replicas, and their bytes.
     pub restored_ranges: u64,
     pub restored_bytes: u64,
 }
 
-/// Gauges of a store, computed when asked.
+/// Gauges of a store, computed on demand.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct StoreGauges {
     /// Accepted bytes not yet in segments.
@@ -62,13 +63,13 @@ pub struct StoreGauges {
     pub write_backs_in_flight: usize,
     /// Bytes of batches the journal can still take.
     pub journal_room: u64,
-    /// Partitions known; of them not asked for by the owner (strays); of them fenced.
+    /// All partitions, those that the store's owner has not claimed (strays), and those that are fenced.
     pub partitions: usize,
     pub strays: usize,
     pub fenced: usize,
-    /// Appends waiting for a place or for room.
+    /// Appends waiting for segment allocation, memory or journal space.
     pub waiting: usize,
-    /// Damaged ranges and their offsets, and offsets that the operator gave up; of the log as it is now.
+    /// Damaged ranges, their offsets, and offsets that the operator gave up, within the current logs.
     pub damaged_ranges: u64,
     pub damaged_offsets: u64,
     pub given_up_offsets: u64,

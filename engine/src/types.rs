@@ -32,11 +32,12 @@ number! {
     Lsn(u64)
 }
 number! {
-    /// Life of the process on a data directory; strictly higher at every start (`docs/internals/storage.md`).
+    /// Identifies one run of the process on a data directory. It increases at every start
+    /// (`docs/internals/storage.md`).
     Term(u64)
 }
 number! {
-    /// Reign of a partition's leader; at most `i32::MAX` (Kafka's wire type).
+    /// The epoch of a partition's leader; at most `i32::MAX` (Kafka's wire type).
     LeaderEpoch(u32)
 }
 number! {
@@ -80,7 +81,7 @@ impl Lsn {
     }
 }
 
-/// Identity of a topic: random, non-zero, new at every creation. Names are for people; ids are for machines.
+/// The identity of a topic: random, non-zero, and new each time a topic is created, even under the same name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct TopicId(pub [u8; 16]);
 
@@ -97,7 +98,7 @@ impl fmt::Debug for TopicId {
 }
 
 impl TopicId {
-    /// Reads the 32 hexadecimal digits that `Display` writes.
+    /// Parses the 32 hexadecimal digits that `Display` writes.
     #[must_use]
     pub fn parse(text: &str) -> Option<TopicId> {
         let digits = text.as_bytes();
@@ -147,7 +148,7 @@ impl PartitionId {
         self.to_string()
     }
 
-    /// Reads a directory name written by [`PartitionId::dir_name`]; anything else is `None`.
+    /// Parses a directory name written by [`PartitionId::dir_name`]; anything else is `None`.
     #[must_use]
     pub fn parse_dir_name(name: &str) -> Option<PartitionId> {
         let (topic, index) = name.split_once('-')?;
@@ -161,7 +162,7 @@ impl PartitionId {
     }
 }
 
-/// A moment, as the driver tells it to the core. The core never asks a clock.
+/// The current time, which the driver passes to the core. The core never reads a clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Now {
     /// Nanoseconds of a monotonic clock that does not stop while the host is suspended; for deadlines and latencies.

@@ -1,8 +1,8 @@
 //! Aligned, pooled, reference-counted buffers that the ring can own until a completion.
 //!
-//! An [`AppendBuf`] is the only writer of its memory and writes only beyond its length; a [`BufSlice`] sees only
-//! bytes below the length at the time it was made. So a slice is immutable for life, and may be in flight while its
-//! buffer grows. Memory is block-aligned, always initialised, and recycled when the last view of it is dropped.
+//! An [`AppendBuf`] is the only writer of its memory and writes only beyond its length; a [`BufSlice`] sees only bytes
+//! below the length at the time it was made. So a slice never changes, and may be in flight while its buffer grows.
+//! Memory is block-aligned, always initialised, and recycled when the last view of it is dropped.
 
 #![allow(unsafe_code)]
 
@@ -15,16 +15,16 @@ use std::sync::Arc;
 
 pub use pool::{limit_memory, mapped_bytes};
 
-/// A block-aligned piece of memory of the pool.
+/// A block-aligned allocation from the pool.
 struct Memory {
     start: NonNull<u8>,
     capacity: usize,
 }
 
-// SAFETY: `Memory` is a plain owned allocation; who may read or write which part of it is decided by `AppendBuf`
-// and `BufSlice`, whose ranges never overlap between a writer and a reader.
+// SAFETY: `Memory` is a plain owned allocation. `AppendBuf` and `BufSlice` control access to it, and the writer's range
+// never overlaps a reader's.
 unsafe impl Send for Memory {}
-// SAFETY: as above; shared readers only see bytes that no one writes any more.
+// SAFETY: as above; shared readers see only bytes that are no longer written.
 unsafe impl Sync for Memory {}
 
 impl Memory {
@@ -101,7 +101,7 @@ impl AppendBuf {
         self.len += count;
     }
 
-    /// The unwritten rest, to be filled in place and then taken in with [`AppendBuf::advance`].
+    /// The unwritten capacity. Fill it in place, then call [`AppendBuf::advance`].
     pub fn spare(&mut self) -> &mut [u8] {
         // SAFETY: the range len..capacity lies in the allocation and is initialised; no `BufSlice` covers bytes at
         // or above `len`, and `self` is the only writer (not Clone, `&mut self`).
@@ -113,10 +113,10 @@ impl AppendBuf {
         }
     }
 
-    /// Takes in `count` bytes written through [`AppendBuf::spare`].
+    /// Extends the length by `count` bytes that were written through [`AppendBuf::spare`].
     ///
     /// # Panics
-    /// When `count` is more than what remains.
+    /// When `count` exceeds the remaining capacity.
     pub fn advance(&mut self, count: usize) {
         assert!(count <= self.remaining(), "advance within the capacity");
         self.len += count;
@@ -153,7 +153,7 @@ impl AppendBuf {
     /// Overwrites bytes already written, for headers whose content is known last.
     ///
     /// # Panics
-    /// When a slice of this buffer is alive (its bytes would change under it) or the range is out of bounds.
+    /// When a slice of this buffer exists (it would see its bytes change) or the range is out of bounds.
     pub fn patch(&mut self, at: usize, bytes: &[u8]) {
         assert!(
             Arc::get_mut(&mut self.memory).is_some(),
@@ -191,7 +191,7 @@ pub struct BufSlice {
 }
 
 impl BufSlice {
-    /// No bytes.
+    /// An empty slice.
     #[must_use]
     pub fn empty() -> BufSlice {
         BufSlice::default()
@@ -231,8 +231,8 @@ impl Deref for BufSlice {
 
     fn deref(&self) -> &[u8] {
         match &self.memory {
-            // SAFETY: the range was below the length of the only writer when the view was made, and that writer
-            // never again writes there (`patch` refuses while a view lives).
+            // SAFETY: the range was below the length of the only writer when the view was made, and that writer never
+            // writes there again (`patch` panics while a view exists).
             Some(memory) => unsafe {
                 std::slice::from_raw_parts(memory.start.as_ptr().add(self.start), self.len)
             },

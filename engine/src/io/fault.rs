@@ -1,8 +1,8 @@
-//! What goes wrong at the disk port, and when: the words and the plan, for the simulated disk and for the real one.
+//! Fault plans for disk operations, shared by the simulated disk and the real one.
 //!
-//! A plan is a list of rules. Each operation is shown to every rule; the first that fires decides what happens. The same
-//! rules, random stream and order of operations give the same decisions. Nothing here touches a disk: the simulator
-//! (`sim`) and the injector of the ring (`uring/inject.rs`) carry the decisions out.
+//! A plan is a list of rules. Each operation is matched against every rule, and the first rule that fires decides the
+//! fault. The same rules, random stream and order of operations give the same decisions. This module does no I/O: the
+//! simulator (`sim`) and the ring's injector (`uring/inject.rs`) apply the faults.
 
 use std::fmt;
 
@@ -11,14 +11,14 @@ use thiserror::Error;
 use super::rng::Rng;
 use super::{DiskError, DiskOp, FileClass};
 
-/// Chances are counted in millionths.
+/// A probability of 1. Probabilities are in millionths.
 pub const CERTAIN: u32 = 1_000_000;
 
-/// Names that a plan uses for the variants of an enum, each defined once.
+/// Defines the names by which plans refer to the variants of an enum.
 macro_rules! words {
     ($type:ident, $what:literal: $($variant:ident = $name:literal,)*) => {
         impl $type {
-            /// Every one, in the order of the table.
+            /// All variants, in declaration order.
             pub const ALL: &[$type] = &[$($type::$variant),*];
 
             /// The name in plans, commands and metrics.
@@ -29,10 +29,10 @@ macro_rules! words {
                 }
             }
 
-            /// The one with this name.
+            /// The variant with this name.
             ///
             /// # Errors
-            /// The names that there are.
+            /// When the name is unknown; the error lists the valid names.
             pub fn from_name(name: &str) -> Result<$type, FaultError> {
                 match name {
                     $($name => Ok($type::$variant),)*
@@ -67,8 +67,8 @@ words! { FileClass, "class":
 }
 
 impl FileClass {
-    /// The class of the file at `path`, told by its name, for operations that open nothing (rename, unlink); `None` for
-    /// names that are no file of ours.
+    /// Infers the class of a file from its name, for operations that open no file (rename, unlink). Returns `None` for
+    /// names that the engine does not use.
     #[must_use]
     pub fn of_path(path: &str) -> Option<FileClass> {
         let name = path.rsplit('/').next().unwrap_or(path);
@@ -155,13 +155,13 @@ impl OpKind {
         }
     }
 
-    /// Whether a crash before, during or after it can leave different disks.
+    /// Whether the operation modifies the disk, so that the timing of a crash relative to it matters.
     #[must_use]
     pub fn changes_disk(self) -> bool {
         !matches!(self, OpKind::Close | OpKind::Read | OpKind::List)
     }
 
-    /// Whether it concerns one file, which then has a class.
+    /// Whether the operation acts on a single file, and so has a file class.
     fn has_class(self) -> bool {
         !matches!(
             self,
@@ -173,28 +173,28 @@ impl OpKind {
 /// What happens to an operation that a fault hits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FaultKind {
-    /// It fails. On the simulated disk a write may have reached the disk in any of its sectors, and a failed sync marks
-    /// what it covered clean although any sector of it may be missing, as Linux does: a later sync then promises
-    /// nothing. On the real disk the operation is not executed at all.
+    /// The operation fails. On the simulated disk, any sectors of a failed write may have been written. A failed sync
+    /// marks its data clean although any sector may be missing, as Linux does, so a later sync does not make that data
+    /// durable. On the real disk the operation is not executed at all.
     Error(DiskError),
-    /// Any sectors of the write land, then it fails with EIO.
+    /// An arbitrary subset of the sectors is written, then the write fails with EIO.
     TornWrite,
-    /// A prefix of the write lands, then it fails with EIO.
+    /// A prefix is written, then the write fails with EIO.
     ShortWrite,
     /// The write completes, but one bit of it is wrong on the disk.
     FlipOnWrite,
-    /// One bit of what is read is wrong in memory; the disk is fine.
+    /// One bit of the data read is flipped in memory; the disk is intact.
     FlipOnRead,
-    /// The write completes, but landed on another block of a file of the same class. On the simulated disk only.
+    /// The write succeeds, but goes to another block of a file of the same class. Simulated disk only.
     Misdirect,
-    /// The write completes, but never lands.
+    /// The write succeeds, but never reaches the disk.
     Lose,
-    /// It takes this many nanoseconds longer.
+    /// The operation is delayed by this many nanoseconds.
     Stall(u64),
 }
 
 impl FaultKind {
-    /// Whether the fault makes sense for this kind of operation; elsewhere it never fires.
+    /// Whether the fault can affect this kind of operation. It never fires on other kinds.
     fn applies_to(self, kind: OpKind) -> bool {
         match self {
             FaultKind::Error(DiskError::NoSpace) => !matches!(
@@ -212,7 +212,7 @@ impl FaultKind {
         }
     }
 
-    /// Whether the fault leaves wrong bytes behind without telling anyone.
+    /// Whether the fault corrupts data without reporting an error.
     #[must_use]
     pub fn is_silent(self) -> bool {
         matches!(
@@ -221,7 +221,7 @@ impl FaultKind {
         )
     }
 
-    /// How plans and metrics name it; `None` for what only the simulated disk does.
+    /// The fault's name in plans and metrics; `None` for faults that only the simulated disk has.
     #[must_use]
     pub fn effect(self) -> Option<Effect> {
         match self {
@@ -237,22 +237,22 @@ impl FaultKind {
     }
 }
 
-/// What a person asks for; with the operation it is a [`FaultKind`].
+/// A fault as the user names it. Together with the operation, it determines the [`FaultKind`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Effect {
-    /// Some sectors of a write land, then it fails with EIO.
+    /// Some sectors are written, then the write fails with EIO.
     TornWrite,
-    /// The first sectors of a write land, then it fails with EIO.
+    /// The first sectors are written, then the write fails with EIO.
     ShortWrite,
-    /// It fails with EIO.
+    /// The operation fails with EIO.
     Eio,
-    /// It fails with ENOSPC.
+    /// The operation fails with ENOSPC.
     Enospc,
-    /// A write is reported done and never made.
+    /// A write reports success but is not executed.
     LostWrite,
-    /// One bit of what is written or read is wrong.
+    /// One bit of the data written or read is flipped.
     BitFlip,
-    /// It takes longer.
+    /// The operation is delayed.
     Stall,
 }
 
@@ -267,10 +267,11 @@ words! { Effect, "effect":
 }
 
 impl Effect {
-    /// What it means for `operation` (`None`: all it can happen to); `stall_ns` counts for a stall only.
+    /// The fault that this effect causes in `operation` (`None`: any applicable operation). Only a stall uses
+    /// `stall_ns`.
     ///
     /// # Errors
-    /// A bit flip of no operation in particular: on the disk or in memory is not the same.
+    /// For a bit flip, unless the operation is a write (flip on disk) or a read (flip in memory).
     pub fn kind(self, operation: Option<OpKind>, stall_ns: u64) -> Result<FaultKind, FaultError> {
         Ok(match self {
             Effect::TornWrite => FaultKind::TornWrite,
@@ -292,7 +293,7 @@ impl Effect {
 /// Why a rule is refused.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum FaultError {
-    /// A word that is in no table.
+    /// An unknown class, operation or effect.
     #[error("unknown {what} '{found}'; expected one of: {allowed}")]
     Unknown {
         what: &'static str,
@@ -306,13 +307,13 @@ pub enum FaultError {
         operation: OpKind,
         allowed: String,
     },
-    /// A bit flip without its operation.
+    /// A bit flip that names no operation.
     #[error("effect bit-flip needs its operation: write (wrong on the disk) or read (wrong in memory)")]
     WhichFlip,
     /// A class for an operation that concerns no single file.
     #[error("operation {0} concerns no single file, so it has no class; leave the class out")]
     NoClass(OpKind),
-    /// A path for an operation on everything.
+    /// A path for `sync-all`, which has none.
     #[error("operation sync-all has no path; leave the path out")]
     NoPath,
 }
@@ -329,22 +330,22 @@ fn impossible(effect: Effect, operation: OpKind, allowed: &[OpKind]) -> FaultErr
 /// Which of the matching operations a fault hits; counted from 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum When {
-    /// Only this one.
+    /// Only the operation with this index.
     Nth(u64),
-    /// This one and all later ones.
+    /// The operation with this index and all later ones.
     From(u64),
-    /// Each with a chance of one in so many.
+    /// Each operation, with a probability of 1 in this number.
     OneIn(u64),
-    /// From the `after`-th on each with a chance of so many in [`CERTAIN`].
+    /// Each operation from index `after` on, with a probability of `per_million` in [`CERTAIN`].
     Chance { after: u64, per_million: u32 },
 }
 
-/// One line of a fault plan: which operations, when, and what happens to them.
+/// One entry of a fault plan: a filter on operations, a trigger, and the fault to inject.
 #[derive(Debug, Clone)]
 pub struct Fault {
-    /// What happens.
+    /// The fault to inject.
     pub what: FaultKind,
-    /// Which of the matching operations.
+    /// Which of the matching operations are hit.
     pub when: When,
     /// Only operations of this kind.
     pub kind: Option<OpKind>,
@@ -352,12 +353,12 @@ pub struct Fault {
     pub class: Option<FileClass>,
     /// Only operations whose path contains this text.
     pub path: Option<String>,
-    /// At most so many times.
+    /// The maximum number of times that the fault fires.
     pub at_most: u64,
 }
 
 impl Fault {
-    /// A fault that may hit any operation it makes sense for.
+    /// A fault that may hit any operation to which it applies.
     #[must_use]
     pub fn new(what: FaultKind, when: When) -> Fault {
         Fault {
@@ -391,17 +392,17 @@ impl Fault {
         self
     }
 
-    /// At most `times` times.
+    /// Limits the fault to firing `times` times.
     #[must_use]
     pub fn at_most(mut self, times: u64) -> Fault {
         self.at_most = times;
         self
     }
 
-    /// Whether the fault can fire at all.
+    /// Checks that the fault can fire.
     ///
     /// # Errors
-    /// What contradicts what, and what is allowed.
+    /// When its fields contradict each other; the error says what is allowed.
     pub fn check(&self) -> Result<(), FaultError> {
         let Some(kind) = self.kind else {
             return Ok(());
@@ -433,22 +434,22 @@ impl Fault {
 /// A fault of a plan, with its counters.
 #[derive(Debug, Clone)]
 pub struct Rule {
-    /// Its number in the plan.
+    /// The rule's id within the plan.
     pub id: u32,
-    /// What, when, to what.
+    /// The fault, with its filter and trigger.
     pub fault: Fault,
     /// Operations that matched.
     pub seen: u64,
-    /// Operations that it hit.
+    /// Operations on which the rule fired.
     pub fired: u64,
 }
 
 /// A fault that fires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Hit {
-    /// The rule.
+    /// The id of the rule that fired.
     pub rule: u32,
-    /// What happens.
+    /// The fault to inject.
     pub what: FaultKind,
 }
 
@@ -459,13 +460,13 @@ pub struct FaultPlan {
 }
 
 impl FaultPlan {
-    /// Adds a fault; its number is the next one.
+    /// Adds a fault under the next id.
     pub fn add(&mut self, fault: Fault) {
         let id = self.rules.last().map_or(1, |last| last.id + 1);
         self.insert(id, fault);
     }
 
-    /// Adds a fault under a number of the caller's choice.
+    /// Adds a fault under an id chosen by the caller.
     pub fn insert(&mut self, id: u32, fault: Fault) {
         self.rules.push(Rule {
             id,
@@ -475,23 +476,24 @@ impl FaultPlan {
         });
     }
 
-    /// Takes the rule out, if it is there.
+    /// Removes the rule, if it exists.
     pub fn remove(&mut self, id: u32) {
         self.rules.retain(|rule| rule.id != id);
     }
 
-    /// Takes all rules out.
+    /// Removes all rules.
     pub fn clear(&mut self) {
         self.rules.clear();
     }
 
-    /// The rules, in the order in which they are asked.
+    /// The rules, in evaluation order.
     #[must_use]
     pub fn rules(&self) -> &[Rule] {
         &self.rules
     }
 
-    /// What happens to this operation; the first rule that fires wins, and the others count it all the same.
+    /// Decides whether a fault hits this operation. The first rule that fires wins, but every matching rule counts the
+    /// operation.
     pub fn draw(&mut self, kind: OpKind, class: Option<FileClass>, path: &str, rng: &mut Rng) -> Option<Hit> {
         let mut hit = None;
         for rule in &mut self.rules {

@@ -1,4 +1,4 @@
-//! Hands out the numbers by which the core names open files.
+//! Allocates the ids by which the core refers to open files.
 
 use super::FileId;
 
@@ -21,7 +21,7 @@ impl FileIds {
         self.next as usize - self.free.len()
     }
 
-    /// Only after the file's close, or its failed open, has completed.
+    /// Call only after the file's close, or its failed open, has completed.
     pub(crate) fn release(&mut self, file: FileId) {
         self.free.push(file);
     }

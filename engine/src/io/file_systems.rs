@@ -32,9 +32,9 @@ pub(super) fn parent(path: &str) -> &str {
 /// The file systems in use, each with a handle through which it is synced.
 #[derive(Debug, Clone)]
 pub(super) struct FileSystems<Handle> {
-    /// The first handle of each: syncfs reports the errors since its descriptor was opened.
+    /// The first handle of each file system: syncfs reports only errors since its descriptor was opened.
     all: BTreeMap<Device, Handle>,
-    /// A regular file of those that are written to. On XFS the sync of a directory does not flush the device.
+    /// A regular file on each file system that is written to. On XFS, syncing a directory does not flush the device.
     written: BTreeMap<Device, Handle>,
 }
 
@@ -66,13 +66,13 @@ impl<Handle: Clone> FileSystems<Handle> {
         self.written.entry(device).or_insert(file);
     }
 
-    /// Those that need a syncfs.
+    /// The file systems that need a syncfs.
     pub(super) fn to_sync(&self) -> impl Iterator<Item = &Handle> {
         self.all.values()
     }
 
-    /// Those whose device cache needs a flush after that. A checkpoint flushes only the device of its snapshot, which
-    /// suffices while there is no other.
+    /// The file systems whose device cache must be flushed after the syncfs. A checkpoint itself flushes the device of
+    /// its snapshot, which suffices if no other is written to.
     pub(super) fn to_flush(&self) -> impl Iterator<Item = &Handle> {
         self.written.values().filter(|_| self.written.len() > 1)
     }

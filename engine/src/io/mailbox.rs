@@ -1,11 +1,12 @@
-//! Messages between shards and from the control thread: a bounded queue per pair of endpoints, and a bell per receiver.
+//! Messages between shards and the control thread: a bounded queue per pair of endpoints, and a doorbell per receiver.
 //!
-//! No wake-up is lost: a sender pushes first and then moves the receiver's bell to `RUNG`; a receiver falls
-//! asleep only by moving its bell from `AWAKE` to `SLEEPING`, which fails when it was rung, and looks into the queues
-//! only after moving it back to `AWAKE`. All three are read-modify-writes of one atomic, so each message is either
-//! seen by the look that follows or leaves the bell rung for the next. Only the sender that finds the bell
-//! `SLEEPING` pays for a wake: through its own ring with its next submission when both sides have one, through an
-//! eventfd otherwise.
+//! No wake-up is lost. A sender pushes its message and then sets the receiver's doorbell to `RUNG`. A receiver sleeps
+//! only after changing its doorbell from `AWAKE` to `SLEEPING`, which fails if it was rung, and drains the queues only
+//! after setting it back to `AWAKE`. All three are read-modify-writes of one atomic, so a message is either seen by the
+//! following drain or leaves the doorbell rung for the next one.
+//!
+//! Only the sender that finds the doorbell `SLEEPING` pays for a wake-up. It sends that with its next io_uring
+//! submission if both sides have a ring, and through an eventfd otherwise.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -25,13 +26,13 @@ const RUNG: u8 = 2;
 /// `ring_fd` of a receiver that is not woken through its ring.
 const NO_RING: i32 = -1;
 
-/// The bell of one receiver.
+/// The wake-up state of one receiver.
 pub(super) struct Bell {
     state: AtomicU8,
-    /// The receiver's ring, while it takes wakes from other rings.
+    /// The receiver's ring, while it accepts wake-ups from other rings.
     ring_fd: AtomicI32,
     event: File,
-    /// Sleepers that the owner of this bell has to wake with its next submission.
+    /// Sleeping receivers that this doorbell's owner must wake with its next submission.
     outgoing: Mutex<Vec<Arc<Bell>>>,
 }
 
@@ -46,19 +47,19 @@ impl Bell {
         })
     }
 
-    /// Notes that there is mail. True when the receiver sleeps and the caller must wake it.
+    /// Signals a new message. Returns true if the receiver is asleep and the caller must wake it.
     fn ring(&self) -> bool {
         self.state.swap(RUNG, Ordering::AcqRel) == SLEEPING
     }
 
-    /// Announces sleep; false when there is mail.
+    /// Marks the receiver as sleeping. Returns false instead if messages are pending.
     pub(super) fn begin_wait(&self) -> bool {
         self.state
             .compare_exchange(AWAKE, SLEEPING, Ordering::AcqRel, Ordering::Acquire)
             .is_ok()
     }
 
-    /// Ends sleep; true when there is mail. Call before looking into the queues.
+    /// Marks the receiver as awake, and returns whether messages are pending. Call before draining the queues.
     pub(super) fn end_wait(&self) -> bool {
         self.state.swap(AWAKE, Ordering::AcqRel) == RUNG
     }
@@ -75,18 +76,18 @@ impl Bell {
         self.event.as_raw_fd()
     }
 
-    /// Where to send a ring-to-ring wake, if the receiver takes them.
+    /// The target of ring-to-ring wake-ups, if the receiver accepts them.
     pub(super) fn ring_fd(&self) -> Option<RawFd> {
         let fd = self.ring_fd.load(Ordering::Acquire);
         (fd != NO_RING).then_some(fd)
     }
 
-    /// Tells senders which ring to wake; `None` sends them back to the eventfd.
+    /// Sets the ring that senders wake. With `None` they use the eventfd.
     pub(super) fn set_ring(&self, fd: Option<RawFd>) {
         self.ring_fd.store(fd.unwrap_or(NO_RING), Ordering::Release);
     }
 
-    /// Sleepers to wake, each once.
+    /// Removes and returns the receivers to wake.
     pub(super) fn take_outgoing(&self) -> Vec<Arc<Bell>> {
         std::mem::take(&mut *self.outgoing.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -106,7 +107,7 @@ impl Bell {
 pub struct Waker(Arc<Bell>);
 
 impl Waker {
-    /// Makes the endpoint's owner look at its mail soon. Many calls before it looks count as one.
+    /// Wakes the endpoint's owner to drain its queues. Calls before the next drain are coalesced.
     pub fn wake(&self) {
         if self.0.ring() {
             self.0.wake_by_event();
@@ -114,7 +115,7 @@ impl Waker {
     }
 }
 
-/// The receiver's queue is full; the message comes back.
+/// The receiver's queue is full. Holds the unsent message.
 #[derive(Debug, Error)]
 #[error("the mailbox is full")]
 pub struct Full<M>(pub M);
@@ -124,7 +125,7 @@ struct Outbound<M> {
     bell: Arc<Bell>,
 }
 
-/// One corner of a [`mesh`]: sends to every corner and receives from every corner, itself included.
+/// One node of a [`mesh`]. It sends to and receives from every endpoint, itself included.
 pub struct Endpoint<M> {
     bell: Arc<Bell>,
     to: Vec<Outbound<M>>,
@@ -159,7 +160,7 @@ pub fn mesh<M: Send>(endpoints: usize, capacity: usize) -> io::Result<Vec<Endpoi
 }
 
 impl<M> Endpoint<M> {
-    /// Sends `message` to endpoint `to` and sees that its owner wakes.
+    /// Sends `message` to endpoint `to` and wakes its owner.
     ///
     /// # Errors
     /// When the queue is full; nothing was sent.
@@ -178,23 +179,23 @@ impl<M> Endpoint<M> {
         Ok(())
     }
 
-    /// Messages that still fit into the queue to endpoint `to`, at least.
+    /// A lower bound on the free slots in the queue to endpoint `to`.
     #[must_use]
     pub fn room(&self, to: usize) -> usize {
         self.to[to].queue.slots()
     }
 
-    /// Endpoints of the mesh.
+    /// The number of endpoints in the mesh.
     #[must_use]
     pub fn endpoints(&self) -> usize {
         self.to.len()
     }
 
-    /// Takes every message that is there, sender by sender, in the order of sending; how many.
+    /// Passes all pending messages to `take`, sender by sender and in send order. Returns their number.
     pub fn drain(&mut self, mut take: impl FnMut(usize, M)) -> usize {
         let mut total = 0;
         for (from, queue) in self.from.iter_mut().enumerate() {
-            // Messages that arrive meanwhile ring the bell again; so one fast sender starves nobody.
+            // The bound keeps a fast sender from starving the others. Later messages ring the doorbell again.
             for _ in 0..queue.slots() {
                 let Ok(message) = queue.pop() else { break };
                 take(from, message);
@@ -210,25 +211,25 @@ impl<M> Endpoint<M> {
         Waker(Arc::clone(&self.bell))
     }
 
-    /// For an owner without a reactor: announces that it is about to wait for [`Endpoint::event`]; false when there
-    /// is mail and it must not wait.
+    /// For an owner without a reactor: call before waiting on [`Endpoint::event`]. Returns false if messages are
+    /// pending, in which case the owner must not wait.
     #[must_use]
     pub fn begin_wait(&self) -> bool {
         self.bell.begin_wait()
     }
 
-    /// For an owner without a reactor: ends the wait; true when there is mail to drain.
+    /// For an owner without a reactor: ends the wait, and returns whether messages are pending.
     pub fn end_wait(&self) -> bool {
         self.bell.end_wait()
     }
 
-    /// The eventfd that becomes readable when a waiting owner has mail; read eight bytes from it to clear it.
+    /// The eventfd that becomes readable when a waiting owner has messages. Read eight bytes to clear it.
     #[must_use]
     pub fn event(&self) -> BorrowedFd<'_> {
         self.bell.event.as_fd()
     }
 
-    /// Blocks the calling thread, which has no reactor, until there is mail.
+    /// Blocks until a message arrives. For threads without a reactor.
     ///
     /// # Errors
     /// When the eventfd cannot be read.

@@ -1,4 +1,4 @@
-//! The port between the sans-IO core and a driver: what can be asked of a disk and of a socket, and what comes back.
+//! The interface between the sans-IO core and a driver: disk and socket operations, and their completions.
 //!
 //! The core names files by a [`FileId`] of its own choice, so that it can queue a write behind an open without
 //! waiting. Operations of one file that depend on each other are never in flight together; the driver may complete
@@ -22,11 +22,11 @@ use buf::{AppendBuf, BufSlice};
 pub(crate) use file_ids::FileIds;
 use thiserror::Error;
 
-/// A file as the core names it; the core picks the number, the driver maps it to a descriptor.
+/// Identifies an open file. The core picks the number, and the driver maps it to a descriptor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FileId(pub u32);
 
-/// Names an operation in flight; its completion carries the same id. Never reused within a process.
+/// Identifies an operation in flight; its completion carries the same id. Never reused within a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OpId(pub u64);
 
@@ -69,9 +69,9 @@ pub enum DiskOp {
     },
     /// Closes `file`; the id is free for reuse after the completion.
     Close { file: FileId },
-    /// Writes `bufs`, one after the other, at `pos`. Completes when all bytes are written (the driver resubmits
-    /// after a short write, EINTR and EAGAIN). With `sync`, and in a journal file always, what was written is durable
-    /// then, with the length and allocation that it needs (RWF_DSYNC, O_DSYNC).
+    /// Writes `bufs`, one after the other, at `pos`. Completes when all bytes are written (the driver resubmits after a
+    /// short write, EINTR and EAGAIN). With `sync`, and always in a journal file, the data is durable on completion,
+    /// along with the file length and allocation that it needs (RWF_DSYNC, O_DSYNC).
     Write {
         file: FileId,
         pos: u64,
@@ -96,20 +96,22 @@ pub enum DiskOp {
     RemoveDir { path: String },
     /// fsync of a directory, so that names in it survive a power cut.
     SyncDir { path: String },
-    /// syncfs of every file system in use (on a helper thread of the driver): names survive a power cut, contents may
-    /// still be in the device's cache until the next sync of a file; of several devices each is flushed. Once a sync has failed, of any shard,
-    /// every later one of these fails: what that covered is lost to all.
+    /// syncfs of every file system in use, on the driver's helper thread. Afterwards directory entries survive a power
+    /// cut, but file contents may stay in the device's cache until the next file sync. If several devices are written
+    /// to, each is flushed.
+    ///
+    /// Once a sync has failed on any shard, every later `SyncAll` fails: the data of all shards may have been lost.
     SyncAll,
     /// Lists a directory. Completes with [`Done::Listed`].
     List { path: String },
 }
 
-/// One name in a directory.
+/// A directory entry.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DirEntry {
     /// The name, without the directory.
     pub name: String,
-    /// Whether it is a directory itself.
+    /// Whether the entry is a directory.
     pub is_dir: bool,
     /// Length in bytes (0 for directories).
     pub len: u64,
@@ -118,17 +120,17 @@ pub struct DirEntry {
 /// A successful completion.
 #[derive(Debug, Clone)]
 pub enum Done {
-    /// The operation has nothing to tell but success.
+    /// The operation succeeded and returns no data.
     Ok,
-    /// The file is open and this long.
+    /// The file is open, and has this length.
     Opened { len: u64 },
     /// The bytes read; in a buffer aligned for direct I/O.
     Read(BufSlice),
-    /// The names of a directory, sorted.
+    /// The entries of a directory, sorted.
     Listed(Vec<DirEntry>),
 }
 
-/// Why a disk operation failed. A failed write or sync is final for what it covered: never retried.
+/// Why a disk operation failed. A failed write or sync is never retried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum DiskError {
     /// ENOSPC or EDQUOT.
@@ -146,7 +148,7 @@ pub enum DiskError {
     /// EMFILE or ENFILE.
     #[error("too many open files; raise LimitNOFILE")]
     TooManyFiles,
-    /// Any other errno; EIO above all.
+    /// Any other errno, usually EIO.
     #[error("input/output error (errno {0})")]
     Io(i32),
 }
@@ -156,28 +158,28 @@ impl DiskError {
     pub(crate) const DANGLING_LINK: DiskError = DiskError::Io(libc::ENOLINK);
 }
 
-/// The end of a disk operation.
+/// The completion of a disk operation.
 #[derive(Debug, Clone)]
 pub struct Completion {
     /// The operation's id.
     pub op: OpId,
-    /// What became of it.
+    /// The operation's result.
     pub result: Result<Done, DiskError>,
 }
 
-/// A disk that executes operations to their end: start-up and recovery use it before a shard serves anything.
+/// A blocking disk interface, which startup and recovery use before a shard serves requests.
 ///
 /// The real ring and the simulator both implement it. Operations of one call run concurrently and complete in any
 /// order; the results come back in the order of `ops`.
 pub trait Disk {
-    /// Runs all of `ops`; `Err` when the disk is gone for good (a dead ring, a simulated crash).
+    /// Runs all of `ops`. Returns `Err` when the driver has stopped permanently (a dead ring, a simulated crash).
     fn run(&mut self, ops: Vec<DiskOp>) -> Result<Vec<Result<Done, DiskError>>, DiskGone>;
 
-    /// Alignment that direct I/O needs on this disk, and the least journal frame grain: a power of two >= 4096.
+    /// The direct I/O alignment of this disk, which is also the minimum journal frame grain: a power of two >= 4096.
     fn grain(&self) -> usize;
 
-    /// Bits that no client can predict, for what its records must not be able to imitate. A simulated disk derives them
-    /// from its seed.
+    /// Random bits that no client can predict, so that client records cannot imitate journal frames. A simulated disk
+    /// derives them from its seed.
     fn secret(&mut self) -> u128 {
         // The keys of std's hash maps come from the kernel.
         let keyed = RandomState::new();
@@ -185,12 +187,12 @@ pub trait Disk {
     }
 }
 
-/// The disk will execute nothing more.
+/// The disk driver has stopped and executes no more operations.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("the disk driver stopped: {0}")]
 pub struct DiskGone(pub String);
 
-/// A connection as driver and core name it. A slot is reused only with another generation.
+/// Identifies a connection between driver and core. A slot is reused only with a new generation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnId {
     /// Slot.
@@ -205,7 +207,7 @@ impl fmt::Display for ConnId {
     }
 }
 
-/// A connection's descriptor on its way from one shard to another; closes it when dropped.
+/// A connection's descriptor in transit between shards. Dropping it closes the connection.
 pub type Socket = std::os::fd::OwnedFd;
 
 /// An operation on the network.
@@ -215,10 +217,11 @@ pub enum NetOp {
     Send { conn: ConnId, bufs: Vec<BufSlice> },
     /// Stops receiving (back-pressure); bytes already received still arrive.
     Pause { conn: ConnId },
-    /// Receives again.
+    /// Resumes receiving.
     Resume { conn: ConnId },
-    /// Puts the next `len` bytes that arrive behind those in `buf`, which has room for them, instead of delivering
-    /// them: large requests arrive in place. Completes with [`NetEvent::Filled`]; at most one per connection.
+    /// Appends the next `len` received bytes to `buf`, which must have room for them, instead of delivering them. This
+    /// receives large requests without a copy. Completes with [`NetEvent::Filled`]; at most one per connection at a
+    /// time.
     Fill {
         conn: ConnId,
         buf: AppendBuf,
@@ -228,12 +231,12 @@ pub enum NetOp {
     Close { conn: ConnId, abort: bool },
     /// Stops all I/O and gives the descriptor up; completes with [`NetEvent::Released`].
     Release { conn: ConnId },
-    /// Takes over a connection released by another shard, under `conn` picked by the driver; completes with
-    /// [`NetEvent::Adopted`] carrying `tag`.
+    /// Takes over a connection released by another shard, under a new id. Completes with [`NetEvent::Adopted`] carrying
+    /// `tag`.
     Adopt { socket: Socket, tag: u64 },
 }
 
-/// What happened on the network.
+/// A network event.
 #[derive(Debug)]
 pub enum NetEvent<'a> {
     /// A new connection on a listener.
@@ -244,13 +247,13 @@ pub enum NetEvent<'a> {
     },
     /// Bytes received; only valid during the call that delivers them.
     Received { conn: ConnId, data: &'a [u8] },
-    /// What [`NetOp::Fill`] asked for is in `buf`. A connection that ends before that drops its buffer.
+    /// A [`NetOp::Fill`] has completed. If the connection ends first, the buffer is dropped instead.
     Filled { conn: ConnId, buf: AppendBuf },
-    /// `bytes` more of what was queued have been sent.
+    /// Another `bytes` queued bytes have been sent.
     Sent { conn: ConnId, bytes: usize },
-    /// The connection is gone (peer closed, error, or closed by us); its id is dead.
+    /// The connection was closed by either side, or failed. Its id is now invalid.
     Closed { conn: ConnId },
-    /// The connection left this shard; its id is dead.
+    /// The connection left this shard. Its id is now invalid.
     Released { conn: ConnId, socket: Socket },
     /// An adopted connection is ready.
     Adopted { conn: ConnId, tag: u64 },

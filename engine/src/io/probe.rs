@@ -1,7 +1,7 @@
-//! What the kernel, the limits and the file system offer; what is missing and how to fix it.
+//! Host checks of the kernel, resource limits and file system, with a fix for each problem.
 //!
-//! Every finding comes from trying the thing itself where that is possible: a ring is set up, bytes go through it, a
-//! block is written durably and read back. Nothing of it stays behind.
+//! Where possible, a check exercises the feature itself: it sets up a ring, sends bytes through it, or writes a block
+//! durably and reads it back. The checks leave nothing behind.
 
 #![allow(unsafe_code)]
 
@@ -15,27 +15,27 @@ pub use kernel::{raise_descriptor_limit, release};
 pub(super) use storage::directory_grain;
 pub use storage::{BlockSizes, block_sizes, device_name, file_system_name};
 
-/// How bad a finding is.
+/// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Verdict {
-    /// As it should be.
+    /// No problem.
     Ok,
-    /// Works, but slower or less safe than it could.
+    /// The broker runs, but with reduced speed or safety.
     Warn,
     /// The broker cannot run like this.
     Fail,
 }
 
-/// One thing that was looked at.
+/// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
-    /// What was looked at; the same words in every report.
+    /// The name of the check, which is the same in every report.
     pub name: &'static str,
-    /// How bad it is.
+    /// The severity.
     pub verdict: Verdict,
-    /// What was found.
+    /// What the check observed.
     pub found: String,
-    /// What to change; empty when nothing needs to.
+    /// The suggested fix; empty if none is needed.
     pub fix: String,
 }
 
@@ -68,15 +68,15 @@ impl Finding {
     }
 }
 
-/// What the broker is going to ask of the host.
+/// The resources that the broker needs from the host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Needs {
     /// Files and connections open at once.
     pub descriptors: u64,
 }
 
-/// Looks at the kernel, its limits, and the file system and device of `data_dir`. Takes some milliseconds and writes
-/// a few blocks to a nameless file.
+/// Checks the kernel, its limits, and the file system and device of `data_dir`. Takes a few milliseconds and writes a
+/// few blocks to an anonymous file.
 #[must_use]
 pub fn examine(data_dir: &Path, needs: Needs) -> Vec<Finding> {
     examine_for_shards(data_dir, needs, 1)
@@ -90,13 +90,13 @@ pub fn examine_for_shards(data_dir: &Path, needs: Needs, shards: u16) -> Vec<Fin
     findings
 }
 
-/// Looks only at the file system and device of `dir`.
+/// Checks only the file system and device of `dir`.
 #[must_use]
 pub fn examine_storage(dir: &Path) -> Vec<Finding> {
     storage::findings(dir)
 }
 
-/// The worst of `findings`.
+/// The most severe verdict in `findings`.
 #[must_use]
 pub fn worst(findings: &[Finding]) -> Verdict {
     findings

@@ -1,6 +1,6 @@
-//! A small seeded pseudo-random generator (xoshiro256**, seeded by splitmix64), so that a run is its seed.
+//! A small seeded pseudo-random generator (xoshiro256**, seeded by splitmix64), which makes runs reproducible.
 //!
-//! Not for secrets. The sequence of a seed is part of what a recorded regression seed means: do not change it.
+//! Not for secrets. Do not change the output sequence: recorded regression seeds depend on it.
 
 /// A deterministic stream of numbers.
 #[derive(Debug, Clone)]
@@ -51,7 +51,7 @@ impl Rng {
         self.below(len as u64) as usize
     }
 
-    /// True in `hits` of `of` cases.
+    /// Returns true with a probability of `hits / of`.
     pub fn odds(&mut self, hits: u64, of: u64) -> bool {
         self.below(of) < hits
     }
@@ -59,12 +59,12 @@ impl Rng {
     /// One of `choices`.
     ///
     /// # Panics
-    /// When there are none.
+    /// When `choices` is empty.
     pub fn pick<'a, T>(&mut self, choices: &'a [T]) -> &'a T {
         &choices[self.index(choices.len())]
     }
 
-    /// A stream of its own, so that what it draws does not shift this one.
+    /// Derives an independent stream, whose draws do not affect this one.
     pub fn fork(&mut self) -> Rng {
         Rng::new(self.bits())
     }

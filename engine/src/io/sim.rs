@@ -1,12 +1,12 @@
-//! The seeded simulated disk: executes [`DiskOp`]s in simulated time, with faults, and loses what a crash may lose.
+//! The seeded simulated disk. It executes [`DiskOp`]s in simulated time, injects faults, and loses unsynced data in a
+//! crash.
 //!
-//! Everything is decided by a seed: latencies, the order of completions, faults, what survives a crash. No thread,
-//! clock or file is touched. The disk also watches its user: misaligned direct I/O, overlapping writes in flight,
-//! operations on a file that is not open and a close under an operation are panics, because they are our bugs.
+//! The seed decides latencies, completion order, faults, and what survives a crash. No thread, clock or real file is
+//! used. The disk also panics on bugs in its caller: misaligned direct I/O, overlapping writes in flight, an operation
+//! on a file that is not open, or closing a file with an operation in flight.
 //!
-//! Reads see completed operations, plus any sectors of writes in flight. What a crash leaves is described in
-//! `file` (contents) and `tree` (names); [`Crash::Kill`] keeps the caches of kernel and device, [`Crash::Power`]
-//! does not.
+//! Reads see completed operations, plus arbitrary sectors of writes in flight. `file` (contents) and `tree` (names)
+//! describe the state after a crash. [`Crash::Kill`] keeps the caches of kernel and device; [`Crash::Power`] does not.
 
 mod file;
 mod mounts;
@@ -33,7 +33,7 @@ use crate::limits::BLOCK;
 
 const EIO: DiskError = DiskError::Io(5);
 
-/// Operation ids of [`Disk::run`]; a core counts from 0 and never gets here.
+/// The first operation id of [`Disk::run`]. The core's ids count from 0 and never reach it.
 const RUN_IDS: u64 = 1 << 63;
 
 /// Mean latencies in nanoseconds; each operation takes between half and double, rarely ten times as much.
@@ -62,18 +62,18 @@ impl Default for Latency {
     }
 }
 
-/// What a simulated disk is like.
+/// The properties of a simulated disk.
 #[derive(Debug, Clone)]
 pub struct SimConfig {
     /// Alignment of direct I/O: a power of two, at least 4096.
     pub alignment: usize,
-    /// What the device writes as one, a multiple of the alignment, and so the journal's grain. When power is cut under
-    /// a write to a part of such a block of a journal file, the rest of the block is torn with it.
+    /// The physical block size, and so the journal's grain; a multiple of the alignment. If power is lost during a
+    /// partial write to such a block of a journal file, the rest of the block is torn too.
     pub grain: usize,
-    /// Bytes of space; `None` is endless.
+    /// The capacity in bytes; `None` is unlimited.
     pub capacity: Option<u64>,
-    /// An allocation needs as much free space as it covers, also where everything is allocated already: XFS reserves
-    /// before it looks.
+    /// Whether an allocation needs free space for its whole range, even if that is already allocated. XFS reserves the
+    /// space before it checks.
     pub reserves_all: bool,
     /// How long operations take.
     pub latency: Latency,
@@ -94,10 +94,10 @@ impl Default for SimConfig {
 /// How the process ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Crash {
-    /// The process was killed. What completed stays visible; of what was in flight any sectors or none are visible;
-    /// what was not synced is still not promised, and a later [`Crash::Power`] may take it.
+    /// The process was killed. Completed operations stay visible, and so may arbitrary sectors of writes in flight.
+    /// Unsynced data is still not durable, and a later [`Crash::Power`] may lose it.
     Kill,
-    /// Power was cut. Only what was promised stays for sure.
+    /// Power was lost. Only durable data is guaranteed to survive.
     Power,
 }
 
@@ -115,9 +115,9 @@ struct Handle {
 struct Flight {
     id: OpId,
     op: DiskOp,
-    /// Where file operations go.
+    /// The target of a file operation.
     inode: Option<Inode>,
-    /// A sync promises changes up to this one: those complete when it was submitted.
+    /// The last change that had completed at submission. A sync makes changes up to this one durable.
     seq: u64,
     fault: Option<FaultKind>,
 }
@@ -141,12 +141,13 @@ pub struct SimDisk {
     boundaries: u64,
     stop_at: Option<u64>,
     trace: u64,
-    /// A sync failed since the process started.
+    /// Whether a sync has failed since the process started.
     sync_failed: bool,
-    /// What each sync of everything left in a device's cache: changes up to the first, until a file's sync after the second.
+    /// What each `SyncAll` left in a device's cache, as `(device, upto, since)`. Changes up to `upto` become durable
+    /// with a file sync that is submitted after `since`.
     cached: Vec<(Device, u64, u64)>,
     mounts: Mounts,
-    /// Blocks that were read, when somebody wants to know.
+    /// The blocks read since [`SimDisk::watch_reads`], if it was called.
     reads: Option<BTreeSet<(Inode, u64)>>,
 }
 
@@ -185,12 +186,12 @@ impl SimDisk {
         self.mounts.spread();
     }
 
-    /// Adds a line to the fault plan.
+    /// Adds a fault to the plan.
     pub fn add_fault(&mut self, fault: Fault) {
         self.plan.add(fault);
     }
 
-    /// From now on nothing fails; damage done stays.
+    /// Removes all faults from the plan. Existing damage remains.
     pub fn clear_faults(&mut self) {
         self.plan.clear();
     }
@@ -201,7 +202,7 @@ impl SimDisk {
         &self.fired
     }
 
-    /// Changes the space limit; less than is used only refuses growth.
+    /// Changes the capacity. A value below the current usage only prevents growth.
     pub fn set_capacity(&mut self, capacity: Option<u64>) {
         self.config.capacity = capacity;
     }
@@ -212,30 +213,31 @@ impl SimDisk {
         self.config.capacity = self.config.capacity.map(|limit| limit.max(used + bytes));
     }
 
-    /// Bytes of space taken.
+    /// Bytes of space in use.
     #[must_use]
     pub fn used(&self) -> u64 {
         self.tree.used(&self.open_inodes())
     }
 
-    /// Simulated nanoseconds since the first disk of this line was made.
+    /// The simulated time in nanoseconds. It continues across crashes and clones.
     #[must_use]
     pub fn now(&self) -> u64 {
         self.now
     }
 
-    /// Lets idle time pass, up to `to`. Completions due before are not delivered by this.
+    /// Advances the time to `to`, without delivering the completions that become due.
     pub fn pass_time(&mut self, to: u64) {
         self.now = self.now.max(to);
     }
 
-    /// Hash over everything submitted and completed: equal for equal runs.
+    /// A hash of all submissions and completions, which is equal for identical runs.
     #[must_use]
     pub fn trace(&self) -> u64 {
         self.trace
     }
 
-    /// Submissions and completions so far of operations that change the disk: the moments worth crashing at.
+    /// The number of submissions and completions so far of operations that change the disk. Each is a possible crash
+    /// point.
     #[must_use]
     pub fn boundaries(&self) -> u64 {
         self.boundaries
@@ -246,7 +248,7 @@ impl SimDisk {
         self.stop_at = at;
     }
 
-    /// Whether [`SimDisk::stop_at`] was reached; the next thing to do is [`SimDisk::crash`].
+    /// Whether the point set by [`SimDisk::stop_at`] was reached. Call [`SimDisk::crash`] next.
     #[must_use]
     pub fn stopped(&self) -> bool {
         self.stop_at.is_some_and(|at| self.boundaries >= at)
@@ -291,20 +293,20 @@ impl SimDisk {
         hit
     }
 
-    /// The device does not read the block at `pos` of a named file any more, until all of it is written again.
+    /// Makes the block at `pos` of a file unreadable until the whole block is rewritten.
     pub fn spoil(&mut self, path: &str, pos: u64) {
         if let Some((inode, _)) = self.tree.find(path) {
             self.tree.file_mut(inode).spoil(pos);
         }
     }
 
-    /// Somebody removes a file behind everyone's back.
+    /// Removes a file without the store's knowledge, as an external program might.
     pub fn lose_file(&mut self, path: &str) {
         let seq = self.next_seq();
         let _missing_anyway = self.tree.unlink(seq, path);
     }
 
-    /// Flips a random bit in a random file of `class`; the path is not known, the place within the file is returned.
+    /// Flips a random bit in a random file of `class`. Returns the position within the file, but not its path.
     pub fn flip_random_bit(&mut self, class: FileClass) -> Option<u64> {
         let files = self.tree.files_of(class);
         let files: Vec<Inode> = files
@@ -321,13 +323,13 @@ impl SimDisk {
         Some(pos)
     }
 
-    /// From now on takes note of what is read, over crashes too.
+    /// Starts recording which blocks are read. Recording continues across crashes.
     pub fn watch_reads(&mut self) {
         self.reads = Some(BTreeSet::new());
     }
 
-    /// Whether a byte was read since then of the file that was called `path` on `earlier`, an earlier state of this disk.
-    /// What follows does not depend on bytes that nobody reads.
+    /// Whether the block at `pos` was read since [`SimDisk::watch_reads`]. `path` is resolved on `earlier`, an earlier
+    /// state of this disk. Bytes that are never read cannot affect the run.
     #[must_use]
     pub fn has_read(&self, earlier: &SimDisk, path: &str, pos: u64) -> bool {
         let Some(reads) = &self.reads else { return true };
@@ -338,7 +340,7 @@ impl SimDisk {
     /// Submits an operation; it completes in a later [`SimDisk::step`]. Ignored once the disk stopped.
     ///
     /// # Panics
-    /// When the operation breaks the rules of the port: see the module.
+    /// When the operation breaks the rules of the I/O interface; see the module documentation.
     pub fn submit(&mut self, id: OpId, op: DiskOp) {
         if self.stopped() {
             return;
@@ -369,8 +371,8 @@ impl SimDisk {
         self.boundaries += u64::from(kind.changes_disk());
     }
 
-    /// Executes the next operation that completes at or before `limit` and moves time there; with none, time moves
-    /// to `limit`. `None` also once the disk stopped.
+    /// Executes the next operation that completes at or before `limit`, and advances the time to its completion. If
+    /// there is none, advances the time to `limit` and returns `None`. Also returns `None` once the disk has stopped.
     pub fn step(&mut self, limit: u64) -> Option<Completion> {
         if self.stopped() {
             return None;
@@ -392,8 +394,8 @@ impl SimDisk {
         Some(Completion { op: id, result })
     }
 
-    /// The disk after a crash now, as the next process finds it: no file is open, nothing is in flight. `seed`
-    /// decides what survives; faults planned stay planned.
+    /// Crashes, and returns the disk as the next process finds it: no file is open and nothing is in flight. `seed`
+    /// decides what survives. The fault plan is kept.
     #[must_use]
     pub fn crash(mut self, kind: Crash, seed: u64) -> SimDisk {
         let mut rng = Rng::new(seed);
@@ -472,7 +474,7 @@ impl SimDisk {
         self.tree.find(path).map(|(_, class)| class)
     }
 
-    /// Holds the rules of the port; returns the inode of file operations.
+    /// Asserts the rules of the I/O interface. Returns the inode of a file operation.
     fn check(&mut self, id: OpId, op: &DiskOp) -> Option<Inode> {
         assert!(
             self.flights.values().all(|flight| flight.id != id),
@@ -501,7 +503,7 @@ impl SimDisk {
         Some(handle.inode)
     }
 
-    /// Which of two changes of one name comes first is not defined.
+    /// Two changes of one name must not be in flight together, because their order is undefined.
     fn check_names(&self, op: &DiskOp) {
         for flight in self.flights.values() {
             for name in names_of(op) {
@@ -734,7 +736,7 @@ impl SimDisk {
         let (inode, class) = (self.handle(file).inode, self.handle(file).class);
         self.take_space(inode, pos, bytes.len() as u64)?;
         if self.tree.file(inode).tears_unreadable(pos, bytes.len() as u64) {
-            // As Linux tells: whoever syncs everything next hears of it.
+            // As on Linux, the next syncfs reports this error too.
             self.sync_failed = true;
             return Err(EIO);
         }
@@ -768,7 +770,7 @@ impl SimDisk {
         Ok(Done::Ok)
     }
 
-    /// A failed write or one cut short: any sectors of it are visible, none promised.
+    /// Applies a failed write: arbitrary sectors of it are visible, and none are durable.
     fn write_some_sectors(&mut self, seq: u64, inode: Inode, pos: u64, mut bytes: Vec<u8>) {
         let file = self.tree.file_mut(inode);
         let mut old = file.read(pos, bytes.len());
@@ -777,7 +779,7 @@ impl SimDisk {
         file.write_in_flight(seq, pos, &bytes);
     }
 
-    /// Puts a write on a block of another place of the same class, within that file's length.
+    /// Writes the bytes to a random block of a random file of `class`, without extending that file.
     fn misdirect(&mut self, seq: u64, class: FileClass, bytes: &[u8]) {
         let files = self.tree.files_of(class);
         let room = |inode: &Inode| self.tree.file(*inode).len() / BLOCK as u64;
@@ -846,7 +848,7 @@ impl SimDisk {
         }
     }
 
-    /// Makes durable what syncs of everything had left in the cache of `device` by `upto`.
+    /// Makes durable what `SyncAll` operations had left in the cache of `device` by `upto`.
     fn flush(&mut self, device: Device, upto: u64) {
         let flushed = self
             .cached
@@ -856,7 +858,8 @@ impl SimDisk {
         }
     }
 
-    /// The device reads and writes whole blocks of the grain: what else is in one that was being written is torn too.
+    /// The device rewrites whole physical blocks, so an interrupted write also corrupts the rest of the blocks that it
+    /// touches.
     fn tear_neighbours(&mut self, inode: Inode, pos: u64, len: u64, rng: &mut Rng) {
         let grain = self.config.grain as u64;
         let end = pos + len;
@@ -873,7 +876,7 @@ impl SimDisk {
         }
     }
 
-    /// What becomes of an operation that was in flight at a crash: nothing, all, or for a write any of its sectors.
+    /// Applies an operation that was in flight at a crash: not at all, fully, or, for a write, in arbitrary sectors.
     fn cut_short(&mut self, flight: Flight, kind: Crash, rng: &mut Rng) {
         if rng.odds(1, 4) || matches!(flight.fault, Some(FaultKind::Error(_) | FaultKind::Lose)) {
             return;
@@ -899,7 +902,7 @@ impl SimDisk {
             }
             DiskOp::Close { .. } | DiskOp::Read { .. } | DiskOp::List { .. } => {}
             op => {
-                // Whether it would have succeeded does not matter: nobody waits for the answer any more.
+                // The result does not matter, because the process has crashed.
                 let _ = self.execute(Flight {
                     op,
                     fault: None,
@@ -938,7 +941,7 @@ impl Disk for SimDisk {
         self.config.grain
     }
 
-    /// Draws nothing from the disk's random stream, which would change what recorded seeds mean.
+    /// Does not draw from the disk's random stream, which would invalidate recorded seeds.
     fn secret(&mut self) -> u128 {
         u128::from(rng::mix(self.trace)) << 64 | u128::from(rng::mix(!self.trace))
     }
@@ -960,8 +963,8 @@ fn names_of(op: &DiskOp) -> [&str; 2] {
     }
 }
 
-/// Whether one operation moves or removes a name at or above the segment that the other opens: the open may then find
-/// the old file, whose bytes are on their way out. Other classes are rebuilt when they are lost.
+/// Whether `op` renames or removes the segment that `open` opens, or a directory above it. The open might then get the
+/// old file, which is being deleted. Files of other classes are rebuilt when they are lost.
 fn moves_from(op: &DiskOp, open: &DiskOp) -> bool {
     let (DiskOp::Rename { from: name, .. } | DiskOp::Unlink { path: name }) = op else {
         return false;
@@ -975,7 +978,7 @@ fn moves_from(op: &DiskOp, open: &DiskOp) -> bool {
     }
 }
 
-/// The byte range an operation writes, moves or cuts away.
+/// The byte range that an operation writes or truncates.
 fn written_range(op: &DiskOp) -> Option<std::ops::Range<u64>> {
     match op {
         DiskOp::Write { pos, bufs, .. } => {

@@ -1,10 +1,12 @@
-//! Recycled memory of the buffers: size classes, a small cache per thread, a shared overflow.
+//! The buffer pool: size classes, a small cache per thread, and a shared overflow list.
 //!
-//! Sizes are powers of two from one block. Up to 1 MiB they are carved from 2 MiB slabs that stay mapped; larger ones are
-//! mappings of their own. While all of them take more memory than they may, what is free goes back to the kernel, the pages of carved pieces without their addresses:
-//! *10,000 partitions use 4 KiB each, then 8, then 16, up to 64; if each size kept what it once used, that would be twice what is needed at any time.*
-//! A buffer may be dropped on another thread than the one that made it (a request for another shard): a thread that
-//! only drops hands its surplus to the shared overflow, a thread that only allocates takes from there before it maps.
+//! Sizes are powers of two, starting at one block. Chunks of up to 1 MiB are carved from 2 MiB slabs that stay mapped;
+//! larger ones are separate mappings. While the pool is over its limit, free memory is released to the kernel; carved
+//! chunks keep their addresses. Otherwise 10,000 partitions whose buffers grow from 4 to 64 KiB would leave memory
+//! behind in every class, and the pool would take twice what it needs.
+//!
+//! A buffer may be dropped on a thread that did not allocate it (a request for another shard). A thread that only drops
+//! moves its surplus to the shared list, and a thread that only allocates takes from that list before it maps more.
 //!
 //! Memory is zero when mapped and may hold an earlier buffer's bytes when recycled; it is never uninitialised.
 
@@ -37,14 +39,14 @@ const CLASSES: usize = (LARGEST_POOLED / BLOCK).ilog2() as usize + 1;
 /// Bytes mapped for buffers, in use or free.
 static MAPPED: AtomicUsize = AtomicUsize::new(0);
 
-/// Those of them that have memory behind them.
+/// The mapped bytes that are backed by memory.
 static RESIDENT: AtomicUsize = AtomicUsize::new(0);
 
-/// Beyond so many resident bytes nothing free is kept.
+/// Above this many resident bytes, free memory is released.
 static LIMIT: AtomicUsize = AtomicUsize::new(usize::MAX);
 
-/// Sets how much memory all buffers of this process may take, in use or free, before what is free goes back to the kernel. What is in
-/// use may take more. Each thread keeps some MiB in any case.
+/// Limits the memory of all buffers of this process, in use or free. Above the limit, free memory is released to the
+/// kernel. Buffers in use may exceed it, and each thread keeps a few MiB regardless.
 pub fn limit_memory(bytes: usize) {
     LIMIT.store(bytes, Ordering::Relaxed);
 }
@@ -55,13 +57,13 @@ pub fn mapped_bytes() -> usize {
     MAPPED.load(Ordering::Relaxed)
 }
 
-/// A free piece of memory of some class.
+/// A free allocation of one size class.
 struct Chunk(NonNull<u8>);
 
-// SAFETY: a free chunk has exactly one owner, the list that holds it, and nobody reads or writes it.
+// SAFETY: a free chunk is owned only by the list that holds it, and is neither read nor written.
 unsafe impl Send for Chunk {}
 
-/// The capacity of a buffer that shall hold at least `wanted` bytes.
+/// The capacity of a buffer that must hold at least `wanted` bytes.
 pub(super) fn capacity_for(wanted: usize) -> usize {
     if wanted <= LARGEST_POOLED {
         wanted.max(BLOCK).next_power_of_two()
@@ -80,7 +82,7 @@ fn capacity_of(class: usize) -> usize {
     BLOCK << class
 }
 
-/// Free chunks that one thread keeps of a class: about a slab's worth, at least a few.
+/// How many free chunks of a class one thread may cache: about a slab's worth, and at least 8 for carved sizes.
 fn local_bound(class: usize) -> usize {
     let least = if capacity_of(class) <= LARGEST_CARVED {
         8
@@ -90,7 +92,7 @@ fn local_bound(class: usize) -> usize {
     (SLAB / capacity_of(class)).max(least)
 }
 
-/// The rest of a slab being carved.
+/// The part of a slab that is not carved yet.
 #[derive(Clone, Copy)]
 struct Rest {
     next: NonNull<u8>,
@@ -109,11 +111,11 @@ thread_local! {
     };
 }
 
-/// Free memory that no thread keeps, by class.
+/// Free memory outside the thread caches, by class.
 struct Shared {
-    /// The one used last is at the back.
+    /// The most recently used chunk is at the back.
     free: [VecDeque<Chunk>; CLASSES],
-    /// Addresses whose pages went back to the kernel.
+    /// Chunks whose pages were released to the kernel.
     bare: [Vec<Chunk>; CLASSES],
 }
 
@@ -138,8 +140,9 @@ impl Shared {
             })
     }
 
-    /// Takes pages that are already resident: in a virtual machine, faulting new ones in can take most of a shard's time.
-    /// Only sizes that ask for huge pages are split, and only when they have more to spare than one thread keeps.
+    /// Splits a larger free chunk, whose pages are already resident: in a virtual machine, faulting new ones in can
+    /// take most of a shard's time. Applies only to huge-page sizes, and only if the larger class has more free chunks
+    /// than one thread may cache.
     fn split_larger(&mut self, class: usize) -> Option<Chunk> {
         let capacity = capacity_of(class);
         let larger = (class + 1..=class_of(LARGEST_CARVED))
@@ -159,7 +162,7 @@ impl Shared {
             .max_by_key(|class| self.free[*class].len() * capacity_of(*class))
     }
 
-    /// The least recently used chunk of that class, while memory is over its limit.
+    /// Removes the least recently used chunk of the class to release, if memory is over its limit.
     fn surplus(&mut self) -> Option<(usize, Chunk)> {
         if RESIDENT.load(Ordering::Relaxed) <= LIMIT.load(Ordering::Relaxed) {
             return None;
@@ -177,7 +180,7 @@ pub(super) fn take(capacity: usize) -> NonNull<u8> {
         return map(capacity);
     }
     let class = class_of(capacity);
-    // The thread-local is gone only while its thread ends; then the shared list serves alone.
+    // The thread-local is unavailable only while its thread exits; the shared list is used then.
     LOCAL
         .try_with(|local| local.borrow_mut().take(class))
         .unwrap_or_else(|_| {
@@ -186,7 +189,7 @@ pub(super) fn take(capacity: usize) -> NonNull<u8> {
         })
 }
 
-/// Takes memory back that [`take`] gave out for `capacity`.
+/// Returns to the pool what [`take`] allocated for `capacity`.
 pub(super) fn give(start: NonNull<u8>, capacity: usize) {
     if capacity > LARGEST_POOLED {
         // SAFETY: mapped by `take` with exactly this capacity, and the caller gives up its only owner.
@@ -212,12 +215,12 @@ fn give_shared(class: usize, chunks: impl Iterator<Item = Chunk>) {
         shared.free[class].extend(chunks);
         std::iter::from_fn(|| shared.surplus()).collect()
     };
-    // Without the lock: nobody else has them.
+    // No lock is needed: this thread now owns these chunks.
     let mut bare = Vec::new();
     for (class, chunk) in surplus {
         let capacity = capacity_of(class);
         if capacity > LARGEST_CARVED {
-            // It is not counted as resident any more.
+            // `surplus` has already subtracted the chunk, and `unmap` subtracts it again.
             RESIDENT.fetch_add(capacity, Ordering::Relaxed);
             // SAFETY: a chunk above the carved sizes is a mapping of its own, of its class's capacity, and free.
             unsafe { unmap(chunk.0, capacity) };
@@ -254,7 +257,7 @@ impl Local {
             Some(chunk) => chunk.0,
             None => self.fresh(class),
         };
-        // A size that grows may never give a chunk back, so growth has to release what other sizes left.
+        // A growing class may never free a chunk, so allocation must also release the surplus of other classes.
         if RESIDENT.load(Ordering::Relaxed) > LIMIT.load(Ordering::Relaxed) {
             give_shared(class, std::iter::empty());
         }
@@ -328,8 +331,8 @@ fn map(len: usize) -> NonNull<u8> {
     }
     let raw: *mut u8 = raw.cast();
     let head = raw.align_offset(SLAB);
-    // SAFETY: `head < SLAB`, so `start..start + len` lies in the mapping; head and tail around it are page-aligned
-    // parts of the same mapping that nobody has seen yet.
+    // SAFETY: `head < SLAB`, so `start..start + len` lies in the mapping; head and tail around it are page-aligned,
+    // unused parts of the same mapping.
     let start = unsafe {
         let start = raw.add(head);
         if head > 0 {
@@ -349,9 +352,9 @@ fn map(len: usize) -> NonNull<u8> {
 }
 
 /// # Safety
-/// `start..start + len` is exactly one mapping made by [`map`], and nobody uses it any more.
+/// `start..start + len` is exactly one mapping made by [`map`], and is no longer in use.
 unsafe fn unmap(start: NonNull<u8>, len: usize) {
-    // SAFETY: the caller's promise.
+    // SAFETY: guaranteed by the caller.
     unsafe { libc::munmap(start.as_ptr().cast(), len) };
     MAPPED.fetch_sub(len, Ordering::Relaxed);
     RESIDENT.fetch_sub(len, Ordering::Relaxed);
@@ -417,7 +420,7 @@ mod tests {
         }
     }
 
-    /// Pages of this process in memory, in bytes.
+    /// The resident size of this process, in bytes.
     fn resident() -> usize {
         let statm = std::fs::read_to_string("/proc/self/statm").unwrap();
         statm.split(' ').nth(1).unwrap().parse::<usize>().unwrap() * page_size()
@@ -442,7 +445,7 @@ mod tests {
             assert!(buffers.iter().enumerate().all(whole));
             peak = peak.max(resident().saturating_sub(before));
         }
-        // 3 GiB in turn. Other tests of this process use some memory meanwhile.
+        // The rounds allocated 3 GiB in total. Concurrent tests of this process use some memory too.
         let left = resident().saturating_sub(before);
         limit_memory(usize::MAX);
         assert!(left < ROUND * 3 / 2, "{} MiB are kept", left >> 20);

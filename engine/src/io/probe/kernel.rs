@@ -1,4 +1,4 @@
-//! The kernel, its ring and the limits of this process.
+//! Checks of the kernel, io_uring and the resource limits of this process.
 
 use std::ffi::CStr;
 use std::io::Write;
@@ -39,7 +39,7 @@ pub(super) fn findings(data_dir: &Path, needs: Needs, shards: u16) -> Vec<Findin
         kernel(&release()),
         Finding::ok("page size", format!("{} bytes", page_size())),
     ];
-    // The directory has findings of its own; the ring is tried without it when it cannot be used.
+    // The directory is checked separately. If it is unusable, the ring is tested on `/`.
     let anywhere = Path::new("/");
     let dir = if super::block_sizes(data_dir).is_ok() {
         data_dir
@@ -117,7 +117,7 @@ fn no_ring(error: &RingError, memlock: u64, needed: u64) -> Finding {
     Finding::fail("io_uring", found, fix)
 }
 
-/// One ring fits, as just seen; more of them, or larger buffers, may not.
+/// Setting up one ring has just succeeded, but the limit may be too low for all of them.
 fn memlock_finding(memlock: u64, needed: u64) -> Finding {
     let found = format!("RLIMIT_MEMLOCK {}", bytes_or_unlimited(memlock));
     if memlock >= needed {
@@ -202,7 +202,7 @@ fn loopback(reactor: &mut Reactor) -> Result<(), String> {
     Ok(())
 }
 
-/// Soft limit of this process; unlimited when the kernel does not say.
+/// The soft limit of this process; unlimited if the call fails.
 fn limit(resource: libc::__rlimit_resource_t) -> u64 {
     let mut limit = libc::rlimit {
         rlim_cur: libc::RLIM_INFINITY,
@@ -213,7 +213,7 @@ fn limit(resource: libc::__rlimit_resource_t) -> u64 {
     limit.rlim_cur
 }
 
-/// Raises the soft limit of open files to the hard one, which needs no privilege; the limit that then holds.
+/// Raises the soft limit of open files to the hard limit, which needs no privilege. Returns the new limit.
 ///
 /// # Errors
 /// When the kernel refuses.
@@ -227,7 +227,7 @@ pub fn raise_descriptor_limit() -> std::io::Result<u64> {
         return Err(std::io::Error::last_os_error());
     }
     limit.rlim_cur = limit.rlim_max;
-    // SAFETY: as above; descriptors already open are not concerned.
+    // SAFETY: as above; open descriptors are not affected.
     if unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit) } < 0 {
         return Err(std::io::Error::last_os_error());
     }

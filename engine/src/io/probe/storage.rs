@@ -11,10 +11,10 @@ use crate::io::buf::AppendBuf;
 use crate::io::uring::now;
 use crate::limits::BLOCK;
 
-/// Largest frame grain; a file system that claims bigger blocks (network ones do) is not asked to write them whole.
+/// The largest frame grain. Larger block sizes, which network file systems report, are capped to this.
 const MAX_GRAIN: u64 = 64 << 10;
 
-/// Block sizes around a data directory, in bytes; 0 where the kernel does not say.
+/// The block sizes that apply to a data directory, in bytes; 0 where the kernel reports none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct BlockSizes {
     /// Alignment of memory for direct I/O (statx, Linux 6.1).
@@ -28,7 +28,7 @@ pub struct BlockSizes {
 }
 
 impl BlockSizes {
-    /// Alignment that direct I/O needs, and the least journal frame grain: a power of two from 4096 to 65536.
+    /// The direct I/O alignment, which is also the minimum journal frame grain: a power of two from 4096 to 65536.
     #[must_use]
     pub fn grain(&self) -> usize {
         let sizes = [
@@ -67,7 +67,7 @@ fn block_sizes_of(file: &File) -> io::Result<BlockSizes> {
     })
 }
 
-/// A file without a name in `dir`, or with one that is removed at once where the file system needs one.
+/// Creates an anonymous file in `dir`. Without O_TMPFILE support, creates a named file and unlinks it at once.
 fn scratch_file(dir: &Path, flags: i32) -> io::Result<File> {
     let unnamed = OpenOptions::new()
         .read(true)
@@ -143,7 +143,7 @@ fn physical_block(major: u32, minor: u32) -> u64 {
         .unwrap_or(0)
 }
 
-/// Everything there is to say about `dir`.
+/// Runs all storage checks on `dir`.
 pub(super) fn findings(dir: &Path) -> Vec<Finding> {
     let file = match scratch_file(dir, 0) {
         Ok(file) => file,
@@ -184,7 +184,7 @@ pub(super) fn findings(dir: &Path) -> Vec<Finding> {
 /// Where other programs usually write.
 const BUSY_DIRECTORIES: [&str; 5] = ["/", "/var", "/var/log", "/tmp", "/home"];
 
-/// syncfs(2) covers the files of all programs.
+/// Warns about a shared file system, because syncfs(2) covers the files of all programs.
 fn sharing(dir: &Path) -> Finding {
     const NAME: &str = "dedicated file system";
     let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
@@ -199,7 +199,7 @@ fn sharing(dir: &Path) -> Finding {
     }
 }
 
-/// File systems by the magic number of statfs(2), and what speaks against them.
+/// Known file systems: statfs(2) magic number, name, and warning.
 const FILE_SYSTEMS: [(u64, &str, Option<&str>); 9] = [
     (0xef53, "ext4", None),
     (0x5846_5342, "xfs", None),
@@ -317,7 +317,7 @@ fn direct_io(dir: &Path, grain: usize) -> Finding {
                 median / 1000
             ),
         ),
-        // The journal has its space already: a full disk refuses new records and nothing else.
+        // The journal is preallocated, so a full disk only makes the broker refuse new records.
         Err(error) if error.kind() == io::ErrorKind::StorageFull => Finding::warn(
             NAME,
             "not tried: the file system is full".to_owned(),
@@ -331,7 +331,7 @@ fn direct_io(dir: &Path, grain: usize) -> Finding {
     }
 }
 
-/// Median time of overwriting a block durably, in nanoseconds. `Err` too when other bytes come back.
+/// The median time of a durable block overwrite, in nanoseconds. Also fails if the block reads back differently.
 fn synced_writes(file: &File, grain: usize) -> io::Result<u64> {
     let mut buf = AppendBuf::with_capacity(grain);
     let mut times = Vec::with_capacity(TRIALS);

@@ -1,7 +1,7 @@
-//! Lengthens the rests of catch-up and deletion while they make journal writes slow.
+//! Lengthens the pauses of catch-up, compaction and deletion while journal writes are slow.
 
 const MAX_FACTOR: f64 = 4.0;
-/// With these steps the factor is steady when one write in 200 is slow, which keeps them out of the p99.
+/// With these steps the factor is steady when one write in 200 is slow, which keeps slow writes out of the p99.
 const GROWTH: f64 = 1.5;
 const DECAY: f64 = 0.998;
 const SLOW: u64 = 3;
@@ -22,7 +22,7 @@ impl Default for Backoff {
 }
 
 impl Backoff {
-    /// Takes the duration of a small journal write.
+    /// Records the duration of a small journal write.
     pub(super) fn observe(&mut self, took: u64) {
         let usual = self.usual_ns.unwrap_or(took).max(1000);
         self.usual_ns = Some((31 * usual + took.min(SLOW * usual)) / 32);

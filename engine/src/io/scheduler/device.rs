@@ -1,4 +1,4 @@
-//! What the shards that share a device know of each other.
+//! Scheduler state that is shared by all shards on one device.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -10,13 +10,14 @@ pub struct DeviceQueue(Arc<Shared>);
 #[derive(Debug, Default)]
 struct Shared {
     limit: u64,
-    /// Cost of all background operations that ever took a ticket, and of those that have ended.
+    /// The total cost of all tickets ever taken, and of those released.
     taken: AtomicU64,
     released: AtomicU64,
     contended_until: AtomicU64,
 }
 
-/// A place in the queue, given up when dropped. Tickets come up in the order in which they were taken, so no shard starves.
+/// A position in the queue, released on drop. Tickets are admitted in the order in which they were taken, so no shard
+/// starves.
 #[derive(Debug)]
 pub(super) struct Ticket {
     queue: DeviceQueue,
@@ -31,7 +32,7 @@ impl Default for DeviceQueue {
 }
 
 impl DeviceQueue {
-    /// A journal write finds about `limit` bytes of background work ahead of it, at most.
+    /// Creates a queue that keeps at most about `limit` bytes of background work ahead of a journal write.
     #[must_use]
     pub fn new(limit: u64) -> DeviceQueue {
         DeviceQueue(Arc::new(Shared {

@@ -1,7 +1,7 @@
 //! Backs background work off when the device is throttled.
 //!
-//! Cloud volumes and virtual machines have quotas, and stop everything until the next period once one is used up. A short
-//! queue does not help then; only less work does.
+//! Cloud volumes and virtual machines have I/O quotas, and block all I/O until the next period once a quota is used up.
+//! A short queue does not help then; only less work does.
 
 /// Background work runs at the start of each period. All shards have the same clock, so they pause together.
 const PERIOD_NS: u64 = 20_000_000;
@@ -9,14 +9,14 @@ const LEAST_SHARE: f64 = 0.65;
 /// An operation is a stall when it takes this long, and several times longer than usual.
 const STALL_NS: u64 = 3_000_000;
 const STALL_FACTOR: u64 = 8;
-/// The usual period of quotas: a stall is the part of it that was too much.
+/// The usual period of a quota. A stall's length shows by what share of the period the quota was exceeded.
 const QUOTA_NS: u64 = 100_000_000;
 const MARGIN: f64 = 0.02;
 const RECOVERY_PER_NS: f64 = 0.01 / 1e9;
 
 #[derive(Debug, Default)]
 pub(super) struct DutyCycle {
-    /// The part of each period that was a pause at `changed_at`.
+    /// The share of each period that is paused, as of `changed_at`.
     pause: f64,
     changed_at: u64,
     usual_ns: u64,
@@ -28,14 +28,14 @@ impl DutyCycle {
         (self.pause - now.saturating_sub(self.changed_at) as f64 * RECOVERY_PER_NS).max(0.0)
     }
 
-    /// Takes the duration of a background read on a contended device.
+    /// Records the duration of a background operation on a contended device.
     pub(super) fn observe(&mut self, now: u64, took: u64) {
         let stall = STALL_NS.max(STALL_FACTOR * self.usual_ns);
         self.usual_ns = (31 * self.usual_ns + took.min(stall)) / 32;
         if took <= stall || self.stalled_at.is_some_and(|at| now < at + QUOTA_NS / 2) {
             return;
         }
-        // A quota stalls period after period. Backing off does nothing about other stalls.
+        // A quota causes stalls in consecutive periods. Backing off does not help against other stalls.
         if self
             .stalled_at
             .replace(now)
@@ -46,7 +46,7 @@ impl DutyCycle {
         }
     }
 
-    /// The end of the pause, during one.
+    /// The end of the current pause, if any.
     pub(super) fn paused_until(&self, now: u64) -> Option<u64> {
         let left = PERIOD_NS - now % PERIOD_NS;
         ((left as f64) < self.pause(now) * PERIOD_NS as f64).then_some(now + left)

@@ -1,4 +1,4 @@
-//! An operation in the scheduler's hands. A large read goes to the device in pieces.
+//! A scheduled operation. A large read is issued in pieces.
 
 use super::IoClass;
 use crate::io::buf::AppendBuf;
@@ -8,9 +8,9 @@ use crate::io::{DiskError, DiskOp, Done, OpId};
 pub(super) struct Job {
     pub(super) id: OpId,
     pub(super) class: IoClass,
-    /// What is left to do.
+    /// The part of the operation that is not issued yet.
     rest: Option<DiskOp>,
-    /// The pieces read so far, and how long they should be with the one in flight.
+    /// The bytes read so far, and their expected length once the piece in flight completes.
     gathered: Option<(AppendBuf, usize)>,
 }
 
@@ -24,11 +24,11 @@ impl Job {
         }
     }
 
-    /// The next operation for the device, and the bytes that it counts for.
+    /// Returns the next operation for the device, and its cost in bytes.
     pub(super) fn next_piece(&mut self, piece: usize) -> (DiskOp, usize) {
         match self.rest.take().expect("a queued job has something left") {
             DiskOp::Read { file, pos, len: left } => {
-                // Reads are rounded out to blocks, and a sliver is not worth an operation.
+                // Allow some excess: reads are rounded to blocks, and a small remainder is not worth another operation.
                 let len = if left > piece + piece / 8 { piece } else { left };
                 if len < left {
                     self.gathered
@@ -66,7 +66,7 @@ impl Job {
         }
     }
 
-    /// Takes the result of a piece; returns that of the whole operation after the last one.
+    /// Records the result of a piece. After the last piece, returns the result of the whole operation.
     pub(super) fn absorb(&mut self, result: Result<Done, DiskError>) -> Option<Result<Done, DiskError>> {
         let (Ok(Done::Read(bytes)), Some((mut whole, expected))) = (&result, self.gathered.take()) else {
             return Some(result);

@@ -1,7 +1,7 @@
 //! The I/O scheduler: decides when background work reaches the device. Sans-IO; see `docs/internals/storage.md`.
 //!
-//! Journal writes are never queued. The scheduler only delays and splits other operations, as a device might, so it has no
-//! part in durability.
+//! Journal writes are never queued. The scheduler only delays and splits other operations, as a device might, so
+//! durability does not depend on it.
 
 mod backoff;
 mod device;
@@ -21,35 +21,35 @@ use job::Job;
 use crate::io::{Completion, DiskOp, Done, OpId};
 use crate::limits::BLOCK;
 
-/// The device counts as contended for about this long after an append that somebody waits for.
+/// The device counts as contended for about this long after an append that a producer waits for.
 const CONTENDED_NS: u64 = 200_000_000;
-/// The limit is this many times larger when it is not.
+/// The limit is multiplied by this while the device is not contended.
 const IDLE_FACTOR: u64 = 16;
-/// An operation that takes longer hangs, and holds nothing back any more.
+/// An operation that takes longer is considered hung, and no longer counts against the limit.
 const OVERDUE_NS: u64 = 50_000_000;
-/// Other shards do not wake this one when they free the device.
+/// The polling interval for a waiting ticket: other shards do not wake this one when they release theirs.
 const POLL_NS: u64 = 100_000;
 /// A producer that was just acknowledged may send more within this time.
 const QUIET_NS: u64 = 100_000;
-/// Further reads give way to the journal for this long; beside one that stays busy, only the limit holds them back.
+/// Reads and catch-up yield to a busy journal for this long. After that, only the limit restricts them.
 const GIVE_WAY_NS: u64 = 1_000_000;
-/// What the smallest operation, and a sync, cost the device, in bytes.
+/// The cost of the smallest operation and of a sync, in bytes.
 const MIN_COST: u64 = 16 << 10;
 const SYNC_COST: u64 = 64 << 10;
-/// Ends a rest of catch-up or compaction, which have to outpace producers.
+/// A pause of catch-up or compaction ends once producers have appended this much, because both must outpace producers.
 const MAX_PRODUCED_PER_REST: u64 = 32 << 10;
 const MAX_WRITE: u64 = 1 << 20;
 const MAX_CREDIT: f64 = (2 << 20) as f64;
-/// Bytes by which a deleted file shrinks at a time.
+/// The minimum and maximum step by which a deleted file is shrunk, in bytes.
 const SHRINK_RANGE: (u64, u64) = (128 << 10, 32 << 20);
-/// How long a step of shrinking should keep a contended device.
+/// The target duration of one shrink step on a contended device.
 const SHRINK_NS: u64 = 250_000;
 
-/// Whose work a disk operation is.
+/// The scheduling class of a disk operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum IoClass {
-    /// Acknowledgements wait for it.
+    /// Journal writes, which acknowledgements wait for.
     Journal,
     /// Segments and snapshots.
     WriteBack,
@@ -62,19 +62,20 @@ pub enum IoClass {
     Compaction,
 }
 
-/// By class: bytes that it may move for each byte of a busy journal, and its part of what the classes share.
+/// The weight of each class: the bytes that it may transfer per byte of a busy journal, and its share relative to other
+/// classes.
 const WEIGHTS: [f64; 7] = [0.0, 1.0, 1.0, 0.5, 0.125, 0.25, 0.5];
 
 #[derive(Debug, Default)]
 struct Class {
     queue: VecDeque<Job>,
     weight: f64,
-    /// Bytes that it may start while the journal is busy.
+    /// Bytes that the class may issue while the journal is busy.
     credit: f64,
-    /// Work so far, divided by its weight. The class with the least goes next.
+    /// The work done so far, divided by the weight. The class with the lowest value goes next.
     virtual_time: f64,
     rests_until: u64,
-    /// Bytes that producers have appended since its rest began.
+    /// Bytes that producers have appended since the class's pause began.
     produced: u64,
 }
 
@@ -86,12 +87,13 @@ struct Flight {
     is_shrink: bool,
 }
 
-/// How write-back may use the device now.
+/// The current limits for write-back.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Pace {
     pub(crate) piece: u64,
     pub(crate) depth: usize,
-    /// No journal write is about to flush the device's cache, so the next one would wait for all that collects there.
+    /// Whether to sync the writes. Set when no journal write is about to flush the device's cache: the next one would
+    /// otherwise wait for all the data that accumulates there.
     pub(crate) sync: bool,
 }
 
@@ -103,18 +105,20 @@ pub(crate) struct IoScheduler {
     now: u64,
     classes: [Class; WEIGHTS.len()],
     virtual_time: f64,
-    /// The operation whose ticket is not up yet.
+    /// The next operation, which waits for its ticket to be admitted.
     next: Option<(Flight, DiskOp)>,
     flights: BTreeMap<OpId, Flight>,
-    /// Journal writes in flight: bytes, and since when.
+    /// Journal writes in flight, with their size and start time.
     journal: BTreeMap<OpId, (u64, u64)>,
     journal_done_at: u64,
-    /// Since when the journal has been busy without a gap.
+    /// When the journal's current uninterrupted busy period began.
     busy_since: u64,
-    /// Bytes of catch-up that are accepted and not durable, and the journal writes that follow them.
+    /// Catch-up bytes that are accepted but not durable, and how many of them each journal write in flight accounts
+    /// for.
     copied: u64,
     copies_in_flight: BTreeMap<OpId, u64>,
-    /// Producers put little into the last journal write: they gain more from an idle device than from a fair share.
+    /// Whether producers put little into the last journal write. They then gain more from an idle device than from a
+    /// fair share.
     is_light: bool,
     shrink_bytes: u64,
     /// Bytes appended during the last few steps of deletion.
@@ -150,7 +154,7 @@ impl IoScheduler {
         self.device = device;
     }
 
-    /// Begins a turn. Write-back's weight follows its backlog.
+    /// Begins a turn. The caller derives `write_back_weight` from the write-back backlog.
     pub(crate) fn advance(&mut self, now: u64, write_back_weight: f64) {
         self.now = now;
         self.classes[IoClass::WriteBack as usize].weight = write_back_weight;
@@ -167,7 +171,7 @@ impl IoScheduler {
         self.now = now;
     }
 
-    /// An append was accepted.
+    /// Records an accepted append. One that no producer waits for is catch-up.
     pub(crate) fn note_append(&mut self, now: u64, bytes: u64, is_awaited: bool) {
         self.appended += if self.is_deleting() { bytes } else { 0 };
         if !is_awaited {
@@ -181,13 +185,13 @@ impl IoScheduler {
                 class.rests_until = 0;
             }
         }
-        // Seldom written: every shard reads it.
+        // Update the shared value rarely, because every shard reads it.
         if self.device.contended_until() < now + CONTENDED_NS / 2 {
             self.device.contend_until(now + CONTENDED_NS);
         }
     }
 
-    /// Whether a replica that catches up may put another batch into the journal, ahead of producers.
+    /// Whether a replica that is catching up may add another batch to the journal, where it delays producers.
     pub(crate) fn admits_copy(&self) -> bool {
         match (self.is_contended(), self.is_light) {
             (false, _) => true,
@@ -196,17 +200,17 @@ impl IoScheduler {
         }
     }
 
-    /// The end of a rest that holds such batches back.
+    /// The end of the current catch-up pause, if any.
     pub(crate) fn copies_resume_at(&self) -> Option<u64> {
         Some(self.classes[IoClass::CatchUp as usize].rests_until).filter(|until| *until > self.now)
     }
 
-    /// Whether background writes should go one at a time, with rests between them.
+    /// Whether background writes should go one at a time, with pauses between them.
     pub(crate) fn is_gentle(&self) -> bool {
         self.is_light && self.is_contended()
     }
 
-    /// Leaves the device alone for a multiple of the time that the class just had it.
+    /// Pauses the class for a multiple of the time that its last operation took.
     fn rest(&mut self, class: IoClass, took: u64) {
         // Catch-up also costs the network and the CPU of two brokers.
         let factor = if class == IoClass::CatchUp { 8 } else { 3 };
@@ -221,7 +225,8 @@ impl IoScheduler {
         self.now < self.device.contended_until()
     }
 
-    /// Bytes of background work that may be in flight. More beside large journal writes, and when write-back falls behind.
+    /// Bytes of background work that may be in flight. The limit grows with large journal writes, and when write-back
+    /// falls behind.
     fn limit(&self) -> u64 {
         if !self.is_contended() {
             return self.device.limit() * IDLE_FACTOR;
@@ -231,15 +236,17 @@ impl IoScheduler {
         ((self.device.limit() as f64 * urgency * urgency) as u64).max(2 * journal)
     }
 
-    /// The largest background operation: at least two fit the limit, so that the device has the next one at hand.
+    /// The maximum size of a background operation. At least two fit the limit, so the device always has the next one
+    /// queued.
     pub(crate) fn piece(&self) -> u64 {
         (1 << (self.limit() / 2).ilog2()).max(BLOCK as u64)
     }
 
-    /// By how much a deleted file shrinks next. Its cost depends on the file system and on discards, so it is measured.
+    /// The next step by which to shrink a deleted file. Its cost depends on the file system and on discards, so it is
+    /// measured.
     pub(crate) fn shrink_bytes(&self) -> u64 {
         match self.is_contended() {
-            // However slow it is, deletion must outpace appends.
+            // Deletion must outpace appends, even if its steps are slow.
             true => self
                 .shrink_bytes
                 .max(4 * self.appended)
@@ -265,7 +272,8 @@ impl IoScheduler {
                 .is_some_and(|(next, _)| next.job.class == class)
     }
 
-    /// When write-back may issue more although nothing completes. It asks first, because waiting makes its writes larger.
+    /// When write-back may next issue a write, if nothing completes before. Write-back checks this instead of queueing,
+    /// because waiting makes its writes larger.
     pub(crate) fn write_back_due(&self) -> Option<u64> {
         if self.is_queued(IoClass::WriteBack) {
             return None;
@@ -293,14 +301,14 @@ impl IoScheduler {
         })
     }
 
-    /// Passes an operation on to `ops`, now or later.
+    /// Adds a journal operation to `ops` at once, and queues any other for `dispatch`.
     pub(crate) fn submit(&mut self, class: IoClass, id: OpId, op: DiskOp, ops: &mut Vec<(OpId, DiskOp)>) {
         if class == IoClass::Journal {
             self.note_journal_write(id, &op);
             return ops.push((id, op));
         }
         let state = &mut self.classes[class as usize];
-        // A class saves nothing up while it is idle.
+        // An idle class does not accumulate a lead over the others.
         state.virtual_time = state.virtual_time.max(self.virtual_time);
         state.queue.push_back(Job::new(id, class, op));
     }
@@ -318,7 +326,8 @@ impl IoScheduler {
         }
     }
 
-    /// From when a class may start an operation; `None` until a journal write completes.
+    /// The earliest time at which a class may start an operation; `None` if it must wait for a journal write to
+    /// complete.
     fn opens_at(&self, class: usize) -> Option<u64> {
         let state = &self.classes[class];
         let pauses = class != IoClass::WriteBack as usize && self.is_contended();
@@ -378,14 +387,14 @@ impl IoScheduler {
         ))
     }
 
-    /// Starts what may start. To be called after the turn's journal writes are issued.
+    /// Issues the operations that may start now. Call after the turn's journal writes are issued.
     pub(crate) fn dispatch(&mut self, ops: &mut Vec<(OpId, DiskOp)>) {
         while let Some((mut flight, op)) = self.next.take().or_else(|| self.pick()) {
             let is_up = flight
                 .ticket
                 .as_ref()
                 .is_none_or(|ticket| ticket.is_up(self.limit()));
-            // The shard that is ahead may hang.
+            // The wait is bounded, because the shard with the earlier ticket may hang.
             if !is_up && self.now < flight.since + 20 * OVERDUE_NS {
                 self.next = Some((flight, op));
                 return;
@@ -396,7 +405,7 @@ impl IoScheduler {
         }
     }
 
-    /// Takes any completion of the store; `None` while its operation has pieces left.
+    /// Handles any completion of the store. Returns `None` while the operation has pieces left.
     pub(crate) fn complete(&mut self, now: u64, completion: Completion) -> Option<Completion> {
         self.now = now;
         let op = completion.op;
@@ -451,7 +460,7 @@ impl IoScheduler {
         }
     }
 
-    /// Deletion goes in steps that a journal write can wait for.
+    /// Adjusts the deletion step so that it delays a journal write only briefly.
     fn pace_deletion(&mut self, took: u64, is_shrink: bool) {
         self.rest(IoClass::Deletion, took);
         if is_shrink {

@@ -1,10 +1,11 @@
-//! One simulated file: what reads see, what a power cut surely leaves, and everything in between.
+//! One simulated file: its visible contents, its durable contents, and the unsynced changes between them.
 //!
-//! `visible` has every completed operation; `durable` has what a sync (or an O_DSYNC write) promised. Between them
-//! lie the versions of each block written since, and the changes of length and allocation. After a power cut every
-//! 512-byte sector is, independently, the durable one or one of its later versions; of the changes of length and
-//! allocation an arbitrary prefix survives, as a file system's journal keeps their order. A block may hold a sector that the device
-//! cannot read, until the whole block is written again.
+//! `visible` reflects every completed operation; `durable` reflects what a sync or an O_DSYNC write has covered. The
+//! file also keeps the unsynced versions of each block, and the unsynced changes of length and allocation.
+//!
+//! After a power cut, each 512-byte sector independently holds its durable version or a later one. An arbitrary prefix
+//! of the length and allocation changes survives, because a file system's journal keeps their order. A block can be
+//! unreadable until the whole block is rewritten.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,13 +14,13 @@ use crate::io::FileClass;
 use crate::io::rng::Rng;
 use crate::limits::BLOCK;
 
-/// What a device writes atomically at best.
+/// The largest unit that a device writes atomically.
 pub(super) const SECTOR: usize = 512;
 
 const BLOCK_U64: u64 = BLOCK as u64;
 type Block = [u8; BLOCK];
 
-/// A block's place in a file.
+/// The state of one block of a file.
 #[derive(Debug, Clone, Default)]
 enum Slot {
     /// Not allocated; reads as zeros.
@@ -50,7 +51,7 @@ impl Slot {
     }
 }
 
-/// Bytes of a file in one view.
+/// The visible or the durable contents of a file.
 #[derive(Debug, Clone, Default)]
 struct Content {
     len: u64,
@@ -91,7 +92,7 @@ impl Content {
         self.len = self.len.max(pos + bytes.len() as u64);
     }
 
-    /// Sets the length; what a cut removes is zero when the file grows again.
+    /// Sets the length. Truncated bytes read as zeros if the file grows again.
     fn resize(&mut self, len: u64) {
         if len < self.len {
             self.slots.truncate(len.div_ceil(BLOCK_U64) as usize);
@@ -132,7 +133,7 @@ fn blocks(pos: u64, len: u64) -> std::ops::Range<u64> {
     pos / BLOCK_U64..(pos + len).div_ceil(BLOCK_U64)
 }
 
-/// A range cut at block boundaries: file position and place in the buffer of each piece.
+/// Splits a range at block boundaries. Yields each piece's file position and its range in the buffer.
 fn pieces(pos: u64, len: usize) -> impl Iterator<Item = (u64, std::ops::Range<usize>)> {
     let mut done = 0;
     std::iter::from_fn(move || {
@@ -147,16 +148,16 @@ fn pieces(pos: u64, len: usize) -> impl Iterator<Item = (u64, std::ops::Range<us
     })
 }
 
-/// A block as some write left it, not yet promised.
+/// An unsynced version of a block.
 #[derive(Debug, Clone)]
 struct Version {
     seq: u64,
     slot: Slot,
-    /// From a write that was in flight at the crash: a sector of it may be torn inside.
+    /// Whether the write was in flight at the crash, so that even a single sector may be torn.
     in_flight: bool,
 }
 
-/// A change of length or allocation, not yet promised.
+/// An unsynced change of length or allocation.
 #[derive(Debug, Clone, Copy)]
 enum Shape {
     Resize(u64),
@@ -168,7 +169,6 @@ enum Shape {
     },
 }
 
-/// A file.
 #[derive(Debug, Clone)]
 pub(super) struct SimFile {
     pub(super) class: FileClass,
@@ -176,7 +176,7 @@ pub(super) struct SimFile {
     durable: Content,
     dirty: BTreeMap<u64, Vec<Version>>,
     shapes: Vec<(u64, Shape)>,
-    /// Blocks that the device does not read.
+    /// Blocks whose reads fail.
     unreadable: BTreeSet<u64>,
 }
 
@@ -192,7 +192,7 @@ impl SimFile {
         }
     }
 
-    /// Length that everyone sees.
+    /// The visible length.
     pub(super) fn len(&self) -> u64 {
         self.visible.len
     }
@@ -215,7 +215,7 @@ impl SimFile {
         out
     }
 
-    /// From now on the device does not read the block at `pos`.
+    /// Makes the block at `pos` unreadable.
     pub(super) fn spoil(&mut self, pos: u64) {
         self.unreadable.insert(pos / BLOCK_U64);
     }
@@ -225,14 +225,15 @@ impl SimFile {
         self.unreadable.range(blocks(pos, len)).next().is_some()
     }
 
-    /// Whether a write of this range fails, as it covers a part of a block that cannot be read: the rest has to be.
+    /// Whether a write of this range fails because it covers only part of an unreadable block, whose rest would have to
+    /// be read.
     pub(super) fn tears_unreadable(&self, pos: u64, len: u64) -> bool {
         let whole = pos.div_ceil(BLOCK_U64)..(pos + len) / BLOCK_U64;
         let mut hit = self.unreadable.range(blocks(pos, len));
         hit.any(|block| !whole.contains(block))
     }
 
-    /// Writes; `durable` is for O_DSYNC: data, length and allocation are promised at once.
+    /// Writes the bytes. With `durable` (O_DSYNC), data, length and allocation become durable at once.
     pub(super) fn write(&mut self, seq: u64, pos: u64, bytes: &[u8], durable: bool) {
         self.push_write(seq, pos, bytes, false);
         if durable {
@@ -244,7 +245,7 @@ impl SimFile {
         }
     }
 
-    /// A write that was in flight at a crash: visible, not promised, and open to tearing.
+    /// Applies a write that was in flight at a crash. It is visible but not durable, and may be torn.
     pub(super) fn write_in_flight(&mut self, seq: u64, pos: u64, bytes: &[u8]) {
         self.push_write(seq, pos, bytes, true);
     }
@@ -278,7 +279,7 @@ impl SimFile {
         self.shapes.push((seq, Shape::Allocate { pos, len }));
     }
 
-    /// Promises everything up to `upto`.
+    /// Makes all changes up to `upto` durable.
     pub(super) fn sync(&mut self, upto: u64) {
         self.commit_shapes(upto);
         let end = self.durable.len.div_ceil(BLOCK_U64);
@@ -294,8 +295,8 @@ impl SimFile {
         });
     }
 
-    /// A sync that failed: of what it covered any sector may be on the disk, all of it counts as clean, and with
-    /// `evict` the cache forgets what the disk does not have.
+    /// Applies a failed sync. Arbitrary sectors of its data reach the disk, and all of it is marked clean. With
+    /// `evict`, the cache also drops the data that did not reach the disk.
     pub(super) fn sync_failed(&mut self, upto: u64, evict: bool, rng: &mut Rng) {
         self.commit_shapes(upto);
         let end = self.durable.len.div_ceil(BLOCK_U64);
@@ -315,7 +316,7 @@ impl SimFile {
         self.dirty = kept;
     }
 
-    /// What a power cut leaves: `keep` in 4 of the unpromised sectors survive.
+    /// Applies a power cut. Each unsynced sector survives with a probability of `keep` in 4.
     pub(super) fn lose_power(&mut self, keep: u64, rng: &mut Rng) {
         let survivors = rng.index(self.shapes.len() + 1);
         let upto = match survivors {
@@ -336,7 +337,7 @@ impl SimFile {
         self.visible = self.durable.clone();
     }
 
-    /// A version may hold bytes beyond a length that did not survive with it; the file must not show them.
+    /// Zeroes the bytes beyond the durable length. A version can have some if its change of length was lost.
     fn trim_tail(&mut self) {
         let len = self.durable.len;
         self.durable.len = len.next_multiple_of(BLOCK_U64);
@@ -357,7 +358,7 @@ impl SimFile {
         }
     }
 
-    /// After a cut no version from before it may come back, and the cut block's rest is zero in all of them.
+    /// Removes truncated bytes from the versions older than the truncation, so that they cannot reappear.
     fn forget_beyond(&mut self, len: u64, before: u64) {
         for (_, versions) in self.dirty.range_mut(len.div_ceil(BLOCK_U64)..) {
             versions.retain(|version| version.seq > before);
@@ -400,7 +401,7 @@ fn blend(base: &mut Slot, versions: &[Version], keep: u64, rng: &mut Rng) {
         if !rng.odds(keep, 4) {
             continue;
         }
-        // The newest is the likeliest; any other may be what the device got to.
+        // The newest version is the likeliest, but the device may have written only an earlier one.
         let version = match rng.odds(3, 4) {
             true => &versions[versions.len() - 1],
             false => rng.pick(versions),

@@ -61,7 +61,7 @@ impl Mounts {
         self.in_use.to_sync().copied().chain([ROOT]).collect()
     }
 
-    /// The devices whose cache it flushes after that.
+    /// The devices whose cache [`DiskOp::SyncAll`] flushes after syncing.
     pub(super) fn to_flush(&self) -> BTreeSet<Device> {
         if Mutant::FlushOneDevice.is_on() {
             return BTreeSet::new();

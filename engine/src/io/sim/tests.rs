@@ -1,4 +1,4 @@
-//! The simulated disk keeps what was promised and may lose everything else.
+//! Tests that the simulated disk keeps durable data and may lose everything else.
 
 use super::*;
 use crate::io::OpenHow;
@@ -59,7 +59,7 @@ fn sync_root(disk: &mut SimDisk) {
     run(disk, DiskOp::SyncDir { path: path("") }).unwrap();
 }
 
-/// What `make` left after a power cut, for many seeds of the cut.
+/// The distinct states of the disk from `make` after a power cut, over many seeds.
 fn cuts<T: Ord>(make: impl Fn() -> SimDisk, look: impl Fn(&SimDisk) -> T) -> BTreeSet<T> {
     let disk = make();
     (0..200)

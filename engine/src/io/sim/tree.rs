@@ -1,8 +1,8 @@
-//! The simulated directory tree: names as everyone sees them, names a power cut surely leaves, and the changes between.
+//! The simulated directory tree: visible names, durable names, and the unsynced changes between them.
 //!
-//! A change of a name is promised by a sync of its directory (either directory of a rename) or of everything. After a
-//! power cut each unpromised change is, independently, there or not; a rename is one change. Syncing a file promises
-//! nothing about its name, and syncing a directory nothing about the directory's own name: stricter than ext4 and XFS.
+//! A change of a name becomes durable with a sync of its directory (either directory of a rename) or of the file
+//! system. After a power cut, each unsynced change independently survives or is lost; a rename is one change. Syncing a
+//! file or directory does not make its own name durable, which is stricter than ext4 and XFS.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::io::file_systems::Device;
 use crate::io::rng::Rng;
 use crate::io::{DirEntry, DiskError, FileClass};
 
-/// A file or directory, whatever its name.
+/// Identifies a file or directory independently of its name.
 pub(super) type Inode = u64;
 
 const ROOT: Inode = 0;
@@ -39,7 +39,7 @@ struct Place {
     name: String,
 }
 
-/// One unpromised change of names, concerning one inode.
+/// An unsynced change to the name of one inode.
 #[derive(Debug, Clone)]
 struct Change {
     seq: u64,
@@ -175,7 +175,7 @@ impl Tree {
     }
 
     fn apply(&mut self, change: &Change, visible: bool) {
-        // Without hard links an inode has one name: a later change holds whichever earlier ones were lost.
+        // Without hard links an inode has one name, so a later change applies even if earlier ones were lost.
         let old = match visible {
             true => change.from.clone(),
             false => self.promised.remove(&change.inode),
@@ -293,8 +293,8 @@ impl Tree {
         self.resolve_dir(path).map(|_| ())
     }
 
-    /// Promises the changes up to `upto` in one directory. What happened before to the same inodes comes with them,
-    /// as no file system shows a rename without the file it moved.
+    /// Makes the changes up to `upto` in one directory durable. Earlier changes to the same inodes become durable too,
+    /// because no file system keeps a rename without the file that it moved.
     pub(super) fn sync_dir(&mut self, path: &str, upto: u64) -> Result<(), DiskError> {
         let dir = self.resolve_dir(path)?;
         let mut inodes = BTreeSet::new();
@@ -310,7 +310,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Promises all names on `device` up to `upto`.
+    /// Makes all name changes on `device` up to `upto` durable.
     pub(super) fn sync_names(&mut self, device: Device, upto: u64) {
         let is_due = |change: &Change| {
             let mut places = change.from.iter().chain(&change.to);
@@ -321,7 +321,7 @@ impl Tree {
         self.commit(|_| due.next().unwrap_or(false));
     }
 
-    /// Promises what all files on `device` had up to a change.
+    /// Makes all file changes on `device` up to `upto` durable.
     pub(super) fn sync_files(&mut self, device: Device, upto: u64) {
         self.each_file(|on, file| {
             if on == device {
@@ -330,7 +330,7 @@ impl Tree {
         });
     }
 
-    /// A failed sync of everything: see [`SimFile::sync_failed`]; names stay unpromised.
+    /// Applies a failed `SyncAll`; see [`SimFile::sync_failed`]. No name becomes durable.
     pub(super) fn sync_all_failed(&mut self, upto: u64, evict: bool, rng: &mut Rng) {
         self.each_file(|_, file| file.sync_failed(upto, evict, rng));
     }
@@ -354,7 +354,7 @@ impl Tree {
         now.iter().for_each(|change| self.apply(change, false));
     }
 
-    /// What a power cut leaves: `keep` in 4 of the unpromised changes and sectors survive.
+    /// Applies a power cut. Each unsynced change and sector survives with a probability of `keep` in 4.
     pub(super) fn lose_power(&mut self, keep: u64, rng: &mut Rng) {
         self.commit(|_| rng.odds(keep, 4));
         self.changes.clear();
@@ -367,7 +367,7 @@ impl Tree {
         self.collect(&BTreeSet::new());
     }
 
-    /// Forgets what nothing can reach any more.
+    /// Frees unreachable inodes.
     pub(super) fn collect(&mut self, open: &BTreeSet<Inode>) {
         let mut alive = open.clone();
         alive.insert(ROOT);
@@ -395,7 +395,7 @@ impl Tree {
         }
     }
 
-    /// Bytes of disk space taken by what has a name or is open; a directory takes one block.
+    /// The disk space used by named or open inodes, in bytes. A directory takes one block.
     pub(super) fn used(&self, open: &BTreeSet<Inode>) -> u64 {
         let mut alive = open.clone();
         self.reach(ROOT, true, &mut alive);

@@ -1,9 +1,9 @@
-//! The two clocks, read here and nowhere in the core.
+//! Reads the monotonic and wall clocks, which the core never does itself.
 
 use crate::types::Now;
 
-/// The time: monotonic nanoseconds that all threads of the host share, wall clock milliseconds. The former pass while the host is suspended, too: a
-/// node that wakes up must know that its cluster went on without it.
+/// The current monotonic and wall clock time. The monotonic clock is shared by all threads and keeps running while the
+/// host is suspended: a broker that resumes must know that its cluster has moved on.
 #[must_use]
 pub fn now() -> Now {
     let mono = read(libc::CLOCK_BOOTTIME);

@@ -32,8 +32,8 @@ pub(super) fn list(root: &OwnedFd, path: &CStr) -> Result<Vec<DirEntry>, Errno> 
     Ok(entries)
 }
 
-/// A link under one of our names stands for its target. `None` for what is gone or dangles, and for foreign entries that
-/// cannot be examined.
+/// Examines one entry. Links are followed only if the engine uses their name. Returns `None` for missing entries,
+/// dangling links, and foreign entries that cannot be examined.
 fn describe(directory: &Dir, raw_name: &CStr) -> Result<Option<DirEntry>, Errno> {
     let name = raw_name.to_string_lossy().into_owned();
     let is_ours =
@@ -58,15 +58,15 @@ fn describe(directory: &Dir, raw_name: &CStr) -> Result<Option<DirEntry>, Errno>
     Ok(Some(DirEntry { name, is_dir, len }))
 }
 
-/// Stands in for the rename of a partition's directory that is a mount point: its files move to a subdirectory, and `to`
-/// becomes a link to that. If a crash interrupts it, recovery repeats the deletion.
+/// Replaces the rename of a partition directory that is a mount point: its files move to a subdirectory, and `to`
+/// becomes a link to that. If a crash interrupts this, recovery repeats the deletion.
 pub(super) fn vacate_mount_point(root: &OwnedFd, from: &CStr, to: &CStr) -> Result<(), Errno> {
     let (old_name, new_name) = (file_name(from), file_name(to));
     if !names::is_partition_dir(old_name) {
         return Err(Errno::BUSY);
     }
     let mount = open(root, from)?;
-    // A rename that met a full disk is tried again.
+    // An earlier attempt may have failed halfway on a full disk.
     let or_exists = |errno| if errno == Errno::EXIST { Ok(()) } else { Err(errno) };
     mkdirat(&mount, new_name, Mode::RWXU).or_else(or_exists)?;
     symlinkat(format!("{old_name}/{new_name}"), root, to).or_else(or_exists)?;

@@ -1,9 +1,12 @@
-//! Disk operations on the ring: files by id, operations in flight with everything the kernel reads or writes.
+//! The disk driver: the open files, and the operations in flight with all the memory that the kernel accesses.
 //!
-//! Invariants: a flight owns its buffers, paths and descriptors until its final completion. A write continues after
-//! a short write with the rest of the same bytes at the same place; EINTR and EAGAIN are tried again a bounded number
-//! of times; every other error of a write and any error of a sync is final. Only links lead out of the data directory.
-//! With an [`Injector`] some operations are struck by faults as they enter (`inject`); without one nothing is asked.
+//! Invariants:
+//! - An operation owns its buffers, paths and descriptors until its final completion.
+//! - A short write continues with the remaining bytes. EINTR and EAGAIN are retried a bounded number of times. Any
+//!   other write error, and any sync error, is final.
+//! - A path can leave the data directory only through a link.
+//!
+//! An optional [`Injector`] applies faults to operations as they start (`inject`).
 
 use std::borrow::Cow;
 use std::collections::{BTreeSet, HashMap, VecDeque};
@@ -28,19 +31,19 @@ use crate::io::file_systems::{Device, directory_used_by};
 use crate::io::{Completion, DiskError, DiskOp, Done, FileClass, FileId, OpId, OpenHow};
 use crate::names::DELETE_SUFFIX;
 
-/// Longest vector one write takes (UIO_MAXIOV); longer ones continue like short writes.
+/// The maximum iovecs per write (UIO_MAXIOV). A longer vector continues like a short write.
 const MAX_IOVECS: usize = 1024;
 
-/// Most bytes asked of one read or write; the kernel's own limit is just below 2 GiB.
+/// The maximum bytes per read or write request. The kernel's own limit is just below 2 GiB.
 const MAX_TRANSFER: usize = 1 << 30;
 
-/// How often an operation is tried again after EINTR or EAGAIN before that is its error; whatever moves it on counts anew.
+/// The maximum retries after EINTR or EAGAIN. Any progress resets the count.
 const MAX_RETRIES: u8 = 64;
 
 const FILE_MODE: libc::mode_t = 0o640;
 const DIR_MODE: libc::mode_t = 0o750;
 
-/// The kind of error that an errno of a disk operation is.
+/// Classifies the errno of a disk operation.
 pub(super) fn disk_error(errno: i32) -> DiskError {
     match errno {
         libc::ENOSPC | libc::EDQUOT => DiskError::NoSpace,
@@ -52,12 +55,12 @@ pub(super) fn disk_error(errno: i32) -> DiskError {
     }
 }
 
-/// The same for the error of a library call.
+/// Classifies the error of a library call.
 pub(super) fn io_error(error: impl Into<std::io::Error>) -> DiskError {
     disk_error(error.into().raw_os_error().unwrap_or(libc::EIO))
 }
 
-/// File ids are small numbers of the core's choice: one multiplication spreads them.
+/// File ids are small numbers chosen by the core, so one multiplication is enough to hash them.
 #[derive(Default)]
 struct IdHasher(u64);
 
@@ -82,9 +85,10 @@ struct OpenFile {
     fd: Rc<OwnedFd>,
     class: FileClass,
     direct: bool,
-    /// Our name awaits deletion, but the file has another one, in a backup for instance: it must not be shrunk.
+    /// Whether this name awaits deletion but the file has another link, such as in a backup. It must not be shrunk
+    /// then.
     outlives_deletion: bool,
-    /// Its name, for fault plans; `None` when there are none.
+    /// The path, for matching fault rules; `None` without an injector.
     path: Option<Rc<str>>,
 }
 
@@ -95,27 +99,27 @@ struct WriteFlight {
     total: usize,
     done: usize,
     iovecs: Vec<libc::iovec>,
-    /// Durable when it completes, whatever the file was opened for.
+    /// Whether the write is durable on completion, regardless of the file's open flags.
     sync: bool,
 }
 
 struct ReadFlight {
     fd: Rc<OwnedFd>,
-    /// First byte read: the asked position, rounded down for direct I/O.
+    /// The start of the read: the requested position, rounded down for direct I/O.
     pos: u64,
-    /// Bytes read before the asked position.
+    /// Bytes read before the requested position.
     skip: usize,
-    /// Bytes asked for.
+    /// Bytes requested.
     len: usize,
     /// Bytes to read: `skip + len`, rounded up for direct I/O.
     span: usize,
     got: usize,
     buf: AppendBuf,
-    /// A fault flips the bit that these random bits pick.
+    /// For an injected bit flip, the random value that selects the bit.
     flip: Option<u64>,
 }
 
-/// A write that a fault tears: what is there is read first, so that sectors that do not land keep their bytes.
+/// An injected torn or short write. The old contents are read first, so that the unwritten sectors keep their bytes.
 struct Tear {
     what: FaultKind,
     bits: u64,
@@ -151,16 +155,16 @@ enum Step {
     MakeDir(CString),
     OpenDir(CString),
     SyncDir(OwnedFd),
-    /// The helper thread has it.
+    /// The operation runs on the helper thread.
     Helper,
-    /// A fault holds it back for a while.
+    /// An injected stall delays the operation.
     Stalled {
         time: Box<types::Timespec>,
         then: DiskOp,
     },
-    /// A fault tears it: the old bytes are on their way.
+    /// The first step of an injected torn write, which reads the old contents.
     Tear(Box<Tear>),
-    /// The rest of a torn write; its end is EIO.
+    /// The second step of an injected torn write, which writes the result and then fails with EIO.
     Torn(WriteFlight),
 }
 
@@ -182,7 +186,7 @@ pub(super) struct DiskDriver {
     syncs: Arc<SharedSyncs>,
     /// Directories used since the last [`DiskOp::SyncAll`], which looks up their file systems on the helper thread.
     directories: BTreeSet<String>,
-    /// Ended without the ring's help; delivered by the next turn.
+    /// Operations that completed without the ring. The next turn delivers them.
     ready: VecDeque<Completion>,
     direct_refused: bool,
     /// See [`RingConfig::plain`].
@@ -209,7 +213,7 @@ impl DiskDriver {
         })
     }
 
-    /// From now on faults of this injector strike. Files already open have no name in it.
+    /// Installs a fault injector. Files that are already open have no path for its rules to match.
     pub(super) fn set_faults(&mut self, faults: Injector) {
         self.faults = Some(Box::new(faults));
     }
@@ -218,7 +222,7 @@ impl DiskDriver {
         self.faults.as_deref_mut()
     }
 
-    /// Descriptor to read eight bytes from: done when the helper thread has answers.
+    /// The eventfd that becomes readable when the helper thread has results.
     pub(super) fn helper_bell(&self) -> RawFd {
         self.helper.bell()
     }
@@ -228,7 +232,7 @@ impl DiskDriver {
         self.direct_refused
     }
 
-    /// Operations taken and not yet ended.
+    /// The number of operations that are submitted and not yet completed.
     pub(super) fn pending(&self) -> usize {
         self.flights.len() + self.queue.len() + self.ready.len()
     }
@@ -248,7 +252,8 @@ impl DiskDriver {
         self.ready.pop_front()
     }
 
-    /// Takes an operation. Above the depth it waits here, unless acknowledgements wait for it.
+    /// Submits an operation. Beyond the queue depth it is queued, unless it is a synced write or a journal sync, which
+    /// acknowledgements wait for.
     pub(super) fn submit(&mut self, ring: &mut Ring, op: OpId, disk_op: DiskOp) {
         if self.flights.len() >= self.depth && !self.is_urgent(&disk_op) {
             self.queue.push_back((op, disk_op));
@@ -268,7 +273,7 @@ impl DiskDriver {
         }
     }
 
-    /// Starts an operation, or what a fault makes of it.
+    /// Starts an operation, applying any injected fault.
     fn start(&mut self, ring: &mut Ring, op: OpId, disk_op: DiskOp) {
         match self.strike(&disk_op) {
             None => self.begin(ring, op, disk_op),
@@ -278,7 +283,7 @@ impl DiskDriver {
 
     fn strike(&mut self, disk_op: &DiskOp) -> Option<Strike> {
         let faults = self.faults.as_deref_mut().filter(|faults| !faults.is_idle())?;
-        // Nothing reaches the disk, so nothing can go wrong there.
+        // An empty write never reaches the disk, so no fault applies.
         if matches!(disk_op, DiskOp::Write { bufs, .. } if inject::total(bufs) == 0) {
             return None;
         }
@@ -368,7 +373,7 @@ impl DiskDriver {
         })
     }
 
-    /// An end without the ring's help.
+    /// Completes an operation without the ring.
     fn complete_early(&mut self, op: OpId, result: Result<Done, DiskError>) {
         self.ready.push_back(Completion { op, result });
     }
@@ -382,7 +387,7 @@ impl DiskDriver {
         let directory = directory_used_by(&disk_op).filter(|path| file_path(path).is_ok());
         self.directories.extend(directory.map(str::to_owned));
         let started = match disk_op {
-            // It needs no descriptor of its own: a sync must not fail because there is none left.
+            // The root descriptor is shared, so that a sync cannot fail for lack of descriptors.
             DiskOp::SyncAll => {
                 let syncs = Arc::clone(&self.syncs);
                 let directories = std::mem::take(&mut self.directories);
@@ -476,7 +481,7 @@ impl DiskDriver {
         })
     }
 
-    /// Takes the descriptor of `file` out of the table, unless an operation in flight uses it.
+    /// Removes `file` from the table and returns its descriptor. Fails if an operation in flight uses it.
     fn take_file(&mut self, file: FileId) -> Result<RawFd, DiskError> {
         let open = self.files.remove(&file).ok_or(DiskError::Io(libc::EBADF))?;
         match Rc::try_unwrap(open.fd) {
@@ -488,7 +493,7 @@ impl DiskDriver {
         }
     }
 
-    /// Direct reads cover whole blocks: `pos` 5000, `len` 100 reads 4096..8192 and answers bytes 904..1004 of it.
+    /// Direct reads cover whole blocks: `pos` 5000, `len` 100 reads 4096..8192 and returns bytes 904..1004 of that.
     fn read_flight(&self, file: FileId, pos: u64, len: usize) -> Result<ReadFlight, DiskError> {
         let open = self.file(file)?;
         let align = if open.direct { self.align } else { 1 };
@@ -510,17 +515,17 @@ impl DiskDriver {
         })
     }
 
-    /// Gives the flight's current step to the ring.
+    /// Submits the operation's current step to the ring.
     fn push(&mut self, ring: &mut Ring, key: Key) {
         let root = types::Fd(self.root.as_raw_fd());
         let flight = self.flights.get_mut(key).expect("only living flights are pushed");
         let entry = entry_of(root, &mut flight.step);
-        // SAFETY: paths, vectors, buffers, times and descriptors of the entry belong to the flight, on the heap, and are
-        // neither changed nor dropped before `complete` sees the completion of this key.
+        // SAFETY: the entry's paths, vectors, buffers, times and descriptors are owned by the operation, on the heap,
+        // and are neither changed nor dropped before `complete` sees the completion of this key.
         unsafe { ring.push(Tag::new(Kind::Disk, key), entry) };
     }
 
-    /// Takes a completion of the ring; `Some` when the operation ended.
+    /// Handles a completion from the ring. Returns `Some` when the whole operation has finished.
     pub(super) fn complete(&mut self, ring: &mut Ring, key: Key, result: i32) -> Option<Completion> {
         let Some(flight) = self.flights.get_mut(key) else {
             ring.stats.stale += 1;
@@ -535,7 +540,7 @@ impl DiskDriver {
             flight.retries = 0;
         }
         let next = match (&result, &flight.step) {
-            // A sync that failed is final, whatever the errno.
+            // A failed sync is never retried, whatever the errno.
             (Err(libc::EINTR | libc::EAGAIN), step)
                 if !matches!(step, Step::Sync(_) | Step::SyncDir(_) | Step::Close(_))
                     && flight.retries < MAX_RETRIES =>
@@ -553,7 +558,8 @@ impl DiskDriver {
                         Err(error) => Next::End(Err(error)),
                     }
                 }
-                // A failed sync fences the shard. Syncing everything covers the directory too, and needs no descriptor.
+                // A failed sync would fence the shard, so fall back to syncfs, which covers the directory and needs no
+                // new descriptor.
                 Step::OpenDir(path) if matches!(result, Err(libc::EMFILE | libc::ENFILE)) => {
                     let directory = [path.to_string_lossy().into_owned()].into();
                     let work = Work::SyncFs(Arc::clone(&self.root), Arc::clone(&self.syncs), directory);
@@ -601,7 +607,7 @@ impl DiskDriver {
         }
     }
 
-    /// Takes what the helper thread has done.
+    /// Completes the operations that the helper thread has finished.
     pub(super) fn complete_helped(&mut self, ring: &mut Ring) -> Vec<Completion> {
         let answers = self.helper.answers();
         answers
@@ -626,7 +632,7 @@ impl DiskDriver {
         })
     }
 
-    /// Starts what waited for the depth.
+    /// Starts queued operations, up to the queue depth.
     fn refill(&mut self, ring: &mut Ring) {
         while self.flights.len() < self.depth {
             let Some((op, disk_op)) = self.queue.pop_front() else {
@@ -652,7 +658,7 @@ impl DiskDriver {
             unreachable!("the caller saw this flight open a file");
         };
         let fd = match result {
-            // SAFETY: the kernel just opened this descriptor for us; nobody else knows it.
+            // SAFETY: the kernel just opened this descriptor, and it has no other owner.
             Ok(fd) => unsafe { OwnedFd::from_raw_fd(fd as RawFd) },
             Err(libc::EINVAL) if *direct => {
                 *direct = false;
@@ -686,24 +692,24 @@ impl DiskDriver {
             outlives_deletion: is_deleted && (*is_link || stat.st_nlink > 1),
             path: self.faults.as_ref().map(|_| Rc::from(path)),
         };
-        // An open of the same id may have overtaken this one; the core never does that, so the newer file wins.
+        // The core never opens one id twice concurrently. If it did, the later completion would win.
         self.files.insert(*file, open);
         Next::End(Ok(Done::Opened { len }))
     }
 
-    /// Keeps everything the kernel may still use alive for ever: when it did not let go in time.
+    /// Leaks everything that the kernel may still access. Used when draining the ring times out.
     pub(super) fn leak(&mut self) {
         std::mem::forget(std::mem::replace(&mut self.flights, Slab::new()));
     }
 }
 
-/// What a completion leads to.
+/// What to do after a completion.
 enum Next {
-    /// The same step once more.
+    /// Resubmit the same step.
     Again,
-    /// The flight's next step.
+    /// Submit the operation's next step.
     Step,
-    /// The operation that a fault held back.
+    /// Start the operation that an injected stall delayed.
     Begin,
     End(Result<Done, DiskError>),
 }
@@ -806,8 +812,8 @@ impl ReadFlight {
             .build()
     }
 
-    /// Whether the file ends where the read stopped. Spares a read after every last block; an error says no, and the
-    /// next read meets it.
+    /// Whether the read has reached the end of the file, which saves an extra read after the last block. Returns false
+    /// on an error, and leaves it to the next read to report.
     fn at_end(&self) -> bool {
         fstat(&*self.fd).is_ok_and(|stat| self.pos + self.got as u64 >= stat.st_size as u64)
     }
@@ -815,14 +821,14 @@ impl ReadFlight {
 
 fn opened_dir(step: &mut Step, result: Result<usize, i32>) -> Next {
     match result {
-        // SAFETY: the kernel just opened this descriptor for us; nobody else knows it.
+        // SAFETY: the kernel just opened this descriptor, and it has no other owner.
         Ok(fd) => *step = Step::SyncDir(unsafe { OwnedFd::from_raw_fd(fd as RawFd) }),
         Err(errno) => return Next::End(Err(disk_error(errno))),
     }
     Next::Step
 }
 
-/// Takes the bytes that lie where a torn write goes, and turns the flight into what remains of that write.
+/// Handles the read of the old contents for an injected torn write, and advances to writing the torn result.
 fn old_read(step: &mut Step, result: Result<usize, i32>) -> Next {
     let Step::Tear(tear) = step else {
         unreachable!("the caller saw this flight tear a write");
@@ -843,7 +849,7 @@ fn old_read(step: &mut Step, result: Result<usize, i32>) -> Next {
     Next::Step
 }
 
-/// Class and name of what an operation is about, as far as the driver knows them.
+/// The class and path of an operation's target, as far as the driver knows them.
 fn class_and_path<'a>(
     files: &'a HashMap<FileId, OpenFile, BuildHasherDefault<IdHasher>>,
     disk_op: &'a DiskOp,
@@ -870,7 +876,7 @@ fn class_and_path<'a>(
     }
 }
 
-/// The request of a step. What it points to belongs to the step and is on the heap.
+/// Builds the submission entry for a step. The memory that it points to is owned by the step, on the heap.
 fn entry_of(root: types::Fd, step: &mut Step) -> squeue::Entry {
     let fd = |fd: &OwnedFd| types::Fd(fd.as_raw_fd());
     match step {
@@ -884,7 +890,7 @@ fn entry_of(root: types::Fd, step: &mut Step) -> squeue::Entry {
             .flags(open_flags(*how, *direct, *is_link))
             .mode(FILE_MODE)
             .build(),
-        // On a worker: the last close of an unlinked file frees its blocks.
+        // Use a kernel worker, because the last close of an unlinked file frees its blocks.
         Step::Close(fd) => opcode::Close::new(types::Fd(*fd))
             .build()
             .flags(squeue::Flags::ASYNC),

@@ -1,7 +1,7 @@
-//! The helper thread: the few disk calls the ring has no operation for.
+//! The helper thread, which runs the few disk calls that io_uring has no operation for.
 //!
-//! It starts with the first job and ends when the [`Helper`] is dropped. Answers wait in a list; an eventfd, read
-//! through the ring, says that there are some.
+//! It starts with the first job and ends when the [`Helper`] is dropped. Results are collected in a list, and signalled
+//! through an eventfd that the ring reads.
 
 use std::collections::BTreeSet;
 use std::ffi::CString;
@@ -24,11 +24,11 @@ use crate::io::{DiskError, Done};
 pub(super) enum Work {
     /// Syncs the file systems in use, including those of these directories below the descriptor.
     SyncFs(Arc<OwnedFd>, Arc<SharedSyncs>, BTreeSet<String>),
-    /// Stands in for the rename of a mount point below the descriptor.
+    /// Replaces the rename of a mount point below the descriptor.
     Vacate(Arc<OwnedFd>, CString, CString),
     /// ftruncate.
     Truncate(OwnedFd, u64),
-    /// The names of a directory below the descriptor.
+    /// Lists a directory below the descriptor.
     List(Arc<OwnedFd>, CString),
 }
 
@@ -39,7 +39,7 @@ struct Shared {
     bell: File,
 }
 
-/// The running thread, and the way to it.
+/// The running thread and its job channel.
 struct Worker {
     jobs: Sender<(Key, Work)>,
     thread: JoinHandle<()>,
@@ -73,17 +73,17 @@ impl Helper {
         })
     }
 
-    /// Descriptor to read eight bytes from: done when there are answers.
+    /// The eventfd that becomes readable when there are results.
     pub(super) fn bell(&self) -> i32 {
         self.shared.bell.as_raw_fd()
     }
 
-    /// Answers so far, each exactly once.
+    /// Removes and returns the results so far.
     pub(super) fn answers(&self) -> Vec<Answer> {
         std::mem::take(&mut *self.shared.answers.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Queues `work`; `Err` when there is no thread to do it.
+    /// Queues `work`. Fails if the thread cannot be started or has ended.
     pub(super) fn run(&mut self, key: Key, work: Work) -> Result<(), DiskError> {
         let worker = match &mut self.worker {
             Some(worker) => worker,

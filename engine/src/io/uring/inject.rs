@@ -1,9 +1,8 @@
-//! Faults on the real disk: which operation is struck, what is counted and logged, and the bytes that then land.
+//! Fault injection on the real disk: selects operations, counts and logs faults, and computes the corrupted bytes.
 //!
-//! It sits where operations enter the ring, below the core, which cannot tell a fault from a failing device. Without it
-//! (the normal case) the driver holds `None` and asks nothing. One random stream per shard: the same seed, rules and
-//! order of operations strike the same operations with the same bits. What is written instead is always a copy: the
-//! core's buffers are immutable and stay right.
+//! The injector sits where operations enter the ring, so the core cannot distinguish its faults from a failing device.
+//! Normally the driver has no injector. Each shard has one random stream: the same seed, rules and order of operations
+//! give the same faults. Corrupted bytes are always a copy, because the core's buffers are immutable.
 
 use crate::io::buf::{AppendBuf, BufSlice};
 use crate::io::fault::{Effect, Fault, FaultKind, FaultPlan, OpKind, Rule};
@@ -13,30 +12,30 @@ use crate::limits::BLOCK;
 
 use super::clock::now;
 
-/// What a device writes as one at least.
+/// The smallest unit that a device writes.
 pub(super) const SECTOR: usize = 512;
 
-/// Firings logged per second and shard; more are counted in the next line.
+/// The maximum faults logged per second and shard. The next log line reports how many were suppressed.
 const LOG_LINES: u32 = 10;
 
 const SECOND: u64 = 1_000_000_000;
 
-/// Rows of [`FiredCounts`]: a class each, and one for operations that have none.
+/// The rows of [`FiredCounts`]: one per class, and one for operations without a class.
 pub const CLASS_ROWS: usize = FileClass::ALL.len() + 1;
 
 /// How often each effect fired: by class in the order of [`FileClass::ALL`], the last row for operations without one,
 /// then by effect in the order of [`Effect::ALL`].
 pub type FiredCounts = [[u64; Effect::ALL.len()]; CLASS_ROWS];
 
-/// A fault that strikes an operation.
+/// A fault to apply to one operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Strike {
     pub(super) what: FaultKind,
-    /// Random bits that decide its details.
+    /// Random bits that decide the details, such as which sectors are written.
     pub(super) bits: u64,
 }
 
-/// The faults of one shard's disk.
+/// The fault injector of one shard's disk.
 #[derive(Debug)]
 pub struct Injector {
     shard: u16,
@@ -47,7 +46,7 @@ pub struct Injector {
     log: LogLimit,
 }
 
-/// Bounds the log lines about firings.
+/// Rate-limits the log lines about injected faults.
 #[derive(Debug, Default)]
 struct LogLimit {
     since: u64,
@@ -56,7 +55,7 @@ struct LogLimit {
 }
 
 impl LogLimit {
-    /// Whether a line may be written at `now`, and how many were left out before it.
+    /// If a line may be logged at `now`, returns how many were suppressed before it.
     fn allow(&mut self, now: u64) -> Option<u64> {
         if now.saturating_sub(self.since) >= SECOND {
             (self.since, self.lines) = (now, 0);
@@ -84,7 +83,7 @@ impl Injector {
         }
     }
 
-    /// Starts the random stream of `seed`.
+    /// Restarts the random stream from `seed`.
     pub fn reseed(&mut self, seed: u64) {
         self.rng = stream(self.shard, seed);
     }
@@ -94,7 +93,7 @@ impl Injector {
         self.plan.insert(id, fault);
     }
 
-    /// Takes a rule out, if it is there. What it has done stays counted in [`Injector::fired`].
+    /// Removes a rule, if it exists. Its faults stay counted in [`Injector::fired`].
     pub fn remove(&mut self, id: u32) {
         self.plan.remove(id);
     }
@@ -105,24 +104,24 @@ impl Injector {
         self.plan.rules()
     }
 
-    /// Firings by class and effect.
+    /// The faults injected, by class and effect.
     #[must_use]
     pub fn fired(&self) -> &FiredCounts {
         &self.fired
     }
 
-    /// Firings since the start.
+    /// The number of faults injected since the start.
     #[must_use]
     pub fn total(&self) -> u64 {
         self.total
     }
 
-    /// Whether there is nothing to ask.
+    /// Whether there are no rules.
     pub(super) fn is_idle(&self) -> bool {
         self.plan.rules().is_empty()
     }
 
-    /// Shows an operation on the file or directory `path` to the rules.
+    /// Matches an operation on `path` against the rules. Counts, logs and returns the fault that fires, if any.
     pub(super) fn strike(&mut self, op: &DiskOp, class: Option<FileClass>, path: &str) -> Option<Strike> {
         let kind = OpKind::of(op);
         let hit = self.plan.draw(kind, class, path, &mut self.rng)?;
@@ -148,7 +147,7 @@ fn stream(shard: u16, seed: u64) -> Rng {
     Rng::new(mix(seed) ^ u64::from(shard))
 }
 
-/// The bytes an operation is about, for the log.
+/// The position and length of an operation, for the log.
 fn range_of(op: &DiskOp) -> (Option<u64>, Option<u64>) {
     match op {
         DiskOp::Write { pos, bufs, .. } => (Some(*pos), Some(total(bufs) as u64)),
@@ -181,13 +180,13 @@ pub(super) fn flipped(bufs: &[BufSlice], bits: u64) -> BufSlice {
     bytes.freeze()
 }
 
-/// Which byte of `len`, and which bit of it. `len` is not 0.
+/// Picks a byte index below `len`, and a bit mask. `len` must not be 0.
 pub(super) fn flip(len: usize, bits: u64) -> (usize, u8) {
     let mut rng = Rng::new(bits);
     (rng.index(len), 1 << rng.below(8))
 }
 
-/// What lands of a write that tears: any of its sectors. Of several at least one lands and at least one does not.
+/// Picks the sectors that a torn write writes. If there are several, at least one is written and at least one is not.
 fn torn_sectors(sectors: usize, bits: u64) -> Vec<bool> {
     let mut rng = Rng::new(bits);
     let mut landed: Vec<bool> = (0..sectors).map(|_| rng.odds(1, 2)).collect();
@@ -198,17 +197,17 @@ fn torn_sectors(sectors: usize, bits: u64) -> Vec<bool> {
     landed
 }
 
-/// What lands of a write that falls short: its first sectors, not all of them.
+/// Picks the sectors that a short write writes: a proper prefix.
 fn short_sectors(sectors: usize, bits: u64) -> Vec<bool> {
     let landed = Rng::new(bits).index(sectors);
     (0..sectors).map(|at| at < landed).collect()
 }
 
-/// The bytes that lie on the disk after a torn or short write of `new` over `old` (zeros beyond its end): what is to be
-/// written at the same place instead. A short write ends with its last sector that landed, whole blocks when `direct`.
+/// Returns the bytes to write in order to imitate a torn or short write of `new` over `old`. `old` is padded with
+/// zeros. A short write ends after its last written sector, rounded up to a block when `direct`.
 ///
-/// Worked example: 8192 bytes, direct, short with 9 sectors landed: 8192 bytes are written, of which the first 4608 are
-/// new and the rest old. Not direct: 4608 bytes are written.
+/// Example: a direct write of 8192 bytes that is short after 9 sectors gives 8192 bytes, of which the first 4608 are
+/// new and the rest old. A buffered one gives 4608 bytes.
 pub(super) fn remains(what: FaultKind, new: &[BufSlice], old: &[u8], direct: bool, bits: u64) -> BufSlice {
     let bytes = copy(new);
     let sectors = bytes.len().div_ceil(SECTOR);

@@ -1,11 +1,13 @@
 //! The reactor: one io_uring per shard for files, sockets, timers and mailbox.
 //!
-//! A shard's loop is: give the reactor what the core's outbox holds, then [`Reactor::turn`], which enters the kernel
-//! once, waits for a completion or a deadline, and delivers everything that is ready. The reactor decides nothing.
+//! A shard's loop submits the operations in the core's outbox and then calls [`Reactor::turn`], which enters the kernel
+//! once, waits for a completion or a deadline, and delivers what is ready. The reactor makes no policy decisions.
 //!
-//! Invariants: everything the kernel may read or write is owned by the reactor until the final completion; a
-//! completion of an unknown request is counted and does nothing; lost completions end the reactor with an error, and
-//! the process with it. A reactor lives and dies on the thread that made it.
+//! Invariants:
+//! - The reactor owns all memory that the kernel may access, until the final completion.
+//! - A completion for an unknown request is counted and ignored.
+//! - Lost completions stop the reactor with an error, which ends the process.
+//! - A reactor is used and dropped only on the thread that created it.
 
 #![allow(unsafe_code)]
 
@@ -50,7 +52,7 @@ use recv_buffers::RecvBuffers;
 use ring::{Cqe, Kind, Ring, Tag};
 use slab::{Key, Slab};
 
-/// Waits of 50 ms for the kernel to let go at the end.
+/// How many times a dropped reactor waits up to 50 ms for the kernel to finish its operations.
 const DRAIN_ROUNDS: u32 = 100;
 
 /// Settings of a reactor.
@@ -58,23 +60,22 @@ const DRAIN_ROUNDS: u32 = 100;
 pub struct RingConfig {
     /// The data directory; must exist. Paths of disk operations are relative to it.
     pub data_dir: PathBuf,
-    /// Submission queue entries; a power of two. More wait in user space.
+    /// Submission queue entries; a power of two. Further requests wait in user space.
     pub sq_entries: u32,
-    /// Completion queue entries; a power of two. More wait in the kernel.
+    /// Completion queue entries; a power of two. Further completions wait in the kernel.
     pub cq_entries: u32,
-    /// Disk operations given to the kernel at once; those on the journal are not counted.
+    /// The maximum disk operations in the kernel at once. Synced writes and journal syncs may exceed it.
     pub disk_depth: usize,
     /// Receive buffers of the reactor; a power of two up to 32768.
     pub recv_buffers: u16,
     /// Size of a receive buffer, in bytes.
     pub recv_buffer_bytes: u32,
-    /// A turn that has delivered this many bytes from sockets and files leaves the rest to the next one, so that what they set
-    /// off is submitted before more is taken in.
+    /// A turn stops delivering after this many bytes from sockets and files, so that the resulting operations are
+    /// submitted before more input is processed.
     pub turn_bytes: usize,
-    /// Go without what newer kernels and other file systems offer, as if this were Linux 6.1 and a directory without direct I/O:
-    /// for tests of what stands in for it.
+    /// Disables optional kernel features and direct I/O, to test the fallbacks.
     pub plain: bool,
-    /// Shared by the reactors of a data directory: those made with clones of one configuration.
+    /// Shared by all reactors of a data directory, which must be created from clones of one configuration.
     pub syncs: Arc<SharedSyncs>,
 }
 
@@ -96,7 +97,7 @@ impl RingConfig {
     }
 }
 
-/// Why a reactor could not start or cannot go on. The second kind ends the process.
+/// Why a reactor could not start or cannot continue. An error of a running reactor ends the process.
 #[derive(Debug, Error)]
 pub enum RingError {
     /// The kernel refused a ring.
@@ -116,13 +117,13 @@ pub enum RingError {
     DataDir {
         /// The directory.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: std::io::Error,
     },
     /// An auxiliary descriptor or buffer could not be made.
     #[error("{what} failed (errno {errno})")]
     Resource {
-        /// What was asked of the kernel.
+        /// The operation that failed.
         what: &'static str,
         /// The errno.
         errno: i32,
@@ -154,9 +155,9 @@ fn setup_hint(errno: i32) -> &'static str {
 /// What a turn delivers.
 #[derive(Debug)]
 pub enum IoEvent<'a> {
-    /// A disk operation ended.
+    /// A disk operation completed.
     Disk(Completion),
-    /// Something happened on the network.
+    /// A network event.
     Net(NetEvent<'a>),
     /// There may be messages in the mailbox.
     Mail,
@@ -182,11 +183,11 @@ impl Event {
     fn arm(&mut self, ring: &mut Ring) {
         let into = std::ptr::from_mut::<u64>(&mut self.counter).cast();
         let entry = opcode::Read::new(types::Fd(self.fd), into, 8).build();
-        // SAFETY: the counter is on the heap and lives until the ring is drained, or for ever.
+        // SAFETY: the counter is on the heap, and is either freed after the ring is drained or leaked.
         unsafe { ring.push(Tag::single(self.kind), entry) };
     }
 
-    /// Keeps the counter alive for ever: the kernel may still write it.
+    /// Leaks the counter, because the kernel may still write to it.
     fn leak(&mut self) {
         std::mem::forget(std::mem::take(&mut self.counter));
     }
@@ -205,14 +206,14 @@ pub struct Reactor {
     helper: Event,
     net: NetDriver,
     mailbox: Option<Mailbox>,
-    /// Wakes of other rings that are on their way.
+    /// Wake-ups of other rings that are in flight.
     wakes: Slab<Arc<mailbox::Bell>>,
     /// Completions taken from the ring and not dispatched yet.
     cqes: VecDeque<Cqe>,
     turn_bytes: usize,
     grain: usize,
     direct_warned: bool,
-    /// Mail was noticed by a turn that had nobody to tell.
+    /// Whether a mailbox wake-up arrived during [`Disk::run`] and is still to be reported.
     mail_kept: bool,
     /// A ring belongs to the thread that made it.
     not_send: PhantomData<*const ()>,
@@ -260,7 +261,8 @@ impl Reactor {
         })
     }
 
-    /// Makes this reactor the one that wakes for `endpoint`'s mail ([`IoEvent::Mail`]) and sends its wakes.
+    /// Makes this reactor wake up for `endpoint`'s messages ([`IoEvent::Mail`]), and send the wake-ups that `endpoint`
+    /// causes.
     ///
     /// # Panics
     /// When the reactor has an endpoint already.
@@ -275,7 +277,7 @@ impl Reactor {
         self.mailbox = Some(Mailbox { bell, event });
     }
 
-    /// Listens on `addr` with SO_REUSEPORT; the number of the listener and the address bound.
+    /// Listens on `addr` with SO_REUSEPORT. Returns the listener's index and the bound address.
     ///
     /// # Errors
     /// When the address cannot be bound.
@@ -283,7 +285,7 @@ impl Reactor {
         self.net.listen(&mut self.ring, addr)
     }
 
-    /// Accepts nothing more; connections live on.
+    /// Stops accepting connections. Existing ones stay open.
     pub fn stop_listening(&mut self) {
         self.net.stop_listening(&mut self.ring);
     }
@@ -296,12 +298,12 @@ impl Reactor {
         self.net.report_eof();
     }
 
-    /// Takes a network operation; the next turn submits it. Operations on dead connections do nothing.
+    /// Queues a network operation for the next turn. Operations on closed connections are ignored.
     pub fn submit_net(&mut self, op: NetOp) {
         self.net.submit(&mut self.ring, op);
     }
 
-    /// Connections that live.
+    /// The number of open connections.
     #[must_use]
     pub fn connections(&self) -> usize {
         self.net.connections()
@@ -319,21 +321,21 @@ impl Reactor {
         self.ring.stats
     }
 
-    /// What this kernel offers.
+    /// The optional features that this kernel supports.
     #[must_use]
     pub fn features(&self) -> RingFeatures {
         self.ring.features
     }
 
-    /// Whether some file of a direct class had to be opened buffered, because the file system refuses O_DIRECT. The
-    /// journal is then still written with O_DSYNC. Asked once by the broker, which warns.
+    /// Whether a direct I/O file had to be opened buffered, because the file system refuses O_DIRECT. The journal is
+    /// still written with O_DSYNC then.
     #[must_use]
     pub fn direct_io_refused(&self) -> bool {
         self.disk.direct_refused()
     }
 
-    /// From now on the faults of `injector` strike this reactor's disk operations. Meant to be called before the first
-    /// one: files that are open already have no name that a rule could match.
+    /// Installs a fault injector for this reactor's disk operations. Call before the first operation: files that are
+    /// already open have no path for a rule to match.
     pub fn inject(&mut self, injector: Injector) {
         self.disk.set_faults(injector);
     }
@@ -349,16 +351,16 @@ impl Reactor {
         self.disk.pending()
     }
 
-    /// Takes a disk operation; it is submitted by the next turn and completes in this or a later one.
+    /// Queues a disk operation. The next turn submits it, and it completes in that turn or a later one.
     pub fn submit_disk(&mut self, op: OpId, disk_op: DiskOp) {
         self.disk.submit(&mut self.ring, op, disk_op);
     }
 
-    /// One turn: submits everything taken since the last one, waits until something completed or the monotonic time
-    /// `wait_until` (for ever with `None`) has come, and gives all that is ready to `handler`.
+    /// Runs one turn: submits the queued operations, waits for a completion or the monotonic time `wait_until` (no
+    /// deadline with `None`), and passes the ready events to `handler`.
     ///
     /// # Errors
-    /// The ring is dead; nothing more will complete and the process must stop.
+    /// When the ring is dead. Nothing more will complete, and the process must stop.
     pub fn turn(
         &mut self,
         wait_until: Option<u64>,
@@ -407,7 +409,7 @@ impl Reactor {
         Some(Duration::from_nanos(until.saturating_sub(now)))
     }
 
-    /// Turns the wakes that the mailbox's owner caused into requests.
+    /// Submits the wake-ups for receivers that this shard has sent messages to.
     fn send_wakes(&mut self) {
         let Some(mailbox) = &self.mailbox else {
             return;
@@ -427,7 +429,7 @@ impl Reactor {
 
     fn wake_sent(&mut self, key: Key, result: i32) {
         match self.wakes.remove(key) {
-            // The other ring ended or cannot take it: its owner is still asleep.
+            // The other ring has ended or refused the wake-up, so its owner is still asleep.
             Some(bell) if result < 0 => bell.wake_by_event(),
             Some(_) => {}
             None => self.ring.stats.stale += 1,
@@ -441,13 +443,13 @@ impl Reactor {
         self.net.deliver_ready(&mut |event| handler(IoEvent::Net(event)));
     }
 
-    /// Dispatches completions until they are used up or have brought as many bytes as a turn takes.
+    /// Dispatches completions until none are left or they have delivered `turn_bytes`.
     fn dispatch_some(&mut self, handler: &mut dyn FnMut(IoEvent<'_>)) {
         let mut bytes = 0;
         while bytes < self.turn_bytes
             && let Some(cqe) = self.cqes.pop_front()
         {
-            // What was read is checked, which costs about as much as taking it from a socket.
+            // Disk reads count too: verifying the data costs about as much as receiving it from a socket.
             if cqe.tag.kind == Kind::Receive || (cqe.tag.kind == Kind::Disk && self.disk.is_read(cqe.tag.key))
             {
                 bytes += usize::try_from(cqe.result).unwrap_or(0);
@@ -482,7 +484,7 @@ impl Reactor {
                 }
             }
             Kind::WakeSent => self.wake_sent(key, cqe.result),
-            // Nothing but the end of the wait.
+            // These completions only end the wait.
             Kind::Mail | Kind::Ignored => {}
         }
     }
@@ -528,7 +530,7 @@ impl Drop for Reactor {
     fn drop(&mut self) {
         if let Some(mailbox) = &self.mailbox {
             mailbox.bell.set_ring(None);
-            // Whoever was to be woken by this ring must still wake.
+            // Pending wake-ups must still reach their receivers.
             let outgoing = mailbox.bell.take_outgoing();
             outgoing.iter().for_each(|bell| bell.wake_by_event());
             for key in self.wakes.keys() {

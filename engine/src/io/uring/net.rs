@@ -1,14 +1,17 @@
 //! Connections and listeners on the ring.
 //!
-//! Invariants: a connection has at most one receive and one send with the kernel, and its slot is freed only after
-//! both are over; so no completion meets another connection. Bytes go out in the order they were queued. Bytes that
-//! arrived before a pause, a release or the peer's end are delivered before what follows them. After `Closed` or
-//! `Released` an id is dead; operations on dead ids do nothing, since the event may still be on its way to the caller.
+//! Invariants:
+//! - A connection has at most one receive and one send in flight. Its slot is freed only after both complete, so a
+//!   completion never reaches another connection.
+//! - Bytes are sent in the order in which they were queued.
+//! - Bytes that arrived before a pause, a release or EOF are delivered before any later event.
+//! - After `Closed` or `Released` an id is invalid. Operations on it are ignored, because the caller may not have seen
+//!   the event yet.
 //!
-//! A receive is one of three. Usually a multishot one into provided buffers serves. A fill goes straight into the
-//! caller's buffer, which saves copying a large request once more (measured: a fifth of the processor time of a
-//! broker that takes batches of 1 MiB). After a fill one short receive looks at what follows, so that the next fill
-//! finds nothing to cancel; when that was not the beginning of a fill, multishot serves again.
+//! There are three kinds of receive. The default is a multishot receive into provided buffers. A *fill* receives
+//! directly into the caller's buffer, which saves a copy of a large request (a fifth of a broker's CPU time with
+//! batches of 1 MiB). A fill is followed by one short receive, so that another fill has no multishot receive to cancel.
+//! If the caller requests no fill after that, multishot resumes.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -23,31 +26,31 @@ use super::{clock, socket};
 use crate::io::buf::{AppendBuf, BufSlice};
 use crate::io::{ConnId, NetEvent, NetOp, Socket};
 
-/// Most slices one send takes (UIO_MAXIOV is 1024; a shorter vector costs less to import).
+/// The maximum slices per send (UIO_MAXIOV is 1024; a shorter vector costs less to import).
 const MAX_SLICES: usize = 256;
 
-/// A send takes slices until it has this many bytes, so that `Sent` keeps coming while much is queued.
+/// The maximum bytes per send, so that `Sent` events keep coming while a large backlog drains.
 const SEND_BYTES: usize = 256 << 10;
 
 /// Sends of at most this size, such as acknowledgements, never wait for larger ones.
 const SMALL_SEND: usize = 16 << 10;
 
-/// Most bytes of the short receive after a fill: a request's head, and all of a small request.
+/// The size of the short receive after a fill: enough for a request header, or a whole small request.
 const PEEK_BYTES: u32 = 4096;
 
 /// Pause after an accept that failed for lack of descriptors or memory, in nanoseconds.
 const ACCEPT_PAUSE: u64 = 100_000_000;
 
-/// Where a connection is in its life.
+/// The lifecycle state of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// Serves.
+    /// Sends and receives.
     Open,
     /// Sends what is queued, then closes; receives nothing more.
     Flushing,
     /// Sends what is queued and delivers what arrived, then leaves for another shard.
     Releasing,
-    /// Waits for the kernel to let go.
+    /// Waits for the operations in flight to complete.
     Closing,
 }
 
@@ -62,38 +65,38 @@ impl Phase {
     }
 }
 
-/// The state of the one receive.
+/// The state of a connection's receive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Receive {
-    /// Not with the kernel.
+    /// No receive is in flight.
     Off,
     /// The kernel delivers into provided buffers.
     Armed,
     /// The kernel writes into the buffer of the connection's fill.
     Filling,
-    /// Cancelled; its last completion is to come.
+    /// The receive was cancelled, and its final completion is pending.
     Stopping,
 }
 
-/// How the next bytes are received when no fill takes them.
+/// How the next bytes are received if no fill is pending.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Manner {
     /// By a multishot receive.
     Multishot,
-    /// By one short receive: a fill was just over, and more may come.
+    /// By one short receive, because a fill has just completed and another may follow.
     Short,
-    /// The short receive is with the kernel, or over and the caller has not said yet whether a fill follows.
+    /// The short receive is in flight, or it has completed and the caller may still request a fill.
     Looking,
 }
 
-/// A buffer to be filled: `left` more bytes, for which it has room.
+/// A fill in progress. `buf` has room for the `left` bytes that are missing.
 struct Fill {
     buf: AppendBuf,
     left: usize,
 }
 
 impl Fill {
-    /// Takes bytes that arrived in a provided buffer; returns what is left of them.
+    /// Copies the missing bytes from a provided buffer, and returns the excess.
     fn take<'d>(&mut self, data: &'d [u8]) -> &'d [u8] {
         let (ours, rest) = data.split_at(data.len().min(self.left));
         self.buf.append(ours);
@@ -102,7 +105,7 @@ impl Fill {
     }
 }
 
-/// What the kernel reads while a send is in flight.
+/// A connection's send queue, and the memory that the kernel reads during a send.
 struct SendFlight {
     bufs: VecDeque<BufSlice>,
     /// Bytes of the first slice already sent.
@@ -110,7 +113,7 @@ struct SendFlight {
     iovecs: Vec<libc::iovec>,
     message: libc::msghdr,
     in_flight: bool,
-    /// It is in one of the driver's lists of sends.
+    /// Whether the connection is in the driver's `to_send` or `large_sends`.
     is_listed: bool,
 }
 
@@ -161,7 +164,7 @@ impl SendFlight {
         queued - std::mem::take(&mut self.skip)
     }
 
-    /// Takes off `count` bytes that were sent.
+    /// Removes `count` sent bytes from the queue.
     fn advance(&mut self, mut count: usize) {
         while let Some(first) = self.bufs.front() {
             let rest = first.len() - self.skip;
@@ -180,11 +183,11 @@ struct Conn {
     fd: OwnedFd,
     phase: Phase,
     receive: Receive,
-    /// Where the next bytes go, while the kernel or a provided buffer still owes some.
+    /// The pending fill, which takes the next bytes.
     fill: Option<Fill>,
     manner: Manner,
     paused: bool,
-    /// The peer sends no more, and the caller knows.
+    /// Whether the peer has closed its side. Set only with `reports_eof`.
     eof: bool,
     send: Box<SendFlight>,
 }
@@ -199,7 +202,7 @@ impl Conn {
         self.phase = next;
     }
 
-    /// Drops what is queued and makes what the kernel has complete.
+    /// Drops the queued bytes and shuts the socket down, which completes the operations in flight.
     fn begin_close(&mut self) {
         if self.phase == Phase::Closing {
             return;
@@ -215,7 +218,7 @@ impl Conn {
         self.send.bufs.is_empty() && !self.send.in_flight
     }
 
-    /// Whether the caller may well ask for a fill next, so that nothing else is armed before it could.
+    /// Whether the caller may still request a fill. No other receive is armed until it has had the chance.
     fn awaits_caller(&self) -> bool {
         self.manner == Manner::Looking
             && self.phase == Phase::Open
@@ -232,11 +235,11 @@ struct Listener {
     fd: OwnedFd,
     armed: bool,
     open: bool,
-    /// Accepts again at this time, after a failure.
+    /// When to accept again after a failure.
     retry_at: Option<u64>,
 }
 
-/// An event that needs no completion of the kernel.
+/// An event that arises without a kernel completion.
 enum Ready {
     Adopted { conn: ConnId, tag: u64 },
     Closed { conn: ConnId },
@@ -249,9 +252,9 @@ pub(super) struct NetDriver {
     listeners: Vec<Listener>,
     buffers: RecvBuffers,
     ready: VecDeque<Ready>,
-    /// Connections whose next receive waits for what the caller says to the last one.
+    /// Connections whose next receive is deferred until the caller has had the chance to request a fill.
     lull: Vec<Key>,
-    /// Connections that got something to send in this turn, and those that have much.
+    /// Connections with new data to send in this turn, and those whose large sends wait for budget.
     to_send: Vec<Key>,
     large_sends: VecDeque<Key>,
     /// See [`super::Reactor::report_eof`].
@@ -292,7 +295,7 @@ impl NetDriver {
         self.reports_eof = true;
     }
 
-    /// Receives again on the connections that waited for the caller; to be called before the ring is entered.
+    /// Arms the receives that were deferred for the caller. Call before entering the ring.
     pub(super) fn end_lull(&mut self, ring: &mut Ring) {
         while let Some(key) = self.lull.pop() {
             if let Some(conn) = self.conns.get_mut(key).filter(|conn| conn.awaits_caller()) {
@@ -302,7 +305,8 @@ impl NetDriver {
         }
     }
 
-    /// Starts one send per connection. The kernel copies while the ring is entered, so large ones take turns within `budget` bytes.
+    /// Starts one send per connection. The kernel copies the data during `io_uring_enter`, so large sends take turns
+    /// within `budget` bytes.
     pub(super) fn start_sends(&mut self, ring: &mut Ring, mut budget: usize) {
         for key in self.to_send.drain(..) {
             match self.conns.get_mut(key) {
@@ -320,12 +324,12 @@ impl NetDriver {
         }
     }
 
-    /// Connections that live.
+    /// The number of open connections.
     pub(super) fn connections(&self) -> usize {
         self.conns.len()
     }
 
-    /// Whether nothing here can cause an event.
+    /// Whether no connection or listener can produce an event.
     pub(super) fn is_idle(&self) -> bool {
         self.conns.len() == 0 && self.listeners.iter().all(|l| !l.armed) && self.ready.is_empty()
     }
@@ -334,7 +338,7 @@ impl NetDriver {
         !self.ready.is_empty() || !self.large_sends.is_empty()
     }
 
-    /// Delivers what came about without the kernel.
+    /// Delivers the events that arose without a kernel completion.
     pub(super) fn deliver_ready(&mut self, handler: &mut Handler<'_>) {
         while let Some(ready) = self.ready.pop_front() {
             handler(match ready {
@@ -364,7 +368,7 @@ impl NetDriver {
         Ok((index, bound))
     }
 
-    /// Accepts nothing more on any listener; connections live on.
+    /// Stops accepting on all listeners. Existing connections stay open.
     pub(super) fn stop_listening(&mut self, ring: &mut Ring) {
         for (index, listener) in self.listeners.iter_mut().enumerate() {
             listener.retry_at = None;
@@ -378,7 +382,7 @@ impl NetDriver {
         }
     }
 
-    /// When a listener accepts again after a failure.
+    /// The earliest time at which a paused listener accepts again.
     pub(super) fn next_retry(&self) -> Option<u64> {
         self.listeners
             .iter()
@@ -386,7 +390,7 @@ impl NetDriver {
             .min()
     }
 
-    /// Accepts again where the pause is over.
+    /// Resumes the listeners whose pause has ended.
     pub(super) fn retry_accepts(&mut self, ring: &mut Ring, now: u64) {
         for index in 0..self.listeners.len() {
             if self.listeners[index].retry_at.is_some_and(|at| at <= now) {
@@ -473,7 +477,8 @@ impl NetDriver {
         })
     }
 
-    /// Brings what the kernel has to do for a connection in line with the connection's state.
+    /// Arms or cancels receives and schedules a send to match the connection's state. Removes the connection once it
+    /// has finished closing or releasing.
     fn settle(&mut self, ring: &mut Ring, key: Key) {
         let Some(conn) = self.conns.get_mut(key) else {
             return;
@@ -519,7 +524,7 @@ impl NetDriver {
         }
     }
 
-    /// Takes the completion of an accept.
+    /// Handles the completion of an accept.
     pub(super) fn accepted(&mut self, ring: &mut Ring, cqe: Cqe, handler: &mut Handler<'_>) {
         // SAFETY: a result that is not negative is a connection that the kernel just opened for us.
         let socket = (cqe.result >= 0).then(|| unsafe { OwnedFd::from_raw_fd(cqe.result as RawFd) });
@@ -551,7 +556,7 @@ impl NetDriver {
         }
     }
 
-    /// Takes a completion of a receive.
+    /// Handles a completion of a receive.
     pub(super) fn received(&mut self, ring: &mut Ring, cqe: Cqe, handler: &mut Handler<'_>) {
         let key = cqe.tag.key;
         let Some(conn) = self.conns.get_mut(key) else {
@@ -579,7 +584,7 @@ impl NetDriver {
             errno if errno == -libc::ENOBUFS => ring.stats.out_of_buffers += 1,
             errno if [-libc::ECANCELED, -libc::EINTR, -libc::EAGAIN].contains(&errno) => {}
             0 if phase == Phase::Flushing => {}
-            // The next shard reads the end again.
+            // The adopting shard will see the EOF again.
             _ if self.reports_eof && phase == Phase::Releasing => conn.eof = true,
             _ if self.reports_eof && phase == Phase::Open => {
                 conn.eof = true;
@@ -605,7 +610,7 @@ impl NetDriver {
         }
     }
 
-    /// Takes the completion of a send.
+    /// Handles the completion of a send.
     pub(super) fn sent(&mut self, ring: &mut Ring, cqe: Cqe, handler: &mut Handler<'_>) {
         let key = cqe.tag.key;
         let Some(conn) = self.conns.get_mut(key) else {
@@ -638,7 +643,7 @@ impl NetDriver {
         self.settle(ring, key);
     }
 
-    /// Keeps everything the kernel may still use alive for ever.
+    /// Leaks everything that the kernel may still access.
     pub(super) fn leak(&mut self) {
         std::mem::forget(std::mem::replace(&mut self.conns, Slab::new()));
         self.buffers.leak();
@@ -678,7 +683,7 @@ fn arm_fill(ring: &mut Ring, key: Key, conn: &mut Conn) {
     let fd = types::Fd(conn.fd.as_raw_fd());
     let len = u32::try_from(fill.left).unwrap_or(1 << 30);
     let target = fill.buf.spare().as_mut_ptr();
-    // With MSG_WAITALL the kernel itself goes on until all has come.
+    // With MSG_WAITALL the kernel continues until all bytes have arrived.
     let entry = opcode::Recv::new(fd, target, len)
         .flags(libc::MSG_WAITALL)
         .build();
@@ -687,7 +692,7 @@ fn arm_fill(ring: &mut Ring, key: Key, conn: &mut Conn) {
     unsafe { ring.push(Tag::new(Kind::Receive, key), entry) };
 }
 
-/// Takes `count` bytes that the kernel wrote into the fill.
+/// Accounts for `count` bytes that the kernel wrote into the fill buffer.
 fn take_fill(key: Key, conn: &mut Conn, count: usize, handler: &mut Handler<'_>) {
     if let Some(fill) = &mut conn.fill {
         fill.buf.advance(count);
@@ -696,7 +701,7 @@ fn take_fill(key: Key, conn: &mut Conn, count: usize, handler: &mut Handler<'_>)
     end_fill(key, conn, handler);
 }
 
-/// Takes bytes of a provided buffer: what a fill still wants goes there, the rest is delivered.
+/// Handles bytes in a provided buffer. A pending fill takes its share, and the rest is delivered.
 fn take_data(key: Key, conn: &mut Conn, data: &[u8], handler: &mut Handler<'_>) {
     let rest = match &mut conn.fill {
         Some(fill) => fill.take(data),
@@ -728,7 +733,7 @@ fn arm_send(ring: &mut Ring, key: Key, conn: &mut Conn) {
     }
     conn.send.in_flight = true;
     let fd = types::Fd(conn.fd.as_raw_fd());
-    // With MSG_WAITALL the kernel itself goes on after a short send.
+    // With MSG_WAITALL the kernel continues after a short send.
     let flags = libc::MSG_NOSIGNAL | libc::MSG_WAITALL;
     let entry = match conn.send.iovecs.as_slice() {
         [one] => opcode::Send::new(fd, one.iov_base.cast(), one.iov_len as u32)

@@ -1,4 +1,4 @@
-//! The buffers that the kernel picks from when bytes arrive, and the ring through which it gets them.
+//! Provided buffers for socket receives, and the buffer ring that passes them to the kernel.
 //!
 //! Only for sockets: the kernel had a race that gave one buffer to several file reads. A buffer belongs to the
 //! kernel from [`RecvBuffers::give_back`] until the completion that names it, then to us.
@@ -13,7 +13,7 @@ use super::RingError;
 use super::ring::Ring;
 use crate::io::probe::page_size;
 
-/// The only group of a reactor.
+/// The id of a reactor's only buffer group.
 pub(super) const GROUP: u16 = 0;
 
 /// Zeroed, page-aligned memory.
@@ -64,7 +64,7 @@ impl RecvBuffers {
             tail: 0,
         };
         let address = buffers.entries.start.as_ptr() as u64;
-        // SAFETY: the entries stay mapped and in place until after the ring is drained or for ever.
+        // SAFETY: the entries do not move, and are either freed after the ring is drained or leaked.
         let registered = unsafe {
             ring.submitter()
                 .register_buf_ring_with_flags(address, count, GROUP, 0)
@@ -109,7 +109,7 @@ impl RecvBuffers {
         }
     }
 
-    /// Keeps the memory for ever: the kernel may still write it.
+    /// Leaks the memory, because the kernel may still write to it.
     pub(super) fn leak(&mut self) {
         std::mem::forget(std::mem::replace(&mut self.entries, Region::new(1)));
         std::mem::forget(std::mem::replace(&mut self.memory, Region::new(1)));

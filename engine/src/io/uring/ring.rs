@@ -21,11 +21,11 @@ const ENTER_REGISTERED_RING: u32 = 1 << 4;
 const REGISTER_RING_FDS: u32 = 20;
 const UNREGISTER_RING_FDS: u32 = 21;
 
-/// Whose completion it is.
+/// The kind of request that a completion belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum Kind {
-    /// Nobody waits for it: a cancellation, say.
+    /// A request whose result is not needed, such as a cancellation.
     Ignored = 1,
     /// A disk operation.
     Disk,
@@ -35,7 +35,7 @@ pub(super) enum Kind {
     Bell,
     /// Another ring woke this one.
     Mail,
-    /// This ring's wake of another one was delivered or failed.
+    /// A wake-up sent to another ring was delivered or failed.
     WakeSent,
     /// A listener's multishot accept.
     Accept,
@@ -119,7 +119,7 @@ impl Cqe {
     }
 }
 
-/// What this kernel offers beyond the required; each has a slower substitute.
+/// The optional features that this kernel supports. Each has a slower fallback.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RingFeatures {
     /// Completion work runs when the shard asks, not by interrupting it (SINGLE_ISSUER and DEFER_TASKRUN, Linux 6.1).
@@ -160,9 +160,9 @@ pub struct RingStats {
     pub enters: u64,
     /// Requests given to the ring.
     pub submitted: u64,
-    /// Completions taken.
+    /// Completions reaped.
     pub completions: u64,
-    /// Completions whose request is not known (any more); always 0 unless something is broken.
+    /// Completions for unknown requests. A nonzero value indicates a bug.
     pub stale: u64,
     /// Operations submitted again after EINTR, EAGAIN or a short transfer.
     pub resubmitted: u64,
@@ -213,7 +213,7 @@ impl Ring {
         self.ring.submitter()
     }
 
-    /// Requests whose final completion has not been taken.
+    /// The number of requests whose final completion has not been reaped.
     pub(super) fn in_flight(&self) -> usize {
         self.in_flight
     }
@@ -221,7 +221,7 @@ impl Ring {
     /// Queues a request for the next enter.
     ///
     /// # Safety
-    /// Everything that `entry` points to stays where it is, and alive, until the final completion of `tag`.
+    /// All memory that `entry` points to must stay valid and in place until the final completion of `tag`.
     pub(super) unsafe fn push(&mut self, tag: Tag, entry: squeue::Entry) {
         self.in_flight += 1;
         self.stats.submitted += 1;
@@ -239,7 +239,7 @@ impl Ring {
     fn fill(&mut self) -> u32 {
         let mut queue = self.ring.submission();
         while let Some(entry) = self.backlog.front() {
-            // SAFETY: the promise of `push` holds for everything in the backlog.
+            // SAFETY: the contract of `push` holds for every entry in the backlog.
             if unsafe { queue.push(entry) }.is_err() {
                 break;
             }
@@ -257,7 +257,8 @@ impl Ring {
             match self.enter_once(to_submit, wait) {
                 Ok(count) if more && count > 0 => {}
                 Ok(_) => return Ok(()),
-                // EBUSY and EAGAIN: completions must be taken before the kernel takes more; the caller does now.
+                // After EBUSY or EAGAIN the kernel accepts no more until completions are reaped, which the caller does
+                // next.
                 Err(libc::ETIME | libc::EINTR | libc::EBUSY | libc::EAGAIN) => return Ok(()),
                 Err(libc::EBADR) => return Err(RingError::CompletionsLost),
                 Err(errno) => return Err(RingError::Enter { errno }),
@@ -283,8 +284,8 @@ impl Ring {
             None => (self.ring.as_raw_fd(), 0),
         };
         let flags = ENTER_GETEVENTS | ENTER_EXT_ARG | registered;
-        // SAFETY: the descriptor is this ring's; `arg` and the timespec it points to live across the call; what the
-        // submitted entries point to lives by the promise of `push`.
+        // SAFETY: the descriptor is this ring's; `arg` and the timespec it points to live across the call; the contract
+        // of `push` covers the memory that the submitted entries point to.
         let count = unsafe {
             libc::syscall(
                 libc::SYS_io_uring_enter,
@@ -319,7 +320,7 @@ impl Ring {
                 result: entry.result(),
                 flags: entry.flags(),
             };
-            // A wake from another ring answers no request of this one.
+            // A wake-up from another ring completes no request of this one.
             if !cqe.more() && tag.kind != Kind::Mail {
                 self.in_flight = self.in_flight.saturating_sub(1);
             }
@@ -328,8 +329,8 @@ impl Ring {
         Ok(())
     }
 
-    /// Cancels everything and takes completions until the kernel holds nothing more. False when it still does
-    /// after the patience of `rounds` waits of 50 ms. `taken` were reaped and will not be dispatched.
+    /// Cancels all requests and reaps completions until none is in flight. Returns false if some remain after `rounds`
+    /// waits of up to 50 ms. `taken` holds completions that were reaped and will not be dispatched.
     pub(super) fn drain(&mut self, mut taken: VecDeque<Cqe>, rounds: u32) -> bool {
         self.in_flight -= self.backlog.len();
         self.backlog.clear();
@@ -340,7 +341,7 @@ impl Ring {
             if self.enter(Some(Duration::from_millis(50))).is_err() || self.reap(&mut taken).is_err() {
                 return false;
             }
-            // An accepted connection nobody will hear of.
+            // Close accepted connections that will never be delivered.
             for cqe in taken.drain(..) {
                 if cqe.tag.kind == Kind::Accept && cqe.result >= 0 {
                     close_fd(cqe.result);
@@ -381,11 +382,11 @@ pub(super) fn last_errno() -> i32 {
 }
 
 fn close_fd(fd: RawFd) {
-    // SAFETY: the kernel just gave this descriptor to us and nobody else knows it.
+    // SAFETY: the kernel just returned this descriptor, and it has no other owner.
     unsafe { libc::close(fd) };
 }
 
-/// Sets the ring up with the best flags that this kernel takes; whether completion work is deferred.
+/// Sets up the ring with the best flags that this kernel accepts. Also returns whether completion work is deferred.
 fn build(cfg: &RingConfig) -> Result<(IoUring, bool), RingError> {
     type Flags = fn(&mut io_uring::Builder);
     let attempts: [(bool, Flags); 3] = [
@@ -419,7 +420,7 @@ fn build(cfg: &RingConfig) -> Result<(IoUring, bool), RingError> {
     Err(RingError::Setup { errno })
 }
 
-/// Refuses a kernel that lacks something there is no substitute for.
+/// Fails if the kernel lacks a feature that has no fallback.
 fn required(ring: &IoUring) -> Result<Probe, RingError> {
     let params = ring.params();
     if !params.is_feature_nodrop() || !params.is_feature_ext_arg() {

@@ -1,6 +1,6 @@
-//! A table of values that the kernel names by slot and generation.
+//! A table of values that io_uring requests refer to by slot and generation.
 //!
-//! A slot is freed only by its owner, after the final completion; a key of an earlier life finds nothing.
+//! A slot is freed only by its owner, after the final completion. A key of an earlier generation finds nothing.
 
 /// Names a value in a [`Slab`]. The generation has 24 bits, so that a [`Tag`](super::ring::Tag) can carry it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -5,8 +5,8 @@ use std::mem::size_of;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, SocketAddrV6};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
-/// Connections the kernel completes ahead of us; it takes at most `net.core.somaxconn`. Whoever finds no place tries again after a
-/// second, and after a restart all clients come at once.
+/// The listen backlog, which the kernel caps at `net.core.somaxconn`. It is large because all clients reconnect at once
+/// after a restart, and one that finds the backlog full retries only after a second.
 const BACKLOG: i32 = 65_535;
 
 fn check(result: i32) -> io::Result<i32> {
@@ -57,7 +57,7 @@ fn set(fd: &OwnedFd, level: i32, option: i32) -> io::Result<()> {
     check(result).map(drop)
 }
 
-/// Ends both directions: receives and sends in flight complete.
+/// Shuts down both directions, which completes the receives and sends in flight.
 pub(super) fn shut_down(fd: &OwnedFd) {
     // SAFETY: a call on our own descriptor; it touches no memory. Its only failure is a peer that is gone already.
     unsafe { libc::shutdown(fd.as_raw_fd(), libc::SHUT_RDWR) };

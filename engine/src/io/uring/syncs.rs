@@ -31,19 +31,19 @@ impl Handle {
     }
 }
 
-/// Syncs of the file systems on which several shards have files. What a failed one covered is lost to all of them, and the
-/// next one succeeds without it: so none succeeds any more.
+/// Syncs the file systems that the shards share. After one sync has failed, all later ones fail too: the failure may
+/// have lost data of any shard, and the kernel would report success for the next sync without that data.
 #[derive(Debug, Default)]
 pub struct SharedSyncs {
-    /// One at a time: else another one could succeed before the failure is known.
+    /// Serializes syncs. Otherwise one could succeed before a concurrent failure is recorded.
     turn: Mutex<()>,
     failed: AtomicBool,
-    /// Never locked during a system call: shards take this lock.
+    /// Never held during a system call, because shard threads take this lock.
     in_use: Mutex<FileSystems<Arc<Handle>>>,
 }
 
 impl SharedSyncs {
-    /// A sync failed.
+    /// Records that a sync failed.
     pub(super) fn fail(&self) {
         self.failed.store(true, Ordering::SeqCst);
     }
@@ -107,7 +107,7 @@ impl SharedSyncs {
         let mut lacks_descriptors = false;
         for path in directories {
             match self.add_directory(root, path) {
-                // Deleted since, or the operation could not reach it either.
+                // The directory was deleted since, or the operation could not reach it either.
                 Ok(()) | Err(Errno::NOENT | Errno::NOTDIR | Errno::ACCESS | Errno::LOOP) => {}
                 Err(Errno::MFILE | Errno::NFILE) => lacks_descriptors = true,
                 Err(errno) => return Err(self.failed_at(path, errno.into())),

@@ -1,4 +1,4 @@
-//! The reactor on the real kernel.
+//! Tests of the reactor on the real kernel.
 
 mod disk;
 mod faults;
@@ -6,7 +6,7 @@ mod net;
 
 use std::process::Command;
 
-/// All of these tests once more, without what this kernel and file system have and others may lack.
+/// Reruns these tests without optional kernel features and direct I/O.
 #[test]
 fn everything_has_a_substitute() {
     const PLAIN: &str = "RINGFENCE_PLAIN_RING";

@@ -1,4 +1,4 @@
-//! Faults of a plan on real files: what the caller is told, and what lies on the disk.
+//! Injected faults on real files: the result that the caller gets, and the bytes on disk.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ const EIO: DiskError = DiskError::Io(5);
 const BLOCKS: usize = 4;
 const LEN: usize = BLOCKS * 4096;
 
-/// A segment of ones, and then one fault that strikes once.
+/// A segment filled with ones, and a fault that fires once.
 fn struck(fault: Fault) -> (TempDir, Reactor) {
     let dir = TempDir::new().unwrap();
     let mut disk = reactor(dir.path());
@@ -33,7 +33,7 @@ fn always(what: FaultKind) -> Fault {
     Fault::new(what, when).class(FileClass::Segment)
 }
 
-/// The write of twos over the ones: its result, and the sectors then on the disk.
+/// Overwrites the ones with twos. Returns the result, and the value of each sector on disk.
 fn overwrite(disk: &mut Reactor) -> (Result<(), DiskError>, Vec<u8>) {
     let mine = block(2, BLOCKS);
     let result = run(disk, write(0, vec![mine.slice(0..4096), mine.slice(4096..LEN)])).map(|_| ());
@@ -212,7 +212,7 @@ fn same_seed_same_order_same_bytes() {
     assert_eq!(run(), run());
 }
 
-/// Shards share the file system: what a failed sync covered is lost to all of them, and the kernel tells it once.
+/// Shards share the file system. A failed sync may lose data of all of them, but the kernel reports it only once.
 #[test]
 fn no_sync_of_everything_succeeds_after_one_that_failed() {
     for operation in [OpKind::SyncAll, OpKind::Sync] {

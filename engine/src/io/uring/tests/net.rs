@@ -68,7 +68,7 @@ fn turn_until(reactor: &mut Reactor, until: u64) -> VecDeque<Seen> {
     seen
 }
 
-/// Bytes that differ at every place and for every seed.
+/// A byte pattern that varies with position and seed.
 fn pattern(seed: u8, len: usize) -> Vec<u8> {
     (0..len)
         .map(|n| (n as u8).wrapping_mul(31) ^ (n >> 8) as u8 ^ seed)
@@ -391,7 +391,7 @@ fn a_connection_moves_between_shards_without_losing_a_byte() {
     let (send_addr, receive_addr) = std::sync::mpsc::channel();
     let accepting = std::thread::spawn(move || {
         let dir = TempDir::new().unwrap();
-        // With room for a whole stream the kernel may meet its end before it hears of the release.
+        // With buffers for a whole stream, the kernel could reach EOF before the release takes effect.
         let cfg = RingConfig {
             recv_buffers: 16,
             ..config(&dir)
