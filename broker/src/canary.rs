@@ -1,55 +1,58 @@
 //! Canaries: deliberate bugs, each of which breaks one rule of replication, to test that the cluster simulator notices.
 //!
-//! They exist only with the cargo feature `canary`, which also builds the engine's and with which no `ringfence` is built;
-//! without it every hook is a constant `false`. `docs/internals/fault-coverage.md` has the table: canary, rule, timeline.
+//! They exist only with the cargo feature `canary`, which also enables the engine's canaries and prevents building
+//! `ringfence`. Without it every hook is a constant `false`. `docs/internals/fault-coverage.md` lists each canary, the
+//! rule that it breaks, and the test that catches it.
 
 use std::fmt;
 
 /// A deliberate bug, named after what is missing or wrong.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Canary {
-    /// A new follower cuts its log to the watermark it knows, instead of asking its leader.
+    /// A new follower truncates to its own high watermark instead of asking the leader where the logs diverge.
     CutToWatermark,
-    /// Leader epochs of fetches and of their answers are not compared.
+    /// The leader epochs in fetch requests and responses are not checked.
     UnfencedFetch,
-    /// What a follower has synced counts, whatever its epoch and whether or not it is the same as the leader's.
+    /// A follower's durable end counts regardless of its epoch, and of whether its log matches the leader's.
     UnmatchedAck,
-    /// Who has all below the watermark joins the in-sync set, though the epoch began further on.
+    /// A follower joins the ISR on reaching the high watermark, even if that is below the start of the leader's epoch.
     JoinsBelowEpochStart,
-    /// An in-sync set that was asked for no longer counts when no answer came.
+    /// A proposed ISR stops counting although the controller has not responded to it.
     ForgottenProposal,
-    /// An offset beyond the leader's log is out of range before anybody looks where the logs part.
+    /// A fetch offset beyond the leader's log end is rejected as out of range before divergence is checked.
     RangeBeforeDivergence,
-    /// Who left the in-sync set below the minimum may lead on, though the minimum was lowered since.
+    /// A replica that left an ISR below `min.insync.replicas` stays eligible after the minimum is lowered.
     EligibleBelowMinimum,
-    /// A move that is taken back deletes what it had added, though only that is in sync.
+    /// Cancelling a reassignment deletes the added replicas, even if only they are in sync.
     DropsNeededCopy,
-    /// A copy that was dropped and begins anew on the same connection counts for what the last one had.
+    /// A replica that resyncs on the same connection keeps the progress that the leader recorded before the resync.
     DroppedCopyCounts,
-    /// A follower that cuts its log still takes for committed what it knew to be beyond.
+    /// A follower does not lower its high watermark when it truncates.
     WatermarkOutlivesCut,
-    /// A producer that is not known begins with whatever comes first.
+    /// An unknown producer starts at the first sequence that arrives, instead of its lowest.
     StrangersAtOnce,
-    /// When the newest records are lost everywhere, the last replica in sync to come back leads, whoever has more.
+    /// When all replicas have lost their tails, the last ISR member is elected, even if another has a longer log.
     LastBackLeads,
-    /// After a power cut everywhere the first replica in sync leads, though its disk may have lost the last records.
+    /// After a cluster-wide power cut, the first ISR member is elected although its disk may have lost the last
+    /// records.
     CutReplicaLeads,
-    /// A copy that takes no records begins anew while its leader may remember how far it got.
+    /// A fenced replica resyncs within an epoch in which it has fetched, so the leader may remember its old progress.
     AnewWhereItSpoke,
-    /// A controller in office decides on when its store was restored from a backup.
+    /// The active controller keeps making decisions after its metadata store was restored from a backup.
     BackupUnnoticed,
-    /// A leader acknowledges what it took in its session, however long that is over.
+    /// A leader acknowledges records that it accepted during its controller session, even after the session has
+    /// expired.
     AckPastSession,
-    /// A log that begins behind the place where it parts from its leader's goes on at its own start.
+    /// A follower whose log diverges below its log start continues from that log start, which leaves a gap.
     GapBelowStart,
-    /// A replica whose word counts lets go of more than it has to, where it cannot read its log.
+    /// An electable replica that cannot read its log at the truncation point truncates further than necessary.
     DeepCutInSync,
-    /// A controller that is cut off from most brokers decides on.
+    /// A controller that is partitioned from most brokers keeps making decisions.
     DecidesAlone,
 }
 
 impl Canary {
-    /// All of them.
+    /// All variants.
     pub const ALL: [Canary; 19] = [
         Canary::CutToWatermark,
         Canary::UnfencedFetch,
@@ -84,7 +87,7 @@ thread_local! {
     static PRESENT: std::cell::Cell<Option<Canary>> = const { std::cell::Cell::new(None) };
 }
 
-/// All shards on this thread have this bug from now on.
+/// Enables a canary for all shards on this thread, or disables it with `None`.
 #[cfg(feature = "canary")]
 pub fn set(canary: Option<Canary>) {
     PRESENT.set(canary);
@@ -96,14 +99,14 @@ pub(crate) fn has(canary: Canary) -> bool {
     PRESENT.get() == Some(canary)
 }
 
-/// Never: this build has no deliberate bugs.
+/// Always false: this build has no deliberate bugs.
 #[cfg(not(feature = "canary"))]
 #[inline(always)]
 pub(crate) const fn has(_: Canary) -> bool {
     false
 }
 
-/// The canaries that [`Canary`] cannot take: it is exhaustive, so a new variant would break its users.
+/// Further canaries. [`Canary`] is exhaustive, so adding a variant to it would break its users.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Mutant {
@@ -111,13 +114,13 @@ pub enum Mutant {
     ProducerIdsFromDisk,
     /// A start without a clean shutdown is trusted unless the machine rebooted, though the directory may be a snapshot.
     SnapshotTrusted,
-    /// A clone of a running broker's directory passes for a restart of that broker.
+    /// A clone of a running broker's directory is mistaken for a restart of that broker.
     CloneDisplacesOwner,
     /// DeleteRecords is acknowledged before the followers have moved their log starts.
     TrimAckedByLeaderAlone,
     /// An empty follower refuses the batch in which its leader's log starts.
     StartInsideBatchIgnored,
-    /// A replica that cannot truncate below damage keeps its eligibility, and so never may.
+    /// A replica that cannot truncate below damage stays eligible, and so is never allowed to truncate further.
     DamagedStaysEligible,
     /// Each broker applies its own topic defaults.
     BrokersKeepOwnDefaults,
@@ -137,7 +140,8 @@ pub enum Mutant {
     ExhaustedLeaderStays,
     /// `max.message.bytes` of the offsets topic also applies to the stored records that a snapshot repeats.
     LimitAppliesToStoredGroups,
-    /// Followers record only epochs that have records, and count without.
+    /// Followers record only epochs that have records, and count towards the high watermark before they have accepted
+    /// the leader's epoch.
     FollowersSkipEmptyEpochs,
     /// A comparison takes the best candidate, though another replica has accepted a later epoch.
     CandidateBeatsLaterEpoch,
@@ -147,7 +151,7 @@ pub enum Mutant {
     LoneCandidateLeads,
     /// Restored metadata is used without the brokers' copies.
     RestoreIgnoresCopies,
-    /// Retention and compaction go on while brokers are missing that may know newer settings.
+    /// Retention and compaction continue while brokers that may have newer settings are absent.
     RetentionBeforeReconciliation,
 }
 
@@ -157,7 +161,7 @@ thread_local! {
 }
 
 impl Mutant {
-    /// Gives all code on this thread the bug, or takes it away.
+    /// Enables a bug for all code on this thread, or disables it with `None`.
     #[cfg(feature = "canary")]
     pub fn set(mutant: Option<Mutant>) {
         MUTANT.set(mutant);

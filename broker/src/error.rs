@@ -1,8 +1,8 @@
 //! Wire errors: what a client or peer may see, each defined once in the table below.
 //!
-//! Where Kafka has the error, the number and the meaning of "retriable" are Kafka's; numbers of our own begin at
-//! 1000. A number never changes its meaning; new ones are appended. Kafka's clients take numbers that they do not know for
-//! final, so they never see ours: [`WireError::in_kafka`].
+//! Where Kafka has the error, its code and retriability are Kafka's. Ringfence's own codes begin at 1000. A code never
+//! changes its meaning; new ones are appended. Kafka clients treat unknown codes as fatal, so [`WireError::in_kafka`]
+//! maps Ringfence's codes for them.
 
 use ringfence_engine::batch::BatchError;
 use ringfence_engine::error::{AppendError, CommandError, FenceReason, ReadError};
@@ -21,7 +21,7 @@ macro_rules! wire_errors {
             /// Every error, in the order of the table.
             pub const ALL: &[WireError] = &[$(WireError::$variant),*];
 
-            /// The error with this number; `None` for 0 (no error) and for numbers this version does not know.
+            /// The error with this code; `None` for 0 (no error) and for codes that this version does not know.
             #[must_use]
             pub fn from_code(code: i16) -> Option<WireError> {
                 match code {
@@ -38,7 +38,7 @@ macro_rules! wire_errors {
                 }
             }
 
-            /// Cause and next step, for people.
+            /// A human-readable cause and next step.
             #[must_use]
             pub fn message(self) -> &'static str {
                 match self {
@@ -114,11 +114,12 @@ wire_errors! {
 }
 
 impl WireError {
-    /// What a Kafka client is told.
+    /// The error to send to a Kafka client.
     ///
-    /// A disk that is full, overloaded or hangs is `KAFKA_STORAGE_ERROR`: on it the Java client and librdkafka refresh their
-    /// metadata (the leader may have moved to a better disk) and send the batch again, knowing that it was not stored.
-    /// `REQUEST_TIMED_OUT` would say that it may be, `NOT_ENOUGH_REPLICAS` would keep them from looking for another leader.
+    /// A full, overloaded or stalled disk becomes `KAFKA_STORAGE_ERROR`. The Java client and librdkafka then refresh
+    /// their metadata (leadership may have moved to a healthy disk) and resend the batch, knowing that it was not
+    /// stored. `REQUEST_TIMED_OUT` would imply that it may have been stored, and `NOT_ENOUGH_REPLICAS` would not make
+    /// them look for another leader.
     #[must_use]
     pub fn in_kafka(self) -> WireError {
         match self {
@@ -132,7 +133,7 @@ impl WireError {
         }
     }
 
-    /// The number on the wire.
+    /// The error code on the wire.
     #[must_use]
     pub fn code(self) -> i16 {
         self as i16
@@ -194,7 +195,7 @@ impl From<&AppendError> for WireError {
             AppendError::NotNext { .. } => WireError::OffsetOutOfRange,
             AppendError::OutOfOrderSequence { .. } => WireError::OutOfOrderSequenceNumber,
             AppendError::UnknownProducer { full: true, .. } => WireError::UnknownProducerId,
-            // It is to come again: `Strangers` of the shard decide.
+            // Retriable: the shard decides later at which sequence the unknown producer may start.
             AppendError::UnknownProducer { full: false, .. } => WireError::NotLeaderOrFollower,
             AppendError::InvalidProducerEpoch { .. } => WireError::InvalidProducerEpoch,
             AppendError::NoSpace => WireError::DiskFull,

@@ -1,8 +1,9 @@
-//! What a shard's state machine takes and leaves: events, mail, work, outbox.
+//! The inputs and outputs of a shard's state machine: events, inter-thread messages and the outbox.
 //!
-//! Requests reach the machine in one form whatever listener they came from: the home shard (which has the
-//! connection) cuts a request into [`Work`] per owning shard, the owner answers with [`WorkDone`]. For the shard's own
-//! partitions the same structures pass without a mailbox. Control speaks in [`Order`]s and hears [`News`].
+//! Requests have the same form for every listener. The *home* shard, which has the connection, splits a request into
+//! one [`Work`] per shard that owns some of its partitions, and each *owner* responds with [`WorkDone`]. The home
+//! shard's own partitions use the same structures without a mailbox. The control thread sends commands ([`Order`]) to
+//! shards and receives their events ([`News`]).
 
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -22,7 +23,7 @@ use crate::native::{
     ShardStanding,
 };
 
-/// Who sends or gets mail.
+/// The sender or receiver of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Peer {
     /// Another shard of this process.
@@ -31,28 +32,28 @@ pub enum Peer {
     Control,
 }
 
-/// Everything that can happen to a shard.
+/// An input to a shard.
 #[derive(Debug)]
 pub enum Event<'a> {
-    /// On the network.
+    /// A network event.
     Net(NetEvent<'a>),
-    /// A disk operation ended.
+    /// A disk operation completed.
     Disk(Completion),
     /// A message arrived.
     Mail {
-        /// Its sender.
+        /// The sender.
         from: Peer,
-        /// What it says.
+        /// The message.
         mail: Mail,
     },
-    /// Time passed: deadlines are looked at.
+    /// Time has passed; the shard checks its deadlines.
     Tick,
 }
 
 /// What the driver must do after a step.
 #[derive(Debug, Default)]
 pub struct Outbox {
-    /// Operations of the store, in the order they were decided. Its events are consumed within the step.
+    /// The store's disk operations, in order. The store's events are consumed within the step.
     pub disk: store::Outbox,
     /// Operations on connections, in order.
     pub net: Vec<NetOp>,
@@ -67,48 +68,48 @@ pub enum Mail {
     Connection(Box<Handover>),
     /// Home to owner: a part of a request.
     Work(Box<Work>),
-    /// Home to owner: stop waiting, answer with what is there.
+    /// Home to owner: stop waiting and respond with what is available.
     Hurry(CallRef),
-    /// Owner to home: the answer to `Work`.
+    /// Owner to home: the response to `Work`.
     Done(Box<WorkDone>),
-    /// Control to shard.
+    /// Control thread to shard: a command.
     Order(Order),
-    /// Shard to control.
+    /// Shard to control thread: an event or request.
     News(News),
 }
 
-/// A connection on its way to the shard its Hello named.
+/// A connection that is moving to the shard named in its Hello request.
 #[derive(Debug)]
 pub struct Handover {
     /// The descriptor; closed when dropped.
     pub socket: Socket,
-    /// The other end.
+    /// The peer's address.
     pub peer: SocketAddr,
-    /// The Hello; answered by the new shard.
+    /// The Hello request, to which the new shard responds.
     pub hello: HelloRequest,
-    /// Its correlation.
+    /// The correlation id of the Hello request.
     pub correlation: u64,
     /// Bytes received after the Hello.
     pub rest: Vec<u8>,
 }
 
-/// A request at its home shard.
+/// Identifies a request in flight at its home shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct CallRef {
     /// The shard with the connection.
     pub home: ShardId,
-    /// Its number there.
+    /// The request's id on that shard.
     pub call: u64,
 }
 
-/// The part of a request that concerns one owning shard. The numbers beside the items are their places in the request.
+/// The part of a request that one owning shard executes. Each item is paired with its index in the request.
 #[derive(Debug)]
 pub struct Work {
-    /// Whose work it is.
+    /// The request that this is a part of.
     pub call: CallRef,
-    /// Monotonic nanoseconds at which a wait ends.
+    /// The deadline for any wait, in monotonic nanoseconds.
     pub deadline: u64,
-    /// What to do.
+    /// The operation.
     pub kind: WorkKind,
 }
 
@@ -126,32 +127,33 @@ pub enum WorkKind {
         max_bytes: usize,
         parts: Vec<(u32, FetchPartition)>,
     },
-    /// Committed records for another replica, whoever leads. Answered as a fetch.
+    /// Read committed records to repair another replica, even if this one is not the leader. The result is that of a
+    /// fetch.
     Lend(u32, FetchPartition),
-    /// Ends of epochs.
+    /// Look up the end offsets of leader epochs.
     EpochEnd(Vec<(u32, EpochQuestion)>),
-    /// Offsets of times.
+    /// Look up offsets by timestamp.
     ListOffsets(Vec<(u32, OffsetQuestion)>),
-    /// Damage of partitions; scrubs that began at `since_ms` or later count.
+    /// Report the damage of partitions. Only scrubs that began at `since_ms` or later count.
     Inspect {
         inspection: Inspection,
         since_ms: i64,
         parts: Vec<(u32, PartitionId)>,
     },
-    /// What to give up.
+    /// Give up damaged ranges, accepting the loss.
     Repair(Vec<(u32, RepairOrder)>),
-    /// Records to delete from the front.
+    /// Delete records by advancing the log start.
     DeleteRecords(Vec<(u32, RecordsCut)>),
-    /// Who writes.
+    /// Describe the producers of partitions.
     Producers(Vec<(u32, PartitionId)>),
 }
 
-/// The answer to [`Work`].
+/// The response to [`Work`].
 #[derive(Debug)]
 pub struct WorkDone {
-    /// Whose work it was.
+    /// The request that the work was a part of.
     pub call: CallRef,
-    /// What came of it.
+    /// The results.
     pub result: WorkResult,
 }
 
@@ -176,98 +178,102 @@ pub enum WorkResult {
     Producers(Vec<(u32, PartitionProducers)>),
 }
 
-/// From the control thread to a shard.
+/// A command from the control thread to a shard.
 #[derive(Debug)]
 pub enum Order {
-    /// Take these topics over into the catalogue; lead the partitions of this shard from `epoch` on, making missing
-    /// ones; apply changed settings. Answered by [`News::Ordered`] when every new epoch is durable.
+    /// Add or update these topics in the catalog, create this shard's missing partitions, lead them from `epoch` on,
+    /// and apply changed settings. The shard responds with [`News::Ordered`] once every new epoch is durable.
     Topics {
         token: u64,
         epoch: LeaderEpoch,
         topics: Vec<Arc<Topic>>,
     },
-    /// Drop this shard's part of these partitions; with `forget` there is no such topic any more. Answered by
-    /// [`News::Ordered`] when every drop is durable.
+    /// Delete those of these partitions that this shard owns. With `forget`, the topic itself is deleted. The shard
+    /// responds with [`News::Ordered`] once every deletion is durable.
     Drop {
         token: u64,
         topic: TopicId,
         partitions: Vec<u32>,
         forget: bool,
     },
-    /// Tell how far this shard's part of these replicas goes, with [`News::Ends`].
+    /// Report the log ends of those of these replicas that this shard owns, with [`News::Ends`].
     Ends(Vec<PartitionId>),
-    /// The brokers of the cluster, this one among them, and which of them is the controller.
+    /// The brokers of the cluster, including this one, and the controller.
     Brokers {
         brokers: Vec<BrokerInfo>,
         controller: NodeId,
     },
-    /// Bytes per second that the cluster grants the whole node for replicas outside the in-sync sets; 0 leaves it to the node's own
-    /// setting.
+    /// The cluster's replication throttle for replicas outside the ISR, in bytes per second for the whole broker. With
+    /// 0, the broker's own setting applies.
     Throttle(u64),
-    /// Until this monotonic nanosecond the controller waits for the node. Later it may have others lead. Comes first before the shard
-    /// listens, as a word that there is a cluster.
+    /// The broker's controller session lasts until this monotonic time, in nanoseconds. After that, the controller may
+    /// elect other leaders. The first such command precedes listening, and tells the shard that it is part of a
+    /// cluster.
     InSession { until: u64 },
-    /// The answer to [`News::Dial`]; `None` when nobody answered there.
+    /// The response to [`News::Dial`]; `socket` is `None` if the connection failed.
     Dialed {
         node: u32,
         shard: ShardId,
         socket: Option<Socket>,
     },
-    /// Producer ids for this shard alone, already durable as given out.
+    /// Producer ids for this shard alone. Their allocation is already durable.
     ProducerIds(Range<i64>),
-    /// No producer ids can be given out now; those who wait are refused.
+    /// No producer ids are available now, so waiting requests are refused.
     NoProducerIds,
-    /// The answer to [`News::Admin`].
+    /// The response to [`News::Admin`].
     Answer {
         call: u64,
         response: Box<Response<BufSlice>>,
     },
-    /// Tell how shard and partitions stand, with [`News::Report`].
+    /// Report the status of the shard and its partitions, with [`News::Report`].
     Report { token: u64 },
-    /// The node stops when others have taken over: copy only what it has to. *A replica that has left the in-sync set is in step; its new
-    /// leader asks for it to come back, and it is gone. Until the controller has answered, acknowledgements wait for it.*
+    /// Controlled shutdown has begun: replicate only what is required. Otherwise a replica that has left the ISR would
+    /// stay caught up, and its new leader would propose adding it back just as the broker stops. Acknowledgements would
+    /// then wait for that replica until the controller responds.
     Leave,
-    /// Finish what is begun, then stop the store.
+    /// Finish the work in progress, then stop the store.
     Stop,
 }
 
-/// From a shard to the control thread.
+/// An event or request from a shard to the control thread.
 #[derive(Debug)]
 pub enum News {
-    /// A request that control serves.
+    /// A client request that the control thread serves.
     Admin {
         call: u64,
         request: Box<Request<BufSlice>>,
     },
-    /// An order is done; these partitions failed.
+    /// A command has completed, except for the partitions in `failed`.
     Ordered {
         token: u64,
         failed: Vec<(PartitionId, CommandError)>,
     },
-    /// The shard follows partitions that this shard of another node leads, and needs a connection to it.
+    /// The shard needs a connection to `shard` of broker `node`, which leads partitions that it follows.
     Dial { node: u32, shard: ShardId },
-    /// The leader of a partition asks for another in-sync set than the record of this version has.
+    /// Asks the controller to change the ISR that the partition has at `partition_epoch`. A leader proposes a new ISR;
+    /// a follower sends an empty one to remove itself.
     AlterIsr {
         partition: PartitionId,
         leader_epoch: LeaderEpoch,
         partition_epoch: u32,
-        /// Nodes, and the life each was heard of in; 0 where that is the record's.
+        /// The proposed members, each with the boot generation in which it reported its progress; 0 if the leader knows
+        /// it only from the stored ISR.
         isr: Vec<(u32, u64)>,
     },
-    /// The answer to [`Order::Ends`].
+    /// The response to [`Order::Ends`].
     Ends(Vec<ReplicaEnd>),
     /// The shard needs producer ids.
     ProducerIdsWanted,
-    /// The answer to [`Order::Report`].
+    /// The response to [`Order::Report`].
     Report {
         token: u64,
         shard: ShardStanding,
         partitions: Vec<PartitionStanding>,
     },
-    /// The shard takes no writes any more.
+    /// The shard is fenced and accepts no more writes.
     Fenced(FenceReason),
-    /// These partitions take no records: the start found them damaged, or writing their files failed.
+    /// These partitions accept no records, because recovery found them damaged or a write to their files failed.
     Suspect(Vec<PartitionId>),
-    /// Somebody accepted the loss in this one: it takes records again.
+    /// An operator has accepted this partition's data loss, so it accepts records again.
     Sound(PartitionId),
 }

@@ -1,15 +1,15 @@
-//! The runtime of everything that is no shard: control thread, client library, commands.
+//! The async runtime for code outside the shards: the control thread, the client library and the command line.
 //!
-//! One thread of tokio. Its sockets are read when they are ready, so no buffer is ever in the kernel's hands when a task ends: *tokio-uring
-//! 0.5 frees the buffers of reads that are under way before it cancels them; a broker that stopped while its controller spoke wrote over its
-//! own memory*.
+//! It is a single-threaded tokio runtime. Its I/O is readiness-based, so the kernel never holds a buffer when a task is
+//! dropped. tokio-uring 0.5 is not safe here: it frees the buffers of reads in flight before it cancels them, which
+//! corrupts memory if data arrives during shutdown.
 
 use std::io;
 
 use tokio::runtime::Builder;
 use tokio::task::LocalSet;
 
-/// Runs `future` on this thread, and what it spawns with [`tokio::task::spawn_local`] until it ends.
+/// Runs `future` to completion on this thread. Tasks spawned with [`tokio::task::spawn_local`] run until then.
 ///
 /// # Errors
 /// When the runtime cannot be set up: there are no descriptors left.

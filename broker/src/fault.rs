@@ -1,7 +1,7 @@
 //! Fault plans: read from TOML or the wire, checked, and turned into the engine's faults.
 //!
-//! A rule that can never fire, or means something else than it says, is refused with what is allowed. Nothing here
-//! injects anything: that is the engine's `io/uring/inject.rs`, below the core.
+//! A rule that can never fire, or that is ambiguous, is refused with an error that says what is allowed. The injection
+//! itself is in the engine's `io/uring/inject.rs`.
 
 use ringfence_engine::io::FileClass;
 use ringfence_engine::io::fault::{CERTAIN, Effect, Fault, FaultError, OpKind, When};
@@ -11,16 +11,16 @@ use thiserror::Error;
 
 use crate::native::FaultRule;
 
-/// Most rules a plan may have.
+/// The maximum number of rules in a plan.
 pub const MAX_RULES: usize = 64;
 
 /// Longest stall, in milliseconds: ten minutes.
 pub const MAX_STALL_MS: u32 = 600_000;
 
-/// Longest text that a path is compared with.
+/// The maximum length of a rule's path filter, in bytes.
 const MAX_PATH: usize = 255;
 
-/// Seed of a plan that names none.
+/// The seed of a plan that sets none.
 pub const DEFAULT_SEED: u64 = 1;
 
 /// Why a rule is refused.
@@ -51,23 +51,23 @@ pub enum PlanError {
     TooMany(usize),
 }
 
-/// A rule in both forms.
+/// A validated rule, in its external and its engine form.
 #[derive(Debug, Clone)]
 pub struct PlannedFault {
-    /// In words.
+    /// The rule as the user wrote it.
     pub rule: FaultRule,
-    /// For the engine.
+    /// The rule as the engine applies it.
     pub fault: Fault,
 }
 
 /// A seed and its rules.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// Whether the plan itself names its seed.
+    /// Whether the plan sets its seed explicitly.
     pub seeded: bool,
-    /// Where the shards' random streams start.
+    /// The seed of the shards' random streams.
     pub seed: u64,
-    /// In the order in which they are asked.
+    /// The rules, in evaluation order.
     pub faults: Vec<PlannedFault>,
 }
 
@@ -126,7 +126,7 @@ impl RuleFile {
     }
 }
 
-/// A probability in millionths.
+/// Converts a probability to millionths.
 ///
 /// # Errors
 /// When it is not above 0 and at most 1.
@@ -138,10 +138,10 @@ pub fn per_million(probability: f64) -> Result<u32, RuleError> {
     Ok(millionths as u32)
 }
 
-/// How often at most, as a rule says it.
+/// Converts an optional limit on firings to its form in a rule, where 0 means unlimited.
 ///
 /// # Errors
-/// When it is never.
+/// When the limit is `Some(0)`.
 pub fn bound(times: Option<u64>) -> Result<u64, RuleError> {
     match times {
         Some(0) => Err(RuleError::Times),
@@ -153,7 +153,7 @@ impl PlannedFault {
     /// Checks a rule.
     ///
     /// # Errors
-    /// What is wrong with it, and what is allowed.
+    /// When the rule is invalid; the error says what is allowed.
     pub fn new(rule: FaultRule) -> Result<PlannedFault, RuleError> {
         let effect = Effect::from_name(&rule.effect)?;
         let named = |text: &str| Some(text.to_owned()).filter(|text| !text.is_empty());
@@ -199,7 +199,7 @@ impl Plan {
     /// Reads a plan file.
     ///
     /// # Errors
-    /// Which rule is wrong, and what is allowed.
+    /// When the TOML or a rule is invalid; the error names the rule and says what is allowed.
     pub fn from_toml(text: &str) -> Result<Plan, PlanError> {
         let file: PlanFile = toml::from_str(text)?;
         if file.fault.len() > MAX_RULES {
@@ -221,7 +221,7 @@ impl Plan {
     }
 }
 
-/// The rule in one line, for logs and people.
+/// Describes the rule in one line, for logs and command output.
 #[must_use]
 pub fn sentence(rule: &FaultRule) -> String {
     let any = |word: &str, any: &str| match word {

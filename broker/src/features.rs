@@ -12,7 +12,7 @@ pub(crate) struct FeatureLevel(u64);
 impl FeatureLevel {
     /// The broker coordinates groups and protects `__consumer_offsets`.
     pub(crate) const GROUPS: FeatureLevel = FeatureLevel(1);
-    /// The broker compacts topics. One that does not would apply retention to them.
+    /// The broker compacts topics. An older broker would apply retention to them instead.
     pub(crate) const COMPACTION: FeatureLevel = FeatureLevel(2);
     const CURRENT: FeatureLevel = FeatureLevel::COMPACTION;
 

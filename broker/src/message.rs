@@ -1,4 +1,4 @@
-//! The messages between shards that the public [`crate::event::Mail`] cannot take, as it is exhaustive.
+//! Further messages between shards. The public [`crate::event::Mail`] is exhaustive, so it cannot gain variants.
 
 use ringfence_engine::io::ConnId;
 use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId};
@@ -21,14 +21,14 @@ pub struct Envelope(pub(crate) Message);
 pub(crate) enum Message {
     /// From the shell.
     Security(Box<SecurityEvent>),
-    /// To the coordinator.
+    /// A request to the group coordinator.
     Group(Ticket, Box<GroupCall>),
-    /// Its response to a call.
+    /// The group coordinator's response.
     GroupDone(u64, Box<GroupResult>),
-    /// To an owner: report once when these partitions are no longer as seen.
+    /// Asks the owning shard to send `Changed` once, when any of these partitions differs from the given state.
     Watch(Watcher, Vec<(PartitionId, Seen)>),
     Unwatch(Watcher),
-    /// That report.
+    /// The watched partitions that have changed.
     Changed(ConnId, Vec<PartitionId>),
 }
 
@@ -39,7 +39,7 @@ pub(crate) struct Watcher {
     pub(crate) conn: ConnId,
 }
 
-/// What a consumer knows of a partition.
+/// The state of a partition as a consumer last saw it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Seen {
     pub(crate) epoch: Option<LeaderEpoch>,
@@ -47,7 +47,7 @@ pub(crate) struct Seen {
     pub(crate) log_start: i64,
 }
 
-/// What a shard needs other threads for.
+/// Security work that a shard hands to other threads.
 #[derive(Debug)]
 pub(crate) enum SecurityCall {
     Check {
@@ -73,7 +73,7 @@ pub(crate) struct AdminCall {
 #[derive(Debug)]
 pub(crate) enum SecurityEvent {
     State(Arc<SecurityState>),
-    /// Comes before the connection's first byte.
+    /// Delivered before the connection's first byte.
     Identified {
         conn: ConnId,
         listener: u16,

@@ -1,15 +1,15 @@
-//! Space of the file systems that hold the segments and the journal, as the control thread saw it last: shards must not
-//! ask the kernel, which may wait for a disk.
+//! Space on the file systems of the segments and the journal, as last sampled by the control thread. Shards must not
+//! query it themselves, because the system call may block on the disk.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use ringfence_engine::store::Shortage;
 use rustix::fs::StatVfs;
 
-/// A write that lacks space although so much is free has met a quota, or the space was freed just now.
+/// If a write fails for lack of space while this much is free, it has hit a quota, or the space was freed just now.
 const AMPLE_BYTES: u64 = 128 << 20;
 
-/// How much there is. All zero until somebody looked.
+/// Total and free disk space. All zero until the first sample.
 #[derive(Debug, Default)]
 pub struct DiskSpace {
     pub(crate) segments: Usage,
@@ -22,13 +22,13 @@ impl DiskSpace {
         self.segments.set(total, free);
     }
 
-    /// Both, when they are known.
+    /// The total and free bytes of the segments' file system, if known.
     #[must_use]
     pub fn get(&self) -> Option<(u64, u64)> {
         self.segments.get()
     }
 
-    /// The cause of a shortage, as exactly as the file system tells it, and the next step.
+    /// Describes the cause of a shortage, as precisely as the file system reports it, and the next step.
     pub(crate) fn explain(&self, shortage: Shortage) -> String {
         match shortage {
             Shortage::Space => self.segments.explain("its disk"),
@@ -47,7 +47,7 @@ pub(crate) struct Usage {
 }
 
 impl Usage {
-    /// Takes what the file system of the directory `name` reports. Some report no blocks, or no inodes.
+    /// Records a sample for the file system of the directory `name`. Some file systems report no block or inode counts.
     pub(crate) fn update(&self, name: &str, stat: &StatVfs) {
         let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
         self.set(bytes(stat.f_blocks), bytes(stat.f_bavail));

@@ -1,8 +1,8 @@
 //! Counters, gauges and histograms of a shard.
 //!
-//! The shard's thread is the only writer; anyone may read at any time, without stopping the data path. All accesses
-//! are relaxed: each figure is exact, figures among each other may be a moment apart. Each metric is defined once, in
-//! the table below; /metrics and ClusterInfo derive from it.
+//! The shard's thread is the only writer. Any thread may read at any time, without blocking the data path. All accesses
+//! are relaxed: each value is exact, but different values may be from slightly different moments. Each metric is
+//! defined once, in the table below; /metrics and ClusterInfo derive from it.
 
 mod recent;
 
@@ -19,7 +19,7 @@ use crate::native::Api;
 use crate::timeline::EventLog;
 pub(crate) use recent::RecentLatency;
 
-/// A number that its shard changes and others read.
+/// A metric value that its shard writes and other threads read.
 #[derive(Debug, Default)]
 pub struct Figure(AtomicU64);
 
@@ -29,7 +29,7 @@ impl Figure {
         self.set(self.get().wrapping_add(n));
     }
 
-    /// Takes `n` away, not below 0.
+    /// Subtracts `n`, saturating at 0.
     pub fn sub(&self, n: u64) {
         self.set(self.get().saturating_sub(n));
     }
@@ -46,7 +46,7 @@ impl Figure {
     }
 }
 
-/// One figure per item of a table.
+/// One metric value per label.
 #[derive(Debug)]
 pub struct Group<const N: usize>([Figure; N]);
 
@@ -64,16 +64,17 @@ impl<const N: usize> std::ops::Deref for Group<N> {
     }
 }
 
-/// Why a replica let go of records that it had.
+/// Why a replica truncated its log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CutCause {
-    /// They parted from their leader's.
+    /// The log diverged from the leader's.
     Diverged,
-    /// An epoch began here and no record followed: only its place in the table of epochs went.
+    /// Only a leader epoch without records was removed from the epoch table.
     EmptyEpoch,
-    /// Nothing of the log was the leader's, or the leader has deleted what follows it: it began anew.
+    /// A full resync: the log had nothing in common with the leader's, or the leader has deleted the records that
+    /// follow it.
     BegunAnew,
-    /// The copy took no records any more, and is filled again from its leader.
+    /// The replica was fenced, and is resynced from its leader.
     Suspect,
 }
 
@@ -86,7 +87,7 @@ impl CutCause {
         CutCause::Suspect,
     ];
 
-    /// Its label.
+    /// The metric label.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -98,7 +99,7 @@ impl CutCause {
     }
 }
 
-/// Whether a figure only grows.
+/// The type of a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// Only grows.
@@ -107,18 +108,18 @@ pub enum Kind {
     Gauge,
 }
 
-/// Definition of one figure.
+/// The definition of one metric.
 #[derive(Debug)]
 pub struct Metric {
     /// Name without prefix; with its unit at the end.
     pub name: &'static str,
-    /// Meaning.
+    /// The help text.
     pub help: &'static str,
     /// Counter or gauge.
     pub kind: Kind,
-    /// Told for each shard, because a sum would say nothing.
+    /// Whether the metric is exported per shard, because a sum would be meaningless.
     pub by_shard: bool,
-    /// Reads it.
+    /// Reads the value.
     pub get: fn(&ShardStats) -> u64,
 }
 
@@ -139,33 +140,34 @@ macro_rules! figures {
             shortage: Mutex<Option<Shortage>>,
         }
 
-        /// Figures of one shard.
+        /// The metrics of one shard.
         #[derive(Debug, Default)]
         pub struct ShardStats {
             $(#[doc = $help] pub $field: Figure,)*
-            /// Monotonic nanoseconds at which the shard last looked at its clock; 0 before it does.
+            /// The monotonic time in nanoseconds at which the shard last read its clock; 0 before the first time.
             pub turned_at: Figure,
-            /// Monotonic nanoseconds since which the disk hangs beyond the limit; 0 when it does not.
+            /// The monotonic time in nanoseconds at which the current disk stall began; 0 if there is none.
             pub stalled_since: Figure,
-            /// What other nodes lack of the partitions led here.
+            /// The lag of the followers of the partitions led here.
             pub followers: Followers,
             /// Requests by api, in the order of [`Api::ALL`].
             pub requests: Group<{ Api::ALL.len() }>,
             /// Errors sent, by code, in the order of [`WireError::ALL`].
             pub errors: Group<{ WireError::ALL.len() }>,
-            /// Logs cut, by cause, in the order of [`CutCause::ALL`].
+            /// Log truncations by cause, in the order of [`CutCause::ALL`].
             pub cuts: Group<{ CutCause::ALL.len() }>,
-            /// Bytes of records that went with them.
+            /// Bytes of records removed by those truncations.
             pub cut_bytes: Group<{ CutCause::ALL.len() }>,
-            /// Faults that fired, by class of file and effect, as the engine's `FiredCounts` has them in rows.
+            /// Injected faults by file class and effect: the engine's `FiredCounts`, flattened row by row.
             pub fault_hits: Group<{ CLASS_ROWS * Effect::ALL.len() }>,
-            /// From the whole request received to the answer handed to the socket, for produce with acks.
+            /// The time from receiving a whole produce request to handing its response to the socket. Excludes
+            /// `acks=0`.
             pub produce_latency: Histogram,
             /// From submission to completion of journal writes.
             pub journal_write_latency: Histogram,
         }
 
-        /// Every figure of [`ShardStats`] that is a single number.
+        /// Every metric of [`ShardStats`] that is a single number.
         pub const METRICS: &[Metric] = &[$(Metric {
             name: stringify!($field),
             help: $help,
@@ -290,28 +292,28 @@ figures! {
     Gauge journal_write_p99_us by shard "99th percentile of journal writes in the last 5 to 10 s, estimated from the histogram.";
 }
 
-/// What a node lacks of the partitions that a shard leads.
+/// One follower's lag on the partitions that a shard leads.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct FollowerLag {
-    /// The node.
+    /// The follower's node id.
     pub node: u32,
-    /// Partitions of which it lacks something, or is not heard.
+    /// The number of partitions on which the follower lags or is not fetching.
     pub partitions: u64,
-    /// Of one partition at most: records, bytes, and milliseconds since it had everything.
+    /// The largest lag on one partition, in records.
     pub max_records: u64,
-    /// See `max_records`.
+    /// The largest lag on one partition, in bytes.
     pub max_bytes: u64,
-    /// See `max_records`.
+    /// The longest time since the follower was caught up on a partition, in milliseconds.
     pub max_ms: u64,
-    /// Of all partitions together.
+    /// The total lag over all partitions, in bytes.
     pub bytes: u64,
 }
 
-/// Reads one figure of a [`FollowerLag`].
+/// Reads one metric of a [`FollowerLag`].
 type ReadLag = fn(&FollowerLag) -> u64;
 
 impl FollowerLag {
-    /// The figures: name, meaning, and how to read it.
+    /// The lag metrics: name, help text and accessor.
     pub const FIGURES: [(&str, &str, ReadLag); 5] = [
         (
             "follower_lagging_partitions",
@@ -340,7 +342,7 @@ impl FollowerLag {
         ),
     ];
 
-    /// Adds what the same node lacks elsewhere.
+    /// Merges in the same follower's lag on other partitions.
     pub fn add(&mut self, other: &FollowerLag) {
         self.partitions += other.partitions;
         self.max_records = self.max_records.max(other.max_records);
@@ -350,20 +352,21 @@ impl FollowerLag {
     }
 }
 
-/// Lags by node, as their shard published them last.
+/// The lag of each follower, as last published by the shard.
 // Also holds the private metrics: it is the only field of `ShardStats` whose layout may change.
 #[derive(Debug, Default)]
 pub struct Followers(Mutex<Arc<[FollowerLag]>>, PrivateStats);
 
 impl Followers {
-    /// Takes newer ones over. The shard never waits for a reader: it will tell the next ones soon.
+    /// Publishes new lags. The update is skipped if a reader holds the lock: the shard must not block, and publishes
+    /// again soon.
     pub fn set(&self, lags: impl IntoIterator<Item = FollowerLag>) {
         if let Ok(mut told) = self.0.try_lock() {
             *told = lags.into_iter().collect();
         }
     }
 
-    /// The lags, by rising node.
+    /// The lags, sorted by node id.
     #[must_use]
     pub fn get(&self) -> Arc<[FollowerLag]> {
         let told = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -382,7 +385,7 @@ pub const BOUNDS: [u64; 20] = {
     bounds
 };
 
-/// Counts of durations by size.
+/// A histogram of durations.
 #[derive(Debug, Default)]
 pub struct Histogram {
     buckets: [Figure; BOUNDS.len() + 1],
@@ -397,7 +400,7 @@ impl Histogram {
         self.sum.add(nanos);
     }
 
-    /// Counts per bucket (not cumulated; the last is "longer than every bound") and the sum in nanoseconds.
+    /// The counts per bucket (not cumulative; the last is the overflow bucket) and the sum in nanoseconds.
     #[must_use]
     pub fn read(&self) -> ([u64; BOUNDS.len() + 1], u64) {
         (std::array::from_fn(|at| self.buckets[at].get()), self.sum.get())
@@ -434,13 +437,13 @@ impl ShardStats {
         }
     }
 
-    /// Counts a log that was cut, and the bytes of its records that went.
+    /// Counts a log truncation, and the bytes of records that it removed.
     pub fn cut(&self, cause: CutCause, bytes: u64) {
         self.cuts[cause as usize].add(1);
         self.cut_bytes[cause as usize].add(bytes);
     }
 
-    /// Counts an error on its way to a client.
+    /// Counts an error sent to a client.
     pub fn error(&self, error: WireError) {
         if let Some(at) = WireError::ALL.iter().position(|known| *known == error) {
             self.errors[at].add(1);
@@ -454,7 +457,7 @@ impl ShardStats {
 }
 
 impl ShardStats {
-    /// Takes the figures of the fault plan over.
+    /// Publishes the fault injector's metrics.
     pub fn publish_faults(&self, injector: &Injector) {
         self.fault_injection.set(1);
         self.fault_rules.set(injector.rules().len() as u64);
@@ -465,7 +468,7 @@ impl ShardStats {
         }
     }
 
-    /// Takes the ring's figures over.
+    /// Publishes the ring's metrics.
     pub fn publish_ring(&self, ring: &RingStats) {
         self.ring_enters.set(ring.enters);
         self.ring_requests.set(ring.submitted);
@@ -474,7 +477,7 @@ impl ShardStats {
         self.accept_errors.set(ring.accept_errors);
     }
 
-    /// What keeps the shard from taking new records.
+    /// The resource shortage that makes the shard refuse new records, if any.
     pub(crate) fn shortage(&self) -> Option<Shortage> {
         *self
             .private()
@@ -492,7 +495,7 @@ impl ShardStats {
             .unwrap_or_else(PoisonError::into_inner) = shortage;
     }
 
-    /// Takes over how long the disk takes, and what it lacks.
+    /// Publishes the metrics for disk stalls and resource shortages.
     pub fn publish_stalls(&self, store: &Store, now: u64) {
         let (watch, stalled) = (store.stall_watch(), store.stalled());
         let oldest = store.oldest_journal_write();
@@ -507,7 +510,7 @@ impl ShardStats {
             .set(stalled.map_or(0, |wait| wait.since.max(1)));
     }
 
-    /// Takes the store's figures over.
+    /// Publishes the store's metrics.
     pub fn publish_store(&self, store: &Store, gauges: &StoreGauges) {
         self.publish_cleaner(store);
         let (stats, commit) = (store.stats(), store.commit_stats());

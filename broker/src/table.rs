@@ -1,13 +1,13 @@
-//! Numbered items whose numbers are never used twice: slot in the low half, generation in the high half.
+//! A slab with generational ids: the slot is in the low half of an id, and the generation in the high half.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, DefaultHasher};
 
-/// A map whose order depends on nothing but what was put in, so that the same events lead to the same steps. Its hash
-/// has no secret: not for keys that clients choose.
+/// A hash map whose iteration order depends only on the operations applied, which keeps the state machines
+/// deterministic. Its hash is unkeyed, so do not use it for keys that clients choose.
 pub(crate) type Map<K, V> = HashMap<K, V, BuildHasherDefault<DefaultHasher>>;
 
-/// Items by number.
+/// Items by id. The id of a removed item is not reused.
 #[derive(Debug)]
 pub(crate) struct Table<T> {
     slots: Vec<(u32, Option<T>)>,
@@ -24,7 +24,7 @@ impl<T> Default for Table<T> {
 }
 
 impl<T> Table<T> {
-    /// Stores an item and numbers it.
+    /// Stores an item and returns its id.
     pub(crate) fn insert(&mut self, item: T) -> u64 {
         if let Some(slot) = self.free.pop() {
             let (generation, place) = &mut self.slots[slot as usize];
@@ -42,18 +42,16 @@ impl<T> Table<T> {
         (self.slots.get(slot)?.0 == (key >> 32) as u32).then_some(slot)
     }
 
-    /// The item with this number.
     pub(crate) fn get_mut(&mut self, key: u64) -> Option<&mut T> {
         let slot = self.place(key)?;
         self.slots[slot].1.as_mut()
     }
 
-    /// The same, to look at.
     pub(crate) fn get(&self, key: u64) -> Option<&T> {
         self.slots[self.place(key)?].1.as_ref()
     }
 
-    /// Takes the item with this number out; the number is dead.
+    /// Removes an item and invalidates its id.
     pub(crate) fn remove(&mut self, key: u64) -> Option<T> {
         let slot = self.place(key)?;
         let (generation, place) = &mut self.slots[slot];
@@ -63,7 +61,6 @@ impl<T> Table<T> {
         Some(item)
     }
 
-    /// Number of items.
     pub(crate) fn len(&self) -> usize {
         self.slots.len() - self.free.len()
     }

@@ -29,9 +29,9 @@ pub(crate) use identity::BrokerNames;
 use revocation::Revocations;
 use trust::Truststore;
 
-/// How often certificate files are looked at.
+/// How often certificate files are checked for changes.
 pub(crate) const RELOAD_EVERY: Duration = Duration::from_secs(1);
-/// How a TLS handshake begins. No frame of our plaintext protocols, within its limits, does.
+/// The first bytes of a TLS handshake. No valid frame of the plaintext protocols begins with them.
 pub(crate) const HANDSHAKE_START: [u8; 3] = [0x16, 3, 1];
 /// A fatal `protocol_version` alert, by which a plaintext client can tell what the port speaks.
 pub(crate) const NOT_TLS_ALERT: [u8; 7] = [0x15, 3, 3, 0, 2, 2, 70];
@@ -39,7 +39,7 @@ pub(crate) const PLAINTEXT_ON_TLS: &str = "this port requires TLS, but the clien
 pub(crate) const TLS_ON_PLAINTEXT: &str =
     "this port is plaintext, but the client began a TLS handshake; check its security.protocol";
 
-/// The last byte is a minor version, of which clients send several.
+/// Whether `start` begins a TLS handshake. The third byte is the minor version, which varies between clients.
 pub(crate) fn is_handshake(start: &[u8]) -> bool {
     matches!(start, [0x16, 3, 1..=4, ..])
 }
@@ -69,7 +69,7 @@ impl TlsError {
     }
 }
 
-/// A moment, in seconds since 1970, after which an operator has to act.
+/// An expiry time, in seconds since 1970, after which an operator has to act.
 #[derive(Debug)]
 pub(crate) struct Deadline {
     at: u64,
@@ -140,14 +140,14 @@ fn provider() -> Arc<CryptoProvider> {
         reason = "it lacks post-quantum key exchange, but is the provider that etcd-client links"
     )]
     let mut provider = rustls::crypto::ring::default_provider();
-    // The cheapest per byte.
+    // Prefer AES-128-GCM, which is the cheapest per byte.
     provider
         .cipher_suites
         .sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
     Arc::new(provider)
 }
 
-/// The cipher suites that `names` has by their IANA names; all if it is empty.
+/// The cipher suites whose IANA names are listed in `names`; all of them if it is empty.
 fn suites(names: &str) -> Result<Vec<SupportedCipherSuite>, TlsError> {
     let name_of = |suite: &SupportedCipherSuite| format!("{:?}", suite.suite()).replace("TLS13_", "TLS_");
     let all = provider().cipher_suites.clone();
@@ -277,7 +277,7 @@ impl Material {
         }
     }
 
-    /// Of the chain, the truststore and the revocation lists.
+    /// The expiry times of the chain, the truststore and the revocation lists.
     pub(crate) fn deadlines(&self) -> Result<Vec<Deadline>, TlsError> {
         let expiry = |der, consequence| match parse(der) {
             Some(certificate) => Deadline {
@@ -303,7 +303,7 @@ impl Material {
     }
 }
 
-/// The cause and the next step; `None` unless TLS itself failed.
+/// Describes a TLS error and the next step. Returns `None` for other I/O errors.
 pub(crate) fn explain(error: &std::io::Error) -> Option<String> {
     use AlertDescription as Alert;
     use rustls::Error::{AlertReceived, InvalidCertificate, InvalidMessage, NoCertificatesPresented};
