@@ -107,8 +107,8 @@ fn no_offset(partition: PartitionId, error: WireError) -> OffsetFound {
 /// Errors of single items, for the counters.
 pub(super) fn errors(response: &Response<BufSlice>) -> Vec<WireError> {
     match response {
-        Response::Produce(answer) => answer.partitions.iter().filter_map(|part| part.error).collect(),
-        Response::Fetch(answer) => answer.partitions.iter().filter_map(|part| part.error).collect(),
+        Response::Produce(body) => body.partitions.iter().filter_map(|part| part.error).collect(),
+        Response::Fetch(body) => body.partitions.iter().filter_map(|part| part.error).collect(),
         Response::EpochEnd(parts) => parts.iter().filter_map(|part| part.error).collect(),
         Response::ListOffsets(parts) => parts.iter().filter_map(|part| part.error).collect(),
         Response::Inspect(parts) => parts.iter().filter_map(|part| part.error).collect(),

@@ -550,7 +550,7 @@ impl Frontend {
             .access(cx.now, conn)
             .ok_or_else(|| Refusal::because(DENIED, login::LOGIN_REQUIRED))?;
         if let Request::Metadata(request) = &mut request {
-            native::name_once(request);
+            native::dedup_topics(request);
         }
         if access.is_enforced() && !access.caller().is_broker {
             self.screens
@@ -628,7 +628,7 @@ impl Frontend {
             _ if self.is_stopping => return Err(Refusal::of(WireError::ShuttingDown)),
             Operation::Admin(request) => offsets_topic::admit(request)?,
             Operation::Fetch(request) => self.limit_fetch(reply_to.conn(), request),
-            Operation::Lend(part) => part.max_bytes = self.limit_bytes(None, part.max_bytes),
+            Operation::RepairFetch(part) => part.max_bytes = self.limit_bytes(None, part.max_bytes),
             _ => {}
         }
         Ok(())
@@ -638,7 +638,7 @@ impl Frontend {
         match reply_to {
             ReplyTo::Native(call) => {
                 let mut response = result.into_common();
-                native::name_leaders(cx.metadata, &mut response);
+                native::add_current_leaders(cx.metadata, &mut response);
                 if let Some(response) = self.dense.pass(&mut self.listener, call, response) {
                     self.respond(cx, call, response);
                 }

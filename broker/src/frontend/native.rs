@@ -68,7 +68,7 @@ fn fetch(peer: Option<Replica>, mut request: FetchRequest) -> Result<Dispatch, R
         (Isolation::Repair, Some(_)) if request.partitions.len() == 1 => {
             let part = request.partitions.remove(0);
             let max_bytes = part.max_bytes.min(request.max_bytes);
-            Ok(Dispatch::Submit(Operation::Lend(FetchPartition {
+            Ok(Dispatch::Submit(Operation::RepairFetch(FetchPartition {
                 max_bytes,
                 ..part
             })))
@@ -84,7 +84,7 @@ fn invalid(message: &str) -> Refusal {
 }
 
 /// Removes repeated topics, so that a small request cannot have a huge response.
-pub(super) fn name_once(request: &mut MetadataRequest) {
+pub(super) fn dedup_topics(request: &mut MetadataRequest) {
     let (mut names, mut ids) = (
         std::collections::BTreeSet::new(),
         std::collections::BTreeSet::new(),
@@ -131,16 +131,16 @@ fn metadata(cache: &MetadataCache, request: &MetadataRequest) -> MetadataAnswer 
 
 /// Adds the current leaders of partitions that this node does not lead, so that the client can retry without a Metadata
 /// request.
-pub(super) fn name_leaders(cache: &MetadataCache, response: &mut Response<BufSlice>) {
+pub(super) fn add_current_leaders(cache: &MetadataCache, response: &mut Response<BufSlice>) {
     let leader = |(at, error): (PartitionId, Option<WireError>)| leader_now(cache, at, error?);
     match response {
-        Response::Produce(answer) => {
-            let parts = answer.partitions.iter().map(|part| (part.partition, part.error));
-            answer.leaders = parts.filter_map(leader).collect();
+        Response::Produce(body) => {
+            let parts = body.partitions.iter().map(|part| (part.partition, part.error));
+            body.leaders = parts.filter_map(leader).collect();
         }
-        Response::Fetch(answer) => {
-            let parts = answer.partitions.iter().map(|part| (part.partition, part.error));
-            answer.leaders = parts.filter_map(leader).collect();
+        Response::Fetch(body) => {
+            let parts = body.partitions.iter().map(|part| (part.partition, part.error));
+            body.leaders = parts.filter_map(leader).collect();
         }
         _ => {}
     }

@@ -18,7 +18,7 @@ pub(crate) enum Operation {
     /// A consumer's fetch.
     Fetch(FetchRequest),
     /// A replica's fetch of records to repair its damaged copy.
-    Lend(FetchPartition),
+    RepairFetch(FetchPartition),
     EpochEnd(Vec<EpochQuestion>),
     ListOffsets(Vec<OffsetQuestion>),
     Inspect(InspectRequest),

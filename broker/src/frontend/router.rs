@@ -155,7 +155,7 @@ impl Router {
         match operation {
             Operation::Produce(request) => self.produce(cx, key, request),
             Operation::Fetch(request) => self.fetch(cx, key, reply_to, request),
-            Operation::Lend(part) => {
+            Operation::RepairFetch(part) => {
                 let work = |mut parts: Vec<(u32, FetchPartition)>| WorkKind::Lend(0, parts.remove(0).1);
                 self.scatter(
                     cx,

@@ -47,7 +47,7 @@ use wire::{DecodeError, Field, Reader, Shape};
 pub const LENGTH: usize = 4;
 
 /// A frame holds at least api, version, correlation and an empty client id.
-const LEAST: i32 = 10;
+const MIN_FRAME_BYTES: i32 = 10;
 
 /// The error code for an unsupported version.
 const UNSUPPORTED_VERSION: i16 = 35;
@@ -62,7 +62,7 @@ pub fn frame_len(start: &[u8], max: usize) -> Result<Option<usize>, FrameError> 
         return Ok(None);
     };
     let length = i32::from_be_bytes(*length);
-    if length < LEAST {
+    if length < MIN_FRAME_BYTES {
         return Err(FrameError::TooShort(length.cast_unsigned()));
     }
     let length = length.unsigned_abs() as usize + LENGTH;
@@ -340,7 +340,7 @@ fn refuse_version(correlation: i32) -> Vec<BufSlice> {
     let own = versions()
         .apis
         .into_iter()
-        .filter(|spoken| spoken.api == Api::ApiVersions as i16);
+        .filter(|supported| supported.api == Api::ApiVersions as i16);
     let body = ApiVersionsResponse {
         error: UNSUPPORTED_VERSION,
         apis: own.collect(),

@@ -26,7 +26,7 @@ use super::*;
 
 /// Runs a decoder and asserts that it allocates only a small multiple of its input. A list item may be one byte on the
 /// wire and a struct in memory.
-pub(crate) fn read_frugally<T>(bytes: usize, read: impl FnOnce() -> T) -> T {
+pub(crate) fn decode_within_memory_bound<T>(bytes: usize, read: impl FnOnce() -> T) -> T {
     let mut found = None;
     let memory = allocation_counter::measure(|| found = Some(read()));
     assert!(
@@ -376,7 +376,7 @@ pub(crate) fn extended_request(api: extended::Api, version: i16, from: &mut Sour
 }
 
 /// Every api in every version.
-fn spoken() -> impl Iterator<Item = (Api, i16)> {
+fn supported_versions() -> impl Iterator<Item = (Api, i16)> {
     let versions = |api: &Api| {
         let (api, (first, last)) = (*api, api.versions());
         (first..=last).map(move |version| (api, version))
@@ -451,7 +451,7 @@ proptest! {
         changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..6),
         cut in prop::option::of(any::<prop::sample::Index>()),
     ) {
-        let public = spoken().map(|(api, version)| asked(api, version, &mut Source::new(seed)));
+        let public = supported_versions().map(|(api, version)| asked(api, version, &mut Source::new(seed)));
         let extended = extended::Api::ALL.iter().flat_map(|api| {
             let (first, last) = api.versions();
             (first..=last).map(|version| extended_request(*api, version, &mut Source::new(seed)))
@@ -465,7 +465,7 @@ proptest! {
                 bytes.truncate(LENGTH + cut.index(bytes.len() - LENGTH));
             }
             let frame = BufSlice::copy_of(&bytes);
-            let opened = read_frugally(bytes.len(), || match open(&frame) {
+            let opened = decode_within_memory_bound(bytes.len(), || match open(&frame) {
                 Err(OpenError::Api(_)) => extended::open(&frame).map(|_| true),
                 opened => opened.map(|opened| matches!(opened, Opened::Request(..))),
             });

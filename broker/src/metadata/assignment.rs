@@ -13,7 +13,7 @@ fn refuse<T>(message: String) -> Result<T, TopicError> {
 }
 
 /// Checks that `replicas` are distinct and all among `available`, the brokers that accept new partitions.
-pub(crate) fn check_brokers(replicas: &[NodeId], homes: &[u32]) -> Result<(), TopicError> {
+pub(crate) fn check_brokers(replicas: &[NodeId], available: &[u32]) -> Result<(), TopicError> {
     let distinct: BTreeSet<u32> = replicas.iter().map(|node| node.0).collect();
     let named = || {
         let named: Vec<String> = replicas.iter().map(NodeId::to_string).collect();
@@ -22,14 +22,14 @@ pub(crate) fn check_brokers(replicas: &[NodeId], homes: &[u32]) -> Result<(), To
     if distinct.len() < replicas.len() {
         return refuse(format!("a broker is named twice in {}", named()));
     }
-    match distinct.iter().find(|node| !homes.contains(node)) {
+    match distinct.iter().find(|node| !available.contains(node)) {
         Some(node) => refuse(format!("broker {node} is not in the cluster, or is offline")),
         None => Ok(()),
     }
 }
 
 /// Checks an assignment for partitions of `factor` replicas each.
-fn check(assignment: &[Vec<NodeId>], factor: usize, homes: &[u32]) -> Result<(), TopicError> {
+fn check(assignment: &[Vec<NodeId>], factor: usize, available: &[u32]) -> Result<(), TopicError> {
     if let Some(other) = assignment.iter().find(|replicas| replicas.len() != factor) {
         let count = other.len();
         return refuse(format!(
@@ -38,14 +38,14 @@ fn check(assignment: &[Vec<NodeId>], factor: usize, homes: &[u32]) -> Result<(),
     }
     assignment
         .iter()
-        .try_for_each(|replicas| check_brokers(replicas, homes))
+        .try_for_each(|replicas| check_brokers(replicas, available))
 }
 
 /// Returns the partition count and replication factor that a new topic's assignment implies, if it has one.
 ///
 /// # Errors
 /// When the request also sets either number, or the assignment is invalid.
-pub(crate) fn of_new(request: &CreateTopic, homes: &[u32]) -> Result<Option<(u32, u16)>, TopicError> {
+pub(crate) fn of_new(request: &CreateTopic, available: &[u32]) -> Result<Option<(u32, u16)>, TopicError> {
     let Some(first) = request.assignment.first() else {
         return Ok(None);
     };
@@ -55,7 +55,7 @@ pub(crate) fn of_new(request: &CreateTopic, homes: &[u32]) -> Result<Option<(u32
     if first.is_empty() {
         return refuse("a partition has no replicas".to_owned());
     }
-    check(&request.assignment, first.len(), homes)?;
+    check(&request.assignment, first.len(), available)?;
     // Replicas are distinct brokers, so their count fits. `check_partitions` bounds the partition count.
     Ok(Some((request.assignment.len() as u32, first.len() as u16)))
 }
@@ -68,7 +68,7 @@ pub(crate) fn check_added(
     assignment: &[Vec<NodeId>],
     added: u32,
     factor: u16,
-    homes: &[u32],
+    available: &[u32],
 ) -> Result<(), TopicError> {
     if ![0, added as usize].contains(&assignment.len()) {
         let named = assignment.len();
@@ -76,5 +76,5 @@ pub(crate) fn check_added(
             "{added} partitions are added, but replicas are named for {named}"
         ));
     }
-    check(assignment, usize::from(factor), homes)
+    check(assignment, usize::from(factor), available)
 }

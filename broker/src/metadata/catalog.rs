@@ -590,7 +590,7 @@ impl<S: MetadataStore> Catalog<S> {
     /// # Errors
     /// When the store fails.
     pub fn follow(&mut self, followed: FollowedRecord) -> Result<(), MetadataError> {
-        self.note(FOLLOWED, encode(followed))
+        self.put_record(FOLLOWED, encode(followed))
     }
 
     /// Records that the cluster has verified this node's replicas ([`BootRecord::settle`]).
@@ -602,16 +602,16 @@ impl<S: MetadataStore> Catalog<S> {
             return Ok(());
         };
         record.settle();
-        self.note(BOOT, encode(record))
+        self.put_record(BOOT, encode(record))
     }
 
     /// Records that this incarnation acknowledges nothing more: a copy of the directory that has this record is complete.
     pub(crate) fn record_clean_shutdown(&mut self) -> Result<(), MetadataError> {
         let starts = self.epoch.0;
-        self.note(CLEAN_SHUTDOWN, encode(CleanShutdownRecord { starts }))
+        self.put_record(CLEAN_SHUTDOWN, encode(CleanShutdownRecord { starts }))
     }
 
-    fn note(&mut self, key: &str, value: Vec<u8>) -> Result<(), MetadataError> {
+    fn put_record(&mut self, key: &str, value: Vec<u8>) -> Result<(), MetadataError> {
         let mut transaction = Transaction::default();
         transaction.put(key, value);
         self.store.commit(transaction).map(|_| ())

@@ -171,14 +171,14 @@ Ok(database)
         let database = self.database.as_ref().map_err(Clone::clone)?;
         let outcome = commit_to(database, transaction)?;
         if matches!(outcome, Commit::Applied(_)) {
-            self.repeat(transaction, &outcome)?;
+            self.apply_to_copy(transaction, &outcome)?;
         }
         self.files().for_each(|path| reserve::renew(&path));
         Ok(outcome)
     }
 
     /// Applies to the copy a transaction that the main file has applied with `outcome`.
-    fn repeat(&mut self, transaction: &Transaction, outcome: &Commit) -> Result<(), MetadataError> {
+    fn apply_to_copy(&mut self, transaction: &Transaction, outcome: &Commit) -> Result<(), MetadataError> {
         let Some(copy) = &self.copy else { return Ok(()) };
         let found = match commit_to(copy, transaction) {
             Ok(found) if found == *outcome => return Ok(()),

@@ -102,7 +102,7 @@ pub struct BootRecord {
 }
 
 /// Earlier incarnations to remember while the cluster verifies none of them.
-const LIVES: usize = 1000;
+const MAX_INCARNATIONS: usize = 1000;
 
 impl BootRecord {
     /// Starts an incarnation. `life` is its random id, and `machine` the kernel's boot id, or empty if unknown.
@@ -113,7 +113,7 @@ impl BootRecord {
     pub fn begin(&mut self, life: u64, machine: &str) {
         self.rebooted |= self.starts > 0 && (self.machine != machine || machine.is_empty());
         machine.clone_into(&mut self.machine);
-        self.lives.drain(..self.lives.len().saturating_sub(LIVES));
+        self.lives.drain(..self.lives.len().saturating_sub(MAX_INCARNATIONS));
         self.lives.push(life);
         self.starts += 1;
     }

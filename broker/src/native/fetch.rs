@@ -4,7 +4,7 @@ use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
 
 use super::LeaderNow;
 use super::frame::Records;
-use super::produce::{Cutter, record_len};
+use super::produce::{TailSplitter, record_len};
 use super::wire::{DecodeError, NodeId, Reader, Wire, choice, layout};
 use crate::error::WireError;
 
@@ -161,7 +161,7 @@ impl<B: Records> FetchAnswer<B> {
 
     pub(super) fn take(input: &mut Reader<'_>, tail: &B) -> Result<Self, DecodeError> {
         let heads = Vec::<FetchedHead>::take(input)?;
-        let mut cutter = Cutter::new(tail, heads.iter().map(|head| head.len))?;
+        let mut splitter = TailSplitter::new(tail, heads.iter().map(|head| head.len))?;
         let partitions = heads
             .iter()
             .map(|head| FetchedPartition {
@@ -175,7 +175,7 @@ impl<B: Records> FetchAnswer<B> {
                 diverging_end: head.diverging_end,
                 records: match head.len {
                     0 => Vec::new(),
-                    len => vec![cutter.next(len)],
+                    len => vec![splitter.next(len)],
                 },
             })
             .collect();

@@ -98,14 +98,14 @@ impl<B: Records> ProduceRequest<B> {
 
     pub(super) fn take(input: &mut Reader<'_>, tail: &B) -> Result<Self, DecodeError> {
         let head = ProduceHead::take(input)?;
-        let mut cutter = Cutter::new(tail, head.entries.iter().map(|entry| entry.len))?;
+        let mut splitter = TailSplitter::new(tail, head.entries.iter().map(|entry| entry.len))?;
         let batches = head
             .entries
             .iter()
             .map(|entry| ProduceBatch {
                 partition: entry.partition,
                 epoch: entry.epoch,
-                records: cutter.next(entry.len),
+                records: splitter.next(entry.len),
             })
             .collect();
         Ok(ProduceRequest {
@@ -122,16 +122,16 @@ pub(super) fn record_len(len: usize) -> u32 {
 }
 
 /// Splits a tail into consecutive pieces whose lengths are known to add up to it.
-pub(super) struct Cutter<'a, B> {
+pub(super) struct TailSplitter<'a, B> {
     tail: &'a B,
     at: usize,
 }
 
-impl<'a, B: Records> Cutter<'a, B> {
+impl<'a, B: Records> TailSplitter<'a, B> {
     pub(super) fn new(tail: &'a B, lens: impl Iterator<Item = u32>) -> Result<Self, DecodeError> {
         let expected = lens.map(u64::from).sum::<u64>();
         if expected == tail.len() as u64 {
-            Ok(Cutter { tail, at: 0 })
+            Ok(TailSplitter { tail, at: 0 })
         } else {
             Err(DecodeError::Records {
                 expected,

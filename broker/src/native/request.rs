@@ -131,14 +131,14 @@ impl<B: Records> Request<B> {
             Request::Produce(request) => request.put(out),
             Request::Fetch(request) => request.put(out),
             Request::FetchAck(request) => request.put(out),
-            Request::EpochEnd(questions) => questions.put(out),
-            Request::ListOffsets(questions) => questions.put(out),
+            Request::EpochEnd(items) => items.put(out),
+            Request::ListOffsets(items) => items.put(out),
             Request::InitProducer
             | Request::ListTopics
             | Request::ListDeletions
             | Request::ClusterInfo
             | Request::FaultList => {}
-            Request::DeleteRecords(cuts) => cuts.put(out),
+            Request::DeleteRecords(items) => items.put(out),
             Request::DescribeProducers(partitions) => partitions.put(out),
             Request::CreateTopic(request) => request.put(out),
             Request::DeleteTopic(request) => request.put(out),
@@ -152,7 +152,7 @@ impl<B: Records> Request<B> {
             Request::FaultAdd(request) => request.put(out),
             Request::FaultClear(request) => request.put(out),
             Request::Inspect(request) => request.put(out),
-            Request::Repair(orders) => orders.put(out),
+            Request::Repair(items) => items.put(out),
             Request::Session(request) => request.put(out),
         }
     }

@@ -108,7 +108,7 @@ impl<B: Records> Response<B> {
             _ => FLAG_ANSWER,
         };
         let tail_len = match &self {
-            Response::Fetch(answer) => answer
+            Response::Fetch(body) => body
                 .partitions
                 .iter()
                 .flat_map(|read| &read.records)
@@ -118,7 +118,7 @@ impl<B: Records> Response<B> {
         };
         let head = frame_head(api, flags, correlation, tail_len, |out| self.put(out));
         let tail = match self {
-            Response::Fetch(answer) => answer
+            Response::Fetch(body) => body
                 .partitions
                 .into_iter()
                 .flat_map(|read| read.records)
@@ -131,16 +131,16 @@ impl<B: Records> Response<B> {
     fn put(&self, out: &mut Vec<u8>) {
         match self {
             Response::Refused(refusal) => refusal.put(out),
-            Response::Hello(answer) => answer.put(out),
-            Response::Metadata(answer) => answer.put(out),
-            Response::Produce(answer) => answer.put(out),
-            Response::Fetch(answer) => answer.put(out),
-            Response::EpochEnd(answer) => answer.put(out),
-            Response::ListOffsets(answer) => answer.put(out),
-            Response::InitProducer(answer) => answer.put(out),
-            Response::DeleteRecords(answer) => answer.put(out),
-            Response::DescribeProducers(answer) => answer.put(out),
-            Response::CreateTopic(answer) => answer.put(out),
+            Response::Hello(body) => body.put(out),
+            Response::Metadata(body) => body.put(out),
+            Response::Produce(body) => body.put(out),
+            Response::Fetch(body) => body.put(out),
+            Response::EpochEnd(body) => body.put(out),
+            Response::ListOffsets(body) => body.put(out),
+            Response::InitProducer(body) => body.put(out),
+            Response::DeleteRecords(body) => body.put(out),
+            Response::DescribeProducers(body) => body.put(out),
+            Response::CreateTopic(body) => body.put(out),
             Response::FetchAck
             | Response::DeleteTopic
             | Response::AlterTopic
@@ -149,16 +149,16 @@ impl<B: Records> Response<B> {
             | Response::ForgetBroker
             | Response::Throttle => {}
             Response::Elect(results) => results.put(out),
-            Response::ListTopics(answer) => answer.put(out),
-            Response::ListDeletions(answer) => answer.put(out),
-            Response::DescribeTopic(answer) => answer.put(out),
-            Response::ClusterInfo(answer) => answer.put(out),
-            Response::FaultAdd(answer) => answer.put(out),
-            Response::FaultList(answer) => answer.put(out),
-            Response::FaultClear(answer) => answer.put(out),
-            Response::Inspect(answer) => answer.put(out),
-            Response::Repair(answer) => answer.put(out),
-            Response::Session(answer) => answer.put(out),
+            Response::ListTopics(body) => body.put(out),
+            Response::ListDeletions(body) => body.put(out),
+            Response::DescribeTopic(body) => body.put(out),
+            Response::ClusterInfo(body) => body.put(out),
+            Response::FaultAdd(body) => body.put(out),
+            Response::FaultList(body) => body.put(out),
+            Response::FaultClear(body) => body.put(out),
+            Response::Inspect(body) => body.put(out),
+            Response::Repair(body) => body.put(out),
+            Response::Session(body) => body.put(out),
         }
     }
 

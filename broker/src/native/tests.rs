@@ -8,7 +8,7 @@ use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, ShardId, TopicId
 use super::wire::{DecodeError, Wire, decode_all};
 use super::*;
 use crate::error::WireError;
-use crate::kafka::tests::read_frugally;
+use crate::kafka::tests::decode_within_memory_bound;
 use crate::metadata::ControllerEpoch;
 
 const MAX: usize = 1 << 20;
@@ -203,10 +203,10 @@ fn decode_anyhow(bytes: &[u8]) {
         return;
     };
     let correlation = frame.header.correlation;
-    if let Ok(request) = read_frugally(bytes.len(), || Request::decode(api, &frame)) {
+    if let Ok(request) = decode_within_memory_bound(bytes.len(), || Request::decode(api, &frame)) {
         assert_eq!(request.encode(correlation).frame_len(), bytes.len());
     }
-    if let Ok(response) = read_frugally(bytes.len(), || Response::decode(api, &frame)) {
+    if let Ok(response) = decode_within_memory_bound(bytes.len(), || Response::decode(api, &frame)) {
         assert_eq!(response.encode(api, correlation).frame_len(), bytes.len());
     }
 }

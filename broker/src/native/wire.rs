@@ -140,10 +140,10 @@ impl Wire for String {
         while !self.is_char_boundary(end) {
             end -= 1;
         }
-        let cut = &self[..end];
-        let len = u16::try_from(cut.len()).expect("MAX_STRING fits into 16 bits");
+        let truncated = &self[..end];
+        let len = u16::try_from(truncated.len()).expect("MAX_STRING fits into 16 bits");
         len.put(out);
-        out.extend_from_slice(cut.as_bytes());
+        out.extend_from_slice(truncated.as_bytes());
     }
 
     fn take(input: &mut Reader<'_>) -> Result<Self, DecodeError> {

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use ringfence_engine::io::buf::BufSlice;
 
-use super::handler::{Handler, Outcome, told};
+use super::handler::{Handler, Outcome, code_and_message};
 use super::plan::Plan;
-use super::topics::{check_name, once};
+use super::topics::{check_name, dedup_by_name};
 use crate::config::describe::{Described, Describer, ValueType, topic_value_type};
 use crate::config::{TopicConfig, TopicSettings};
 use crate::error::WireError;
@@ -71,7 +71,7 @@ impl Handler<'_> {
             let described = self
                 .authorize(AclOperation::DescribeConfigs, wanted.kind, &wanted.name)
                 .and_then(|()| self.settings(wanted));
-            let (error, message) = described.as_ref().err().map_or((0, None), told);
+            let (error, message) = described.as_ref().err().map_or((0, None), code_and_message);
             let keys = wanted.keys.as_deref().unwrap_or_default();
             let settings = described
                 .into_iter()
@@ -87,11 +87,11 @@ impl Handler<'_> {
                 settings,
             }
         });
-        let answer = DescribeConfigsResponse {
+        let response = DescribeConfigsResponse {
             throttle_ms: 0,
             resources: resources.collect(),
         };
-        Plan::respond(answer)
+        Plan::respond(response)
     }
 
     fn settings(&self, wanted: &ResourceWanted) -> Result<Vec<Described>, Refusal> {
@@ -118,12 +118,12 @@ impl Handler<'_> {
         }
     }
 
-    pub(super) fn alter_some(&self, request: IncrementalAlterConfigsRequest) -> Plan {
+    pub(super) fn incremental_alter_configs(&self, request: IncrementalAlterConfigsRequest) -> Plan {
         let changes = request.resources.into_iter().map(|resource| {
             let change = match resource.kind {
                 BROKER => self.throttle_by(&resource.changes),
                 TOPIC => self.alter_topic(&resource.name, |topic| {
-                    some_changes(&resource.name, topic, &resource.changes)
+                    incremental_changes(&resource.name, topic, &resource.changes)
                 }),
                 kind => Err(unsupported(kind)),
             };
@@ -151,11 +151,11 @@ impl Handler<'_> {
         Ok(wanted.map(|bytes_per_second| Request::Throttle(ThrottleRequest { bytes_per_second })))
     }
 
-    pub(super) fn alter_all(&self, request: AlterConfigsRequest) -> Plan {
+    pub(super) fn alter_configs(&self, request: AlterConfigsRequest) -> Plan {
         let changes = request.resources.into_iter().map(|resource| {
             let change = match resource.kind {
                 TOPIC => self.alter_topic(&resource.name, |topic| {
-                    all_changes(&resource.name, topic, &resource.settings)
+                    replacement_changes(&resource.name, topic, &resource.settings)
                 }),
                 kind => Err(unsupported(kind)),
             };
@@ -190,8 +190,8 @@ impl Handler<'_> {
     }
 
     fn alter(&self, mut changes: Vec<(i8, String, Change)>, validate_only: bool) -> Plan {
-        let twice = once(&mut changes, |(kind, name, _)| (*kind, name.clone()));
-        let (mut wishes, mut resources) = (Vec::new(), Vec::new());
+        let twice = dedup_by_name(&mut changes, |(kind, name, _)| (*kind, name.clone()));
+        let (mut admin_items, mut resources) = (Vec::new(), Vec::new());
         for (kind, name, change) in changes {
             let resource = (kind, name);
             let change = match twice.contains(&resource) {
@@ -200,7 +200,7 @@ impl Handler<'_> {
                     .authorize(AclOperation::AlterConfigs, kind, &resource.1)
                     .and(change),
             };
-            wishes.push(change.and_then(|change| match change {
+            admin_items.push(change.and_then(|change| match change {
                 Some(Request::AlterTopic(change)) if validate_only => {
                     self.check_min_insync(&change).map(|()| None)
                 }
@@ -221,7 +221,7 @@ impl Handler<'_> {
                 resources: resources.collect(),
             }) as _
         };
-        Plan::admin_each(wishes, respond)
+        Plan::admin_each(admin_items, respond)
     }
 }
 
@@ -268,7 +268,7 @@ fn check_entries<'a>(entries: impl Iterator<Item = (&'a str, bool)>) -> Result<(
     Ok(())
 }
 
-fn some_changes(name: &str, topic: Option<&Topic>, changes: &[SettingChange]) -> Result<AlterTopic, Refusal> {
+fn incremental_changes(name: &str, topic: Option<&Topic>, changes: &[SettingChange]) -> Result<AlterTopic, Refusal> {
     check_entries(changes.iter().map(|change| {
         (
             &*change.name,
@@ -311,7 +311,7 @@ fn changed_list(present: &str, append: bool, items: &str) -> String {
     kept.join(",")
 }
 
-fn all_changes(name: &str, topic: Option<&Topic>, settings: &[SettingGiven]) -> Result<AlterTopic, Refusal> {
+fn replacement_changes(name: &str, topic: Option<&Topic>, settings: &[SettingGiven]) -> Result<AlterTopic, Refusal> {
     check_entries(
         settings
             .iter()

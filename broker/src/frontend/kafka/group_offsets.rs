@@ -4,9 +4,9 @@ use ringfence_engine::types::TopicId;
 
 use super::groups::{GroupHandler, call_all, call_one, code};
 use super::handler::partition;
-use super::offsets::name_once;
+use super::offsets::dedup_partitions;
 use super::plan::Plan;
-use super::topics::once;
+use super::topics::dedup_by_name;
 use crate::error::WireError;
 use crate::frontend::native_access::DENIED;
 use crate::group::{GroupError, GroupRequest, GroupResponse, GroupResult};
@@ -145,7 +145,7 @@ impl GroupHandler<'_> {
                 ..OffsetFetchGroup::default()
             });
         }
-        once(&mut groups, |group| group.group.clone());
+        dedup_by_name(&mut groups, |group| group.group.clone());
         let kept: Vec<_> = groups
             .iter_mut()
             .map(|group| {
@@ -188,7 +188,7 @@ impl GroupHandler<'_> {
         let Some(topics) = &mut group.topics else {
             return Vec::new();
         };
-        name_once(
+        dedup_partitions(
             topics
                 .iter_mut()
                 .map(|topic| ((&*topic.name, topic.id), &mut topic.partitions)),

@@ -6,7 +6,7 @@ use ringfence_engine::types::PartitionId;
 
 use super::handler::Handler;
 use super::plan::Plan;
-use super::topics::once;
+use super::topics::dedup_by_name;
 use crate::frontend::operation::{Operation, OperationResult};
 use crate::frontend::sessions::ILLEGAL_SASL_STATE;
 use crate::group::{
@@ -476,7 +476,7 @@ fn call_each<I, T: Field + 'static>(
     item: impl Fn(String, GroupResult) -> I + 'static,
     response: impl FnOnce(Vec<I>) -> T + 'static,
 ) -> Plan {
-    once(&mut groups, Clone::clone);
+    dedup_by_name(&mut groups, Clone::clone);
     call_all(groups.clone().into_iter().map(call), move |results| {
         response(
             groups

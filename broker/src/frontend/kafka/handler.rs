@@ -57,8 +57,8 @@ impl Handler<'_> {
             Kafka::DeleteTopics(request) => self.delete_topics(request),
             Kafka::CreatePartitions(request) => self.create_partitions(request),
             Kafka::DescribeConfigs(request) => self.describe_configs(request),
-            Kafka::IncrementalAlterConfigs(request) => self.alter_some(request),
-            Kafka::AlterConfigs(request) => self.alter_all(request),
+            Kafka::IncrementalAlterConfigs(request) => self.incremental_alter_configs(request),
+            Kafka::AlterConfigs(request) => self.alter_configs(request),
             Kafka::ElectLeaders(request) => self.elect(request),
             Kafka::AlterPartitionReassignments(request) => self.reassign(request),
             Kafka::ListPartitionReassignments(request) => self.reassignments(&request),
@@ -103,7 +103,7 @@ impl Handler<'_> {
 
     /// Whether a client names an epoch that a partition led here has never had. It then read a deleted topic of the
     /// same name.
-    pub(super) fn is_unheard_of(
+    pub(super) fn is_unknown_epoch(
         &self,
         at: PartitionId,
         current: Option<LeaderEpoch>,
@@ -121,16 +121,16 @@ impl Handler<'_> {
 
     /// Resolves and authorizes the partitions of a request. `to_item` builds the internal request item for each known
     /// partition. With `refused`, all fail with that error.
-    pub(super) fn places<T, Q>(
+    pub(super) fn resolve_partitions<T, Q>(
         &self,
         operation: AclOperation,
         refused: Option<WireError>,
         topics: impl Iterator<Item = (String, TopicId, Vec<T>)>,
         index: impl Fn(&T) -> i32,
-        mut wish: impl FnMut(PartitionId, T) -> Result<Q, WireError>,
-    ) -> (Vec<Places>, Vec<Q>) {
-        let mut questions = Vec::new();
-        let places = topics.map(|(name, id, partitions)| {
+        mut to_item: impl FnMut(PartitionId, T) -> Result<Q, WireError>,
+    ) -> (Vec<ResolvedTopic>, Vec<Q>) {
+        let mut items = Vec::new();
+        let resolved = topics.map(|(name, id, partitions)| {
             let topic = match self.authorized_topic(operation, &name, id) {
                 Err(error) if error == DENIED => Err(error),
                 topic => refused.map_or(topic, Err),
@@ -138,53 +138,53 @@ impl Handler<'_> {
             let partitions = partitions.into_iter().map(|part| {
                 let index = index(&part);
                 let asked = topic.and_then(|topic| partition(topic, index)).and_then(|at| {
-                    questions.push(wish(at, part)?);
+                    items.push(to_item(at, part)?);
                     Ok(at)
                 });
                 (index, asked)
             });
             let partitions = partitions.collect();
-            Places { name, id, partitions }
+            ResolvedTopic { name, id, partitions }
         });
-        (places.collect(), questions)
+        (resolved.collect(), items)
     }
 
     /// Matches results to the resolved partitions. `results` has one entry per submitted partition, in order, or is the
     /// error of the whole request. `error` extracts an entry's error, and `part` and `topic` build the response.
     pub(super) fn fill<A, P, T>(
         &self,
-        places: Vec<Places>,
-        answers: Result<Vec<A>, WireError>,
+        resolved: Vec<ResolvedTopic>,
+        results: Result<Vec<A>, WireError>,
         error: impl Fn(&A) -> Option<WireError>,
-        mut part: impl FnMut(Found<A>) -> P,
+        mut part: impl FnMut(PartitionOutcome<A>) -> P,
         topic: impl Fn(String, TopicId, Vec<P>) -> T,
     ) -> Vec<T> {
-        let (mut answers, refused) = match answers {
-            Ok(answers) => (answers.into_iter(), WireError::UnknownServerError),
+        let (mut results, refused) = match results {
+            Ok(results) => (results.into_iter(), WireError::UnknownServerError),
             Err(error) => (Vec::new().into_iter(), error.in_kafka()),
         };
         let mut fill = |(index, at): (i32, Result<PartitionId, WireError>)| {
-            let answer = at.and_then(|at| Ok((at, answers.next().ok_or(refused)?)));
-            part(match answer {
-                Ok((at, answer)) => Found {
+            let result = at.and_then(|at| Ok((at, results.next().ok_or(refused)?)));
+            part(match result {
+                Ok((at, result)) => PartitionOutcome {
                     index,
                     at: Some(at),
-                    error: error(&answer).map(|error| self.client_error(at, error)),
-                    answer: Some(answer),
+                    error: error(&result).map(|error| self.client_error(at, error)),
+                    result: Some(result),
                 },
-                Err(error) => Found {
+                Err(error) => PartitionOutcome {
                     index,
                     at: None,
                     error: Some(error),
-                    answer: None,
+                    result: None,
                 },
             })
         };
-        let topics = places.into_iter();
+        let topics = resolved.into_iter();
         topics
-            .map(|place| {
-                let partitions = place.partitions.into_iter().map(&mut fill).collect();
-                topic(place.name, place.id, partitions)
+            .map(|entry| {
+                let partitions = entry.partitions.into_iter().map(&mut fill).collect();
+                topic(entry.name, entry.id, partitions)
             })
             .collect()
     }
@@ -220,34 +220,34 @@ pub(super) fn partition(topic: &Topic, index: i32) -> Result<PartitionId, WireEr
 
 /// The partitions of one topic in a request, each with its id or its error.
 #[derive(Debug)]
-pub(super) struct Places {
+pub(super) struct ResolvedTopic {
     pub(super) name: String,
     pub(super) id: TopicId,
     pub(super) partitions: Vec<(i32, Result<PartitionId, WireError>)>,
 }
 
 /// The result for one partition of a request.
-pub(super) struct Found<A> {
+pub(super) struct PartitionOutcome<A> {
     pub(super) index: i32,
     /// `None` if the partition is unknown here, or the whole request was refused.
     pub(super) at: Option<PartitionId>,
     /// The error as mapped for a Kafka client.
     pub(super) error: Option<WireError>,
     /// The internal result, if the partition was submitted.
-    pub(super) answer: Option<A>,
+    pub(super) result: Option<A>,
 }
 
 /// The admin request for one item, or why it is refused at once. `None` if the item is valid and needs no request.
-pub(super) type Wish = Result<Option<Request<BufSlice>>, Refusal>;
+pub(super) type AdminItem = Result<Option<Request<BufSlice>>, Refusal>;
 
 /// Returns the only response, or why the request was refused. `take` extracts the expected variant.
-pub(super) fn only<T>(
-    answers: Vec<Response<BufSlice>>,
+pub(super) fn single_response<T>(
+    responses: Vec<Response<BufSlice>>,
     take: impl FnOnce(Response<BufSlice>) -> Option<T>,
 ) -> Result<T, WireError> {
-    match answers.into_iter().next() {
+    match responses.into_iter().next() {
         Some(Response::Refused(refusal)) => Err(refusal.error.unwrap_or(WireError::UnknownServerError)),
-        Some(answer) => take(answer).ok_or(WireError::UnknownServerError),
+        Some(response) => take(response).ok_or(WireError::UnknownServerError),
         None => Err(WireError::UnknownServerError),
     }
 }
@@ -258,14 +258,14 @@ pub(super) struct Outcome {
     pub(super) error: i16,
     pub(super) message: Option<String>,
     /// The topic that was created, or would be with `validate_only`.
-    pub(super) made: Option<TopicCreated>,
+    pub(super) created: Option<TopicCreated>,
 }
 
-pub(super) fn outcome(answer: Option<&Response<BufSlice>>) -> Outcome {
-    match answer {
+pub(super) fn outcome(response: Option<&Response<BufSlice>>) -> Outcome {
+    match response {
         Some(Response::Refused(refusal)) => refused(refusal),
-        Some(Response::CreateTopic(made)) => Outcome {
-            made: Some(made.clone()),
+        Some(Response::CreateTopic(created)) => Outcome {
+            created: Some(created.clone()),
             ..Outcome::default()
         },
         Some(_) => Outcome::default(),
@@ -274,16 +274,16 @@ pub(super) fn outcome(answer: Option<&Response<BufSlice>>) -> Outcome {
 }
 
 pub(super) fn refused(refusal: &Refusal) -> Outcome {
-    let (error, message) = told(refusal);
+    let (error, message) = code_and_message(refusal);
     Outcome {
         error,
         message,
-        made: None,
+        created: None,
     }
 }
 
 /// The Kafka error code and message of a refusal.
-pub(super) fn told(refusal: &Refusal) -> (i16, Option<String>) {
+pub(super) fn code_and_message(refusal: &Refusal) -> (i16, Option<String>) {
     let error = refusal.error.unwrap_or(WireError::UnknownServerError);
     (error.in_kafka().code(), Some(refusal.message.clone()))
 }

@@ -22,7 +22,7 @@ use crate::native::{BrokerInfo, CreateTopic, Request};
 use crate::security::{AclOperation, ResourceType};
 
 /// The maximum number of topics that one request auto-creates.
-const MOST_MADE: usize = 100;
+const MAX_AUTO_CREATED: usize = 100;
 
 /// Endpoint types (KIP-919). A broker serves only `BROKERS`.
 const BROKERS: i8 = 1;
@@ -112,17 +112,17 @@ impl Handler<'_> {
             })
         };
         let requests = missing.iter().map(create).collect();
-        let respond = finish(move |handler: &Handler<'_>, answers: Vec<_>| {
+        let respond = finish(move |handler: &Handler<'_>, responses: Vec<_>| {
             let refused = missing
                 .into_iter()
-                .zip(answers.iter().map(|answer| outcome(Some(answer)).error));
+                .zip(responses.iter().map(|response| outcome(Some(response)).error));
             let refused = refused.filter(|(_, error)| *error != 0).map(|(name, error)| {
                 // Another client may have created the topic, and this broker will learn of it soon.
-                let passing = WireError::from_code(error)
+                let is_transient = WireError::from_code(error)
                     .is_some_and(|error| error.retriable() || error == WireError::TopicAlreadyExists);
                 (
                     name,
-                    if passing {
+                    if is_transient {
                         WireError::LeaderNotAvailable.code()
                     } else {
                         error
@@ -145,7 +145,7 @@ impl Handler<'_> {
         let mut missing: Vec<String> = names.filter(|name| self.metadata.named(name).is_none()).collect();
         missing.sort_unstable();
         missing.dedup();
-        missing.truncate(MOST_MADE);
+        missing.truncate(MAX_AUTO_CREATED);
         missing
     }
 
@@ -218,8 +218,8 @@ impl Handler<'_> {
         if let Some(topic) = found {
             return self.describe_topic(topic);
         }
-        let place = |name: &String| refused.binary_search_by(|(other, _)| other.cmp(name)).ok();
-        let why = name.as_ref().and_then(place).map(|place| &refused[place]);
+        let position = |name: &String| refused.binary_search_by(|(other, _)| other.cmp(name)).ok();
+        let why = name.as_ref().and_then(position).map(|position| &refused[position]);
         let error = match &name {
             Some(name) if why.is_none() && check_name(name).is_err() => WireError::InvalidTopic.code(),
             Some(_) => why.map_or(WireError::UnknownTopicOrPartition.code(), |(_, error)| *error),
@@ -270,7 +270,7 @@ impl Handler<'_> {
 
     pub(super) fn describe_cluster(&self, request: &DescribeClusterRequest) -> Plan {
         if request.endpoints != BROKERS {
-            let answer = DescribeClusterResponse {
+            let response = DescribeClusterResponse {
                 error: match request.endpoints {
                     CONTROLLERS => MISMATCHED_ENDPOINT_TYPE,
                     _ => UNSUPPORTED_ENDPOINT_TYPE,
@@ -279,7 +279,7 @@ impl Handler<'_> {
                 endpoints: request.endpoints,
                 ..DescribeClusterResponse::default()
             };
-            return Plan::respond(answer);
+            return Plan::respond(response);
         }
         let brokers = self.brokers().into_iter().map(|broker| BrokerDescribed {
             node: broker.node,
@@ -288,7 +288,7 @@ impl Handler<'_> {
             rack: broker.rack,
             fenced: false,
         });
-        let answer = DescribeClusterResponse {
+        let response = DescribeClusterResponse {
             endpoints: request.endpoints,
             cluster: self.metadata.node().cluster.to_string(),
             controller: or_minus_1(self.reachable(self.metadata.controller().0)),
@@ -299,6 +299,6 @@ impl Handler<'_> {
             },
             ..DescribeClusterResponse::default()
         };
-        Plan::respond(answer)
+        Plan::respond(response)
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::types::{LeaderEpoch, Offset, TopicId};
 
-use super::handler::{Found, Handler, at_least_0, code, epoch_or_minus_1, known, offset_or_minus_1, only};
+use super::handler::{PartitionOutcome, Handler, at_least_0, code, epoch_or_minus_1, known, offset_or_minus_1, single_response};
 use super::plan::{Plan, finish};
 use super::topics::check_name;
 use crate::error::WireError;
@@ -38,7 +38,7 @@ const KNOWS_NOT_AVAILABLE: i16 = 5;
 
 /// Removes repeated partitions, so that a small request cannot cause a huge response or much work. Topics are keyed by
 /// name and id.
-pub(super) fn name_once<'a, P: 'a>(
+pub(super) fn dedup_partitions<'a, P: 'a>(
     topics: impl Iterator<Item = ((&'a str, TopicId), &'a mut Vec<P>)>,
     index: impl Fn(&P) -> i32,
 ) {
@@ -84,11 +84,11 @@ impl Handler<'_> {
         let refused = refused_lookups(&request, version);
         let named = request.topics.iter_mut();
         let named = named.map(|topic| ((&*topic.name, TopicId::default()), &mut topic.partitions));
-        name_once(named, |part| part.index);
+        dedup_partitions(named, |part| part.index);
         let topics = request.topics.into_iter();
         let topics = topics.map(|topic| (topic.name, TopicId::default(), topic.partitions));
         // Some clients leave the replica id at 0 or -2. All get a consumer's view.
-        let (places, questions) = self.places(
+        let (resolved, items) = self.resolve_partitions(
             AclOperation::Describe,
             None,
             topics,
@@ -102,12 +102,12 @@ impl Handler<'_> {
                 })
             },
         );
-        let respond = finish(move |handler: &Handler<'_>, answers| {
-            let answers = only(answers, |answer| match answer {
+        let respond = finish(move |handler: &Handler<'_>, results| {
+            let results = single_response(results, |result| match result {
                 Response::ListOffsets(found) => Some(found),
                 _ => None,
             });
-            let part = |found: Found<OffsetFound>| PartitionOffset {
+            let part = |found: PartitionOutcome<OffsetFound>| PartitionOffset {
                 index: found.index,
                 error: code(found.error.map(|error| match error {
                     WireError::OffsetNotAvailable if version < KNOWS_NOT_AVAILABLE => {
@@ -115,10 +115,10 @@ impl Handler<'_> {
                     }
                     error => error,
                 })),
-                timestamp: found.answer.as_ref().map_or(-1, |answer| answer.timestamp),
-                offset: offset_or_minus_1(found.answer.as_ref().and_then(|answer| answer.offset)),
+                timestamp: found.result.as_ref().map_or(-1, |result| result.timestamp),
+                offset: offset_or_minus_1(found.result.as_ref().and_then(|result| result.offset)),
                 leader_epoch: epoch_or_minus_1(
-                    found.answer.and_then(|answer| answer.offset.and(answer.epoch)),
+                    found.result.and_then(|result| result.offset.and(result.epoch)),
                 ),
             };
             let topic = |name: String, _, mut partitions: Vec<PartitionOffset>| {
@@ -138,22 +138,22 @@ impl Handler<'_> {
                 TopicOffsets { name, partitions }
             };
             Box::new(ListOffsetsResponse {
-                topics: handler.fill(places, answers, |answer| answer.error, part, topic),
+                topics: handler.fill(resolved, results, |result| result.error, part, topic),
                 throttle_ms: 0,
             }) as _
         });
-        Plan::submit(Operation::ListOffsets(questions), respond)
+        Plan::submit(Operation::ListOffsets(items), respond)
     }
 
     pub(super) fn epoch_ends(&self, mut request: EpochEndsRequest) -> Plan {
         let named = request.topics.iter_mut();
         let named = named.map(|topic| ((&*topic.name, TopicId::default()), &mut topic.partitions));
-        name_once(named, |part| part.index);
+        dedup_partitions(named, |part| part.index);
         let topics = request.topics.into_iter();
         let topics = topics.map(|topic| (topic.name, TopicId::default(), topic.partitions));
-        let mut unheard_of = BTreeSet::new();
+        let mut unknown_epochs = BTreeSet::new();
         let access = self.access.unless_cluster_allows(AclOperation::ClusterAction);
-        let (places, questions) = Handler { access, ..*self }.places(
+        let (resolved, items) = Handler { access, ..*self }.resolve_partitions(
             AclOperation::Describe,
             None,
             topics,
@@ -161,8 +161,8 @@ impl Handler<'_> {
             |partition, part| {
                 let current = known(part.current_epoch, LeaderEpoch);
                 let epoch = known(part.epoch, LeaderEpoch);
-                if epoch.is_none() || self.is_unheard_of(partition, current, epoch) {
-                    unheard_of.insert(partition);
+                if epoch.is_none() || self.is_unknown_epoch(partition, current, epoch) {
+                    unknown_epochs.insert(partition);
                 }
                 Ok(EpochQuestion {
                     partition,
@@ -171,39 +171,39 @@ impl Handler<'_> {
                 })
             },
         );
-        let respond = finish(move |handler: &Handler<'_>, answers| {
-            let answers = only(answers, |answer| match answer {
+        let respond = finish(move |handler: &Handler<'_>, results| {
+            let results = single_response(results, |result| match result {
                 Response::EpochEnd(found) => Some(found),
                 _ => None,
             });
-            let part = |found: Found<EpochEnd>| {
-                let answer = found
-                    .answer
-                    .filter(|answer| !unheard_of.contains(&answer.partition));
+            let part = |found: PartitionOutcome<EpochEnd>| {
+                let result = found
+                    .result
+                    .filter(|result| !unknown_epochs.contains(&result.partition));
                 PartitionEpochEnd {
                     error: code(found.error),
                     index: found.index,
-                    epoch: epoch_or_minus_1(answer.as_ref().and_then(|answer| answer.epoch)),
-                    end: offset_or_minus_1(answer.and_then(|answer| answer.end)),
+                    epoch: epoch_or_minus_1(result.as_ref().and_then(|result| result.epoch)),
+                    end: offset_or_minus_1(result.and_then(|result| result.end)),
                 }
             };
             let topic = |name, _, partitions| TopicEpochEnds { name, partitions };
             Box::new(EpochEndsResponse {
-                topics: handler.fill(places, answers, |answer| answer.error, part, topic),
+                topics: handler.fill(resolved, results, |result| result.error, part, topic),
                 throttle_ms: 0,
             }) as _
         });
-        Plan::submit(Operation::EpochEnd(questions), respond)
+        Plan::submit(Operation::EpochEnd(items), respond)
     }
 
     pub(super) fn delete_records(&self, mut request: DeleteRecordsRequest) -> Plan {
         let named = request.topics.iter_mut();
         let named = named.map(|topic| ((&*topic.name, TopicId::default()), &mut topic.partitions));
-        name_once(named, |part| part.index);
+        dedup_partitions(named, |part| part.index);
         let timeout_ms = request.timeout_ms;
         let topics = request.topics.into_iter();
         let topics = topics.map(|topic| (topic.name, TopicId::default(), topic.partitions));
-        let (places, cuts) = self.places(
+        let (resolved, deletions) = self.resolve_partitions(
             AclOperation::Delete,
             None,
             topics,
@@ -225,13 +225,13 @@ impl Handler<'_> {
                 Ok(RecordsCut { partition, before })
             },
         );
-        let respond = finish(move |handler: &Handler<'_>, answers| {
-            let answers = only(answers, |answer| match answer {
+        let respond = finish(move |handler: &Handler<'_>, results| {
+            let results = single_response(results, |result| match result {
                 Response::DeleteRecords(done) => Some(done),
                 _ => None,
             });
-            let part = |found: Found<RecordsDeleted>| {
-                let done = found.answer.filter(|_| found.error.is_none());
+            let part = |found: PartitionOutcome<RecordsDeleted>| {
+                let done = found.result.filter(|_| found.error.is_none());
                 PartitionStart {
                     index: found.index,
                     log_start: offset_or_minus_1(done.and_then(|done| done.log_start)),
@@ -243,39 +243,39 @@ impl Handler<'_> {
             };
             let topic = |name, _, partitions| TopicStarts { name, partitions };
             Box::new(DeleteRecordsResponse {
-                topics: handler.fill(places, answers, |answer| answer.error, part, topic),
+                topics: handler.fill(resolved, results, |result| result.error, part, topic),
                 throttle_ms: 0,
             }) as _
         });
-        Plan::submit(Operation::DeleteRecords(cuts, at_least_0(timeout_ms)), respond)
+        Plan::submit(Operation::DeleteRecords(deletions, at_least_0(timeout_ms)), respond)
     }
 
     pub(super) fn producers(&self, mut request: DescribeProducersRequest) -> Plan {
         let named = request.topics.iter_mut();
         let named = named.map(|topic| ((&*topic.name, TopicId::default()), &mut topic.partitions));
-        name_once(named, |index| *index);
+        dedup_partitions(named, |index| *index);
         let topics = request.topics.into_iter();
         let topics = topics.map(|topic| (topic.name, TopicId::default(), topic.partitions));
-        let (mut places, partitions) = self.places(
+        let (mut resolved, partitions) = self.resolve_partitions(
             AclOperation::Read,
             None,
             topics,
             |index| *index,
             |partition, _| Ok(partition),
         );
-        for topic in places.iter_mut().filter(|topic| check_name(&topic.name).is_err()) {
+        for topic in resolved.iter_mut().filter(|topic| check_name(&topic.name).is_err()) {
             topic
                 .partitions
                 .iter_mut()
                 .for_each(|(_, at)| *at = Err(WireError::InvalidTopic));
         }
-        let respond = finish(move |handler: &Handler<'_>, answers| {
-            let answers = only(answers, |answer| match answer {
+        let respond = finish(move |handler: &Handler<'_>, results| {
+            let results = single_response(results, |result| match result {
                 Response::DescribeProducers(known) => Some(known),
                 _ => None,
             });
-            let part = |found: Found<Known>| {
-                let known = found.answer.into_iter().flat_map(|answer| answer.producers);
+            let part = |found: PartitionOutcome<Known>| {
+                let known = found.result.into_iter().flat_map(|result| result.producers);
                 let producers = known.map(|producer| ProducerKnown {
                     id: producer.producer_id,
                     epoch: producer.producer_epoch.into(),
@@ -292,7 +292,7 @@ impl Handler<'_> {
             };
             let topic = |name, _, partitions| TopicProducers { name, partitions };
             Box::new(DescribeProducersResponse {
-                topics: handler.fill(places, answers, |answer| answer.error, part, topic),
+                topics: handler.fill(resolved, results, |result| result.error, part, topic),
                 throttle_ms: 0,
             }) as _
         });
@@ -309,14 +309,14 @@ impl Handler<'_> {
         let is_incomplete = (request.producer_id == -1) != (request.producer_epoch == -1);
         // Transactions are not supported, so a transactional id is a fatal error too.
         if is_incomplete || request.transactional_id.is_some() {
-            let answer = InitProducerIdResponse {
+            let response = InitProducerIdResponse {
                 error: WireError::InvalidRequest.code(),
                 ..InitProducerIdResponse::default()
             };
-            return Plan::respond(answer);
+            return Plan::respond(response);
         }
-        let respond = finish(|_: &Handler<'_>, answers| {
-            let assigned = only(answers, |answer| match answer {
+        let respond = finish(|_: &Handler<'_>, results| {
+            let assigned = single_response(results, |result| match result {
                 Response::InitProducer(assigned) => Some(assigned),
                 _ => None,
             });

@@ -2,7 +2,7 @@
 
 use ringfence_engine::io::buf::BufSlice;
 
-use super::handler::{Handler, Outcome, Wish, outcome, refused};
+use super::handler::{Handler, Outcome, AdminItem, outcome, refused};
 use crate::error::WireError;
 use crate::frontend::operation::{Operation, OperationResult};
 use crate::kafka::records::FetchRequest;
@@ -58,7 +58,7 @@ impl Plan {
 
     /// One admin request for each item that needs one; `build` gets the outcome of every item, in order.
     pub(super) fn admin_each(
-        items: Vec<Wish>,
+        items: Vec<AdminItem>,
         build: impl FnOnce(&Handler<'_>, Vec<Outcome>) -> Box<dyn Field> + 'static,
     ) -> Plan {
         let mut requests = Vec::new();

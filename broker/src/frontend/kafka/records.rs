@@ -7,10 +7,10 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
 
 use super::handler::{
-    Found, Handler, Places, at_least_0, code, epoch_or_minus_1, known, offset_or_minus_1, only, or_minus_1,
+    PartitionOutcome, Handler, ResolvedTopic, at_least_0, code, epoch_or_minus_1, known, offset_or_minus_1, single_response, or_minus_1,
     refuse_replica,
 };
-use super::offsets::name_once;
+use super::offsets::dedup_partitions;
 use super::plan::{Plan, finish};
 use crate::error::WireError;
 use crate::frontend::operation::Operation;
@@ -37,7 +37,7 @@ const ZSTD: u16 = 4;
 const FETCH_KNOWS_STORAGE_ERROR: i16 = 6;
 const PRODUCE_KNOWS_STORAGE_ERROR: i16 = 4;
 
-fn in_words_of(knows_storage_error: bool, error: Option<WireError>) -> Option<WireError> {
+fn downgrade_error(knows_storage_error: bool, error: Option<WireError>) -> Option<WireError> {
     error.map(|error| match error.in_kafka() {
         WireError::StorageError if !knows_storage_error => WireError::NotLeaderOrFollower,
         error => error,
@@ -120,7 +120,7 @@ impl Handler<'_> {
         };
         let knows_zstd = self.version >= FIRST_WITH_ZSTD;
         let topics = request.topics.into_iter();
-        let (places, batches) = self.places(
+        let (resolved, batches) = self.resolve_partitions(
             AclOperation::Write,
             refused,
             topics.map(|topic| (topic.name, topic.id, topic.partitions)),
@@ -136,7 +136,7 @@ impl Handler<'_> {
                 })
             },
         );
-        let errors = places.iter().flat_map(|topic| &topic.partitions);
+        let errors = resolved.iter().flat_map(|topic| &topic.partitions);
         let refused = errors.filter_map(|(_, at)| at.err()).next();
         // As in Kafka, the timeout bounds the wait for other replicas, not the local write.
         let is_timed =
@@ -151,12 +151,12 @@ impl Handler<'_> {
             batches,
         };
         let knows = self.version >= PRODUCE_KNOWS_STORAGE_ERROR;
-        let respond = finish(move |handler: &Handler<'_>, answers| {
-            let answers = only(answers, |answer| match answer {
-                Response::Produce(answer) => Some(answer.partitions),
+        let respond = finish(move |handler: &Handler<'_>, results| {
+            let results = single_response(results, |result| match result {
+                Response::Produce(result) => Some(result.partitions),
                 _ => None,
             });
-            Box::new(produced(handler, places, answers, knows)) as _
+            Box::new(produced(handler, resolved, results, knows)) as _
         });
         match acks {
             Some(Acks::None) => Plan::Unacknowledged(Operation::Produce(produce), refused),
@@ -180,10 +180,10 @@ impl Handler<'_> {
     pub(super) fn prepare_fetch(&self, mut request: FetchRequest) -> (Operation, FetchLayout) {
         let named = request.topics.iter_mut();
         let named = named.map(|topic| ((&*topic.name, topic.id), &mut topic.partitions));
-        name_once(named, |part| part.index);
+        dedup_partitions(named, |part| part.index);
         let replica = request.replica_state.map_or(request.replica, |state| state.node);
         let topics = request.topics.into_iter();
-        let (places, wanted) = self.places(
+        let (resolved, wanted) = self.resolve_partitions(
             AclOperation::Read,
             refuse_replica(replica),
             topics.map(|topic| (topic.name, topic.id, topic.partitions)),
@@ -193,7 +193,7 @@ impl Handler<'_> {
                 let offset = u64::try_from(part.offset).unwrap_or(i64::MAX.cast_unsigned());
                 let current = known(part.current_epoch, LeaderEpoch);
                 let last = known(part.last_epoch, LeaderEpoch).filter(|_| part.offset >= 0);
-                if self.is_unheard_of(partition, current, last) {
+                if self.is_unknown_epoch(partition, current, last) {
                     return Err(WireError::OffsetOutOfRange);
                 }
                 Ok(FetchPartition {
@@ -206,7 +206,7 @@ impl Handler<'_> {
                 })
             },
         );
-        let wrong = places
+        let wrong = resolved
             .iter()
             .flat_map(|topic| &topic.partitions)
             .any(|(_, at)| at.is_err());
@@ -224,7 +224,7 @@ impl Handler<'_> {
         (
             Operation::Fetch(fetch),
             FetchLayout {
-                places,
+                resolved,
                 committed_only,
             },
         )
@@ -234,20 +234,20 @@ impl Handler<'_> {
 /// The state needed to turn a fetch's result into its response.
 #[derive(Debug)]
 pub(super) struct FetchLayout {
-    places: Vec<Places>,
+    resolved: Vec<ResolvedTopic>,
     committed_only: bool,
 }
 
 impl FetchLayout {
     pub(super) fn respond(self, handler: &Handler<'_>, results: Vec<Response<BufSlice>>) -> FetchResponse {
-        let results = only(results, |result| match result {
+        let results = single_response(results, |result| match result {
             Response::Fetch(fetched) => Some(fetched.partitions),
             _ => None,
         });
         let knows_storage_error = handler.version >= FETCH_KNOWS_STORAGE_ERROR;
         fetched(
             handler,
-            self.places,
+            self.resolved,
             results,
             (self.committed_only, knows_storage_error),
         )
@@ -256,15 +256,15 @@ impl FetchLayout {
 
 fn produced(
     handler: &Handler<'_>,
-    places: Vec<Places>,
-    answers: Result<Vec<ProducedPartition>, WireError>,
+    resolved: Vec<ResolvedTopic>,
+    results: Result<Vec<ProducedPartition>, WireError>,
     knows_storage_error: bool,
 ) -> ProduceResponse {
     let mut leaders = Leaders::default();
-    let part = |found: Found<ProducedPartition>| {
+    let part = |found: PartitionOutcome<ProducedPartition>| {
         let leader = leaders.note(handler, found.at, found.error);
-        let error = code(in_words_of(knows_storage_error, found.error));
-        let Some(answer) = found.answer else {
+        let error = code(downgrade_error(knows_storage_error, found.error));
+        let Some(result) = found.result else {
             return PartitionAppended {
                 index: found.index,
                 error,
@@ -275,20 +275,20 @@ fn produced(
         PartitionAppended {
             index: found.index,
             error,
-            base_offset: offset_or_minus_1(answer.base_offset),
-            log_append_time: answer.log_append_time,
-            log_start: offset_or_minus_1(answer.log_start),
+            base_offset: offset_or_minus_1(result.base_offset),
+            log_append_time: result.log_append_time,
+            log_start: offset_or_minus_1(result.log_start),
             record_errors: Vec::new(),
-            message: answer.error.map(|error| match answer.message.is_empty() {
+            message: result.error.map(|error| match result.message.is_empty() {
                 true => error.message().to_owned(),
-                false => answer.message,
+                false => result.message,
             }),
             leader,
         }
     };
     let topic = |name, id, partitions| TopicAppended { name, id, partitions };
     ProduceResponse {
-        topics: handler.fill(places, answers, |answer| answer.error, part, topic),
+        topics: handler.fill(resolved, results, |result| result.error, part, topic),
         throttle_ms: 0,
         endpoints: leaders.endpoints(handler),
     }
@@ -296,41 +296,41 @@ fn produced(
 
 fn fetched(
     handler: &Handler<'_>,
-    places: Vec<Places>,
-    answers: Result<Vec<FetchedPartition<BufSlice>>, WireError>,
+    resolved: Vec<ResolvedTopic>,
+    results: Result<Vec<FetchedPartition<BufSlice>>, WireError>,
     (committed_only, knows_storage_error): (bool, bool),
 ) -> FetchResponse {
     let mut leaders = Leaders::default();
-    let part = |found: Found<FetchedPartition<BufSlice>>| {
+    let part = |found: PartitionOutcome<FetchedPartition<BufSlice>>| {
         let leader = leaders.note(handler, found.at, found.error);
-        let error = code(in_words_of(knows_storage_error, found.error));
-        let Some(answer) = found.answer else {
+        let error = code(downgrade_error(knows_storage_error, found.error));
+        let Some(result) = found.result else {
             return PartitionFetched {
                 index: found.index,
                 error,
                 ..PartitionFetched::default()
             };
         };
-        let diverging = answer.diverging_epoch.map(|epoch| DivergingEpoch {
+        let diverging = result.diverging_epoch.map(|epoch| DivergingEpoch {
             epoch: epoch_or_minus_1(Some(epoch)),
-            end: offset_or_minus_1(answer.diverging_end),
+            end: offset_or_minus_1(result.diverging_end),
         });
         PartitionFetched {
             index: found.index,
             error,
-            high_watermark: offset_or_minus_1(answer.high_watermark),
-            last_stable: offset_or_minus_1(answer.high_watermark),
-            log_start: offset_or_minus_1(answer.log_start),
+            high_watermark: offset_or_minus_1(result.high_watermark),
+            last_stable: offset_or_minus_1(result.high_watermark),
+            log_start: offset_or_minus_1(result.log_start),
             aborted: committed_only.then(Vec::new),
             preferred_replica: -1,
-            records: Records(answer.records),
+            records: Records(result.records),
             diverging,
             leader,
         }
     };
     let topic = |name, id, partitions| TopicFetched { name, id, partitions };
     FetchResponse {
-        topics: handler.fill(places, answers, |answer| answer.error, part, topic),
+        topics: handler.fill(resolved, results, |result| result.error, part, topic),
         endpoints: leaders.endpoints(handler),
         ..FetchResponse::default()
     }

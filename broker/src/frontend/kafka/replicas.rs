@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::TopicId;
 
-use super::handler::{Handler, code, only, or_minus_1, told};
+use super::handler::{Handler, code, single_response, or_minus_1, code_and_message};
 use super::plan::{Plan, finish};
 use crate::error::WireError;
 use crate::kafka::offsets::TopicIndexes;
@@ -35,7 +35,7 @@ type Pending = (String, Vec<(i32, Option<Refusal>)>);
 
 /// The response entry for one partition.
 fn result(index: i32, refusal: Option<&Refusal>) -> PartitionResult {
-    let (error, message) = refusal.map_or((0, None), told);
+    let (error, message) = refusal.map_or((0, None), code_and_message);
     PartitionResult {
         index,
         error,
@@ -123,18 +123,18 @@ impl Handler<'_> {
                 pending.push((name, checked));
             }
         }
-        let respond = finish(move |_: &Handler<'_>, answers: Vec<_>| {
-            let mut answers = answers.into_iter();
+        let respond = finish(move |_: &Handler<'_>, responses: Vec<_>| {
+            let mut responses = responses.into_iter();
             let topics = pending.into_iter().map(|(name, partitions)| {
                 let asked_for = partitions.iter().any(|(_, refusal)| refusal.is_none());
-                let answer = asked_for.then(|| answers.next()).flatten().map(by_partition);
+                let response = asked_for.then(|| responses.next()).flatten().map(by_partition);
                 TopicElected {
                     name,
                     partitions: partitions
                         .into_iter()
                         .map(|(index, refusal)| match refusal {
                             Some(refusal) => result(index, Some(&refusal)),
-                            None => elected(index, answer.as_ref()),
+                            None => elected(index, response.as_ref()),
                         })
                         .collect(),
                 }
@@ -169,9 +169,9 @@ impl Handler<'_> {
             let known = self.metadata.named(&topic.name).map(|topic| &**topic);
             let mut moves = Vec::new();
             let checked = topic.partitions.iter().map(|part| {
-                let wish =
-                    record(known, part.index).and_then(|record| self.to_move(record, part, other_factor));
-                let refusal = wish.map(|wish| moves.extend(wish)).err();
+                let reassignment =
+                    record(known, part.index).and_then(|record| self.validate_move(record, part, other_factor));
+                let refusal = reassignment.map(|reassignment| moves.extend(reassignment)).err();
                 (part.index, refusal)
             });
             let checked: Vec<(i32, Option<Refusal>)> = checked.collect();
@@ -184,11 +184,11 @@ impl Handler<'_> {
             }
             pending.push((topic.name, checked, asked_for));
         }
-        let respond = finish(move |_: &Handler<'_>, answers: Vec<_>| {
-            let mut answers = answers.into_iter();
+        let respond = finish(move |_: &Handler<'_>, responses: Vec<_>| {
+            let mut responses = responses.into_iter();
             let topics = pending.into_iter().map(|(name, partitions, asked_for)| {
-                let answer = asked_for.then(|| answers.next()).flatten();
-                let refused = match &answer {
+                let response = asked_for.then(|| responses.next()).flatten();
+                let refused = match &response {
                     Some(Response::Refused(refusal)) => Some(refusal),
                     _ => None,
                 };
@@ -210,7 +210,7 @@ impl Handler<'_> {
     }
 
     /// Validates a reassignment; `None` if the partition already has these replicas.
-    fn to_move(
+    fn validate_move(
         &self,
         record: &PartitionRecord,
         part: &PartitionToMove,
@@ -291,11 +291,11 @@ impl Handler<'_> {
         });
         let mut topics: Vec<TopicMoving> = topics.filter(|topic| !topic.partitions.is_empty()).collect();
         topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-        let answer = ListReassignmentsResponse {
+        let response = ListReassignmentsResponse {
             topics,
             ..ListReassignmentsResponse::default()
         };
-        Plan::respond(answer)
+        Plan::respond(response)
     }
 
     /// A broker has one log directory, so this only validates. Kafka's reassignment tool sends the current directories
@@ -322,11 +322,11 @@ impl Handler<'_> {
                 }
             })
         });
-        let answer = AlterLogDirsResponse {
+        let response = AlterLogDirsResponse {
             throttle_ms: 0,
             topics: topics.collect(),
         };
-        Plan::respond(answer)
+        Plan::respond(response)
     }
 
     pub(super) fn log_dirs(&self, request: LogDirsRequest) -> Plan {
@@ -336,8 +336,8 @@ impl Handler<'_> {
                 ..LogDirsResponse::default()
             });
         }
-        let respond = finish(move |handler: &Handler<'_>, answers| {
-            let info = only(answers, |answer| match answer {
+        let respond = finish(move |handler: &Handler<'_>, responses| {
+            let info = single_response(responses, |response| match response {
                 Response::ClusterInfo(info) => Some(info),
                 _ => None,
             });
@@ -386,8 +386,8 @@ fn needs_election(record: &PartitionRecord, kind: ElectionKind) -> Result<(), Re
 }
 
 /// The election errors by partition, or why the whole request failed.
-fn by_partition(answer: Response<BufSlice>) -> Result<BTreeMap<u32, Option<WireError>>, Refusal> {
-    match answer {
+fn by_partition(response: Response<BufSlice>) -> Result<BTreeMap<u32, Option<WireError>>, Refusal> {
+    match response {
         Response::Elect(results) => Ok(results
             .into_iter()
             .map(|result| (result.partition, result.error))
@@ -399,9 +399,9 @@ fn by_partition(answer: Response<BufSlice>) -> Result<BTreeMap<u32, Option<WireE
 
 fn elected(
     index: i32,
-    answer: Option<&Result<BTreeMap<u32, Option<WireError>>, Refusal>>,
+    response: Option<&Result<BTreeMap<u32, Option<WireError>>, Refusal>>,
 ) -> PartitionResult {
-    match answer {
+    match response {
         Some(Ok(errors)) => {
             let error = errors.get(&index.cast_unsigned()).copied().flatten();
             result(index, error.map(Refusal::of).as_ref())

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringfence_engine::types::TopicId;
 
 use super::configs::parse_settings;
-use super::handler::{Handler, Outcome, Wish, refused};
+use super::handler::{Handler, Outcome, AdminItem, refused};
 use super::plan::Plan;
 use crate::config::describe::{Described, Describer};
 use crate::config::{TopicNameError, check_topic_name};
@@ -32,7 +32,7 @@ const KNOWS_DISABLED: i16 = 3;
 
 /// Keeps the first item of each name, because clients reject a response that has a name twice. Returns the repeated
 /// names.
-pub(super) fn once<T, N: Ord + Clone>(items: &mut Vec<T>, name: impl Fn(&T) -> N) -> BTreeSet<N> {
+pub(super) fn dedup_by_name<T, N: Ord + Clone>(items: &mut Vec<T>, name: impl Fn(&T) -> N) -> BTreeSet<N> {
     let (mut seen, mut twice) = (BTreeSet::new(), BTreeSet::new());
     items.retain(|item| {
         let name = name(item);
@@ -56,9 +56,9 @@ pub(super) fn check_name(name: &str) -> Result<(), Refusal> {
 impl Handler<'_> {
     pub(super) fn create_topics(&self, mut request: CreateTopicsRequest) -> Plan {
         let timeout_ms = request.timeout_ms;
-        let twice = once(&mut request.topics, |topic| topic.name.clone());
+        let twice = dedup_by_name(&mut request.topics, |topic| topic.name.clone());
         let validate_only = request.validate_only;
-        let wishes = request
+        let admin_items = request
             .topics
             .iter()
             .map(|topic| match twice.contains(&topic.name) {
@@ -66,9 +66,9 @@ impl Handler<'_> {
                 false if !self.access.may_create(&topic.name) => {
                     Err(denial(&self.access, AclOperation::Create, "the topic"))
                 }
-                false => to_make(topic, validate_only),
+                false => creation_request(topic, validate_only),
             });
-        let wishes = wishes.collect();
+        let admin_items = admin_items.collect();
         let omits_settings = validate_only && request.topics.len() > MAX_PREVIEWED_TOPICS;
         let respond = move |handler: &Handler<'_>, outcomes: Vec<_>| {
             let topics = request.topics.into_iter().zip(outcomes);
@@ -87,7 +87,7 @@ impl Handler<'_> {
                 topics: topics.collect(),
             }) as _
         };
-        Plan::admin_each(wishes, respond).within(timeout_ms)
+        Plan::admin_each(admin_items, respond).within(timeout_ms)
     }
 
     /// The result for one topic, with the settings that it has or would have.
@@ -95,7 +95,7 @@ impl Handler<'_> {
         let Outcome {
             error,
             message,
-            made: shape,
+            created: shape,
         } = outcome;
         let id = shape.as_ref().map_or(TopicId::default(), |shape| shape.id);
         let is_hidden = shape.is_some()
@@ -137,15 +137,15 @@ impl Handler<'_> {
             .map(|name| (Some(name), TopicId::default()));
         let wanted = request.topics.into_iter().map(|topic| (topic.name, topic.id));
         let mut wanted: Vec<(Option<String>, TopicId)> = by_name.chain(wanted).collect();
-        let twice = once(&mut wanted, Clone::clone);
-        let wishes = wanted.iter().map(|topic| match (twice.contains(topic), topic) {
+        let twice = dedup_by_name(&mut wanted, Clone::clone);
+        let admin_items = wanted.iter().map(|topic| match (twice.contains(topic), topic) {
             (true, _) => Err(Refusal::because(WireError::InvalidRequest, TWICE)),
             (false, (name, id)) if name.is_some() == (*id != TopicId::default()) => {
                 Err(Refusal::because(WireError::InvalidRequest, NAME_AND_ID))
             }
-            (false, (name, id)) => self.to_delete(name.as_deref(), *id),
+            (false, (name, id)) => self.deletion_request(name.as_deref(), *id),
         });
-        let wishes = wishes.collect();
+        let admin_items = admin_items.collect();
         // The response has both name and id, so look them up before the topic is deleted.
         let known = wanted.into_iter().map(|(name, id)| {
             let topic = match &name {
@@ -180,10 +180,10 @@ impl Handler<'_> {
                 topics: topics.collect(),
             }) as _
         };
-        Plan::admin_each(wishes, respond).within(timeout_ms)
+        Plan::admin_each(admin_items, respond).within(timeout_ms)
     }
 
-    fn to_delete(&self, name: Option<&str>, id: TopicId) -> Wish {
+    fn deletion_request(&self, name: Option<&str>, id: TopicId) -> AdminItem {
         require_delete(&self.access, self.metadata, name.unwrap_or_default(), id)?;
         let name = match name {
             Some(name) if check_topic_name(name).is_err() => {
@@ -203,16 +203,16 @@ impl Handler<'_> {
 
     pub(super) fn create_partitions(&self, mut request: CreatePartitionsRequest) -> Plan {
         let timeout_ms = request.timeout_ms;
-        let twice = once(&mut request.topics, |topic| topic.name.clone());
+        let twice = dedup_by_name(&mut request.topics, |topic| topic.name.clone());
         let validate_only = request.validate_only;
-        let wishes = request
+        let admin_items = request
             .topics
             .iter()
             .map(|topic| match twice.contains(&topic.name) {
                 true => Err(Refusal::because(WireError::InvalidRequest, TWICE)),
-                false => self.to_grow(topic, validate_only),
+                false => self.add_partitions_request(topic, validate_only),
             });
-        let wishes = wishes.collect();
+        let admin_items = admin_items.collect();
         let names: Vec<String> = request.topics.into_iter().map(|topic| topic.name).collect();
         let respond = move |_: &Handler<'_>, outcomes: Vec<_>| {
             let topics = names.into_iter().zip(outcomes);
@@ -223,10 +223,10 @@ impl Handler<'_> {
                 topics: topics.collect(),
             }) as _
         };
-        Plan::admin_each(wishes, respond).within(timeout_ms)
+        Plan::admin_each(admin_items, respond).within(timeout_ms)
     }
 
-    fn to_grow(&self, topic: &TopicToGrow, validate_only: bool) -> Wish {
+    fn add_partitions_request(&self, topic: &TopicToGrow, validate_only: bool) -> AdminItem {
         require_topic(&self.access, AclOperation::Alter, &topic.name)?;
         let present = self
             .metadata
@@ -318,7 +318,7 @@ fn settings(topic: &TopicToMake) -> Result<Vec<Setting>, Refusal> {
 }
 
 /// Validates in Kafka's order, so that a request with several faults gets the same error.
-fn to_make(topic: &TopicToMake, validate_only: bool) -> Wish {
+fn creation_request(topic: &TopicToMake, validate_only: bool) -> AdminItem {
     let count = |value: i32, error| match value {
         -1 => Ok(0),
         1.. => Ok(value.unsigned_abs()),

@@ -87,12 +87,12 @@ fn describe(error: &Error) -> String {
 
 /// Whether etcd refused a call with this message. The messages are part of its interface: its own client matches on
 /// them.
-pub(super) fn says(error: &Error, reason: &str) -> bool {
+pub(super) fn has_message(error: &Error, reason: &str) -> bool {
     matches!(error, Error::GRpcStatus(status) if status.message().contains(reason))
 }
 
 /// Whether a call was refused, before it had any effect, for a token that etcd-client does not renew by itself.
 /// Every change to etcd's users or roles outdates all JWT tokens.
 pub(super) fn is_stale_token(error: &Error) -> bool {
-    says(error, "revision of auth store is old") || says(error, "revision in header is old")
+    has_message(error, "revision of auth store is old") || has_message(error, "revision in header is old")
 }

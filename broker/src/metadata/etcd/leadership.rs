@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use etcd_client::{Client, Error, KeyValue, PutOptions, Txn, TxnOp, TxnOpResponse};
 
-use super::failure::says;
+use super::failure::has_message;
 use super::{Etcd, revision, version};
 use crate::metadata::records::{CONTROLLER, CONTROLLER_EPOCH, ControllerEpochRecord, decode, encode};
 use crate::metadata::{ControllerEpoch, MetadataError, Version};
@@ -68,8 +68,8 @@ impl Etcd {
 
     /// Also returns the revision of the read, which covers everything committed before the call.
     pub(crate) async fn controller_at(&self) -> Result<(Option<Controller>, Version), MetadataError> {
-        let answer = self.get(CONTROLLER).await?;
-        Ok((answer.kvs().first().map(controller), revision(answer.header())))
+        let response = self.get(CONTROLLER).await?;
+        Ok((response.kvs().first().map(controller), revision(response.header())))
     }
 
     /// Tries to become the controller if there is none. `value` gives the other brokers its identity and address. `ttl`
@@ -84,9 +84,9 @@ impl Etcd {
         }
         let seconds = i64::try_from(ttl.as_millis().div_ceil(1000)).unwrap_or(i64::MAX);
         let call = |mut client: Client| async move { client.lease_grant(seconds, None).await };
-        let granted = self.members.order(call).await?;
+        let granted = self.members.call_once_only(call).await?;
         let ttl = Duration::from_secs(granted.ttl().unsigned_abs());
-        let outcome = self.stand(granted.id(), ttl, value).await;
+        let outcome = self.try_acquire(granted.id(), ttl, value).await;
         if !matches!(outcome, Ok(Campaign::Won(_)))
             && let Err(error) = self.revoke(granted.id()).await
         {
@@ -95,7 +95,7 @@ impl Etcd {
         outcome
     }
 
-    async fn stand(&self, lease: i64, ttl: Duration, value: &[u8]) -> Result<Campaign, MetadataError> {
+    async fn try_acquire(&self, lease: i64, ttl: Duration, value: &[u8]) -> Result<Campaign, MetadataError> {
         for _ in 0..ATTEMPTS {
             let (epoch, held) = self.next_epoch().await?;
             let record = encode(ControllerEpochRecord { epoch: epoch.0 });
@@ -110,16 +110,16 @@ impl Etcd {
                     TxnOp::put(self.key(CONTROLLER_EPOCH), record, None),
                 ])
                 .or_else([TxnOp::get(self.key(CONTROLLER), None)]);
-            let answer = self.transact(request).await?;
-            if answer.succeeded() {
+            let response = self.transact(request).await?;
+            if response.succeeded() {
                 return Ok(Campaign::Won(Leadership {
                     epoch,
-                    create_revision: revision(answer.header()),
+                    create_revision: revision(response.header()),
                     lease,
                     ttl,
                 }));
             }
-            if let Some(TxnOpResponse::Get(found)) = answer.op_responses().first()
+            if let Some(TxnOpResponse::Get(found)) = response.op_responses().first()
                 && let Some(other) = found.kvs().first()
             {
                 return Ok(Campaign::Lost(controller(other)));
@@ -157,7 +157,7 @@ impl Etcd {
                 Err(error) => Err(error),
             }
         };
-        Ok(self.members.ask(call).await?)
+        Ok(self.members.call_with_retry(call).await?)
     }
 
     /// Ends this controller's term, so that the other brokers need not wait for the lease to expire.
@@ -171,11 +171,11 @@ impl Etcd {
     async fn revoke(&self, lease: i64) -> Result<(), MetadataError> {
         let call = |mut client: Client| async move {
             match client.lease_revoke(lease).await {
-                Err(error) if says(&error, "lease not found") => Ok(()),
-                answer => answer.map(drop),
+                Err(error) if has_message(&error, "lease not found") => Ok(()),
+                response => response.map(drop),
             }
         };
-        Ok(self.members.ask(call).await?)
+        Ok(self.members.call_with_retry(call).await?)
     }
 
     /// Ends the term that began at `create_revision`, and no other. Returns whether that term was still current.
@@ -191,7 +191,7 @@ impl Etcd {
             let request = request.clone();
             async move { client.txn(request).await }
         };
-        Ok(self.members.ask(call).await?.succeeded())
+        Ok(self.members.call_with_retry(call).await?.succeeded())
     }
 }
 

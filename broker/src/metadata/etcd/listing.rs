@@ -5,7 +5,7 @@
 
 use etcd_client::{Client, GetOptions, GetResponse, KeyValue};
 
-use super::failure::says;
+use super::failure::has_message;
 use super::{Etcd, MAX_BYTES, Snapshot, end_of, revision, signed, versioned};
 use crate::metadata::{MetadataError, Version};
 
@@ -99,12 +99,12 @@ async fn read_page(
         let mut client = client.kv_client().max_decoding_message_size(MAX_RESPONSE_BYTES);
         async move {
             match client.get(from, Some(options)).await {
-                Err(error) if says(&error, "has been compacted") => Ok(None),
+                Err(error) if has_message(&error, "has been compacted") => Ok(None),
                 response => response.map(Some),
             }
         }
     };
-    Ok(store.members.ask(call).await?)
+    Ok(store.members.call_with_retry(call).await?)
 }
 
 /// The key of a record without the prefix.

@@ -2,7 +2,7 @@
 
 use etcd_client::{Client, Compare, CompareOp, GetOptions, Txn, TxnOp};
 
-use super::failure::{Failure, says};
+use super::failure::{Failure, has_message};
 use super::{Etcd, end_of, revision, signed};
 use crate::metadata::Version;
 
@@ -32,13 +32,13 @@ impl Etcd {
                 .and_then([TxnOp::put(self.key(PROBE), "", None)]);
             async move { client.txn(request).await }
         };
-        Ok(revision(self.members.ask(call).await?.header()))
+        Ok(revision(self.members.call_with_retry(call).await?.header()))
     }
 
     /// Returns the database size of the current member; `None` if our user lacks the permission.
     pub(crate) async fn size(&self) -> Result<Option<DatabaseSize>, Failure> {
         let call = |mut client: Client| async move { if_permitted(client.status().await) };
-        Ok(self.members.ask(call).await?.map(|status| DatabaseSize {
+        Ok(self.members.call_with_retry(call).await?.map(|status| DatabaseSize {
             allocated: status.db_size().unsigned_abs(),
             in_use: status.raft_used_db_size().unsigned_abs(),
             quota: u64::try_from(status.db_size_quota())
@@ -58,7 +58,7 @@ impl Etcd {
             };
             if self
                 .members
-                .ask(call)
+                .call_with_retry(call)
                 .await?
                 .is_none_or(|found| found.count() > 0)
             {
@@ -72,18 +72,18 @@ impl Etcd {
     pub(super) async fn compact(&self, revision: Version) -> Result<bool, Failure> {
         let call = |mut client: Client| async move {
             match client.compact(signed(revision.0), None).await {
-                Err(error) if says(&error, "has been compacted") => Ok(true),
+                Err(error) if has_message(&error, "has been compacted") => Ok(true),
                 response => Ok(if_permitted(response)?.is_some()),
             }
         };
-        self.members.ask(call).await
+        self.members.call_with_retry(call).await
     }
 }
 
 /// A user that is confined to our prefix is normal, and no reason to try another member.
 fn if_permitted<T>(response: Result<T, etcd_client::Error>) -> Result<Option<T>, etcd_client::Error> {
     match response {
-        Err(error) if says(&error, "permission denied") => Ok(None),
+        Err(error) if has_message(&error, "permission denied") => Ok(None),
         response => response.map(Some),
     }
 }

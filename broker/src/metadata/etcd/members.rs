@@ -21,7 +21,7 @@ use crate::metadata::records::CONTROLLER;
 pub(super) struct Members {
     members: Vec<Member>,
     options: ConnectOptions,
-    choice: Mutex<Choice>,
+    selection: Mutex<Selection>,
     /// A key that we may read.
     probe: String,
     timeout: Duration,
@@ -44,10 +44,10 @@ struct Connected {
 
 /// The member that calls currently go to.
 #[derive(Debug, Clone, Copy)]
-struct Choice {
+struct Selection {
     member: usize,
     /// Whether it responded to the last call.
-    answers: bool,
+    is_responsive: bool,
     /// The number of failovers to the next member.
     switches: u64,
 }
@@ -72,9 +72,9 @@ impl Members {
         Ok(Members {
             members: config.endpoints.iter().enumerate().map(member).collect(),
             options: options(config),
-            choice: Mutex::new(Choice {
+            selection: Mutex::new(Selection {
                 member: 0,
-                answers: false,
+                is_responsive: false,
                 switches: 0,
             }),
             probe: format!("{}{CONTROLLER}", config.prefix),
@@ -83,7 +83,7 @@ impl Members {
     }
 
     /// Makes an idempotent call, trying the members in turn until one responds.
-    pub(super) async fn ask<T, F>(&self, call: impl Fn(Client) -> F) -> Result<T, Failure>
+    pub(super) async fn call_with_retry<T, F>(&self, call: impl Fn(Client) -> F) -> Result<T, Failure>
     where
         F: Future<Output = Result<T, Error>>,
     {
@@ -110,17 +110,17 @@ impl Members {
 
     /// Rises whenever a call fails and the next member is chosen.
     pub(super) fn switches(&self) -> u64 {
-        self.choice().switches
+        self.selection().switches
     }
 
     /// Makes a call that must not be repeated. After an error it may or may not have taken effect.
-    pub(super) async fn order<T, F>(&self, call: impl Fn(Client) -> F) -> Result<T, Failure>
+    pub(super) async fn call_once_only<T, F>(&self, call: impl Fn(Client) -> F) -> Result<T, Failure>
     where
         F: Future<Output = Result<T, Error>>,
     {
         let end = Instant::now() + self.timeout;
-        if !self.choice().answers {
-            self.ask(|mut client| async move {
+        if !self.selection().is_responsive {
+            self.call_with_retry(|mut client| async move {
                 let read = GetOptions::new().with_count_only();
                 client.get(self.probe.as_str(), Some(read)).await
             })
@@ -134,35 +134,35 @@ impl Members {
     where
         F: Future<Output = Result<T, Error>>,
     {
-        let Choice { member, .. } = *self.choice();
-        let asked = &self.members[member];
-        let result = match timeout(limit, asked.call(&self.options, call)).await {
-            Ok(result) => result.map_err(|error| Failure::new(&asked.endpoint, &error)),
-            Err(_) => Err(Failure::timeout(&asked.endpoint, limit)),
+        let Selection { member, .. } = *self.selection();
+        let target = &self.members[member];
+        let result = match timeout(limit, target.call(&self.options, call)).await {
+            Ok(result) => result.map_err(|error| Failure::new(&target.endpoint, &error)),
+            Err(_) => Err(Failure::timeout(&target.endpoint, limit)),
         };
         let failed = result
             .as_ref()
             .is_err_and(|failure| failure.kind != FailureKind::Full);
-        self.learn(member, !failed);
+        self.record_result(member, !failed);
         result
     }
 
     /// Records the result of a call, and fails over to the next member after a failure.
-    fn learn(&self, member: usize, answers: bool) {
-        let mut choice = self.choice();
+    fn record_result(&self, member: usize, is_responsive: bool) {
+        let mut selection = self.selection();
         // A concurrent call may have failed over already.
-        if choice.member == member {
-            choice.answers = answers;
-            if !answers {
-                choice.member = (member + 1) % self.members.len();
-                choice.switches += 1;
+        if selection.member == member {
+            selection.is_responsive = is_responsive;
+            if !is_responsive {
+                selection.member = (member + 1) % self.members.len();
+                selection.switches += 1;
             }
         }
     }
 
-    fn choice(&self) -> MutexGuard<'_, Choice> {
+    fn selection(&self) -> MutexGuard<'_, Selection> {
         // The value is plain data, so it is consistent even after a panic.
-        self.choice.lock().unwrap_or_else(PoisonError::into_inner)
+        self.selection.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -43,7 +43,7 @@ pub const MAX_OPERATIONS: usize = 128;
 pub const MAX_BYTES: usize = 1 << 20;
 
 /// Attempts at a listing. One fails if etcd compacts its revision meanwhile.
-const LISTINGS: usize = 5;
+const MAX_LISTING_ATTEMPTS: usize = 5;
 
 /// A connection to the metadata of a cluster; clones share it.
 #[derive(Clone)]
@@ -80,8 +80,8 @@ impl Etcd {
     /// # Errors
     /// When etcd does not respond.
     pub async fn read(&self, key: &str) -> Result<Option<Versioned>, MetadataError> {
-        let mut answer = self.get(key).await?;
-        Ok(answer.take_kvs().pop().map(versioned))
+        let mut response = self.get(key).await?;
+        Ok(response.take_kvs().pop().map(versioned))
     }
 
     /// Every record under the prefix, at one revision.
@@ -89,7 +89,7 @@ impl Etcd {
     /// # Errors
     /// When etcd does not respond, or a key is not UTF-8.
     pub async fn snapshot(&self) -> Result<Snapshot, MetadataError> {
-        for _ in 0..LISTINGS {
+        for _ in 0..MAX_LISTING_ATTEMPTS {
             if let Some(snapshot) = listing::list(self).await? {
                 return Ok(snapshot);
             }
@@ -111,7 +111,7 @@ impl Etcd {
     ) -> Result<Commit, MetadataError> {
         let Transaction { guards, writes } = transaction;
         check_size(&guards, &writes, leadership)?;
-        let reign = leadership.map(|leadership| self.is_controller(leadership.create_revision));
+        let term_guard = leadership.map(|leadership| self.is_controller(leadership.create_revision));
         let versions = guards
             .iter()
             .map(|(key, version)| self.has_version(key, *version));
@@ -126,17 +126,17 @@ impl Etcd {
             None => TxnOp::delete(self.key(key), None),
         });
         let request = Txn::new()
-            .when(reign.into_iter().chain(versions).collect::<Vec<_>>())
+            .when(term_guard.into_iter().chain(versions).collect::<Vec<_>>())
             .and_then(writes.collect::<Vec<_>>())
             .or_else(found.collect::<Vec<_>>());
-        let answer = match self.transact(request).await {
+        let response = match self.transact(request).await {
             Err(MetadataError::Full) => return expected.resolve(self, leadership).await,
             response => response?,
         };
-        if answer.succeeded() {
-            return Ok(Commit::Applied(revision(answer.header())));
+        if response.succeeded() {
+            return Ok(Commit::Applied(revision(response.header())));
         }
-        refusal(&answer, &guards, leadership)
+        refusal(&response, &guards, leadership)
     }
 
     /// A view of the records whose keys start with `prefix`, with that prefix stripped.
@@ -152,7 +152,7 @@ impl Etcd {
             let request = request.clone();
             async move { client.txn(request).await }
         };
-        Ok(self.members.order(call).await?)
+        Ok(self.members.call_once_only(call).await?)
     }
 
     async fn get(&self, key: &str) -> Result<GetResponse, MetadataError> {
@@ -161,7 +161,7 @@ impl Etcd {
             let key = key.clone();
             async move { client.get(key, None).await }
         };
-        Ok(self.members.ask(call).await?)
+        Ok(self.members.call_with_retry(call).await?)
     }
 
     fn key(&self, key: &str) -> String {
@@ -204,11 +204,11 @@ fn check_size(
 
 /// Determines why a transaction was not applied, from the versions that its failure branch read.
 fn refusal(
-    answer: &TxnResponse,
+    response: &TxnResponse,
     guards: &[(String, Version)],
     leadership: Option<&Leadership>,
 ) -> Result<Commit, MetadataError> {
-    let mut found = answer.op_responses().into_iter().map(|response| match response {
+    let mut found = response.op_responses().into_iter().map(|response| match response {
         TxnOpResponse::Get(found) => found.kvs().first().cloned(),
         _ => None,
     });

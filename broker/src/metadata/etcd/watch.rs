@@ -17,20 +17,20 @@ use crate::metadata::Version;
 use crate::metadata::records::CONTROLLER;
 
 /// The delay before a failed call is retried.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How long a watch may be quiet before the key is polled. Added to a member's share of the timeout, it is less than
 /// the controller's lease.
-const POLL: Duration = Duration::from_millis(400);
+const POLL_INTERVAL: Duration = Duration::from_millis(400);
 /// Changes buffered for the receiver. Further ones wait in etcd.
-const WAITING: usize = 16;
+const CHANNEL_CAPACITY: usize = 16;
 
 /// The current controller; `None` while there is none.
-type News = Option<Controller>;
+type ControllerState = Option<Controller>;
 
 struct Watcher {
     store: Etcd,
-    news: mpsc::Sender<News>,
-    told: Option<News>,
+    sender: mpsc::Sender<ControllerState>,
+    reported: Option<ControllerState>,
 }
 
 impl Etcd {
@@ -54,13 +54,13 @@ impl Etcd {
         self.watch(Some(revision))
     }
 
-    fn watch(&self, known: Option<Version>) -> mpsc::Receiver<News> {
-        let (news, receiver) = mpsc::channel(WAITING);
-        let reader = news.clone();
+    fn watch(&self, known: Option<Version>) -> mpsc::Receiver<ControllerState> {
+        let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
+        let reader = sender.clone();
         let watcher = Watcher {
             store: self.clone(),
-            news,
-            told: None,
+            sender,
+            reported: None,
         };
         tokio::spawn(async move {
             tokio::select! {
@@ -78,24 +78,24 @@ impl Watcher {
         loop {
             let revision = match known.take() {
                 Some(revision) => revision,
-                None => self.present().await,
+                None => self.current().await,
             };
             self.follow(revision).await;
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
     /// Reads and reports the current controller. Returns the revision of the read.
-    async fn present(&mut self) -> Version {
+    async fn current(&mut self) -> Version {
         loop {
             match self.store.controller_at().await {
                 Ok((controller, revision)) => {
-                    self.tell(controller).await;
+                    self.report(controller).await;
                     return revision;
                 }
                 Err(error) => tracing::debug!(%error, "cannot read the controller key"),
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
@@ -108,7 +108,7 @@ impl Watcher {
             async move { client.watch(key, Some(options)).await }
         };
         let switches = self.store.members.switches();
-        let mut stream = match self.store.members.ask(call).await {
+        let mut stream = match self.store.members.call_with_retry(call).await {
             Ok(stream) => stream,
             Err(error) => {
                 tracing::debug!(%error, "cannot watch the controller key");
@@ -116,17 +116,17 @@ impl Watcher {
             }
         };
         loop {
-            let answer = match timeout(POLL, stream.message()).await {
-                Ok(Ok(Some(answer))) if !answer.canceled() => answer,
+            let response = match timeout(POLL_INTERVAL, stream.message()).await {
+                Ok(Ok(Some(response))) if !response.canceled() => response,
                 Err(_) if self.poll(switches).await => continue,
                 end => {
                     tracing::debug!(?end, "the watch on the controller ended");
                     return;
                 }
             };
-            for event in answer.events() {
-                let present = event.kv().filter(|_| event.event_type() == EventType::Put);
-                self.tell(present.map(controller)).await;
+            for event in response.events() {
+                let current = event.kv().filter(|_| event.event_type() == EventType::Put);
+                self.report(current.map(controller)).await;
             }
         }
     }
@@ -137,16 +137,16 @@ impl Watcher {
         let Ok(controller) = self.store.controller().await else {
             return false;
         };
-        let is_known = self.told.as_ref() == Some(&controller);
-        self.tell(controller).await;
+        let is_known = self.reported.as_ref() == Some(&controller);
+        self.report(controller).await;
         is_known && self.store.members.switches() == switches
     }
 
-    async fn tell(&mut self, news: News) {
-        if self.told.as_ref() != Some(&news) {
-            self.told = Some(news.clone());
+    async fn report(&mut self, state: ControllerState) {
+        if self.reported.as_ref() != Some(&state) {
+            self.reported = Some(state.clone());
             // Fails only if the receiver was dropped, and then the task is about to end.
-            let _ = self.news.send(news).await;
+            let _ = self.sender.send(state).await;
         }
     }
 }

@@ -264,7 +264,7 @@ fn fetched() -> FetchAnswer<&'static [u8]> {
     }
 }
 
-fn standing() -> ClusterInfo {
+fn cluster_info() -> ClusterInfo {
     ClusterInfo {
         cluster: CLUSTER,
         controller: Some(NodeId(1)),
@@ -305,7 +305,7 @@ fn standing() -> ClusterInfo {
     }
 }
 
-fn answer(api: Api) -> Response<&'static [u8]> {
+fn response(api: Api) -> Response<&'static [u8]> {
     let name = "changelogs".to_owned();
     match api {
         Api::Hello => Response::Hello(HelloAnswer {
@@ -421,7 +421,7 @@ fn answer(api: Api) -> Response<&'static [u8]> {
         }]),
         Api::ForgetBroker => Response::ForgetBroker,
         Api::Throttle => Response::Throttle,
-        Api::ClusterInfo => Response::ClusterInfo(standing()),
+        Api::ClusterInfo => Response::ClusterInfo(cluster_info()),
         Api::FaultAdd => Response::FaultAdd(FaultAdded { ids: vec![1] }),
         Api::FaultList => Response::FaultList(FaultPlanInfo {
             seed: 42,
@@ -542,10 +542,10 @@ fn golden_frames_are_written_and_read_byte_for_byte() {
 
         let bytes = check(
             &format!("{}.answer", api.name()),
-            &answer(api).encode(api, 0x0102_0304).into_vec(),
+            &response(api).encode(api, 0x0102_0304).into_vec(),
         );
         let frame = Frame::open(bytes.as_slice(), MAX).unwrap();
-        assert_eq!(Response::decode(api, &frame), Ok(answer(api)));
+        assert_eq!(Response::decode(api, &frame), Ok(response(api)));
     }
     let refused = Response::<&[u8]>::Refused(Refusal::because(
         WireError::InvalidTopic,

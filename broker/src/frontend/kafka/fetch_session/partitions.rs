@@ -140,7 +140,7 @@ impl Partitions {
             log_start,
             ..
         } = *part;
-        let is_news = entry.reported.replace((high_watermark, log_start)) != entry.reported;
+        let has_changed = entry.reported.replace((high_watermark, log_start)) != entry.reported;
         if !part.records.is_empty() {
             self.turns += 1;
             entry.turn = self.turns;
@@ -158,7 +158,7 @@ impl Partitions {
             self.active.remove(&key);
             self.watched.insert(at, key);
         }
-        is_news
+        has_changed
     }
 }
 
