@@ -96,7 +96,7 @@ impl WritePolicy {
 
     pub(crate) fn route(&mut self, now: u64, batch: Arrival) -> Route {
         let route = self.route_under_load(batch);
-        if route != Route::Journal && (self.has_lasted(now, batch) || !batch.is_awaited) {
+        if route != Route::Journal && (self.is_sustained(now, batch) || !batch.is_awaited) {
             return route;
         }
         Route::Journal
@@ -127,7 +127,7 @@ impl WritePolicy {
     }
 
     /// Counts an extent candidate. Returns whether the burst allowance is used up.
-    fn has_lasted(&mut self, now: u64, batch: Arrival) -> bool {
+    fn is_sustained(&mut self, now: u64, batch: Arrival) -> bool {
         let pause = now.saturating_sub(self.load_at).saturating_sub(PAUSE_NS);
         let earned = if batch.is_behind {
             0

@@ -14,10 +14,10 @@ use crate::types::{LogNo, Now, PartitionId, Term};
 
 /// Backoff for a step that lacked space or a descriptor.
 const RETRY_MS: u64 = 500;
-const DROPS_AT_ONCE: usize = 32;
+const MAX_CONCURRENT_DROPS: usize = 32;
 /// A renamed file or directory that awaits removal.
 #[derive(Debug)]
-struct Doomed {
+struct PendingRemoval {
     path: String,
     is_dir: bool,
     /// Checkpoints begun when it was renamed.
@@ -26,7 +26,7 @@ struct Doomed {
     not_before: u64,
     /// The delay has passed, and the missing checkpoints were requested. Otherwise an idle shard, or one with a full
     /// disk, would never free the space.
-    asked: bool,
+    checkpoints_requested: bool,
 }
 
 /// What the removal of the name on top of the stack waits for.
@@ -69,7 +69,7 @@ pub(crate) enum Need {
 /// Renames and removes files and directories. It works on paths, not logs.
 #[derive(Debug, Default)]
 pub(crate) struct Removal {
-    waiting: VecDeque<Doomed>,
+    waiting: VecDeque<PendingRemoval>,
     /// The name being removed, on top of the directories that contain it.
     stack: Vec<(String, bool)>,
     step: Option<Step>,
@@ -78,16 +78,16 @@ pub(crate) struct Removal {
     due_drops: VecDeque<LogNo>,
     directories: usize,
     /// Names that are being renamed. A partition that is dropped again has more than one waiter.
-    under_way: HashMap<String, Vec<Waiter>>,
+    renames: HashMap<String, Vec<Waiter>>,
     /// Renames that found the disk full (a directory may need a block for the new name), with the time to try them again.
-    again: VecDeque<(u64, LogNo, Rename)>,
+    retries: VecDeque<(u64, LogNo, Rename)>,
 }
 
 impl Removal {
     /// Whether another deleted partition may release its memory and files now. A thousand at once block the core for 50
     /// ms.
     pub(crate) fn admits_drop(&self, is_gentle: bool) -> bool {
-        self.directories < if is_gentle { 1 } else { DROPS_AT_ONCE }
+        self.directories < if is_gentle { 1 } else { MAX_CONCURRENT_DROPS }
     }
 
     /// Defers a drop until the rename of another directory completes.
@@ -105,12 +105,12 @@ impl Removal {
 
     /// The number of incomplete renames; a checkpoint's sync waits for them.
     pub(crate) fn renaming(&self) -> usize {
-        self.under_way.len()
+        self.renames.len()
     }
 
     /// Whether renames, and the next checkpoint with them, wait for space on the disk.
     pub(crate) fn is_full(&self) -> bool {
-        !self.again.is_empty()
+        !self.retries.is_empty()
     }
 
     /// Returns when removal must be polled even without an event.
@@ -119,10 +119,10 @@ impl Removal {
         let removal = self
             .waiting
             .front()
-            .filter(|doomed| idle && !doomed.asked)
-            .map(|doomed| doomed.not_before);
-        let again = self.again.front().map(|(due, ..)| *due);
-        removal.into_iter().chain(again).min()
+            .filter(|pending| idle && !pending.checkpoints_requested)
+            .map(|pending| pending.not_before);
+        let retries = self.retries.front().map(|(due, ..)| *due);
+        removal.into_iter().chain(retries).min()
     }
 
     /// Starts a rename. Returns `None` if the file is already being renamed, which happens when a truncation reopened a
@@ -134,11 +134,11 @@ impl Removal {
         waiter: Option<Waiter>,
         term: Term,
     ) -> Option<Rename> {
-        if let Some(waiters) = self.under_way.get_mut(&from) {
+        if let Some(waiters) = self.renames.get_mut(&from) {
             waiters.extend(waiter);
             return None;
         }
-        self.under_way.insert(from.clone(), waiter.into_iter().collect());
+        self.renames.insert(from.clone(), waiter.into_iter().collect());
         self.unique += 1;
         self.directories += usize::from(is_dir);
         let to = format!("{from}.{term}.{}{DELETE_SUFFIX}", self.unique);
@@ -147,19 +147,19 @@ impl Removal {
 
     /// Schedules the retry of a rename that found the disk full. Its waiters keep waiting.
     pub(crate) fn retry_later(&mut self, now: Now, no: LogNo, rename: Rename) {
-        self.again.push_back((now.after_ms(RETRY_MS), no, rename));
+        self.retries.push_back((now.after_ms(RETRY_MS), no, rename));
     }
 
     pub(crate) fn next_retry(&mut self, now: Now) -> Option<(LogNo, Rename)> {
-        self.again.front().filter(|(due, ..)| *due <= now.mono)?;
-        self.again.pop_front().map(|(_, no, rename)| (no, rename))
+        self.retries.front().filter(|(due, ..)| *due <= now.mono)?;
+        self.retries.pop_front().map(|(_, no, rename)| (no, rename))
     }
 
     /// Completes a rename. Returns the drops that waited for it, the new name, and whether it is a directory.
     pub(crate) fn end_rename(&mut self, rename: Rename) -> (Vec<Waiter>, String, bool) {
         self.directories -= usize::from(rename.is_dir);
         (
-            self.under_way.remove(&rename.from).unwrap_or_default(),
+            self.renames.remove(&rename.from).unwrap_or_default(),
             rename.to,
             rename.is_dir,
         )
@@ -167,12 +167,12 @@ impl Removal {
 
     /// Queues a `-delete` name for removal; `begun` checkpoints have begun so far.
     pub(crate) fn doom(&mut self, path: String, is_dir: bool, not_before: u64, begun: u64) {
-        self.waiting.push_back(Doomed {
+        self.waiting.push_back(PendingRemoval {
             path,
             is_dir,
             begun,
             not_before,
-            asked: false,
+            checkpoints_requested: false,
         });
     }
 
@@ -182,16 +182,16 @@ impl Removal {
             return None;
         }
         if self.stack.is_empty() {
-            let doomed = self
+            let pending = self
                 .waiting
                 .front_mut()
-                .filter(|doomed| now.mono >= doomed.not_before)?;
-            if checkpoints < doomed.begun + 2 {
-                doomed.asked = true;
+                .filter(|pending| now.mono >= pending.not_before)?;
+            if checkpoints < pending.begun + 2 {
+                pending.checkpoints_requested = true;
                 return Some(Need::Checkpoint);
             }
-            let doomed = self.waiting.pop_front()?;
-            self.stack.push((doomed.path, doomed.is_dir));
+            let pending = self.waiting.pop_front()?;
+            self.stack.push((pending.path, pending.is_dir));
         }
         self.remove_top(files).map(Need::Disk)
     }

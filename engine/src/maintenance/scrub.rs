@@ -23,17 +23,17 @@ use crate::partition::log::Log;
 use crate::partition::segment::{FileState, IndexState, Segment, SegmentState};
 use crate::partition::task::{Purpose, Task};
 use crate::types::{LogNo, Now, Offset, Pos};
-use scan::{Look, Scan, look, on_disk};
+use scan::{Action, Scan, next_action, on_disk};
 
 const B: u64 = BLOCK as u64;
 /// Bytes per second for requested scrubs, unless the configured rate is higher.
-const ASKED_RATE: u64 = 256 << 20;
+const REQUESTED_RATE: u64 = 256 << 20;
 /// Delay before the first round, so that it does not compete with startup.
 const FIRST_ROUND_MS: u64 = 60_000;
 /// Pause before polling a scan that is not ready.
 const WAIT_NS: u64 = 1_000_000;
 /// Partitions and segments with nothing to read that are skipped per turn.
-const MOST_STEPS: usize = 64;
+const MAX_STEPS: usize = 64;
 
 /// The progress of a partition's scrub.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,8 +58,8 @@ struct Round {
 pub(crate) struct Scrub {
     scan: Option<Scan>,
     /// The round's scan, suspended while requested scans run.
-    aside: Option<Scan>,
-    asked: VecDeque<LogNo>,
+    suspended: Option<Scan>,
+    requested: VecDeque<LogNo>,
     round: Option<Round>,
     /// When the next round begins; unknown before the first turn.
     next_round: Option<u64>,
@@ -68,14 +68,14 @@ pub(crate) struct Scrub {
     /// A scrub read or write is in flight.
     busy: bool,
     /// The segment being rescanned for the scrub. Damage found there counts in the scrub's metrics.
-    judged: Option<(LogNo, Offset)>,
+    rescanning: Option<(LogNo, Offset)>,
 }
 
 impl Scrub {
     /// Returns when the scrub must be polled even without an event.
     pub(crate) fn next_wake(&self) -> Option<u64> {
         let under_way =
-            self.scan.is_some() || self.aside.is_some() || self.round.is_some() || !self.asked.is_empty();
+            self.scan.is_some() || self.suspended.is_some() || self.round.is_some() || !self.requested.is_empty();
         match (self.busy, under_way) {
             (true, _) => None,
             (false, true) => Some(self.due),
@@ -85,11 +85,11 @@ impl Scrub {
 
     /// Whether this damage counts as found by the scrub.
     pub(crate) fn found(&self, no: LogNo, damage: &Damage) -> bool {
-        damage.cause == Cause::Unreadable || self.judged == Some((no, damage.segment))
+        damage.cause == Cause::Unreadable || self.rescanning == Some((no, damage.segment))
     }
 
     /// Delays the next read by the time that `bytes` take at `rate`.
-    fn pay(&mut self, now: Now, bytes: u64, rate: u64) {
+    fn throttle(&mut self, now: Now, bytes: u64, rate: u64) {
         let ns = u128::from(bytes) * 1_000_000_000 / u128::from(rate.max(1));
         let ns = u64::try_from(ns).unwrap_or(u64::MAX);
         self.due = self.due.max(now.mono).saturating_add(ns.max(1));
@@ -98,7 +98,7 @@ impl Scrub {
     /// Restarts scans within `offsets`, because one new segment has replaced those segments and invalidated their
     /// positions.
     pub(crate) fn restart_in(&mut self, no: LogNo, offsets: &Range<Offset>) {
-        let scans = self.scan.iter_mut().chain(&mut self.aside);
+        let scans = self.scan.iter_mut().chain(&mut self.suspended);
         for scan in scans.filter(|scan| scan.log == no && offsets.contains(&scan.segment)) {
             (scan.opened, scan.loaded) = (None, false);
             scan.enter(offsets.start);
@@ -110,9 +110,9 @@ impl Scrub {
         let under_way = self
             .scan
             .as_ref()
-            .is_some_and(|s| s.log == no && s.asked && s.began_ms >= since_ms);
-        if !under_way && !self.asked.contains(&no) {
-            self.asked.push_back(no);
+            .is_some_and(|s| s.log == no && s.requested && s.began_ms >= since_ms);
+        if !under_way && !self.requested.contains(&no) {
+            self.requested.push_back(no);
         }
     }
 
@@ -135,7 +135,7 @@ impl Scrub {
         if self.busy || now.mono < self.due {
             return;
         }
-        for _ in 0..MOST_STEPS {
+        for _ in 0..MAX_STEPS {
             if !self
                 .next_scan(now, cx)
                 .is_some_and(|scan| self.step(now, scan, cx))
@@ -149,16 +149,16 @@ impl Scrub {
     /// Picks the scan to advance: requested ones first, then the round's.
     fn next_scan(&mut self, now: Now, cx: &mut Context<'_>) -> Option<Scan> {
         if let Some(mut scan) = self.scan.take() {
-            if scan.asked || self.asked.is_empty() {
+            if scan.requested || self.requested.is_empty() {
                 return Some(scan);
             }
             self.leave_segment(&mut scan, cx);
-            self.aside = Some(scan);
+            self.suspended = Some(scan);
         }
-        if let Some(no) = self.asked.pop_front() {
+        if let Some(no) = self.requested.pop_front() {
             return Some(Scan::new(no, true, cx.store.time));
         }
-        self.aside.take().or_else(|| self.next_of_round(now, cx))
+        self.suspended.take().or_else(|| self.next_of_round(now, cx))
     }
 
     fn next_of_round(&mut self, now: Now, cx: &mut Context<'_>) -> Option<Scan> {
@@ -196,41 +196,41 @@ impl Scrub {
     /// Does one step of a scan. Returns whether another may follow in this turn.
     fn step(&mut self, now: Now, mut scan: Scan, cx: &mut Context<'_>) -> bool {
         let (no, base) = (scan.log, scan.segment);
-        let look = look(cx.log(no), &scan);
-        if matches!(look, Look::Wait | Look::List | Look::Load | Look::Open) {
+        let next_action = next_action(cx.log(no), &scan);
+        if matches!(next_action, Action::Wait | Action::List | Action::Load | Action::Open) {
             self.due = now.mono.saturating_add(WAIT_NS);
         }
-        let goes_on = matches!(look, Look::Enter(_) | Look::Pass(_));
-        match look {
-            Look::Leave => {
+        let goes_on = matches!(next_action, Action::Enter(_) | Action::Pass(_));
+        match next_action {
+            Action::Leave => {
                 self.leave_segment(&mut scan, cx);
                 cx.mark_scrubbed(no, scan.began_ms);
                 return true;
             }
-            Look::Enter(next) => {
+            Action::Enter(next) => {
                 self.leave_segment(&mut scan, cx);
                 scan.enter(next);
             }
-            Look::Pass(to) => scan.go_on_at(to),
-            Look::Wait => {}
-            Look::List => {
+            Action::Pass(to) => scan.continue_at(to),
+            Action::Wait => {}
+            Action::List => {
                 scan.listed = true;
                 cx.push(no, Task::ListSegments);
             }
-            Look::Load => {
+            Action::Load => {
                 scan.loaded = true;
                 scan.loads += 1;
-                scan.unpaid = Some(cx.stats.read_bytes);
+                scan.read_bytes_at_load = Some(cx.stats.read_bytes);
                 // If the load scans the segment, it finds the damage first.
-                self.judged = Some((no, base));
+                self.rescanning = Some((no, base));
                 note_opening(&mut scan, cx);
                 cx.push(no, Task::LoadIndex(base));
             }
-            Look::Open => {
+            Action::Open => {
                 note_opening(&mut scan, cx);
                 cx.push(no, Task::OpenSegment(base));
             }
-            Look::Read { file, from, to } => self.read(now, &mut scan, file, (from, to), cx),
+            Action::Read { file, from, to } => self.read(now, &mut scan, file, (from, to), cx),
         }
         self.scan = Some(scan);
         goes_on
@@ -247,14 +247,14 @@ impl Scrub {
         let rate = cx
             .cfg
             .scrub_bytes_per_second
-            .max(if scan.asked { ASKED_RATE } else { 0 });
+            .max(if scan.requested { REQUESTED_RATE } else { 0 });
         // Bytes read to rebuild the index count against the rate too.
         let walked = scan
-            .unpaid
+            .read_bytes_at_load
             .take()
             .map_or(0, |before| cx.stats.read_bytes - before);
         scan.loads = 0;
-        self.pay(now, walked + to.0 - from.0, rate);
+        self.throttle(now, walked + to.0 - from.0, rate);
         let Some(segment) = cx.segment_mut(scan.log, scan.segment) else {
             return;
         };
@@ -279,7 +279,7 @@ impl Scrub {
     fn leave_segment(&mut self, scan: &mut Scan, cx: &mut Context<'_>) {
         let (no, base) = (scan.log, scan.segment);
         let (opened, loaded) = (scan.opened.take(), std::mem::take(&mut scan.loaded));
-        self.judged = None;
+        self.rescanning = None;
         let waited_for = cx.log(no).is_some_and(|log| !log.waiting.is_empty());
         let Some(segment) = cx
             .segment_mut(no, base)

@@ -1,7 +1,7 @@
 //! Creates a partition's directory and segment files, and allocates their space, before any bytes are accepted for
 //! them.
 //!
-//! Level-triggered: `Store::advance_place` inspects a segment and issues the next missing step, and every completion
+//! Level-triggered: `Store::advance_allocation` inspects a segment and issues the next missing step, and every completion
 //! calls it again. A full disk therefore rejects new appends and never strands acknowledged bytes
 //! (`docs/internals/storage.md`).
 
@@ -42,19 +42,19 @@ enum Need {
 
 impl Store {
     /// Issues the next missing step for the active segment and its waiting appends.
-    pub(crate) fn advance_active_place(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
+    pub(crate) fn advance_active_allocation(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
         if let Some(base) = self.log(no).map(|log| log.active().base) {
-            self.advance_place(now, no, base, out);
+            self.advance_allocation(now, no, base, out);
         }
     }
 
     /// Issues the next missing step for the segment at `base`.
-    pub(crate) fn advance_place(&mut self, now: Now, no: LogNo, base: Offset, out: &mut Outbox) {
-        match self.place_need(no, base) {
+    pub(crate) fn advance_allocation(&mut self, now: Now, no: LogNo, base: Offset, out: &mut Outbox) {
+        match self.allocation_need(no, base) {
             Need::Directory => self.make_directory(no, out),
             Need::Listing => self.list_segments(no, out),
             Need::File { .. } if self.ops.files.in_use() >= self.cfg.open_files => {
-                self.place_failed(now, no, DiskError::TooManyFiles, out);
+                self.allocation_failed(now, no, DiskError::TooManyFiles, out);
             }
             Need::File { create } => self.open_segment(no, base, create, out),
             Need::Room { from, to } => self.allocate(now, no, base, from, to, out),
@@ -62,7 +62,7 @@ impl Store {
         }
     }
 
-    fn place_need(&self, no: LogNo, base: Offset) -> Need {
+    fn allocation_need(&self, no: LogNo, base: Offset) -> Need {
         let Some(log) = self.log(no) else {
             return Need::Nothing;
         };
@@ -162,7 +162,7 @@ impl Store {
             }
             Err(error) => {
                 log.dir = DirState::Unknown;
-                self.place_failed(now, no, error, out);
+                self.allocation_failed(now, no, error, out);
             }
         }
     }
@@ -186,7 +186,7 @@ impl Store {
             .map(|s| s.base)
             .collect();
         for base in bases {
-            self.advance_place(now, no, base, out);
+            self.advance_allocation(now, no, base, out);
         }
     }
 
@@ -231,9 +231,9 @@ impl Store {
                     segment.found = Pos(len);
                 }
                 if segment.state() == SegmentState::Sealed {
-                    self.sealed_is_open(no, base, out);
+                    self.note_sealed_open(no, base, out);
                 }
-                self.advance_place(now, no, base, out);
+                self.advance_allocation(now, no, base, out);
                 self.file_became_ready(now, no, base, out);
             }
             Err(error) => {
@@ -245,7 +245,7 @@ impl Store {
     }
 
     fn segment_open_failed(&mut self, now: Now, no: LogNo, base: Offset, error: DiskError, out: &mut Outbox) {
-        self.give_up_load(no, base);
+        self.abandon_index_load(no, base);
         let is_missing = matches!(error, DiskError::NotFound | DiskError::DANGLING_LINK)
             && self.note_missing_segment(now, no, base);
         self.reads_of_segment_failed(now, no, base, error, out);
@@ -255,20 +255,20 @@ impl Store {
         let segment = self.log(no).and_then(|log| log.segment(base));
         let is_sealed = segment.is_some_and(|segment| segment.state() == SegmentState::Sealed);
         if error == DiskError::NotFound {
-            self.remake_segment(now, no, base, out);
+            self.recreate_segment(now, no, base, out);
         } else if error == DiskError::DANGLING_LINK {
             self.fence_partition(no, FenceReason::FilesMissing, out);
         } else if is_sealed && error != DiskError::TooManyFiles {
             // An unreadable sealed segment does not imply that writes fail, so no shortage begins.
-            self.retry_place_later(now, no, error, out);
+            self.retry_allocation_later(now, no, error, out);
         } else {
-            self.place_failed(now, no, error, out);
+            self.allocation_failed(now, no, error, out);
         }
     }
 
     /// Recreates the missing file of an unsealed segment whose directory still exists. Bytes that only the file held
     /// become damage, which another replica may repair. Bytes in memory are written back again.
-    fn remake_segment(&mut self, now: Now, no: LogNo, base: Offset, out: &mut Outbox) {
+    fn recreate_segment(&mut self, now: Now, no: LogNo, base: Offset, out: &mut Outbox) {
         let Some(log) = self.log(no) else { return };
         // A reader that received the error may have truncated the segment, or reopened its file.
         let Some(segment) = log
@@ -286,7 +286,7 @@ impl Store {
             since_ms: 0,
         };
         self.note_damage(now, no, lost);
-        self.make_index_anew(no, base);
+        self.invalidate_index(no, base);
         let file = self.ops.files.take();
         let Some(log) = self.log_mut(no) else { return };
         let path = log.path(base, "log");
@@ -302,7 +302,7 @@ impl Store {
             create: true,
             write: true,
         };
-        let op = self.ops.id(Pending::Remake {
+        let op = self.ops.id(Pending::Recreate {
             log: no,
             base,
             file,
@@ -312,7 +312,7 @@ impl Store {
     }
 
     /// Handles a completed step of recreating a file. The file gets its former length before any read.
-    pub(crate) fn remake_step(
+    pub(crate) fn recreate_step(
         &mut self,
         now: Now,
         (no, base): (LogNo, Offset),
@@ -332,7 +332,7 @@ impl Store {
                 self.request_checkpoint();
             }
             Ok(_) => {
-                let op = self.ops.id(Pending::Remake {
+                let op = self.ops.id(Pending::Recreate {
                     log: no,
                     base,
                     file,
@@ -346,10 +346,10 @@ impl Store {
                     true => self.close_file(file, out),
                     false => self.ops.files.release(file),
                 }
-                self.give_up_load(no, base);
+                self.abandon_index_load(no, base);
                 self.reads_of_segment_failed(now, no, base, error, out);
                 match error {
-                    DiskError::NoSpace | DiskError::TooManyFiles => self.place_failed(now, no, error, out),
+                    DiskError::NoSpace | DiskError::TooManyFiles => self.allocation_failed(now, no, error, out),
                     _ => self.fence_partition(no, FenceReason::FilesMissing, out),
                 }
             }
@@ -408,13 +408,13 @@ impl Store {
                 // restart have their space if the file is long enough: a file never extends beyond its allocation, and
                 // one that was truncated to its exact length keeps its last block.
                 let end = segment.end().ceil(B);
-                let has_place =
+                let has_space =
                     error == DiskError::NoSpace && segment.allocated < end && end <= segment.found.ceil(B);
-                if has_place {
+                if has_space {
                     segment.allocated = end;
                 }
-                self.place_failed(now, no, error, out);
-                if has_place {
+                self.allocation_failed(now, no, error, out);
+                if has_space {
                     self.segment_written(no, base, out);
                     self.file_became_ready(now, no, base, out);
                 }
@@ -432,20 +432,20 @@ impl Store {
 
     /// Resumes a truncation, deletion, segment removal or producer rebuild that waited for the log's I/O. Called after
     /// each of the log's completions is handled.
-    pub(crate) fn something_ended(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
-        self.truncate_may_go_on(now, no, out);
-        self.drop_may_go_on(now, no, out);
+    pub(crate) fn resume_after_io(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
+        self.advance_truncation(now, no, out);
+        self.advance_drop(now, no, out);
         self.set_aside_below(now, no, out);
         self.rebuild_producers(now, no, out);
     }
 
     /// Handles a failure to get a directory, file or space. Waiting appends fail; accepted bytes wait for a retry.
-    pub(crate) fn place_failed(&mut self, now: Now, no: LogNo, error: DiskError, out: &mut Outbox) {
+    pub(crate) fn allocation_failed(&mut self, now: Now, no: LogNo, error: DiskError, out: &mut Outbox) {
         self.shortages.log_failed(now.mono, no, error);
-        self.retry_place_later(now, no, error, out);
+        self.retry_allocation_later(now, no, error, out);
     }
 
-    fn retry_place_later(&mut self, now: Now, no: LogNo, error: DiskError, out: &mut Outbox) {
+    fn retry_allocation_later(&mut self, now: Now, no: LogNo, error: DiskError, out: &mut Outbox) {
         let Some(log) = self.log_mut(no) else { return };
         log.place_retry_at = now.after_ms(RETRY_MS);
         log.place_error = error;
@@ -454,14 +454,14 @@ impl Store {
         if error == DiskError::NoSpace {
             log.is_displaced = log.lacks_place();
             self.write_back.full |= accepted;
-            self.go_on_without_place(no);
+            self.carry_unallocated_bytes(no);
         }
         self.refuse_waiting(no, &AppendError::of_place(error), out);
         self.write_back.retry.push(no);
     }
 
     /// Retries the failed allocations of logs that have accepted bytes.
-    pub(crate) fn retry_places(&mut self, now: Now, out: &mut Outbox) {
+    pub(crate) fn retry_allocations(&mut self, now: Now, out: &mut Outbox) {
         let due = std::mem::take(&mut self.write_back.retry);
         for no in due {
             match self.log(no) {

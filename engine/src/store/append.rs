@@ -163,7 +163,7 @@ impl Store {
         let verdict = if log.waiting.is_empty() && log.state == LogState::Open {
             self.try_accept(now, no, &waiting, out)?
         } else {
-            Verdict::WaitForPlace
+            Verdict::WaitForAllocation
         };
         if verdict == Verdict::Accepted {
             return Ok(());
@@ -187,7 +187,7 @@ impl Store {
     fn wait_for(&mut self, now: Now, no: LogNo, verdict: Verdict, out: &mut Outbox) {
         match verdict {
             Verdict::Accepted => {}
-            Verdict::WaitForPlace => self.advance_active_place(now, no, out),
+            Verdict::WaitForAllocation => self.advance_active_allocation(now, no, out),
             Verdict::WaitForProducers => self.rebuild_producers(now, no, out),
             Verdict::WaitForRoom => {
                 if let Some(log) = self.log_mut(no)
@@ -340,10 +340,10 @@ impl Store {
             if now.mono < log.place_retry_at {
                 return Err(AppendError::of_place(log.place_error));
             }
-            return Ok(Verdict::WaitForPlace);
+            return Ok(Verdict::WaitForAllocation);
         }
         if self.is_oversized(request.batch.len()) && !self.has_durable_name(no, out) {
-            return Ok(Verdict::WaitForPlace);
+            return Ok(Verdict::WaitForAllocation);
         }
         if *copied {
             self.learn_epoch(now, no, request.epoch);
@@ -522,7 +522,7 @@ fn refuse_or_repeat(
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Verdict {
     Accepted,
-    WaitForPlace,
+    WaitForAllocation,
     WaitForRoom,
     WaitForProducers,
 }

@@ -28,7 +28,7 @@ use crate::types::{Lsn, Now, Offset};
 
 /// Longest delay from new data to a checkpoint, however little was written. Journal records do not hold the high
 /// watermark, so otherwise a replica that restarts alone could not serve records that were committed hours ago.
-const LONGEST_NS: u64 = 60_000_000_000;
+const MAX_INTERVAL_NS: u64 = 60_000_000_000;
 /// Partitions captured in one slice.
 const SLICE: usize = 64;
 /// Bytes of one snapshot write.
@@ -186,14 +186,14 @@ impl Checkpointer {
     /// Returns the next snapshot file to extend before this snapshot is written, and its new size. All files grow
     /// together: if the disk fills up later, a snapshot without space would block journal reuse and file removal.
     fn next_growth(&self) -> Option<(usize, u64)> {
-        let least = (BLOCK + self.body.len()).next_multiple_of(PIECE) as u64;
-        let small = |slot: &usize| self.allocated[*slot] < least;
+        let min_size = (BLOCK + self.body.len()).next_multiple_of(PIECE) as u64;
+        let small = |slot: &usize| self.allocated[*slot] < min_size;
         let target = self.target();
         match self.tight {
-            true => Some(target).filter(small).map(|slot| (slot, least)),
+            true => Some(target).filter(small).map(|slot| (slot, min_size)),
             false => {
                 let mut slots = (0..SNAPSHOT_FILES.len()).map(|i| (target + i) % SNAPSHOT_FILES.len());
-                slots.find(small).map(|slot| (slot, 2 * least))
+                slots.find(small).map(|slot| (slot, 2 * min_size))
             }
         }
     }
@@ -305,7 +305,7 @@ impl Store {
     fn checkpoint_due(&mut self, now: Now) -> bool {
         let is_new = self.commit.volume() > self.checkpoint.began_at;
         let due_at = self.checkpoint.due_at;
-        let due_at = is_new.then(|| due_at.unwrap_or(now.mono + LONGEST_NS));
+        let due_at = is_new.then(|| due_at.unwrap_or(now.mono + MAX_INTERVAL_NS));
         self.checkpoint.due_at = due_at;
         let checkpoint = &self.checkpoint;
         // A checkpoint during shutdown would record the empty segments that the shutdown rolls to.
@@ -315,7 +315,7 @@ impl Store {
         let since = self.commit.volume() - checkpoint.began_at;
         let weight = SNAPSHOT_WEIGHT * self.stats.snapshot_bytes;
         // Two intervals and the one under way must fit beside the reserve.
-        let most = self.commit.data_capacity() / 4;
+        let max_interval = self.commit.data_capacity() / 4;
         let full = self.commit.data_room() < self.commit.data_capacity() / 2;
         // It takes two checkpoints to free the journal before the first of them.
         let helps =
@@ -325,7 +325,7 @@ impl Store {
         checkpoint.wanted
             || crowded
             || due_at.is_some_and(|at| at <= now.mono)
-            || since >= self.cfg.checkpoint_bytes.max(weight).min(most)
+            || since >= self.cfg.checkpoint_bytes.max(weight).min(max_interval)
             || (full && helps)
     }
 
@@ -382,8 +382,8 @@ impl Store {
         let carry = log.fenced.is_some() || self.checkpoint.can_carry(log);
         let number = self.checkpoint.number + 1;
         let seed = entry_seed(&self.cfg, self.cfg.term, number);
-        let told = carry && !(log.is_displaced && self.cfg.has(Canary::DisplacedLeftOut));
-        encode_entry(log, seed, applied, told, &mut self.checkpoint.body);
+        let includes_dirty = carry && !(log.is_displaced && self.cfg.has(Canary::DisplacedLeftOut));
+        encode_entry(log, seed, applied, includes_dirty, &mut self.checkpoint.body);
         append_times::encode(log, &mut self.checkpoint.append_times);
         log.compaction
             .progress
@@ -475,7 +475,7 @@ impl Store {
 
     /// Restarts the running checkpoint if it waits for a log that got no segment space, and the snapshot can carry that
     /// log's dirty bytes.
-    pub(crate) fn go_on_without_place(&mut self, no: LogNo) {
+    pub(crate) fn carry_unallocated_bytes(&mut self, no: LogNo) {
         if self
             .log(no)
             .is_some_and(|log| log.pin.is_some() && self.checkpoint.can_carry(log))
@@ -511,7 +511,7 @@ impl Store {
                 segment.file = FileState::Closed;
                 self.close_file(file, out);
             } else {
-                self.sealed_is_open(no, base, out);
+                self.note_sealed_open(no, base, out);
             }
         }
     }

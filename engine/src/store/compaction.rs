@@ -129,15 +129,15 @@ impl Store {
             self.write_seal(no, offsets.start, out);
             for old in replaced {
                 self.write_back.memory = self.write_back.memory.saturating_sub(old.tail.memory());
-                self.reads.is_closed(no, old.base);
+                self.reads.note_closed(no, old.base);
                 if let FileState::Open(file) = old.file {
                     self.close_file(file, out);
                 }
                 self.rename_segment(no, old.file_name(), old.base != offsets.start, out);
             }
         }
-        self.reads_were_cut(now, no, out);
-        self.something_ended(now, no, out);
+        self.replan_reads(now, no, out);
+        self.resume_after_io(now, no, out);
     }
 
     /// Removes the inputs of a swap that a listing found beside its output. Syncs the directory first, because the

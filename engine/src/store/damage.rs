@@ -14,7 +14,7 @@ use crate::store::{Outbox, Store};
 use crate::types::{LogNo, Now, Offset, PartitionId};
 
 /// Damaged ranges per partition that are logged individually.
-const TOLD_ONE_BY_ONE: usize = 100;
+const MAX_LOGGED_RANGES: usize = 100;
 
 impl Store {
     /// Records and logs newly detected damage.
@@ -33,7 +33,7 @@ impl Store {
         if !log.add_damage(damage.clone()) || damage.offsets.end <= log.log_start.0 {
             return;
         }
-        match log.damage.len().cmp(&TOLD_ONE_BY_ONE) {
+        match log.damage.len().cmp(&MAX_LOGGED_RANGES) {
             Ordering::Less => tracing::error!(
                 partition = %log.id,
                 topic = %log.name,
@@ -47,7 +47,7 @@ impl Store {
             Ordering::Equal => tracing::error!(
                 partition = %log.id,
                 topic = %log.name,
-                "{TOLD_ONE_BY_ONE} damaged ranges; further ones are not logged, see `ringfence cluster`"
+                "{MAX_LOGGED_RANGES} damaged ranges; further ones are not logged, see `ringfence cluster`"
             ),
             Ordering::Greater => {}
         }
@@ -55,7 +55,7 @@ impl Store {
     }
 
     /// Records a range that the device cannot read. Rolls an active segment, because only a sealed one can be rebuilt.
-    pub(crate) fn note_unread(&mut self, now: Now, no: LogNo, damage: Damage, out: &mut Outbox) {
+    pub(crate) fn note_unreadable(&mut self, now: Now, no: LogNo, damage: Damage, out: &mut Outbox) {
         let base = damage.segment;
         self.note_damage(now, no, damage);
         let is_open =
@@ -148,7 +148,7 @@ impl Store {
             self.journal(now, no, record, Body::None, Effect::Command { log: no, token });
             Ok(())
         });
-        crate::store::answer(token, partition, result, out);
+        crate::store::report_failure(token, partition, result, out);
     }
 
     /// Unfences a partition for which recovery could not determine the lost offsets. Any records beyond its log end are
@@ -176,6 +176,6 @@ impl Store {
             self.queue_write_back(no);
             Ok(())
         });
-        crate::store::answer(token, partition, result, out);
+        crate::store::report_failure(token, partition, result, out);
     }
 }

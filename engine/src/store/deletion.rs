@@ -18,15 +18,15 @@ use crate::types::{LogNo, Now};
 
 /// Changes whose effect on files is outstanding; a checkpoint waits for them.
 #[derive(Debug, Default)]
-pub(crate) struct Unsettled {
+pub(crate) struct PendingRemovals {
     /// Partitions whose drop was accepted and whose directory is not set aside yet.
     pub(super) dropping: Vec<LogNo>,
     /// Logs whose directories may hold files that recovery discarded; cleared by a listing.
     pub(crate) leftovers: Vec<LogNo>,
     /// Truncations whose record is not durable yet, with the record's sequence number.
-    pub(super) cutting: Vec<(LogNo, u64)>,
+    pub(super) truncating: Vec<(LogNo, u64)>,
     /// The segments that those truncations removed.
-    cut: Vec<(LogNo, SegmentName, FileState)>,
+    truncated_segments: Vec<(LogNo, SegmentName, FileState)>,
 }
 
 impl Store {
@@ -87,7 +87,7 @@ impl Store {
                 result: Ok(()),
             }));
         while let Some(no) = self.removal.next_drop(self.io.is_gentle()) {
-            self.drop_may_go_on(now, no, out);
+            self.advance_drop(now, no, out);
         }
     }
 
@@ -148,7 +148,7 @@ impl Store {
         !self.unsettled.leftovers.is_empty()
             || self.removal.renaming() > 0
             || self.unsettled.dropping.iter().any(issued)
-            || self.unsettled.cutting.iter().any(recorded)
+            || self.unsettled.truncating.iter().any(recorded)
     }
 
     /// Sets a segment's files aside. Its producer snapshot stays if another segment takes over its base.
@@ -171,19 +171,19 @@ impl Store {
     }
 
     /// Remembers the segments that a truncation removed. Their files are renamed once it is durable.
-    pub(crate) fn set_aside_after(&mut self, no: LogNo, gone: Vec<Segment>) {
-        self.unsettled.cut.extend(
+    pub(crate) fn defer_set_aside(&mut self, no: LogNo, gone: Vec<Segment>) {
+        self.unsettled.truncated_segments.extend(
             gone.into_iter()
                 .map(|segment| (no, segment.file_name(), segment.file)),
         );
     }
 
     /// Sets aside the files of the segments that a durable truncation removed.
-    pub(crate) fn set_aside_cut(&mut self, no: LogNo, out: &mut Outbox) {
-        let all = std::mem::take(&mut self.unsettled.cut);
+    pub(crate) fn set_aside_truncated(&mut self, no: LogNo, out: &mut Outbox) {
+        let all = std::mem::take(&mut self.unsettled.truncated_segments);
         for (owner, name, file) in all {
             if owner != no {
-                self.unsettled.cut.push((owner, name, file));
+                self.unsettled.truncated_segments.push((owner, name, file));
                 continue;
             }
             if let FileState::Open(file) = file {
@@ -198,11 +198,11 @@ impl Store {
         if let Some(log) = self.log_mut(no) {
             log.dropped = true;
         }
-        self.drop_may_go_on(now, no, out);
+        self.advance_drop(now, no, out);
     }
 
     /// Continues a deletion if its record is durable and the partition has no I/O in flight.
-    pub(crate) fn drop_may_go_on(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
+    pub(crate) fn advance_drop(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
         let Some(log) = self.log(no) else { return };
         let LogState::Dropping { token } = log.state else {
             return;

@@ -194,7 +194,7 @@ impl Store {
         }
         for run in self.runs.releasable(now.mono) {
             self.extent_done(now, run, Ok(true), out);
-            self.something_ended(now, run.log, out);
+            self.resume_after_io(now, run.log, out);
         }
         for small in self.runs.close_due(now.mono, self.write_policy.min_run_bytes()) {
             self.unblock(&small, false);
@@ -336,7 +336,7 @@ impl Store {
     }
 
     /// Sends a log's pending extents through the journal instead, because the log is fenced or being deleted.
-    pub(crate) fn give_up_extents(&mut self, no: LogNo) {
+    pub(crate) fn cancel_extents(&mut self, no: LogNo) {
         self.runs.cancel(|run| run.log == no && !run.is_oversized);
         let Some(log) = self.log_mut(no) else { return };
         for held in log

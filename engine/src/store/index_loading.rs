@@ -21,12 +21,12 @@ const B: u64 = BLOCK as u64;
 /// Read size of a segment scan.
 const STEP: u64 = 1 << 20;
 /// Read size right after damage. With much damage, most of a large read would be repeated many times.
-const CAREFUL_STEP: u64 = 64 << 10;
+const STEP_AFTER_DAMAGE: u64 = 64 << 10;
 /// Upper bound on the size of an index file.
 const MAX_INDEX_FILE: u64 = 16 << 20;
 
 /// How far damage reaches.
-enum Reach {
+enum DamageEnd {
     Until(Damage),
     /// A larger read is needed to find the end.
     More,
@@ -85,7 +85,7 @@ impl Store {
     }
 
     /// Discards an index that is wrong or outdated, and has its file rewritten after the next scan.
-    pub(crate) fn make_index_anew(&mut self, no: LogNo, base: Offset) {
+    pub(crate) fn invalidate_index(&mut self, no: LogNo, base: Offset) {
         self.drop_index(no, base);
         if let Some(segment) = self.log_mut(no).and_then(|log| log.segment_mut(base)) {
             segment.index_sealed = false;
@@ -121,18 +121,18 @@ impl Store {
             }
             (Step::Open { file }, Ok(_)) => {
                 self.close_file(file, out);
-                self.walk_on(now, no, base, out);
+                self.continue_scan(now, no, base, out);
             }
             (Step::Open { file }, Err(_)) => {
                 self.ops.files.release(file);
-                self.walk_on(now, no, base, out);
+                self.continue_scan(now, no, base, out);
             }
             (Step::Read { file }, result) => {
                 self.close_file(file, out);
                 if let Ok(Done::Read(bytes)) = result {
                     self.take_index_file(no, base, &bytes);
                 }
-                self.walk_on(now, no, base, out);
+                self.continue_scan(now, no, base, out);
             }
             (Step::Walk { from }, Ok(Done::Read(bytes))) => {
                 self.stats.read_bytes += bytes.len() as u64;
@@ -148,7 +148,7 @@ impl Store {
                 };
                 self.set_index(no, base, IndexState::Unloaded);
                 if let DiskError::Io(_) = error {
-                    self.note_unread(now, no, unread, out);
+                    self.note_unreadable(now, no, unread, out);
                 }
                 self.reads_of_segment_failed(now, no, base, error, out);
             }
@@ -179,7 +179,7 @@ impl Store {
     }
 
     /// Continues the scan from the builder's end: through the file below the tail, then through memory.
-    pub(crate) fn walk_on(&mut self, now: Now, no: LogNo, base: Offset, out: &mut Outbox) {
+    pub(crate) fn continue_scan(&mut self, now: Now, no: LogNo, base: Offset, out: &mut Outbox) {
         let Some(segment) = self.log_mut(no).and_then(|log| log.segment_mut(base)) else {
             return;
         };
@@ -189,7 +189,7 @@ impl Store {
         };
         let at = load.builder.end();
         if at >= tail_start || at >= end {
-            self.walk_memory(now, no, base, out);
+            self.scan_memory(now, no, base, out);
             return;
         }
         match file {
@@ -219,7 +219,7 @@ impl Store {
     }
 
     /// Abandons a load whose segment file could not be opened. The next reader starts a new one.
-    pub(crate) fn give_up_load(&mut self, no: LogNo, base: Offset) {
+    pub(crate) fn abandon_index_load(&mut self, no: LogNo, base: Offset) {
         if let Some(segment) = self.log_mut(no).and_then(|log| log.segment_mut(base))
             && matches!(&segment.index, IndexState::Loading(load) if load.step == Step::Segment)
         {
@@ -233,7 +233,7 @@ impl Store {
         if segment
             .is_some_and(|s| matches!(&s.index, IndexState::Loading(load) if load.step == Step::Segment))
         {
-            self.walk_on(now, no, base, out);
+            self.continue_scan(now, no, base, out);
         }
     }
 
@@ -279,30 +279,30 @@ impl Store {
         }
         bytes.drain(..(load.builder.end().0 - at.0) as usize);
         match stop {
-            WalkStop::Fault(fault) => self.walk_failed(now, no, base, &fault.to_string(), &bytes, out),
+            WalkStop::Fault(fault) => self.scan_failed(now, no, base, &fault.to_string(), &bytes, out),
             WalkStop::Incomplete { needed } if load.builder.end().plus(needed as u64) > end => {
-                self.walk_failed(now, no, base, "the last batch is truncated", &bytes, out);
+                self.scan_failed(now, no, base, "the last batch is truncated", &bytes, out);
             }
             WalkStop::Incomplete { needed } if moved || needed as u64 > load.needed => {
                 load.needed = needed as u64;
                 if moved {
                     load.window = STEP.min(load.window * 2);
                 }
-                self.walk_on(now, no, base, out);
+                self.continue_scan(now, no, base, out);
             }
             WalkStop::End if had > 0 => {
                 load.needed = 0;
                 load.window = STEP.min(load.window * 2);
-                self.walk_on(now, no, base, out);
+                self.continue_scan(now, no, base, out);
             }
             WalkStop::End | WalkStop::Incomplete { .. } => {
-                self.walk_failed(now, no, base, "the file ends too early", &[], out);
+                self.scan_failed(now, no, base, "the file ends too early", &[], out);
             }
         }
     }
 
     /// Scans the in-memory tail, which completes the load.
-    fn walk_memory(&mut self, now: Now, no: LogNo, base: Offset, out: &mut Outbox) {
+    fn scan_memory(&mut self, now: Now, no: LogNo, base: Offset, out: &mut Outbox) {
         let Some(log) = self.logs.get_mut(no.0 as usize).and_then(|l| l.as_deref_mut()) else {
             return;
         };
@@ -334,7 +334,7 @@ impl Store {
         };
         window.resize(STEP.max(load.needed) as usize, 0);
         let had = segment.tail.copy_to(load.builder.end(), &mut window);
-        self.walk_failed(now, no, base, &why, &window[..had], out);
+        self.scan_failed(now, no, base, &why, &window[..had], out);
     }
 
     /// Skips known damage at the scan position. Returns whether there was any.
@@ -353,28 +353,28 @@ impl Store {
         let skipped = known.is_some_and(|d| {
             let (end, next) = (Pos(d.bytes.end), Offset(d.offsets.end));
             // Keep the old index's maximum timestamp, so that lookups by time can skip the hole if it is too old.
-            let told = hint.filter(|i| i.first <= first && next <= i.next && end <= i.end);
+            let covering_interval = hint.filter(|i| i.first <= first && next <= i.next && end <= i.end);
             load.builder
-                .add_hole(end, next, told.map_or(-1, |i| i.max_timestamp))
+                .add_hole(end, next, covering_interval.map_or(-1, |i| i.max_timestamp))
         });
         if skipped {
             load.needed = 0;
-            load.window = CAREFUL_STEP;
+            load.window = STEP_AFTER_DAMAGE;
         }
         skipped
     }
 
     /// Handles invalid bytes at the builder's end; `bytes` is the part that was read. The damage extends to the next
     /// plausible batch. The scan continues there, so a wrong guess is harmless.
-    fn walk_failed(&mut self, now: Now, no: LogNo, base: Offset, why: &str, bytes: &[u8], out: &mut Outbox) {
-        if self.skip_known_damage(no, base) || self.doubt_index_file(no, base) {
-            self.walk_on(now, no, base, out);
+    fn scan_failed(&mut self, now: Now, no: LogNo, base: Offset, why: &str, bytes: &[u8], out: &mut Outbox) {
+        if self.skip_known_damage(no, base) || self.discard_index_file(no, base) {
+            self.continue_scan(now, no, base, out);
             return;
         }
-        let damage = match self.find_reach(no, base, bytes) {
-            Some(Reach::Until(damage)) => damage,
-            Some(Reach::More) => {
-                self.walk_on(now, no, base, out);
+        let damage = match self.find_damage_end(no, base, bytes) {
+            Some(DamageEnd::Until(damage)) => damage,
+            Some(DamageEnd::More) => {
+                self.continue_scan(now, no, base, out);
                 return;
             }
             None => return,
@@ -385,7 +385,7 @@ impl Store {
         let goes_on = segment.is_some_and(|s| to < s.end().0);
         self.note_damage(now, no, damage);
         if goes_on && self.skip_known_damage(no, base) {
-            self.walk_on(now, no, base, out);
+            self.continue_scan(now, no, base, out);
         } else {
             self.index_loaded(now, no, base, out);
         }
@@ -393,7 +393,7 @@ impl Store {
 
     /// Restarts the scan from the segment's start if it had resumed from the index file, and returns whether it did. An
     /// index file from before a truncation may end anywhere, so it is no evidence of damage.
-    fn doubt_index_file(&mut self, no: LogNo, base: Offset) -> bool {
+    fn discard_index_file(&mut self, no: LogNo, base: Offset) -> bool {
         let Some(segment) = self.log_mut(no).and_then(|log| log.segment_mut(base)) else {
             return false;
         };
@@ -414,7 +414,7 @@ impl Store {
 
     /// Finds the end of the damage at the builder's end. The upper bound is the next interval of a discarded index if
     /// there is one, otherwise the segment's end.
-    fn find_reach(&mut self, no: LogNo, base: Offset, bytes: &[u8]) -> Option<Reach> {
+    fn find_damage_end(&mut self, no: LogNo, base: Offset, bytes: &[u8]) -> Option<DamageEnd> {
         let log = self.logs.get_mut(no.0 as usize).and_then(|l| l.as_deref_mut())?;
         let at = log.segment_at(base)?;
         let segment = log.segments.get_mut(at).filter(|s| s.base == base)?;
@@ -430,7 +430,7 @@ impl Store {
             .filter(|i| (i.first..i.next).contains(&first) && i.next <= next && i.end <= end)
             .map(|i| (i.end, i.next));
         let until = |end: Pos, next: Offset| {
-            Reach::Until(Damage {
+            DamageEnd::Until(Damage {
                 offsets: first.0..next.0,
                 segment: base,
                 bytes: at.0..end.0,
@@ -450,7 +450,7 @@ impl Store {
             // The larger window was already requested and is still too small: the file ends early.
             Resync::More { needed } if needed > load.needed => {
                 load.needed = needed;
-                Reach::More
+                DamageEnd::More
             }
             Resync::More { .. } | Resync::Nothing => until(end, next),
         })

@@ -63,7 +63,7 @@ impl Store {
                 if log.leftovers && error != DiskError::TooManyFiles {
                     self.fence_partition(no, FenceReason::SegmentFailed, out);
                 }
-                self.place_failed(now, no, error, out);
+                self.allocation_failed(now, no, error, out);
                 self.listing_failed(now, no, error, out);
                 return;
             }

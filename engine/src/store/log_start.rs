@@ -74,7 +74,7 @@ impl Store {
             };
             log.oldest = segment.next;
             self.write_back.memory = self.write_back.memory.saturating_sub(segment.tail.memory());
-            self.reads_were_cut(now, no, out);
+            self.replan_reads(now, no, out);
             if let FileState::Open(file) = segment.file {
                 self.close_file(file, out);
             }

@@ -13,7 +13,7 @@ use crate::partition::repair::Repair;
 use crate::partition::repair::in_place::Wound;
 use crate::partition::segment::SegmentState;
 use crate::partition::task::{Purpose, Task};
-use crate::store::{Outbox, Pending, Store, StoreEvent, answer};
+use crate::store::{Outbox, Pending, Store, StoreEvent, report_failure};
 use crate::types::{LogNo, Now, Offset, PartitionId};
 
 /// Indexes of active segments that one slice of retention starts to load.
@@ -114,7 +114,7 @@ impl Store {
             });
             begun.unwrap_or(Err(CommandError::Busy))
         });
-        answer(token, partition, result, out);
+        report_failure(token, partition, result, out);
     }
 
     pub(super) fn run_retention(&mut self, now: Now, out: &mut Outbox) {
@@ -316,16 +316,16 @@ impl Store {
             }
             Task::Close(file) => self.close_file(file, out),
             Task::CloseSegment(base, file) => {
-                self.reads.is_closed(no, base);
+                self.reads.note_closed(no, base);
                 self.close_file(file, out);
             }
             Task::ListSegments => self.list_segments(no, out),
-            Task::OpenDirectory => self.advance_active_place(now, no, out),
+            Task::OpenDirectory => self.advance_active_allocation(now, no, out),
             Task::OpenSegment(base) => self.open_segment(no, base, false, out),
             Task::LoadIndex(base) => self.load_index(no, base, out),
-            Task::InvalidateIndex(base) => self.make_index_anew(no, base),
+            Task::InvalidateIndex(base) => self.invalidate_index(no, base),
             Task::NoteDamage(damage) => self.note_damage(now, no, damage),
-            Task::NoteUnreadable(damage) => self.note_unread(now, no, damage, out),
+            Task::NoteUnreadable(damage) => self.note_unreadable(now, no, damage, out),
             Task::WriteFailed(base, from) => {
                 self.fence_partition(no, FenceReason::SegmentFailed, out);
                 // So that snapshots carry the bytes from memory.
@@ -337,7 +337,7 @@ impl Store {
             Task::SetAside(path) => self.set_aside(no, path, false, None, out),
             Task::SegmentSuperseded => {
                 self.set_aside_below(now, no, out);
-                self.reads_were_cut(now, no, out);
+                self.replan_reads(now, no, out);
             }
             Task::TailResized { before, after } => {
                 self.write_back.memory = (self.write_back.memory + after).saturating_sub(before);
@@ -360,7 +360,7 @@ impl Store {
                     result,
                 });
                 out.events.extend(done);
-                self.truncate_may_go_on(now, no, out);
+                self.advance_truncation(now, no, out);
             }
         }
     }

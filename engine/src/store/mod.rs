@@ -59,13 +59,13 @@ use crate::store::checkpoint::Checkpointer;
 use crate::store::read::Reads;
 pub use crate::store::shortage::Shortage;
 use crate::store::shortage::ShortageWatch;
-use crate::store::shutdown::Stop;
+use crate::store::shutdown::ShutdownPhase;
 use crate::store::small_files::SmallFiles;
 use crate::store::stall::{Stalls, Wait};
 use crate::store::writeback::WriteBack;
 use crate::types::LogNo;
 use crate::types::{LeaderEpoch, Now, Offset, PartitionId, Pos};
-use deletion::Unsettled;
+use deletion::PendingRemovals;
 pub(crate) use pending::{Ops, Pending};
 
 /// The output of a call. The owner must execute the operations and handle the events.
@@ -156,7 +156,7 @@ pub struct Store {
     pub(crate) small: SmallFiles,
     pub(crate) reads: Reads,
     pub(crate) removal: Removal,
-    pub(crate) unsettled: Unsettled,
+    pub(crate) unsettled: PendingRemovals,
     pub(crate) retention: Retention,
     pub(crate) scrub: Scrub,
     pub(crate) cleaner: Cleaner,
@@ -166,11 +166,11 @@ pub struct Store {
     /// Logs whose waiting appends wait for room in the journal or in memory, in order.
     pub(crate) admission: VecDeque<LogNo>,
     /// Logs whose truncation waits for I/O in flight.
-    pub(crate) cuts: Vec<LogNo>,
+    pub(crate) truncations: Vec<LogNo>,
     /// Bytes of waiting appends.
     pub(crate) waiting_bytes: u64,
     pub(crate) fenced: Option<FenceReason>,
-    pub(crate) stop: Stop,
+    pub(crate) stop: ShutdownPhase,
     effects: Vec<Effect>,
     pub(crate) stats: StoreStats,
 }
@@ -205,14 +205,14 @@ impl Store {
             small: SmallFiles::default(),
             reads: Reads::default(),
             removal: Removal::default(),
-            unsettled: Unsettled::default(),
+            unsettled: PendingRemovals::default(),
             scrub: Scrub::default(),
             inventory: Inventory::default(),
             admission: VecDeque::new(),
-            cuts: Vec::new(),
+            truncations: Vec::new(),
             waiting_bytes: 0,
             fenced: None,
-            stop: Stop::No,
+            stop: ShutdownPhase::No,
             effects: Vec::new(),
             stats: StoreStats::default(),
         }
@@ -328,7 +328,7 @@ impl Store {
         out: &mut Outbox,
     ) {
         let result = self.try_begin_epoch(now, token, partition, epoch);
-        answer(token, partition, result, out);
+        report_failure(token, partition, result, out);
     }
 
     fn try_begin_epoch(
@@ -419,7 +419,7 @@ impl Store {
             self.raise_log_start(now, no, start, Some(token));
             Ok(())
         });
-        answer(token, partition, result, out);
+        report_failure(token, partition, result, out);
     }
 
     /// Deletes a partition; `Done` once the deletion is durable and the directory is renamed for removal.
@@ -441,7 +441,7 @@ impl Store {
                 if log.state == LogState::Open && !log.held.iter().any(Held::is_oversized) =>
             {
                 log.state = LogState::Dropping { token };
-                self.give_up_extents(no);
+                self.cancel_extents(no);
                 self.release(now, no);
                 self.commit.push(
                     now,
@@ -459,7 +459,7 @@ impl Store {
             }
             (None, _) => Err(CommandError::Busy),
         };
-        answer(token, partition, result, out);
+        report_failure(token, partition, result, out);
     }
 
     // Event loop interface.
@@ -486,7 +486,7 @@ impl Store {
         }
         // Done here rather than in each handler, so that work waiting for the log's I/O to drain sees every completion.
         if let Some(no) = owner {
-            self.something_ended(now, no, out);
+            self.resume_after_io(now, no, out);
         }
         self.dispatch_early(out);
     }
@@ -521,12 +521,12 @@ impl Store {
             Pending::OpenSegment { log, base, file } => {
                 self.segment_opened(now, log, base, file, result, out);
             }
-            Pending::Remake {
+            Pending::Recreate {
                 log,
                 base,
                 file,
                 is_open,
-            } => self.remake_step(now, (log, base), file, is_open, result, out),
+            } => self.recreate_step(now, (log, base), file, is_open, result, out),
             Pending::Allocate { log, base, to } => self.allocated(now, log, base, to, result, out),
             Pending::WriteBack {
                 log,
@@ -553,7 +553,7 @@ impl Store {
             }
             Pending::Extent { extent, end } => self.extent_written(now, extent, end, result, out),
             Pending::SyncName { log, base } => self.name_synced(now, log, base, result, out),
-            Pending::CutFile { log, base } => self.file_cut(log, base, result, out),
+            Pending::TruncateFile { log, base } => self.file_truncated(log, base, result, out),
             Pending::Small { file } => self.small_step(now, file, result, out),
             Pending::Close { file } => self.ops.files.release(file),
             Pending::Checkpoint => self.checkpoint_step(now, result, out),
@@ -573,7 +573,7 @@ impl Store {
         match pending {
             Pending::MakeDir { log }
             | Pending::OpenSegment { log, .. }
-            | Pending::Remake { log, .. }
+            | Pending::Recreate { log, .. }
             | Pending::Allocate { log, .. }
             | Pending::WriteBack { log, .. }
             | Pending::SyncWritten { log, .. }
@@ -582,7 +582,7 @@ impl Store {
                 ..
             }
             | Pending::SyncName { log, .. }
-            | Pending::CutFile { log, .. }
+            | Pending::TruncateFile { log, .. }
             | Pending::List { log }
             | Pending::IndexLoad { log, .. }
             | Pending::Rebuild { log }
@@ -619,7 +619,7 @@ impl Store {
                 next,
             } => {
                 self.became_durable(log, segment, pos, next, out);
-                self.truncate_may_go_on(now, log, out);
+                self.advance_truncation(now, log, out);
             }
             Effect::Command { log, token } => {
                 if let Some(log) = self.log_mut(log) {
@@ -714,8 +714,8 @@ impl Store {
                 self.refuse_waiting(no, &AppendError::NoSpace, out);
             }
         }
-        for no in std::mem::take(&mut self.cuts) {
-            self.refuse_cut_for_space(now, no, out);
+        for no in std::mem::take(&mut self.truncations) {
+            self.refuse_truncation_for_space(now, no, out);
         }
     }
 
@@ -738,7 +738,7 @@ impl Store {
     pub fn tick(&mut self, now: Now, out: &mut Outbox) {
         self.settle_clock(now);
         self.run_retention(now, out);
-        self.retry_places(now, out);
+        self.retry_allocations(now, out);
     }
 
     /// Returns the monotonic time (ns) at which `tick` and `turn_end` must be called even without an event.
@@ -770,20 +770,20 @@ impl Store {
     /// Begins a clean shutdown: new appends are rejected, accepted ones become durable, and segment files are
     /// completed.
     pub fn begin_stop(&mut self) {
-        if self.stop == Stop::No {
-            self.stop = Stop::Draining;
+        if self.stop == ShutdownPhase::No {
+            self.stop = ShutdownPhase::Draining;
         }
     }
 
     /// Whether a clean shutdown has begun.
     pub(crate) fn is_stopping(&self) -> bool {
-        self.stop != Stop::No
+        self.stop != ShutdownPhase::No
     }
 
     /// Whether the clean shutdown is complete: all accepted appends are durable, and no data write is in flight.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
-        self.stop == Stop::Finished && self.is_drained()
+        self.stop == ShutdownPhase::Finished && self.is_drained()
     }
 
     /// Whether all accepted appends are durable and no data write is in flight.
@@ -812,7 +812,7 @@ impl Store {
         self.unblocked.clear();
         for (no, token) in self.commit.abandon().into_iter().chain(held) {
             if let Some(partition) = self.log(no).map(|log| log.id) {
-                answer(token, partition, Err(CommandError::Fenced(reason)), out);
+                report_failure(token, partition, Err(CommandError::Fenced(reason)), out);
             }
         }
     }
@@ -827,7 +827,7 @@ impl Store {
         };
         log.state = LogState::Open;
         let partition = log.id;
-        answer(token, partition, Err(CommandError::Fenced(reason)), out);
+        report_failure(token, partition, Err(CommandError::Fenced(reason)), out);
         self.list_again(no, out);
     }
 
@@ -845,14 +845,14 @@ impl Store {
         if pinned {
             self.restart_checkpoint();
         }
-        self.give_up_extents(no);
-        self.refuse_cut(no, reason, out);
+        self.cancel_extents(no);
+        self.refuse_truncation(no, reason, out);
         self.refuse_waiting(no, &AppendError::Fenced(reason), out);
         out.events.push(StoreEvent::PartitionFenced { partition, reason });
     }
 }
 
-pub(crate) fn answer(token: u64, partition: PartitionId, result: Result<(), CommandError>, out: &mut Outbox) {
+pub(crate) fn report_failure(token: u64, partition: PartitionId, result: Result<(), CommandError>, out: &mut Outbox) {
     if let Err(error) = result {
         out.events.push(StoreEvent::Done {
             token,

@@ -37,7 +37,7 @@ pub(crate) enum Pending {
     /// A direct write of an extent, up to `end`.
     Extent { extent: Run, end: Pos },
     /// Recreating the file of an open segment, and then allocating its space.
-    Remake {
+    Recreate {
         log: LogNo,
         base: Offset,
         file: FileId,
@@ -46,7 +46,7 @@ pub(crate) enum Pending {
     /// Making the name of a segment's file durable.
     SyncName { log: LogNo, base: Offset },
     /// Truncating a sealing segment's file to its exact length.
-    CutFile { log: LogNo, base: Offset },
+    TruncateFile { log: LogNo, base: Offset },
     /// A step of writing a small file.
     Small { file: FileId },
     /// Closing a descriptor; nothing waits for it.

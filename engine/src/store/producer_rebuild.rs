@@ -59,7 +59,7 @@ impl Log {
 impl Store {
     /// Begins to rebuild the producer table when appends wait for it.
     pub(crate) fn rebuild_producers(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
-        let most = self.cfg.producers;
+        let max_producers = self.cfg.producers;
         let Some(log) = self.log_mut(no).filter(|log| log.wants_rebuild()) else {
             return;
         };
@@ -69,7 +69,7 @@ impl Store {
         }
         log.rebuild = Some(Box::new(Rebuild {
             step: Step::Batches,
-            table: ProducerTable::new(most),
+            table: ProducerTable::new(max_producers),
             first: log.segments[0].base,
             next: log.segments[0].base,
             complete: log.segments[0].base == Offset(0),
@@ -93,7 +93,7 @@ impl Store {
         let Some(path) = path else {
             rebuild.step = Step::Batches;
             self.ops.files.release(file);
-            self.rebuild_read_on(now, no, out);
+            self.continue_rebuild(now, no, out);
             return;
         };
         rebuild.step = Step::Open { file };
@@ -115,13 +115,13 @@ impl Store {
         out: &mut Outbox,
     ) {
         let Some(log) = self.log_mut(no) else { return };
-        let going_on = log.state == LogState::Open && log.fenced.is_none();
+        let is_open = log.state == LogState::Open && log.fenced.is_none();
         let Some(rebuild) = log.rebuild.as_mut() else {
             return;
         };
         let step = std::mem::replace(&mut rebuild.step, Step::Batches);
         match (step, result) {
-            (Step::Open { file }, Ok(Done::Opened { len })) if going_on && (1..=MAX_FILE).contains(&len) => {
+            (Step::Open { file }, Ok(Done::Opened { len })) if is_open && (1..=MAX_FILE).contains(&len) => {
                 rebuild.step = Step::Read { file };
                 let op = self.ops.id(Pending::Rebuild { log: no });
                 let len = len as usize;
@@ -133,16 +133,16 @@ impl Store {
             (Step::Read { file }, read) => {
                 self.close_file(file, out);
                 if let Ok(Done::Read(bytes)) = read
-                    && going_on
+                    && is_open
                     && self.take_producers_file(no, &bytes)
                 {
-                    self.rebuild_read_on(now, no, out);
+                    self.continue_rebuild(now, no, out);
                     return;
                 }
             }
             (Step::Batches, _) => return,
         }
-        if !going_on {
+        if !is_open {
             self.abandon_rebuild(no);
             return;
         }
@@ -155,12 +155,12 @@ impl Store {
 
     /// Starts the new table from a `.producers` file. Returns whether the file is valid.
     fn take_producers_file(&mut self, no: LogNo, bytes: &[u8]) -> bool {
-        let most = self.cfg.producers;
+        let max_producers = self.cfg.producers;
         let Some(log) = self.log_mut(no) else { return false };
         let Some(base) = log.trusted_producers.last().copied() else {
             return false;
         };
-        let Ok((end, table)) = decode_file(log.id, bytes, most) else {
+        let Ok((end, table)) = decode_file(log.id, bytes, max_producers) else {
             return false;
         };
         let log_end = log.log_end();
@@ -177,17 +177,17 @@ impl Store {
     }
 
     /// Reads the log until a read must wait or the table is complete.
-    fn rebuild_read_on(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
+    fn continue_rebuild(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
         loop {
             let Some(log) = self.log_mut(no) else { return };
             let partition = log.id;
             // Produce requests wait for the rebuild, but replicated batches do not, so the log end may have moved.
             let end = log.log_end();
-            let going_on = log.state == LogState::Open && log.fenced.is_none();
+            let is_open = log.state == LogState::Open && log.fenced.is_none();
             let Some(rebuild) = log.rebuild.as_mut() else {
                 return;
             };
-            if !going_on {
+            if !is_open {
                 self.abandon_rebuild(no);
                 return;
             }
@@ -234,7 +234,7 @@ impl Store {
             return;
         }
         match rebuild.take_in(now, result) {
-            Ok(()) => self.rebuild_read_on(now, no, out),
+            Ok(()) => self.continue_rebuild(now, no, out),
             Err(error) => self.rebuild_failed(no, &error, out),
         }
     }

@@ -25,13 +25,13 @@ use crate::partition::log::LogState;
 use crate::partition::requests::{ReadBytes, ReadRequest};
 use crate::partition::segment::{FileState, SegmentState};
 use crate::partition::task;
-use crate::store::truncate::Edge;
+use crate::store::truncate::BatchBoundary;
 use crate::store::{Outbox, Pending, Store, StoreEvent};
 use crate::types::LogNo;
 use crate::types::{Now, Offset, PartitionId, Pos};
 
 use plan::{
-    copy_range, cut_place, disk_bytes, in_tail, memory_bytes, next_for_bytes, next_for_epochs,
+    copy_range, truncation_point, disk_bytes, in_tail, memory_bytes, next_for_bytes, next_for_epochs,
     next_for_offset, not_found, refuse, refuse_damaged,
 };
 use search::{Hit, Search};
@@ -52,7 +52,7 @@ pub(crate) const MAX_OPEN_SEALED: usize = if cfg!(test) { 3 } else { 256 };
 
 /// The purpose of a read job.
 #[derive(Debug, Clone)]
-enum Want {
+enum JobKind {
     Bytes(ReadRequest),
     /// Read-ahead for a sequential reader.
     Ahead(ReadRequest),
@@ -70,8 +70,8 @@ enum Want {
         of: EpochOf,
     },
     /// Finds the file position of a truncation.
-    Cut {
-        edge: Edge,
+    Truncation {
+        edge: BatchBoundary,
     },
 }
 
@@ -97,7 +97,7 @@ struct Job {
     log: LogNo,
     partition: PartitionId,
     class: IoClass,
-    want: Want,
+    kind: JobKind,
     blocked: Blocked,
     /// For a lookup by time: segments below this one were searched.
     searched: Offset,
@@ -111,18 +111,18 @@ struct Job {
 
 impl Job {
     /// Returns the read size for a request of `bytes`.
-    fn wanted(&self, bytes: usize) -> Wanted {
+    fn wanted(&self, bytes: usize) -> ReadSize {
         if self.narrow {
-            Wanted::Interval
+            ReadSize::Interval
         } else {
-            Wanted::About((bytes as u64).clamp(READ_AHEAD, MAX_READ))
+            ReadSize::About((bytes as u64).clamp(READ_AHEAD, MAX_READ))
         }
     }
 }
 
 /// How much to read.
 #[derive(Debug, Clone, Copy)]
-enum Wanted {
+enum ReadSize {
     /// One interval.
     Interval,
     /// Whole intervals of about this many bytes.
@@ -131,7 +131,7 @@ enum Wanted {
 
 /// The offset and file position at which a log is truncated.
 #[derive(Debug, Clone)]
-pub(crate) struct Place {
+pub(crate) struct TruncationPoint {
     pub(crate) base: Offset,
     pub(crate) segment: Offset,
     pub(crate) pos: Pos,
@@ -163,7 +163,7 @@ impl Reads {
     }
 
     /// Records that a sealed segment's file was closed.
-    pub(crate) fn is_closed(&mut self, no: LogNo, base: Offset) {
+    pub(crate) fn note_closed(&mut self, no: LogNo, base: Offset) {
         self.open_sealed.retain(|open| *open != (no, base));
     }
 
@@ -178,7 +178,7 @@ impl Reads {
     /// The read-ahead that is under way for this offset.
     fn ahead_at(&mut self, no: LogNo, offset: Offset) -> Option<&mut Job> {
         let is_it =
-            |id: &&u64| matches!(&self.jobs[id].want, Want::Ahead(request) if request.offset == offset);
+            |id: &&u64| matches!(&self.jobs[id].kind, JobKind::Ahead(request) if request.offset == offset);
         let id = self.by_log.get(&no)?.iter().find(is_it)?;
         self.jobs.get_mut(id)
     }
@@ -206,24 +206,24 @@ impl Reads {
 enum Next {
     Wait(Blocked),
     Range { segment: Offset, from: Pos, to: Pos },
-    Answer(Answer),
+    JobResult(JobResult),
 }
 
 /// The result of a read job.
-enum Answer {
+enum JobResult {
     Bytes(ReadBytes),
     Time(Option<(Offset, i64)>),
-    Cut(Place),
+    Truncation(TruncationPoint),
     Epochs,
     Refused(ReadError),
 }
 
-impl Answer {
+impl JobResult {
     fn into_bytes(self) -> Option<Result<ReadBytes, ReadError>> {
         match self {
-            Answer::Bytes(bytes) => Some(Ok(bytes)),
-            Answer::Refused(error) => Some(Err(error)),
-            Answer::Time(_) | Answer::Cut(_) | Answer::Epochs => None,
+            JobResult::Bytes(bytes) => Some(Ok(bytes)),
+            JobResult::Refused(error) => Some(Err(error)),
+            JobResult::Time(_) | JobResult::Truncation(_) | JobResult::Epochs => None,
         }
     }
 }
@@ -238,31 +238,31 @@ impl Store {
     pub fn read_as(&mut self, now: Now, class: IoClass, request: ReadRequest, out: &mut Outbox) {
         let no = self
             .find_no(request.partition)
-            .filter(|no| self.reads.is_reading(*no) && !self.is_locating_cut(*no));
+            .filter(|no| self.reads.is_reading(*no) && !self.is_locating_truncation(*no));
         let is_valid = |no: &LogNo| self.log(*no).is_some_and(|log| request.offset >= log.log_start);
         match no
             .filter(is_valid)
             .and_then(|no| self.reads.ahead_at(no, request.offset))
         {
-            Some(job) => job.want = Want::Bytes(request),
-            None => self.start_job_as(now, class, request.partition, Want::Bytes(request), out),
+            Some(job) => job.kind = JobKind::Bytes(request),
+            None => self.start_job_as(now, class, request.partition, JobKind::Bytes(request), out),
         }
     }
 
     /// Finishes a job whose bytes came from disk, and starts read-ahead for a sequential reader.
-    fn answer_and_read_ahead(&mut self, now: Now, job: &Job, answer: Answer, out: &mut Outbox) {
+    fn finish_and_read_ahead(&mut self, now: Now, job: &Job, outcome: JobResult, out: &mut Outbox) {
         let budget = (self.cfg.memory_bytes / 24) as usize;
         let ahead = &mut self.reads.ahead;
-        let goes_on = match (&job.want, &answer) {
-            (_, Answer::Bytes(read)) if read.batches.is_empty() => None,
-            (Want::Bytes(request), Answer::Bytes(read)) => ahead
+        let goes_on = match (&job.kind, &outcome) {
+            (_, JobResult::Bytes(read)) if read.batches.is_empty() => None,
+            (JobKind::Bytes(request), JobResult::Bytes(read)) => ahead
                 .served(
                     job.log,
                     request.offset..read.next,
                     budget / read.batches[0].len().max(READ_AHEAD as usize),
                 )
                 .then_some(request),
-            (Want::Ahead(request), Answer::Bytes(read)) => ahead
+            (JobKind::Ahead(request), JobResult::Bytes(read)) => ahead
                 .keep(
                     job.log,
                     request.offset..read.next,
@@ -272,7 +272,7 @@ impl Store {
                 .then_some(request),
             _ => None,
         };
-        self.answer(now, job, answer, out);
+        self.finish_job(now, job, outcome, out);
         if let Some(request) = goes_on.filter(|request| request.max_bytes.min(MAX_READ as usize) <= budget)
             && !(self.io.is_contended() && self.io.is_queued(job.class))
             && self.log(job.log).is_some_and(|log| log.state == LogState::Open)
@@ -283,7 +283,7 @@ impl Store {
                 now,
                 job.class,
                 job.partition,
-                Want::Ahead(ReadRequest { offset, ..*request }),
+                JobKind::Ahead(ReadRequest { offset, ..*request }),
                 out,
             );
         }
@@ -303,7 +303,7 @@ impl Store {
         self.start_job(
             now,
             partition,
-            Want::Time {
+            JobKind::Time {
                 token,
                 target: Target::AtOrAfter(timestamp),
                 limit,
@@ -326,7 +326,7 @@ impl Store {
             with_deleted: true,
             in_last_interval: None,
         };
-        self.start_job(now, partition, Want::Time { token, target, limit }, out);
+        self.start_job(now, partition, JobKind::Time { token, target, limit }, out);
     }
 
     /// Loads the indexes for a lookup of epochs that the epoch table no longer holds. After [`StoreEvent::EpochsRead`],
@@ -339,13 +339,13 @@ impl Store {
         of: EpochOf,
         out: &mut Outbox,
     ) {
-        self.start_job(now, partition, Want::Epochs { token, of }, out);
+        self.start_job(now, partition, JobKind::Epochs { token, of }, out);
     }
 
     /// Reads batches, also below the log start, and delivers them to the rebuild of the producer table.
     pub(crate) fn read_for_rebuild(&mut self, now: Now, request: ReadRequest, out: &mut Outbox) {
         let partition = request.partition;
-        self.start_job(now, partition, Want::Batches(request), out);
+        self.start_job(now, partition, JobKind::Batches(request), out);
     }
 
     pub(crate) fn read_for_cleaner(
@@ -359,20 +359,20 @@ impl Store {
             now,
             IoClass::Compaction,
             request.partition,
-            Want::Cleaner(job, request),
+            JobKind::Cleaner(job, request),
             out,
         );
     }
 
     /// Finds the file position of a truncation at `edge`.
-    pub(crate) fn locate(&mut self, now: Now, no: LogNo, edge: Edge, out: &mut Outbox) {
+    pub(crate) fn locate(&mut self, now: Now, no: LogNo, edge: BatchBoundary, out: &mut Outbox) {
         if let Some(partition) = self.log(no).map(|log| log.id) {
-            self.start_job(now, partition, Want::Cut { edge }, out);
+            self.start_job(now, partition, JobKind::Truncation { edge }, out);
         }
     }
 
-    fn start_job(&mut self, now: Now, partition: PartitionId, want: Want, out: &mut Outbox) {
-        self.start_job_as(now, IoClass::Read, partition, want, out);
+    fn start_job(&mut self, now: Now, partition: PartitionId, kind: JobKind, out: &mut Outbox) {
+        self.start_job_as(now, IoClass::Read, partition, kind, out);
     }
 
     fn start_job_as(
@@ -380,7 +380,7 @@ impl Store {
         now: Now,
         class: IoClass,
         partition: PartitionId,
-        want: Want,
+        kind: JobKind,
         out: &mut Outbox,
     ) {
         self.io.set_time(now.mono);
@@ -389,7 +389,7 @@ impl Store {
             None => Some(ReadError::UnknownPartition(partition)),
             Some(_) if self.reads.jobs.len() >= MAX_JOBS => Some(ReadError::Busy),
             // A truncation waits for existing reads, so new ones could starve it.
-            Some(no) if !matches!(want, Want::Cut { .. }) && self.is_locating_cut(no) => {
+            Some(no) if !matches!(kind, JobKind::Truncation { .. }) && self.is_locating_truncation(no) => {
                 Some(ReadError::Busy)
             }
             Some(_) => None,
@@ -399,7 +399,7 @@ impl Store {
             log,
             partition,
             class,
-            want,
+            kind,
             blocked: Blocked::Nothing,
             searched: Offset(0),
             reindexed: false,
@@ -407,7 +407,7 @@ impl Store {
             lead: Vec::new(),
         };
         match refused {
-            Some(error) => self.answer(now, &job, Answer::Refused(error), out),
+            Some(error) => self.finish_job(now, &job, JobResult::Refused(error), out),
             None => {
                 let id = self.reads.add(job);
                 self.advance_read(now, id, out);
@@ -422,14 +422,14 @@ impl Store {
             };
             let no = job.log;
             match self.next_step(job) {
-                Next::Answer(answer) => {
+                Next::JobResult(outcome) => {
                     let Some(job) = self.reads.remove(id) else { return };
-                    self.answer(now, &job, answer, out);
+                    self.finish_job(now, &job, outcome, out);
                     return;
                 }
                 Next::Wait(blocked) => {
                     self.set_blocked(id, blocked);
-                    self.provide(no, blocked, out);
+                    self.start_prerequisite(no, blocked, out);
                     return;
                 }
                 Next::Range { segment, from, to } => {
@@ -442,7 +442,7 @@ impl Store {
     }
 
     /// Whether the log has a truncation whose position is not known yet.
-    fn is_locating_cut(&self, no: LogNo) -> bool {
+    fn is_locating_truncation(&self, no: LogNo) -> bool {
         let state = self.log(no).map(|log| log.state);
         matches!(state, Some(LogState::Cutting { recorded: false, .. }))
     }
@@ -454,7 +454,7 @@ impl Store {
     }
 
     /// Starts the operation that a blocked job waits for.
-    fn provide(&mut self, no: LogNo, blocked: Blocked, out: &mut Outbox) {
+    fn start_prerequisite(&mut self, no: LogNo, blocked: Blocked, out: &mut Outbox) {
         match blocked {
             Blocked::Listing => self.list_segments(no, out),
             Blocked::Index(base) => self.load_index(no, base, out),
@@ -473,26 +473,26 @@ impl Store {
 
     fn next_step(&self, job: &Job) -> Next {
         let Some(log) = self.log(job.log) else {
-            return Next::Answer(Answer::Refused(ReadError::UnknownPartition(job.partition)));
+            return Next::JobResult(JobResult::Refused(ReadError::UnknownPartition(job.partition)));
         };
-        let next = match &job.want {
+        let next = match &job.kind {
             // The log start may pass the cleaner, which reads a segment to its end.
-            Want::Cleaner(_, request) if (log.segments[0].base..log.log_start).contains(&request.offset) => {
+            JobKind::Cleaner(_, request) if (log.segments[0].base..log.log_start).contains(&request.offset) => {
                 next_for_offset(log, request.offset, job.wanted(request.max_bytes))
             }
-            Want::Bytes(request) | Want::Ahead(request) | Want::Cleaner(_, request) => {
+            JobKind::Bytes(request) | JobKind::Ahead(request) | JobKind::Cleaner(_, request) => {
                 next_for_bytes(log, request, job.wanted(request.max_bytes))
             }
-            Want::Batches(request) => match log.given_up_at(request.offset) {
+            JobKind::Batches(request) => match log.given_up_at(request.offset) {
                 Some(range) => refuse(ReadError::Damaged {
                     from: Offset(range.offsets.start),
                     to: Offset(range.offsets.end),
                 }),
                 None => next_for_offset(log, request.offset, job.wanted(request.max_bytes)),
             },
-            Want::Time { target, limit, .. } => next_for_time(log, job.searched, *target, *limit),
-            Want::Epochs { of, .. } => next_for_epochs(log, *of),
-            Want::Cut { edge } => next_for_offset(log, edge.offset(), job.wanted(1)),
+            JobKind::Time { target, limit, .. } => next_for_time(log, job.searched, *target, *limit),
+            JobKind::Epochs { of, .. } => next_for_epochs(log, *of),
+            JobKind::Truncation { edge } => next_for_offset(log, edge.offset(), job.wanted(1)),
         };
         match next {
             Next::Range { segment, .. } | Next::Wait(Blocked::Index(segment))
@@ -528,14 +528,14 @@ impl Store {
                 return false;
             };
             let Some(log) = self.log(no) else { return false };
-            let answer = match &job.want {
-                Want::Bytes(request)
-                | Want::Ahead(request)
-                | Want::Batches(request)
-                | Want::Cleaner(_, request) => match memory_bytes(log, segment, from, request) {
-                    Some(bytes) => Answer::Bytes(bytes),
+            let outcome = match &job.kind {
+                JobKind::Bytes(request)
+                | JobKind::Ahead(request)
+                | JobKind::Batches(request)
+                | JobKind::Cleaner(_, request) => match memory_bytes(log, segment, from, request) {
+                    Some(bytes) => JobResult::Bytes(bytes),
                     None if !job.reindexed => return self.reindex(id, no, segment),
-                    None => Answer::Refused(not_found(log, segment, request.offset)),
+                    None => JobResult::Refused(not_found(log, segment, request.offset)),
                 },
                 _ => {
                     let bytes = copy_range(in_tail(log, segment), from, to);
@@ -545,21 +545,21 @@ impl Store {
             let Some(job) = self.reads.remove(id) else {
                 return false;
             };
-            self.answer(now, &job, answer, out);
+            self.finish_job(now, &job, outcome, out);
             return false;
         }
-        if let Want::Bytes(request) = &job.want
+        if let JobKind::Bytes(request) = &job.kind
             && let Some(bytes) = self.reads.ahead.get(no, request.offset)
         {
-            let answer = disk_bytes(log, request, bytes);
+            let outcome = disk_bytes(log, request, bytes);
             if let Some(job) = self.reads.remove(id) {
-                self.answer_and_read_ahead(now, &job, answer, out);
+                self.finish_and_read_ahead(now, &job, outcome, out);
             }
             return false;
         }
         let FileState::Open(file) = in_segment.file else {
             self.set_blocked(id, Blocked::File(segment));
-            self.provide(no, Blocked::File(segment), out);
+            self.start_prerequisite(no, Blocked::File(segment), out);
             return false;
         };
         let start = from.floor(B);
@@ -614,11 +614,11 @@ impl Store {
             }
             Err(error) => {
                 let Some(job) = self.reads.remove(id) else { return };
-                self.answer(now, &job, Answer::Refused(ReadError::Disk(error)), out);
+                self.finish_job(now, &job, JobResult::Refused(ReadError::Disk(error)), out);
                 return;
             }
         };
-        if matches!(job.want, Want::Cut { .. }) {
+        if matches!(job.kind, JobKind::Truncation { .. }) {
             let lead = (from.0 - from.floor(B).0) as usize;
             job.lead = bytes.get(..lead).unwrap_or_default().to_vec();
         }
@@ -657,10 +657,10 @@ impl Store {
             Checked::StaleIndex => bytes.len(),
             Checked::Bad(damage) => {
                 // Damage below the log start is not remembered, so the lookup would run into it again.
-                if let Some(Want::Time {
+                if let Some(JobKind::Time {
                     target: Target::Max { with_deleted, .. },
                     ..
-                }) = self.reads.jobs.get_mut(&id).map(|job| &mut job.want)
+                }) = self.reads.jobs.get_mut(&id).map(|job| &mut job.kind)
                 {
                     *with_deleted = false;
                 }
@@ -675,15 +675,15 @@ impl Store {
             return false;
         };
         let bytes = bytes.slice(0..good);
-        let answer = match &mut job.want {
-            Want::Bytes(request)
-            | Want::Ahead(request)
-            | Want::Batches(request)
-            | Want::Cleaner(_, request) => disk_bytes(log, request, &bytes),
-            Want::Cut { edge } => cut_place(log, segment, from, *edge, &bytes, &job.lead),
+        let outcome = match &mut job.kind {
+            JobKind::Bytes(request)
+            | JobKind::Ahead(request)
+            | JobKind::Batches(request)
+            | JobKind::Cleaner(_, request) => disk_bytes(log, request, &bytes),
+            JobKind::Truncation { edge } => truncation_point(log, segment, from, *edge, &bytes, &job.lead),
             // Answered from indexes: no bytes are read for it.
-            Want::Epochs { .. } => Answer::Epochs,
-            Want::Time { target, limit, .. } => match target.resolve(log, *limit) {
+            JobKind::Epochs { .. } => JobResult::Epochs,
+            JobKind::Time { target, limit, .. } => match target.resolve(log, *limit) {
                 Ok((first, timestamp)) => {
                     return self.start_search(now, Search::new(id, bytes, first, timestamp), out);
                 }
@@ -699,7 +699,7 @@ impl Store {
         let Some(job) = self.reads.remove(id) else {
             return false;
         };
-        self.answer_and_read_ahead(now, &job, answer, out);
+        self.finish_and_read_ahead(now, &job, outcome, out);
         false
     }
 
@@ -712,7 +712,7 @@ impl Store {
             self.set_blocked(search.job(), Blocked::Search);
             self.reads.searches.push(search);
         } else if let Some(job) = self.reads.remove(search.job()) {
-            self.answer(now, &job, Answer::Refused(ReadError::Busy), out);
+            self.finish_job(now, &job, JobResult::Refused(ReadError::Busy), out);
         }
         false
     }
@@ -733,7 +733,7 @@ impl Store {
         let Some(job) = self.reads.jobs.get_mut(&search.job()) else {
             return false;
         };
-        let Want::Time { target, limit, .. } = job.want else {
+        let JobKind::Time { target, limit, .. } = job.kind else {
             return false;
         };
         let Some((offset, _)) = hit else {
@@ -746,7 +746,7 @@ impl Store {
             return true;
         }
         if let Some(job) = self.reads.remove(search.job()) {
-            self.answer(now, &job, Answer::Time(hit.filter(|_| offset < limit)), out);
+            self.finish_job(now, &job, JobResult::Time(hit.filter(|_| offset < limit)), out);
         }
         false
     }
@@ -761,67 +761,67 @@ impl Store {
         true
     }
 
-    fn answer(&mut self, now: Now, job: &Job, answer: Answer, out: &mut Outbox) {
+    fn finish_job(&mut self, now: Now, job: &Job, outcome: JobResult, out: &mut Outbox) {
         let partition = job.partition;
-        match &job.want {
-            Want::Bytes(request) => {
-                let Some(result) = answer.into_bytes() else { return };
+        match &job.kind {
+            JobKind::Bytes(request) => {
+                let Some(result) = outcome.into_bytes() else { return };
                 out.events.push(StoreEvent::Read {
                     token: request.token,
                     partition,
                     result,
                 });
-                self.truncate_may_go_on(now, job.log, out);
+                self.advance_truncation(now, job.log, out);
             }
-            Want::Ahead(_) => self.truncate_may_go_on(now, job.log, out),
-            Want::Batches(_) => {
-                let Some(result) = answer.into_bytes() else { return };
+            JobKind::Ahead(_) => self.advance_truncation(now, job.log, out),
+            JobKind::Batches(_) => {
+                let Some(result) = outcome.into_bytes() else { return };
                 self.rebuild_read_done(now, job.log, result, out);
             }
-            Want::Cleaner(reader, _) => {
-                let Some(result) = answer.into_bytes() else { return };
+            JobKind::Cleaner(reader, _) => {
+                let Some(result) = outcome.into_bytes() else { return };
                 self.cleaner.read_completed(*reader, result);
-                self.truncate_may_go_on(now, job.log, out);
+                self.advance_truncation(now, job.log, out);
             }
-            Want::Time { token, .. } => {
-                let result = match answer {
-                    Answer::Time(found) => Ok(found),
-                    Answer::Refused(error) => Err(error),
-                    Answer::Bytes(_) | Answer::Cut(_) | Answer::Epochs => return,
+            JobKind::Time { token, .. } => {
+                let result = match outcome {
+                    JobResult::Time(found) => Ok(found),
+                    JobResult::Refused(error) => Err(error),
+                    JobResult::Bytes(_) | JobResult::Truncation(_) | JobResult::Epochs => return,
                 };
                 out.events.push(StoreEvent::TimeFound {
                     token: *token,
                     partition,
                     result,
                 });
-                self.truncate_may_go_on(now, job.log, out);
+                self.advance_truncation(now, job.log, out);
             }
-            Want::Epochs { token, .. } => {
-                let result = match answer {
-                    Answer::Epochs => Ok(()),
-                    Answer::Refused(error) => Err(error),
-                    Answer::Bytes(_) | Answer::Time(_) | Answer::Cut(_) => return,
+            JobKind::Epochs { token, .. } => {
+                let result = match outcome {
+                    JobResult::Epochs => Ok(()),
+                    JobResult::Refused(error) => Err(error),
+                    JobResult::Bytes(_) | JobResult::Time(_) | JobResult::Truncation(_) => return,
                 };
                 out.events.push(StoreEvent::EpochsRead {
                     token: *token,
                     partition,
                     result,
                 });
-                self.truncate_may_go_on(now, job.log, out);
+                self.advance_truncation(now, job.log, out);
             }
-            Want::Cut { edge } => {
-                let result = match answer {
-                    Answer::Cut(place) => Ok(place),
-                    Answer::Refused(error) => Err(error),
-                    Answer::Bytes(_) | Answer::Time(_) | Answer::Epochs => return,
+            JobKind::Truncation { edge } => {
+                let result = match outcome {
+                    JobResult::Truncation(place) => Ok(place),
+                    JobResult::Refused(error) => Err(error),
+                    JobResult::Bytes(_) | JobResult::Time(_) | JobResult::Epochs => return,
                 };
-                self.cut_located(now, job.log, *edge, result, out);
+                self.truncation_located(now, job.log, *edge, result, out);
             }
         }
     }
 
     /// Registers a sealed segment's open file, and closes the oldest ones beyond the limit.
-    pub(crate) fn sealed_is_open(&mut self, no: LogNo, base: Offset, out: &mut Outbox) {
+    pub(crate) fn note_sealed_open(&mut self, no: LogNo, base: Offset, out: &mut Outbox) {
         self.reads.open_sealed.push_back((no, base));
         for _ in MAX_OPEN_SEALED..self.reads.open_sealed.len() {
             let Some((no, base)) = self.reads.open_sealed.pop_front() else {
@@ -874,7 +874,7 @@ impl Store {
             let Some(job) = self.reads.remove(id) else {
                 continue;
             };
-            self.answer(now, &job, Answer::Refused(ReadError::Disk(error)), out);
+            self.finish_job(now, &job, JobResult::Refused(ReadError::Disk(error)), out);
         }
     }
 
@@ -885,13 +885,13 @@ impl Store {
             let Some(job) = self.reads.remove(id) else {
                 continue;
             };
-            self.answer(now, &job, Answer::Refused(error.clone()), out);
+            self.finish_job(now, &job, JobResult::Refused(error.clone()), out);
         }
     }
 
     /// Replans a log's waiting jobs after segments were truncated, replaced or removed. Disk reads and searches in
     /// flight detect the change when they complete.
-    pub(crate) fn reads_were_cut(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
+    pub(crate) fn replan_reads(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
         self.reads.ahead.forget(no);
         for id in self
             .reads
@@ -908,7 +908,7 @@ impl Store {
             let Some(job) = self.reads.remove(id) else {
                 continue;
             };
-            self.answer(now, &job, Answer::Refused(ReadError::Disk(error)), out);
+            self.finish_job(now, &job, JobResult::Refused(ReadError::Disk(error)), out);
         }
     }
 

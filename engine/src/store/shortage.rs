@@ -167,7 +167,7 @@ impl Store {
                 .log(no)
                 .is_some_and(|log| log.fenced.is_none() && !log.is_dropping())
             {
-                true => self.advance_active_place(now, no, out),
+                true => self.advance_active_allocation(now, no, out),
                 false => self.shortages.log_recovered(no),
             }
         }

@@ -15,13 +15,13 @@ use crate::types::LogNo;
 use crate::types::Now;
 
 /// Logs that are sealed concurrently.
-const AT_ONCE: usize = 256;
+const MAX_CONCURRENT_SEALS: usize = 256;
 /// After this time, the remaining segments stay unsealed, so that they do not delay the broker's shutdown.
-const PATIENCE_NS: u64 = 10_000_000_000;
+const SEAL_TIMEOUT_NS: u64 = 10_000_000_000;
 
 /// The phase of a clean shutdown.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) enum Stop {
+pub(crate) enum ShutdownPhase {
     /// No shutdown was requested.
     #[default]
     No,
@@ -44,16 +44,16 @@ pub(crate) struct Finishing {
     until: u64,
 }
 
-impl Stop {
+impl ShutdownPhase {
     /// Whether sealing has begun or finished.
     pub(crate) fn is_finishing(&self) -> bool {
-        matches!(self, Stop::Finishing(_) | Stop::Finished)
+        matches!(self, ShutdownPhase::Finishing(_) | ShutdownPhase::Finished)
     }
 
     /// The deadline for sealing.
     pub(crate) fn next_wake(&self) -> Option<u64> {
         match self {
-            Stop::Finishing(finishing) => Some(finishing.until),
+            ShutdownPhase::Finishing(finishing) => Some(finishing.until),
             _ => None,
         }
     }
@@ -69,18 +69,18 @@ impl Store {
     /// Advances a clean shutdown.
     pub(crate) fn pump_stop(&mut self, now: Now, out: &mut Outbox) {
         let captures = self.checkpoint.is_capturing() && self.fenced.is_none();
-        if self.stop == Stop::Draining && self.is_drained() && !captures {
-            self.stop = Stop::Finishing(Finishing {
+        if self.stop == ShutdownPhase::Draining && self.is_drained() && !captures {
+            self.stop = ShutdownPhase::Finishing(Finishing {
                 next: 0,
                 open: VecDeque::new(),
-                until: now.mono.saturating_add(PATIENCE_NS),
+                until: now.mono.saturating_add(SEAL_TIMEOUT_NS),
             });
         }
-        if let Stop::Finishing(finishing) = &mut self.stop {
+        if let ShutdownPhase::Finishing(finishing) = &mut self.stop {
             let mut finishing = std::mem::take(finishing);
             self.stop = match self.finish_files(now, &mut finishing, out) {
-                true => Stop::Finished,
-                false => Stop::Finishing(finishing),
+                true => ShutdownPhase::Finished,
+                false => ShutdownPhase::Finishing(finishing),
             };
         }
     }
@@ -101,7 +101,7 @@ impl Store {
                 _ => self.close_segments(no, out),
             }
         }
-        while finishing.open.len() < AT_ONCE && finishing.next < self.logs.len() {
+        while finishing.open.len() < MAX_CONCURRENT_SEALS && finishing.next < self.logs.len() {
             let no = LogNo(finishing.next as u32);
             finishing.next += 1;
             if self.log(no).is_some_and(can_finish) {

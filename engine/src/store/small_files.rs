@@ -161,7 +161,7 @@ impl Store {
                 if let Some(log) = self.log_mut(write.log) {
                     log.dir = DirState::Unknown;
                 }
-                self.place_failed(now, write.log, error, out);
+                self.allocation_failed(now, write.log, error, out);
             }
             (SmallKind::Epochs, Some(_)) => {
                 if let Some(log) = self.log_mut(write.log) {

@@ -72,7 +72,7 @@ pub struct StallWatch {
     limit: u64,
     stalled: Option<Wait>,
     /// The last write that completed during this stall took less than half the limit.
-    well: bool,
+    last_write_was_fast: bool,
     ended: u64,
     ended_ns: u64,
 }
@@ -84,7 +84,7 @@ impl StallWatch {
         StallWatch {
             limit,
             stalled: None,
-            well: false,
+            last_write_was_fast: false,
             ended: 0,
             ended_ns: 0,
         }
@@ -110,7 +110,7 @@ impl StallWatch {
 
     /// Records a successful write that took `nanos`.
     pub fn completed(&mut self, nanos: u64) {
-        self.well = nanos < self.limit / 2;
+        self.last_write_was_fast = nanos < self.limit / 2;
     }
 
     /// Updates the state from the longest current wait, and returns the transition, if any.
@@ -119,10 +119,10 @@ impl StallWatch {
         match (self.stalled, longest) {
             (None, Some(wait)) if self.limit > 0 && lasted >= self.limit => {
                 self.stalled = Some(wait);
-                self.well = false;
+                self.last_write_was_fast = false;
                 Some(StallChange::Began(wait))
             }
-            (Some(stall), _) if self.well && lasted < self.limit / 2 => Some(self.end(now, stall)),
+            (Some(stall), _) if self.last_write_was_fast && lasted < self.limit / 2 => Some(self.end(now, stall)),
             _ => None,
         }
     }
@@ -143,7 +143,7 @@ impl StallWatch {
     /// Whether a probe write is needed to find out if the stall is over.
     #[must_use]
     pub fn wants_trial(&self) -> bool {
-        self.stalled.is_some() && !self.well
+        self.stalled.is_some() && !self.last_write_was_fast
     }
 
     /// Returns the time at which the `longest` wait becomes a stall.
@@ -214,7 +214,7 @@ impl Store {
         if self.cfg.stall_ns == 0 {
             return;
         }
-        self.look_for_room(now);
+        self.track_room_wait(now);
         let change = match self.fenced {
             None => self.stalls.watch.look(now.mono, self.longest_wait()),
             Some(_) => self.stalls.watch.give_up(now.mono),
@@ -233,7 +233,7 @@ impl Store {
     }
 
     /// Tracks how long appends have waited for room. A full disk is not a stall: it has its own error.
-    fn look_for_room(&mut self, now: Now) {
+    fn track_room_wait(&mut self, now: Now) {
         let got_in = self.stalls.accepted != self.stats.batches;
         self.stalls.accepted = self.stats.batches;
         let since = self.stalls.no_room_since.filter(|_| !got_in);

@@ -60,7 +60,7 @@ fn config() -> StoreConfig {
 }
 
 /// A configuration in which every eligible batch becomes an extent.
-fn straight() -> StoreConfig {
+fn direct_config() -> StoreConfig {
     StoreConfig {
         burst_bytes: 0,
         extent_bytes: 0,
@@ -91,9 +91,9 @@ impl Rig {
     }
 
     /// A store whose large batches become extents.
-    fn new_straight() -> Rig {
+    fn new_direct() -> Rig {
         let disk = SimDisk::new(1, SimConfig::default());
-        Rig::with(disk, 1, straight(), settings()).expect("recovery")
+        Rig::with(disk, 1, direct_config(), settings()).expect("recovery")
     }
 
     fn start(disk: SimDisk, term: u64) -> Rig {

@@ -18,28 +18,28 @@ use crate::limits::BLOCK;
 use crate::partition::log::Reach;
 use crate::partition::log::{Log, LogState};
 use crate::partition::segment::IndexState;
-use crate::store::read::Place;
+use crate::store::read::TruncationPoint;
 use crate::store::{Outbox, Store, StoreEvent};
 use crate::types::LogNo;
 use crate::types::{LeaderEpoch, Now, Offset, PartitionId, Pos};
 
 /// Journal room that a truncation needs on a full disk, for its record and the enclosing frame.
-const CUT_RECORD_ROOM: u64 = 256 << 10;
+const TRUNCATE_RECORD_ROOM: u64 = 256 << 10;
 
 /// The batch boundary at which a log is truncated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Edge {
+pub(crate) enum BatchBoundary {
     /// Before the batch that contains the offset.
     Before(Offset),
     /// After the batch that contains the offset.
-    Behind(Offset),
+    After(Offset),
 }
 
-impl Edge {
+impl BatchBoundary {
     /// An offset within the batch to locate.
     pub(crate) fn offset(self) -> Offset {
         match self {
-            Edge::Before(offset) | Edge::Behind(offset) => offset,
+            BatchBoundary::Before(offset) | BatchBoundary::After(offset) => offset,
         }
     }
 }
@@ -47,7 +47,7 @@ impl Edge {
 impl Log {
     /// After locating `edge` failed with `error`, returns the end of the readable records below it, and whether a
     /// segment begins there.
-    fn readable_below(&self, edge: Edge, error: &ReadError) -> Option<(Offset, bool)> {
+    fn readable_below(&self, edge: BatchBoundary, error: &ReadError) -> Option<(Offset, bool)> {
         let sought = edge.offset();
         let from = match error {
             ReadError::Damaged { from, .. } => *from,
@@ -126,7 +126,7 @@ impl Store {
         out: &mut Outbox,
     ) {
         let is_within = |log: &mut Log| offset >= log.log_start && offset <= log.log_end();
-        self.begin_cut(now, token, partition, offset, reach, is_within, out);
+        self.begin_truncation(now, token, partition, offset, reach, is_within, out);
     }
 
     /// Discards the whole log and restarts it at `offset`, which lies beyond its end or before its start. `Done` when
@@ -143,7 +143,7 @@ impl Store {
         out: &mut Outbox,
     ) {
         let is_outside = |log: &mut Log| log.lies_outside(offset);
-        self.begin_cut(now, token, partition, offset, Reach::Exact, is_outside, out);
+        self.begin_truncation(now, token, partition, offset, Reach::Exact, is_outside, out);
     }
 
     /// Removes all records, and continues at the log start; `Done` when that is durable.
@@ -153,11 +153,11 @@ impl Store {
             log.is_clearing = true;
             true
         };
-        self.begin_cut(now, token, partition, start, Reach::Exact, clears, out);
+        self.begin_truncation(now, token, partition, start, Reach::Exact, clears, out);
     }
 
     #[expect(clippy::too_many_arguments, reason = "a command, and what it may do")]
-    fn begin_cut(
+    fn begin_truncation(
         &mut self,
         now: Now,
         token: u64,
@@ -192,16 +192,16 @@ impl Store {
         });
         match result {
             Ok(no) => {
-                self.cuts.retain(|other| *other != no);
-                self.cuts.push(no);
-                self.truncate_may_go_on(now, no, out);
+                self.truncations.retain(|other| *other != no);
+                self.truncations.push(no);
+                self.advance_truncation(now, no, out);
             }
-            Err(error) => crate::store::answer(token, partition, Err(error), out),
+            Err(error) => crate::store::report_failure(token, partition, Err(error), out),
         }
     }
 
     /// Continues a truncation if the partition has no I/O in flight.
-    pub(crate) fn truncate_may_go_on(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
+    pub(crate) fn advance_truncation(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
         let Some(log) = self.log(no) else { return };
         let LogState::Cutting {
             token,
@@ -222,9 +222,9 @@ impl Store {
             self.queue_write_back(no);
             return;
         }
-        if drained && self.is_out_of_space() && self.commit.control_room() < CUT_RECORD_ROOM {
+        if drained && self.is_out_of_space() && self.commit.control_room() < TRUNCATE_RECORD_ROOM {
             // Fail now: once applied in memory, the truncation could only wait for journal space.
-            return self.abandon_cut(now, no, token, CommandError::NoSpace, out);
+            return self.abandon_truncation(now, no, token, CommandError::NoSpace, out);
         }
         if drained {
             if log.lies_outside(to) {
@@ -233,20 +233,20 @@ impl Store {
                 self.record_start_at(now, no, log.log_start, out);
             } else if to == log.log_end() {
                 let (segment, pos) = (log.active().base, log.active().end());
-                self.record_cut(now, no, to, segment, pos, &[], out);
+                self.record_truncation(now, no, to, segment, pos, &[], out);
             } else {
-                self.locate(now, no, Edge::Before(to), out);
+                self.locate(now, no, BatchBoundary::Before(to), out);
             }
         }
     }
 
     /// Continues a truncation with the position of `edge`, or with the error from locating it.
-    pub(crate) fn cut_located(
+    pub(crate) fn truncation_located(
         &mut self,
         now: Now,
         no: LogNo,
-        edge: Edge,
-        result: Result<Place, ReadError>,
+        edge: BatchBoundary,
+        result: Result<TruncationPoint, ReadError>,
         out: &mut Outbox,
     ) {
         let Some(log) = self.log_mut(no) else { return };
@@ -267,21 +267,21 @@ impl Store {
         });
         match result {
             Ok(place) => {
-                self.record_cut(now, no, place.base, place.segment, place.pos, &place.prefix, out);
+                self.record_truncation(now, no, place.base, place.segment, place.pos, &place.prefix, out);
             }
             // The whole segment is removed, so none of its bytes are needed.
-            Err((_, Some((end, true)))) => self.record_cut(now, no, end, end, Pos(0), &[], out),
-            Err((_, Some((end, false)))) => self.locate(now, no, Edge::Behind(Offset(end.0 - 1)), out),
-            Err((error, None)) => self.abandon_cut(now, no, token, CommandError::Unreadable(error), out),
+            Err((_, Some((end, true)))) => self.record_truncation(now, no, end, end, Pos(0), &[], out),
+            Err((_, Some((end, false)))) => self.locate(now, no, BatchBoundary::After(Offset(end.0 - 1)), out),
+            Err((error, None)) => self.abandon_truncation(now, no, token, CommandError::Unreadable(error), out),
         }
     }
 
     /// Refuses a truncation that has changed nothing, and resumes what paused for it. A checkpoint may be waiting for
     /// the write-back.
-    fn abandon_cut(&mut self, now: Now, no: LogNo, token: u64, error: CommandError, out: &mut Outbox) {
+    fn abandon_truncation(&mut self, now: Now, no: LogNo, token: u64, error: CommandError, out: &mut Outbox) {
         let Some(log) = self.log_mut(no) else { return };
         log.state = LogState::Open;
-        crate::store::answer(token, log.id, Err(error), out);
+        crate::store::report_failure(token, log.id, Err(error), out);
         self.drain_waiting(now, no, out);
         self.queue_write_back(no);
     }
@@ -307,19 +307,19 @@ impl Store {
         let gone = log.begin_at(offset);
         self.write_back.dirty = self.write_back.dirty.saturating_sub(dirty);
         self.write_back.memory = self.write_back.memory.saturating_sub(memory);
-        self.set_aside_after(no, gone);
-        self.reads_were_cut(now, no, out);
+        self.defer_set_aside(no, gone);
+        self.replan_reads(now, no, out);
         if awaited.is_some() {
             self.restart_checkpoint();
         }
         let record = Record::StartAt { partition, offset };
         self.commit
             .push(now, record, Body::None, Effect::Truncated { log: no });
-        self.unsettled.cutting.push((no, self.commit.taken()));
+        self.unsettled.truncating.push((no, self.commit.taken()));
     }
 
     #[expect(clippy::too_many_arguments, reason = "the fields of one record")]
-    fn record_cut(
+    fn record_truncation(
         &mut self,
         now: Now,
         no: LogNo,
@@ -333,7 +333,7 @@ impl Store {
             return self.record_start_at(now, no, log.log_start, out);
         }
         let forgets = !self.cfg.has(Canary::ProducersOutliveCut);
-        let minds = !self.cfg.has(Canary::CutIgnoresCheckpoint);
+        let restarts_checkpoint = !self.cfg.has(Canary::CutIgnoresCheckpoint);
         let Some(log) = self.log_mut(no) else { return };
         let LogState::Cutting { token, to, reach, .. } = log.state else {
             return;
@@ -359,7 +359,7 @@ impl Store {
         let producers = (!forgets).then(|| log.producers.clone());
         let awaited = log.pin;
         let gone = log.cut(offset, segment, pos, &prefix);
-        let takes_awaited = minds && log.pin < awaited;
+        let takes_awaited = restarts_checkpoint && log.pin < awaited;
         if let Some(producers) = producers {
             log.producers = producers;
         }
@@ -369,8 +369,8 @@ impl Store {
         let (dirty_after, memory_after) = (log.dirty(), log.memory());
         self.write_back.dirty = (self.write_back.dirty + dirty_after).saturating_sub(dirty);
         self.write_back.memory = (self.write_back.memory + memory_after).saturating_sub(memory);
-        self.set_aside_after(no, gone);
-        self.reads_were_cut(now, no, out);
+        self.defer_set_aside(no, gone);
+        self.replan_reads(now, no, out);
         match takes_awaited {
             true => self.restart_checkpoint(),
             false => self.unpin(no),
@@ -388,7 +388,7 @@ impl Store {
         };
         self.commit
             .push(now, record, Body::None, Effect::Truncated { log: no });
-        self.unsettled.cutting.push((no, self.commit.taken()));
+        self.unsettled.truncating.push((no, self.commit.taken()));
         if reach == Reach::Readable && offset < to {
             self.withdraw_accepted_epoch(now, no);
         }
@@ -426,8 +426,8 @@ impl Store {
         log.state = LogState::Open;
         let stale = std::mem::take(&mut log.stale_indexes);
         let stale: Vec<String> = stale.into_iter().map(|base| log.path(base, "index")).collect();
-        self.unsettled.cutting.retain(|(other, _)| *other != no);
-        self.set_aside_cut(no, out);
+        self.unsettled.truncating.retain(|(other, _)| *other != no);
+        self.set_aside_truncated(no, out);
         for path in stale {
             self.set_aside(no, path, false, None, out);
         }
@@ -443,8 +443,8 @@ impl Store {
 
     /// On a full disk, fails a truncation if its record, or the write-back that it waits for, lacks space. Otherwise
     /// the truncation stays queued.
-    pub(crate) fn refuse_cut_for_space(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
-        let no_record = self.commit.control_room() < CUT_RECORD_ROOM;
+    pub(crate) fn refuse_truncation_for_space(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
+        let no_record = self.commit.control_room() < TRUNCATE_RECORD_ROOM;
         let Some(log) = self.log(no) else { return };
         let LogState::Cutting {
             token,
@@ -458,14 +458,14 @@ impl Store {
             log.is_sealing() && log.place_error == DiskError::NoSpace && now.mono < log.place_retry_at;
         // A position lookup in flight must finish first. Otherwise a later truncation could receive its result.
         if self.reads.is_reading(no) || !(no_place || no_record) {
-            self.cuts.push(no);
+            self.truncations.push(no);
             return;
         }
-        self.abandon_cut(now, no, token, CommandError::NoSpace, out);
+        self.abandon_truncation(now, no, token, CommandError::NoSpace, out);
     }
 
     /// Fails a truncation that is not yet journaled, because the partition was fenced.
-    pub(crate) fn refuse_cut(&mut self, no: LogNo, reason: FenceReason, out: &mut Outbox) {
+    pub(crate) fn refuse_truncation(&mut self, no: LogNo, reason: FenceReason, out: &mut Outbox) {
         let Some(log) = self.log_mut(no) else { return };
         if let LogState::Cutting {
             token,

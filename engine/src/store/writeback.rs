@@ -17,7 +17,7 @@ use crate::io::{DiskError, DiskOp, Done, FileClass, FileId};
 use crate::limits::BLOCK;
 use crate::partition::log::{Listing, Log};
 use crate::partition::segment::{FileState, SegmentState};
-use crate::store::shutdown::Stop;
+use crate::store::shutdown::ShutdownPhase;
 use crate::store::small_files::SmallKind;
 use crate::store::{Outbox, Pending, Store};
 use crate::types::LogNo;
@@ -84,7 +84,7 @@ impl Store {
 
     /// Issues write-backs while there is room in flight.
     pub(crate) fn pump_write_back(&mut self, now: Now, out: &mut Outbox) {
-        if self.fenced.is_some() || self.stop == Stop::Finished {
+        if self.fenced.is_some() || self.stop == ShutdownPhase::Finished {
             return;
         }
         while !self.write_back.queue.is_empty() && self.write_back_pace().is_some() {
@@ -111,7 +111,7 @@ impl Store {
         let waits = !self.write_back.queue.is_empty() && self.write_back.in_flight == 0;
         self.io
             .write_back_due()
-            .filter(|_| waits && self.fenced.is_none() && self.stop != Stop::Finished)
+            .filter(|_| waits && self.fenced.is_none() && self.stop != ShutdownPhase::Finished)
     }
 
     /// Returns the write-back bytes allowed per journal byte.
@@ -172,15 +172,15 @@ impl Store {
                 return;
             }
             let FileState::Open(file) = segment.file else {
-                self.advance_place(now, no, base, out);
+                self.advance_allocation(now, no, base, out);
                 return;
             };
             if segment.submitted >= end {
-                self.cut_file(no, base, file, out);
+                self.truncate_file(no, base, file, out);
                 return;
             }
             if segment.allocated < end {
-                self.advance_place(now, no, base, out);
+                self.advance_allocation(now, no, base, out);
                 return;
             }
             let from = segment.submitted;
@@ -268,7 +268,7 @@ impl Store {
             Err(DiskError::NoSpace) => {
                 // The bytes are in memory and in the journal: they are written again when there is space.
                 segment.write_refused(end);
-                self.place_failed(now, no, DiskError::NoSpace, out);
+                self.allocation_failed(now, no, DiskError::NoSpace, out);
             }
             Err(_) => {
                 // Mark the write as ended, because a deletion waits until nothing is in flight.
@@ -308,13 +308,13 @@ impl Store {
         if segment.wants_cut()
             && let FileState::Open(file) = segment.file
         {
-            self.cut_file(no, base, file, out);
+            self.truncate_file(no, base, file, out);
         }
         self.unpin(no);
     }
 
     /// Gives a sealing segment's file its exact length.
-    fn cut_file(&mut self, no: LogNo, base: Offset, file: FileId, out: &mut Outbox) {
+    fn truncate_file(&mut self, no: LogNo, base: Offset, file: FileId, out: &mut Outbox) {
         // Segments seal in order, so the unsealed ones are always a suffix of the log.
         if self.log(no).and_then(Log::first_unsealed) != Some(base) {
             return;
@@ -324,11 +324,11 @@ impl Store {
         };
         segment.cutting = true;
         let len = segment.end().0;
-        let op = self.ops.id(Pending::CutFile { log: no, base });
+        let op = self.ops.id(Pending::TruncateFile { log: no, base });
         out.ops.push((op, DiskOp::Resize { file, len }));
     }
 
-    pub(crate) fn file_cut(
+    pub(crate) fn file_truncated(
         &mut self,
         no: LogNo,
         base: Offset,

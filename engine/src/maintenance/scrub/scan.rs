@@ -13,12 +13,12 @@ const READ: u64 = 128 << 10;
 
 /// How often the bytes at the scan's position have failed verification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Doubt {
+pub(super) enum Failures {
     Nothing,
     /// They failed once.
     Once,
     /// They failed twice, and were then rescanned or rewritten.
-    Judged,
+    Twice,
 }
 
 /// The scrub of one partition.
@@ -26,12 +26,12 @@ pub(super) enum Doubt {
 pub(super) struct Scan {
     pub(super) log: LogNo,
     /// The owner requested this scan.
-    pub(super) asked: bool,
+    pub(super) requested: bool,
     pub(super) began_ms: i64,
     /// Everything before this byte of this segment is checked.
     pub(super) segment: Offset,
     pub(super) pos: Pos,
-    pub(super) doubt: Doubt,
+    pub(super) failures: Failures,
     /// The size of a damaged batch that is being rechecked.
     pub(super) needed: u64,
     /// The scan has requested a directory listing.
@@ -42,42 +42,42 @@ pub(super) struct Scan {
     pub(super) loaded: bool,
     pub(super) loads: u32,
     /// The store's `read_bytes` when the load began, until the load is charged to the rate limit.
-    pub(super) unpaid: Option<u64>,
+    pub(super) read_bytes_at_load: Option<u64>,
 }
 
 impl Scan {
-    pub(super) fn new(log: LogNo, asked: bool, time: WallTime) -> Scan {
+    pub(super) fn new(log: LogNo, requested: bool, time: WallTime) -> Scan {
         Scan {
             log,
-            asked,
+            requested,
             began_ms: time.steady(),
             segment: Offset(0),
             pos: Pos(0),
-            doubt: Doubt::Nothing,
+            failures: Failures::Nothing,
             needed: 0,
             listed: false,
             opened: None,
             loaded: false,
             loads: 0,
-            unpaid: None,
+            read_bytes_at_load: None,
         }
     }
 
     pub(super) fn enter(&mut self, segment: Offset) {
         self.segment = segment;
         self.loads = 0;
-        self.go_on_at(Pos(0));
+        self.continue_at(Pos(0));
     }
 
-    pub(super) fn go_on_at(&mut self, pos: Pos) {
+    pub(super) fn continue_at(&mut self, pos: Pos) {
         self.pos = pos;
-        self.doubt = Doubt::Nothing;
+        self.failures = Failures::Nothing;
         self.needed = 0;
     }
 }
 
 /// What to do next for a scan.
-pub(super) enum Look {
+pub(super) enum Action {
     /// The partition is done, or gone.
     Leave,
     /// Continue with this segment.
@@ -101,47 +101,47 @@ pub(super) fn on_disk(segment: &Segment) -> u64 {
 }
 
 /// Whether damage may turn out to be intact on a reread. This excludes lost ranges and those that were given up.
-pub(super) fn is_worth_a_look(log: &Log, damage: &Damage) -> bool {
+pub(super) fn is_worth_rechecking(log: &Log, damage: &Damage) -> bool {
     damage.cause == Cause::Rotten && log.given_up_at(Offset(damage.offsets.start)).is_none()
 }
 
 /// Returns the next step in the scan's current segment, or `None` if the segment is done.
-fn look_at(log: &Log, segment: &Segment, scan: &Scan) -> Option<Look> {
+fn action_in_segment(log: &Log, segment: &Segment, scan: &Scan) -> Option<Action> {
     let end = Pos(on_disk(segment));
     if scan.opened.is_some() && segment.allocating.is_some() {
-        return Some(Look::Wait);
+        return Some(Action::Wait);
     }
     if scan.pos >= end {
         return None;
     }
     let IndexState::Ready(builder) = &segment.index else {
         return match segment.is_loading() {
-            true => Some(Look::Wait),
+            true => Some(Action::Wait),
             // After two failed loads, skip the segment; readers will get the error.
-            false => (scan.loads < 2).then_some(Look::Load),
+            false => (scan.loads < 2).then_some(Action::Load),
         };
     };
     let wanted = first_wanted(log, segment, builder.index());
     if scan.pos < wanted {
-        return Some(Look::Pass(wanted));
+        return Some(Action::Pass(wanted));
     }
     let damage = log.damage_on_disk(segment.base, scan.pos);
     let (from, to) = match damage {
-        Some(damage) if is_worth_a_look(log, damage) => {
+        Some(damage) if is_worth_rechecking(log, damage) => {
             let window = damage.bytes.start + scan.needed.max(READ / 4);
             (Pos(damage.bytes.start), Pos(window.min(damage.bytes.end)))
         }
-        Some(damage) => return Some(Look::Pass(Pos(damage.bytes.end))),
+        Some(damage) => return Some(Action::Pass(Pos(damage.bytes.end))),
         None => match next_intervals(log, builder.index(), scan, end) {
             Some(range) => range,
             // Beyond the closed intervals, only known damage is checked.
-            None => return next_damage(log, scan, end).map(Look::Pass),
+            None => return next_damage(log, scan, end).map(Action::Pass),
         },
     };
     Some(match segment.file {
-        FileState::Open(file) => Look::Read { file, from, to },
-        FileState::Opening => Look::Wait,
-        FileState::Closed => Look::Open,
+        FileState::Open(file) => Action::Read { file, from, to },
+        FileState::Opening => Action::Wait,
+        FileState::Closed => Action::Open,
     })
 }
 
@@ -163,14 +163,14 @@ fn next_damage(log: &Log, scan: &Scan, end: Pos) -> Option<Pos> {
         .damage
         .iter()
         .filter(ahead)
-        .filter(|d| is_worth_a_look(log, d));
+        .filter(|d| is_worth_rechecking(log, d));
     ahead.map(|d| Pos(d.bytes.start)).min()
 }
 
 /// Returns the next whole intervals that are in the file. An interval with known damage is read alone.
 fn next_intervals(log: &Log, index: &SegmentIndex, scan: &Scan, end: Pos) -> Option<(Pos, Pos)> {
     let from = index.covering(scan.pos)?.pos;
-    let most = if scan.doubt == Doubt::Nothing {
+    let most = if scan.failures == Failures::Nothing {
         usize::MAX
     } else {
         1
@@ -190,26 +190,26 @@ fn next_intervals(log: &Log, index: &SegmentIndex, scan: &Scan, end: Pos) -> Opt
     Some((from, to?))
 }
 
-pub(super) fn look(log: Option<&Log>, scan: &Scan) -> Look {
+pub(super) fn next_action(log: Option<&Log>, scan: &Scan) -> Action {
     let Some(log) = log.filter(|log| log.served && !log.is_dropping()) else {
-        return Look::Leave;
+        return Action::Leave;
     };
     if log.state != LogState::Open || log.compaction.swapping.is_some() {
-        return Look::Wait;
+        return Action::Wait;
     }
     match log.listing {
-        Listing::Unknown if log.oldest < log.segments[0].base && !scan.listed => return Look::List,
-        Listing::Pending => return Look::Wait,
+        Listing::Unknown if log.oldest < log.segments[0].base && !scan.listed => return Action::List,
+        Listing::Pending => return Action::Wait,
         _ => {}
     }
     let Some(segment) = log.segments.iter().find(|s| s.base >= scan.segment) else {
-        return Look::Leave;
+        return Action::Leave;
     };
     if segment.base != scan.segment {
-        return Look::Enter(segment.base);
+        return Action::Enter(segment.base);
     }
-    look_at(log, segment, scan).unwrap_or_else(|| {
+    action_in_segment(log, segment, scan).unwrap_or_else(|| {
         let behind = log.segments.iter().find(|s| s.base > scan.segment);
-        behind.map_or(Look::Leave, |s| Look::Enter(s.base))
+        behind.map_or(Action::Leave, |s| Action::Enter(s.base))
     })
 }

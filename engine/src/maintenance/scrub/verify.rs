@@ -1,6 +1,6 @@
 //! Verifies the bytes that the scrub has read, and handles failures.
 
-use super::scan::{Doubt, Scan, is_worth_a_look};
+use super::scan::{Failures, Scan, is_worth_rechecking};
 use super::{B, Scrub};
 use crate::formats::batch::{self, BatchHeader};
 use crate::io::buf::BufSlice;
@@ -46,14 +46,14 @@ impl Scrub {
                     None => self.verify(&mut scan, range, &bytes, cx),
                 }
             }
-            _ if scan.doubt == Doubt::Nothing => scan.doubt = Doubt::Once,
+            _ if scan.failures == Failures::Nothing => scan.failures = Failures::Once,
             Err(DiskError::Io(_)) => {
                 if let Some(damage) = unreadable(no, base, range, cx) {
                     cx.push(no, Task::NoteUnreadable(damage));
                 }
-                scan.go_on_at(range.1);
+                scan.continue_at(range.1);
             }
-            _ => scan.go_on_at(range.1),
+            _ => scan.continue_at(range.1),
         }
         self.scan = Some(scan);
     }
@@ -62,9 +62,9 @@ impl Scrub {
         let (no, base) = (scan.log, scan.segment);
         let Some(log) = cx.log(no) else { return };
         let is_in_memory = log.segment(base).is_some_and(|s| s.tail.start() <= from.floor(B));
-        match (scan.doubt, check_bytes(log, base, from, bytes)) {
-            (doubt, Checked::Good(len @ 1..)) => {
-                if doubt == Doubt::Once {
+        match (scan.failures, check_bytes(log, base, from, bytes)) {
+            (failures, Checked::Good(len @ 1..)) => {
+                if failures == Failures::Once {
                     tracing::warn!(partition = %log.id, topic = %log.name, segment = base.0, at = from.0,
                         "data that failed its checks was intact when read again");
                 }
@@ -74,24 +74,24 @@ impl Scrub {
                 if healed > 0 {
                     cx.push(no, Task::Checkpoint);
                 }
-                scan.go_on_at(end);
+                scan.continue_at(end);
             }
-            (Doubt::Nothing, _) => scan.doubt = Doubt::Once,
-            (Doubt::Once, _) if is_in_memory => {
-                scan.doubt = Doubt::Judged;
+            (Failures::Nothing, _) => scan.failures = Failures::Once,
+            (Failures::Once, _) if is_in_memory => {
+                scan.failures = Failures::Twice;
                 self.rewrite(no, base, (from.floor(B), to.ceil(B)), cx);
             }
-            (Doubt::Once, _) => {
-                scan.doubt = Doubt::Judged;
-                self.judged = Some((no, base));
+            (Failures::Once, _) => {
+                scan.failures = Failures::Twice;
+                self.rescanning = Some((no, base));
                 cx.push(no, Task::InvalidateIndex(base));
             }
-            (Doubt::Judged, Checked::Bad(damage)) if !is_in_memory => {
+            (Failures::Twice, Checked::Bad(damage)) if !is_in_memory => {
                 cx.push(no, Task::NoteDamage(damage));
-                scan.go_on_at(to);
+                scan.continue_at(to);
             }
             // Either the rescan found the batches intact, or reads are served from memory until a later round.
-            (Doubt::Judged, _) => scan.go_on_at(to),
+            (Failures::Twice, _) => scan.continue_at(to),
         }
     }
 
@@ -166,7 +166,7 @@ fn unreadable(no: LogNo, base: Offset, (from, to): (Pos, Pos), cx: &Context<'_>)
 fn damage_to_recheck(scan: &Scan, cx: &Context<'_>) -> Option<Damage> {
     let log = cx.log(scan.log)?;
     log.damage_on_disk(scan.segment, scan.pos)
-        .filter(|damage| is_worth_a_look(log, damage))
+        .filter(|damage| is_worth_rechecking(log, damage))
         .cloned()
 }
 
@@ -187,7 +187,7 @@ fn recheck(scan: &mut Scan, damage: &Damage, bytes: &BufSlice, cx: &mut Context<
     }
     let whole = header.and_then(|h| Some((bytes.get(..h.size)?, h.base_offset, h.next_offset())));
     if !whole.is_some_and(|(batch, first, next)| batches_are_good(log, batch, first, Some(next))) {
-        scan.go_on_at(Pos(damage.bytes.end));
+        scan.continue_at(Pos(damage.bytes.end));
         return;
     }
     tracing::info!(partition = %log.id, topic = %log.name, from = damage.offsets.start, to = damage.offsets.end,
@@ -197,5 +197,5 @@ fn recheck(scan: &mut Scan, damage: &Damage, bytes: &BufSlice, cx: &mut Context<
     // Persist the change, so that the damage does not return after a restart.
     cx.push(no, Task::Checkpoint);
     cx.push(no, Task::InvalidateIndex(base));
-    scan.go_on_at(Pos(damage.bytes.start));
+    scan.continue_at(Pos(damage.bytes.start));
 }

@@ -1,6 +1,6 @@
 //! Locates the bytes of a read, and selects the batches that it returns.
 
-use super::{Answer, B, Blocked, Next, Place, Wanted};
+use super::{JobResult, B, Blocked, Next, TruncationPoint, ReadSize};
 use crate::error::ReadError;
 use crate::formats::batch::{self, HEADER_BYTES};
 use crate::formats::epochs::EpochOf;
@@ -10,11 +10,11 @@ use crate::partition::log::{Listing, Log};
 use crate::partition::old_epochs::Missing;
 use crate::partition::requests::{ReadBytes, ReadRequest};
 use crate::partition::segment::{IndexState, Segment};
-use crate::store::truncate::Edge;
+use crate::store::truncate::BatchBoundary;
 use crate::types::{Offset, Pos};
 
 pub(super) fn refuse(error: ReadError) -> Next {
-    Next::Answer(Answer::Refused(error))
+    Next::JobResult(JobResult::Refused(error))
 }
 
 pub(super) fn refuse_damaged(damage: &Damage) -> Next {
@@ -24,14 +24,14 @@ pub(super) fn refuse_damaged(damage: &Damage) -> Next {
     })
 }
 
-pub(super) fn next_for_bytes(log: &Log, request: &ReadRequest, wanted: Wanted) -> Next {
+pub(super) fn next_for_bytes(log: &Log, request: &ReadRequest, wanted: ReadSize) -> Next {
     let (log_start, log_end) = (log.log_start, log.log_end());
     if request.offset < log_start || request.offset > log_end {
         return refuse(ReadError::OutOfRange { log_start, log_end });
     }
     let limit = request.limit.min(log_end);
     if request.offset >= limit {
-        return Next::Answer(Answer::Bytes(ReadBytes {
+        return Next::JobResult(JobResult::Bytes(ReadBytes {
             batches: Vec::new(),
             next: request.offset,
         }));
@@ -42,7 +42,7 @@ pub(super) fn next_for_bytes(log: &Log, request: &ReadRequest, wanted: Wanted) -
     };
     if let Some((filler, next)) = filler {
         let whole = next <= limit;
-        return Next::Answer(Answer::Bytes(ReadBytes {
+        return Next::JobResult(JobResult::Bytes(ReadBytes {
             batches: whole.then(|| BufSlice::copy_of(&filler)).into_iter().collect(),
             next: if whole { next } else { request.offset },
         }));
@@ -51,7 +51,7 @@ pub(super) fn next_for_bytes(log: &Log, request: &ReadRequest, wanted: Wanted) -
 }
 
 /// Plans the read of the batch that contains `offset`.
-pub(super) fn next_for_offset(log: &Log, offset: Offset, wanted: Wanted) -> Next {
+pub(super) fn next_for_offset(log: &Log, offset: Offset, wanted: ReadSize) -> Next {
     if let Some(damage) = log.damage_at(offset) {
         return refuse_damaged(damage);
     }
@@ -107,11 +107,11 @@ pub(super) fn range_end(
     segment: &Segment,
     builder: &crate::formats::index::IndexBuilder,
     from: Pos,
-    wanted: Wanted,
+    wanted: ReadSize,
 ) -> Pos {
     let about = match wanted {
-        Wanted::Interval => from.plus(1),
-        Wanted::About(bytes) => from.plus(bytes).min(builder.end()),
+        ReadSize::Interval => from.plus(1),
+        ReadSize::About(bytes) => from.plus(bytes).min(builder.end()),
     };
     let closed = builder.index().end();
     if about >= closed {
@@ -137,7 +137,7 @@ pub(super) fn next_for_epochs(log: &Log, of: EpochOf) -> Next {
         EpochOf::LastRecord => log.last_record_epoch().map(|_| ()),
     };
     match known {
-        Ok(()) => Next::Answer(Answer::Epochs),
+        Ok(()) => Next::JobResult(JobResult::Epochs),
         Err(missing) => next_for_missing(missing),
     }
 }
@@ -217,7 +217,7 @@ pub(super) fn not_found(log: &Log, segment: Offset, offset: Offset) -> ReadError
     }
 }
 
-pub(super) fn disk_bytes(log: &Log, request: &ReadRequest, bytes: &BufSlice) -> Answer {
+pub(super) fn disk_bytes(log: &Log, request: &ReadRequest, bytes: &BufSlice) -> JobResult {
     let limit = request.limit.min(log.log_end());
     let (mut pos, mut start, mut next) = (0, None, request.offset);
     for (header, batch) in batch::batches(bytes).map_while(Result::ok) {
@@ -235,28 +235,28 @@ pub(super) fn disk_bytes(log: &Log, request: &ReadRequest, bytes: &BufSlice) -> 
         pos = end;
     }
     let batches = start.map_or_else(Vec::new, |start| vec![bytes.slice(start..pos)]);
-    Answer::Bytes(ReadBytes { batches, next })
+    JobResult::Bytes(ReadBytes { batches, next })
 }
 
 /// Finds the position of a truncation at `edge` in `bytes`, which begin at `from`. `lead` holds the bytes of the same
 /// block before `from`.
-pub(super) fn cut_place(
+pub(super) fn truncation_point(
     log: &Log,
     segment: Offset,
     from: Pos,
-    edge: Edge,
+    edge: BatchBoundary,
     bytes: &BufSlice,
     lead: &[u8],
-) -> Answer {
+) -> JobResult {
     let Some((pos, header)) = crate::store::truncate::find_batch(bytes, from, edge.offset()) else {
-        return Answer::Refused(ReadError::OutOfRange {
+        return JobResult::Refused(ReadError::OutOfRange {
             log_start: log.log_start,
             log_end: log.log_end(),
         });
     };
     let (base, pos) = match edge {
-        Edge::Before(_) => (header.base_offset, pos),
-        Edge::Behind(_) => (header.next_offset(), pos.plus(header.size as u64)),
+        BatchBoundary::Before(_) => (header.base_offset, pos),
+        BatchBoundary::After(_) => (header.next_offset(), pos.plus(header.size as u64)),
     };
     let floor = pos.floor(B);
     let tail = in_tail(log, segment);
@@ -270,7 +270,7 @@ pub(super) fn cut_place(
             None => [lead, &bytes[..skip]].concat(),
         }
     };
-    Answer::Cut(Place {
+    JobResult::Truncation(TruncationPoint {
         base,
         segment,
         pos,

@@ -1,6 +1,6 @@
 //! Lookups by time: which interval may hold the record.
 
-use super::{Answer, Blocked, Next, Wanted, next_for_offset, refuse, refuse_damaged};
+use super::{JobResult, Blocked, Next, ReadSize, next_for_offset, refuse, refuse_damaged};
 use crate::error::ReadError;
 use crate::formats::batch;
 use crate::formats::index::Interval;
@@ -71,7 +71,7 @@ fn max_below(log: &Log, first: usize, limit: Offset, in_last_interval: Option<i6
         }
         let last = Offset(limit.0 - 1);
         if in_last_interval.is_none() && last >= log.log_start && log.given_up_at(last).is_none() {
-            return Err(next_for_offset(log, last, Wanted::Interval));
+            return Err(next_for_offset(log, last, ReadSize::Interval));
         }
         let whole = builder
             .index()
@@ -90,7 +90,7 @@ pub(super) fn next_for_time(log: &Log, searched: Offset, target: Target, limit: 
     };
     loop {
         let next = look_for_time(log, searched, timestamp, limit);
-        let Next::Answer(Answer::Refused(ReadError::Damaged { from, .. })) = next else {
+        let Next::JobResult(JobResult::Refused(ReadError::Damaged { from, .. })) = next else {
             return next;
         };
         match log.given_up_at(from.max(log.log_start)) {
@@ -120,7 +120,7 @@ fn look_for_time(log: &Log, from: Offset, timestamp: i64, limit: Offset) -> Next
         let found = builder.index().iter().find(may_hold);
         if let Some(interval) = found {
             if interval.first >= limit {
-                return Next::Answer(Answer::Time(None));
+                return Next::JobResult(JobResult::Time(None));
             }
             if let Some(damage) = log.damage_in(interval.first.max(from), interval.next) {
                 return refuse_damaged(damage);
@@ -151,5 +151,5 @@ fn look_for_time(log: &Log, from: Offset, timestamp: i64, limit: Offset) -> Next
             });
         }
     }
-    Next::Answer(Answer::Time(None))
+    Next::JobResult(JobResult::Time(None))
 }

@@ -7,7 +7,7 @@ use crate::io::{DiskError, FileClass};
 const EIO: FaultKind = FaultKind::Error(DiskError::Io(5));
 
 /// Appends values until their batches become extents; returns the count.
-fn until_straight(rig: &mut Rig) -> usize {
+fn until_direct(rig: &mut Rig) -> usize {
     for i in 0..100 {
         rig.append_durably(&value(i));
         if rig.store.stats().extent_bytes > 0 {
@@ -53,7 +53,7 @@ fn load_that_lasts_goes_straight_and_a_burst_does_not() {
 #[test]
 fn what_went_straight_survives_and_is_written_once() {
     for crash in [Crash::Kill, Crash::Power] {
-        let mut rig = Rig::new_straight();
+        let mut rig = Rig::new_direct();
         for i in 0..40 {
             rig.append(&value(i));
             rig.append_to(Q, &small(i));
@@ -84,8 +84,8 @@ fn what_went_straight_survives_and_is_written_once() {
 
 #[test]
 fn what_comes_behind_an_extent_waits_for_it_and_others_do_not() {
-    let mut rig = Rig::new_straight();
-    let count = until_straight(&mut rig) as u64;
+    let mut rig = Rig::new_direct();
+    let count = until_direct(&mut rig) as u64;
     let hangs = Fault::new(FaultKind::Stall(1_000_000_000), When::Nth(0)).kind(OpKind::Write);
     rig.disk.add_fault(hangs.class(FileClass::Segment));
     rig.append(&value(5));
@@ -109,8 +109,8 @@ fn what_comes_behind_an_extent_waits_for_it_and_others_do_not() {
 
 #[test]
 fn the_way_to_the_segments_does_not_grow_long() {
-    let mut rig = Rig::new_straight();
-    let count = until_straight(&mut rig);
+    let mut rig = Rig::new_direct();
+    let count = until_direct(&mut rig);
     let hangs = Fault::new(FaultKind::Stall(300_000_000), When::From(0)).kind(OpKind::Write);
     rig.disk.add_fault(hangs.class(FileClass::Segment).at_most(20));
     let bound = rig.cfg.dirty_bytes / 8 + 60_000;
@@ -131,8 +131,8 @@ fn the_way_to_the_segments_does_not_grow_long() {
 
 #[test]
 fn a_batch_whose_blocks_fail_takes_the_journal() {
-    let mut rig = Rig::new_straight();
-    let count = until_straight(&mut rig);
+    let mut rig = Rig::new_direct();
+    let count = until_direct(&mut rig);
     let fails = Fault::new(EIO, When::Nth(0)).kind(OpKind::Write);
     rig.disk.add_fault(fails.class(FileClass::Segment));
     rig.append(&value(5));
@@ -154,11 +154,11 @@ fn a_lone_batch_goes_piece_by_piece_and_any_of_them_may_fail() {
     for (fails, from) in [(false, 0), (true, 0), (true, 2)] {
         let cfg = StoreConfig {
             calm_bytes: 8192,
-            ..straight()
+            ..direct_config()
         };
         let disk = SimDisk::new(1, SimConfig::default());
         let mut rig = Rig::with(disk, 1, cfg, settings()).expect("recovery");
-        let count = until_straight(&mut rig);
+        let count = until_direct(&mut rig);
         if fails {
             let full = FaultKind::Error(DiskError::NoSpace);
             let fault = Fault::new(full, When::Nth(from)).kind(OpKind::Write);
@@ -179,8 +179,8 @@ fn a_lone_batch_goes_piece_by_piece_and_any_of_them_may_fail() {
 #[test]
 fn a_log_is_dropped_while_a_batch_is_on_its_way() {
     for crashes in [false, true] {
-        let mut rig = Rig::new_straight();
-        until_straight(&mut rig);
+        let mut rig = Rig::new_direct();
+        until_direct(&mut rig);
         let hangs = Fault::new(FaultKind::Stall(1_000_000_000), When::Nth(0)).kind(OpKind::Write);
         rig.disk.add_fault(hangs.class(FileClass::Segment));
         rig.append(&value(5));
@@ -201,8 +201,8 @@ fn a_log_is_dropped_while_a_batch_is_on_its_way() {
 /// An extent's segment is gone when its record is replayed, but its producer must still be known.
 #[test]
 fn producers_outlive_segments_that_retention_took() {
-    let mut rig = Rig::new_straight();
-    until_straight(&mut rig);
+    let mut rig = Rig::new_direct();
+    until_direct(&mut rig);
     for sequence in 0..12 {
         rig.append_batch(P, &batch_of(&vec![7; 50_000], 5, Some((77, sequence))));
         rig.settle();
@@ -221,8 +221,8 @@ fn producers_outlive_segments_that_retention_took() {
 
 #[test]
 fn damage_of_an_extent_is_named_and_the_rest_is_served() {
-    let mut rig = Rig::new_straight();
-    let count = until_straight(&mut rig);
+    let mut rig = Rig::new_direct();
+    let count = until_direct(&mut rig);
     (0..6).for_each(|i| rig.append_durably(&vec![i; 20_000]));
     let last = rig
         .store
@@ -242,8 +242,8 @@ fn damage_of_an_extent_is_named_and_the_rest_is_served() {
 
 #[test]
 fn a_fenced_shard_stops_though_batches_were_on_their_way() {
-    let mut rig = Rig::new_straight();
-    until_straight(&mut rig);
+    let mut rig = Rig::new_direct();
+    until_direct(&mut rig);
     rig.append(&value(5));
     assert!(!rig.store.runs.is_idle(), "it waits to be issued");
     rig.call(|store, _, out| store.fence_shard(FenceReason::JournalFailed, out));
@@ -255,8 +255,8 @@ fn a_fenced_shard_stops_though_batches_were_on_their_way() {
 
 #[test]
 fn memory_of_replayed_extents_can_be_let_go() {
-    let mut rig = Rig::new_straight();
-    let count = until_straight(&mut rig);
+    let mut rig = Rig::new_direct();
+    let count = until_direct(&mut rig);
     rig.checkpoint();
     (0..4).for_each(|_| rig.append_durably(&[7; 50_000]));
     let cfg = StoreConfig {
@@ -279,7 +279,7 @@ fn memory_of_replayed_extents_can_be_let_go() {
 fn gathering() -> Rig {
     let cfg = StoreConfig {
         extent_bytes: 64 << 10,
-        ..straight()
+        ..direct_config()
     };
     let settings = LogSettings::default();
     let mut rig = Rig::with(SimDisk::new(1, SimConfig::default()), 1, cfg, settings).expect("recovery");

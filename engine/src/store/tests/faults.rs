@@ -176,7 +176,7 @@ fn after_a_start_on_a_full_disk_accepted_bytes_go_to_the_place_they_have() {
     rig.settle();
     assert!(rig.store.logs.iter().flatten().any(|log| log.segments.len() > 2));
     let mut rig = rig.restart(Crash::Kill);
-    rig.disk.add_fault(no_more_place());
+    rig.disk.add_fault(allocation_fault());
     rig.events.clear();
     rig.append(&value(30));
     assert_eq!(rig.appended().map(|_| ()), Err(AppendError::NoSpace));
@@ -187,7 +187,7 @@ fn after_a_start_on_a_full_disk_accepted_bytes_go_to_the_place_they_have() {
 }
 
 /// A fault that fails segment allocations.
-fn no_more_place() -> Fault {
+fn allocation_fault() -> Fault {
     let full = FaultKind::Error(DiskError::NoSpace);
     let fault = Fault::new(full, When::From(0));
     fault.kind(OpKind::Allocate).class(FileClass::Segment)
@@ -200,7 +200,7 @@ fn accepted_bytes_without_a_place_do_not_stop_checkpoints() {
     let mut rig = Rig::new();
     (0..30).for_each(|i| rig.append(&value(i)));
     rig.settle();
-    let full = |disk: &mut SimDisk| disk.add_fault(no_more_place());
+    let full = |disk: &mut SimDisk| disk.add_fault(allocation_fault());
     let mut rig = rig.try_restart(Crash::Power, full).expect("recovery");
     rig.checkpoint();
     assert!(rig.store.logs.iter().flatten().any(|log| log.is_displaced));

@@ -621,7 +621,7 @@ fn assert_repaired_without_file(rig: Rig, memory_bytes: u64, log: &[Vec<u8>]) ->
 
 #[test]
 fn a_missing_file_is_repaired_after_its_replayed_extents_left_memory() {
-    let mut rig = Rig::new_straight();
+    let mut rig = Rig::new_direct();
     large(&mut rig, 2);
     rig.checkpoint();
     large(&mut rig, 3);

@@ -49,7 +49,7 @@ impl Rig {
 }
 
 /// Path and position of the middle of a record of `P`, as the index of the segments has it.
-fn place_of(disk: &SimDisk, offset: u64) -> (String, u64) {
+fn position_of(disk: &SimDisk, offset: u64) -> (String, u64) {
     let dir = format!("logs/{}", P.dir_name());
     for name in disk.names(&dir).expect("a directory") {
         if !name.name.ends_with(".log") {
@@ -69,7 +69,7 @@ fn place_of(disk: &SimDisk, offset: u64) -> (String, u64) {
 }
 
 pub(super) fn flip(disk: &mut SimDisk, offset: u64) {
-    let (path, pos) = place_of(disk, offset);
+    let (path, pos) = position_of(disk, offset);
     assert!(disk.flip_bit(&path, pos, 2));
 }
 

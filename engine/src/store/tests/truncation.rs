@@ -36,15 +36,15 @@ fn a_cut_keeps_exactly_what_lies_below_it() {
             for crash in [Crash::Kill, Crash::Power] {
                 let case =
                     format!("{count} records, restarted {restarted}, cut at {cut}, {crashes:?}, {crash:?}");
-                cut_case(Rig::new(), count, restarted, cut, crashes, crash, &case);
+                truncation_case(Rig::new(), count, restarted, cut, crashes, crash, &case);
                 let case = format!("{case}, straight");
-                cut_case(Rig::new_straight(), count, restarted, cut, crashes, crash, &case);
+                truncation_case(Rig::new_direct(), count, restarted, cut, crashes, crash, &case);
             }
         }
     }
 }
 
-fn cut_case(
+fn truncation_case(
     mut rig: Rig,
     count: usize,
     restarted: bool,
