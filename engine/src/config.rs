@@ -150,9 +150,9 @@ impl StoreConfig {
     /// The first constraint that is violated.
     pub fn check(&self, grain: usize) -> Result<(), ConfigError> {
         let grain = grain as u64;
-        let least = 65 * grain;
-        if self.journal_file_bytes < least || !self.journal_file_bytes.is_multiple_of(grain) {
-            return Err(ConfigError::JournalFile(least, grain));
+        let min_bytes = 65 * grain;
+        if self.journal_file_bytes < min_bytes || !self.journal_file_bytes.is_multiple_of(grain) {
+            return Err(ConfigError::JournalFile(min_bytes, grain));
         }
         if self.journal_files < 5 {
             return Err(ConfigError::JournalFiles);

@@ -181,15 +181,15 @@ pub enum CommandError {
 
 /// Formats ranges for an error message, abbreviating a long list.
 fn listed(ranges: &[Range<u64>]) -> String {
-    const MOST: usize = 20;
+    const MAX_LISTED: usize = 20;
     let shown = ranges
         .iter()
-        .take(MOST)
+        .take(MAX_LISTED)
         .map(|r| format!("{}..{}", r.start, r.end));
     let mut text = shown.collect::<Vec<_>>().join(", ");
     match ranges.len() {
         0 => text.push_str("none"),
-        n if n > MOST => text += &format!(" and {} more", n - MOST),
+        n if n > MAX_LISTED => text += &format!(" and {} more", n - MAX_LISTED),
         _ => {}
     }
     text

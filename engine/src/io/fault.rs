@@ -15,7 +15,7 @@ use super::{DiskError, DiskOp, FileClass};
 pub const CERTAIN: u32 = 1_000_000;
 
 /// Defines the names by which plans refer to the variants of an enum.
-macro_rules! words {
+macro_rules! variant_names {
     ($type:ident, $what:literal: $($variant:ident = $name:literal,)*) => {
         impl $type {
             /// All variants, in declaration order.
@@ -57,7 +57,7 @@ fn list(names: &[&str]) -> String {
     names.join(" ")
 }
 
-words! { FileClass, "class":
+variant_names! { FileClass, "class":
     Journal = "journal",
     Checkpoint = "checkpoint",
     Segment = "segment",
@@ -116,7 +116,7 @@ pub enum OpKind {
     List,
 }
 
-words! { OpKind, "operation":
+variant_names! { OpKind, "operation":
     Open = "open",
     Close = "close",
     Write = "write",
@@ -256,7 +256,7 @@ pub enum Effect {
     Stall,
 }
 
-words! { Effect, "effect":
+variant_names! { Effect, "effect":
     TornWrite = "torn-write",
     ShortWrite = "short-write",
     Eio = "eio",

@@ -27,19 +27,19 @@ const RUNG: u8 = 2;
 const NO_RING: i32 = -1;
 
 /// The wake-up state of one receiver.
-pub(super) struct Bell {
+pub(super) struct Doorbell {
     state: AtomicU8,
     /// The receiver's ring, while it accepts wake-ups from other rings.
     ring_fd: AtomicI32,
     event: File,
     /// Sleeping receivers that this doorbell's owner must wake with its next submission.
-    outgoing: Mutex<Vec<Arc<Bell>>>,
+    outgoing: Mutex<Vec<Arc<Doorbell>>>,
 }
 
-impl Bell {
-    fn new() -> io::Result<Bell> {
+impl Doorbell {
+    fn new() -> io::Result<Doorbell> {
         let event = eventfd().map_err(io::Error::from_raw_os_error)?;
-        Ok(Bell {
+        Ok(Doorbell {
             state: AtomicU8::new(AWAKE),
             ring_fd: AtomicI32::new(NO_RING),
             event: File::from(event),
@@ -88,11 +88,11 @@ impl Bell {
     }
 
     /// Removes and returns the receivers to wake.
-    pub(super) fn take_outgoing(&self) -> Vec<Arc<Bell>> {
+    pub(super) fn take_outgoing(&self) -> Vec<Arc<Doorbell>> {
         std::mem::take(&mut *self.outgoing.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn wake(self: &Arc<Bell>, target: &Arc<Bell>) {
+    fn wake(self: &Arc<Doorbell>, target: &Arc<Doorbell>) {
         if self.ring_fd().is_some() && target.ring_fd().is_some() {
             let mut outgoing = self.outgoing.lock().unwrap_or_else(PoisonError::into_inner);
             outgoing.push(Arc::clone(target));
@@ -104,7 +104,7 @@ impl Bell {
 
 /// Wakes one endpoint from any thread, without a message.
 #[derive(Clone)]
-pub struct Waker(Arc<Bell>);
+pub struct Waker(Arc<Doorbell>);
 
 impl Waker {
     /// Wakes the endpoint's owner to drain its queues. Calls before the next drain are coalesced.
@@ -122,12 +122,12 @@ pub struct Full<M>(pub M);
 
 struct Outbound<M> {
     queue: Producer<M>,
-    bell: Arc<Bell>,
+    bell: Arc<Doorbell>,
 }
 
 /// One node of a [`mesh`]. It sends to and receives from every endpoint, itself included.
 pub struct Endpoint<M> {
-    bell: Arc<Bell>,
+    bell: Arc<Doorbell>,
     to: Vec<Outbound<M>>,
     from: Vec<Consumer<M>>,
 }
@@ -137,10 +137,10 @@ pub struct Endpoint<M> {
 /// # Errors
 /// When no eventfd can be made (out of descriptors).
 pub fn mesh<M: Send>(endpoints: usize, capacity: usize) -> io::Result<Vec<Endpoint<M>>> {
-    let bells: Vec<Arc<Bell>> = (0..endpoints)
-        .map(|_| Bell::new().map(Arc::new))
+    let bells: Vec<Arc<Doorbell>> = (0..endpoints)
+        .map(|_| Doorbell::new().map(Arc::new))
         .collect::<io::Result<_>>()?;
-    let mut corners: Vec<Endpoint<M>> = bells
+    let mut nodes: Vec<Endpoint<M>> = bells
         .iter()
         .map(|bell| Endpoint {
             bell: Arc::clone(bell),
@@ -152,11 +152,11 @@ pub fn mesh<M: Send>(endpoints: usize, capacity: usize) -> io::Result<Vec<Endpoi
         for (receiver, bell) in bells.iter().enumerate() {
             let (queue, consumer) = RingBuffer::new(capacity);
             let bell = Arc::clone(bell);
-            corners[sender].to.push(Outbound { queue, bell });
-            corners[receiver].from.push(consumer);
+            nodes[sender].to.push(Outbound { queue, bell });
+            nodes[receiver].from.push(consumer);
         }
     }
-    Ok(corners)
+    Ok(nodes)
 }
 
 impl<M> Endpoint<M> {
@@ -244,7 +244,7 @@ impl<M> Endpoint<M> {
         Ok(())
     }
 
-    pub(super) fn bell(&self) -> &Arc<Bell> {
+    pub(super) fn bell(&self) -> &Arc<Doorbell> {
         &self.bell
     }
 }
@@ -255,9 +255,9 @@ mod tests {
 
     #[test]
     fn a_bell_rung_before_sleep_prevents_it() {
-        let mut corners = mesh::<u32>(2, 4).unwrap();
-        let mut receiver = corners.pop().unwrap();
-        let mut sender = corners.pop().unwrap();
+        let mut nodes = mesh::<u32>(2, 4).unwrap();
+        let mut receiver = nodes.pop().unwrap();
+        let mut sender = nodes.pop().unwrap();
         assert!(receiver.begin_wait(), "nothing there: may sleep");
         assert!(!receiver.end_wait());
         sender.send(1, 5).unwrap();
@@ -271,22 +271,22 @@ mod tests {
 
     #[test]
     fn a_full_queue_gives_the_message_back() {
-        let mut corners = mesh::<u32>(2, 2).unwrap();
-        assert!(corners[0].send(1, 1).is_ok() && corners[0].send(1, 2).is_ok());
-        assert_eq!(corners[0].room(1), 0);
-        assert!(matches!(corners[0].send(1, 3), Err(Full(3))));
-        assert!(corners[0].send(0, 9).is_ok(), "other queues are not concerned");
+        let mut nodes = mesh::<u32>(2, 2).unwrap();
+        assert!(nodes[0].send(1, 1).is_ok() && nodes[0].send(1, 2).is_ok());
+        assert_eq!(nodes[0].room(1), 0);
+        assert!(matches!(nodes[0].send(1, 3), Err(Full(3))));
+        assert!(nodes[0].send(0, 9).is_ok(), "other queues are not concerned");
         let mut got = Vec::new();
-        corners[1].drain(|from, message| got.push((from, message)));
+        nodes[1].drain(|from, message| got.push((from, message)));
         assert_eq!(got, [(0, 1), (0, 2)]);
     }
 
     #[test]
     fn threads_that_sleep_between_messages_lose_none() {
         const COUNT: u64 = 20_000;
-        let mut corners = mesh::<u64>(3, 2).unwrap();
-        let mut receiver = corners.pop().unwrap();
-        let senders: Vec<_> = corners
+        let mut nodes = mesh::<u64>(3, 2).unwrap();
+        let mut receiver = nodes.pop().unwrap();
+        let senders: Vec<_> = nodes
             .into_iter()
             .map(|mut sender| {
                 std::thread::spawn(move || {

@@ -112,7 +112,7 @@ struct Handle {
 
 /// An operation that was submitted and has not completed.
 #[derive(Debug, Clone)]
-struct Flight {
+struct InFlightOp {
     id: OpId,
     op: DiskOp,
     /// The target of a file operation.
@@ -133,7 +133,7 @@ pub struct SimDisk {
     files: BTreeMap<FileId, Handle>,
     /// Ids of opens in flight; not yet usable.
     opening: BTreeSet<FileId>,
-    flights: BTreeMap<(u64, u64), Flight>,
+    flights: BTreeMap<(u64, u64), InFlightOp>,
     now: u64,
     serial: u64,
     seq: u64,
@@ -359,8 +359,8 @@ impl SimDisk {
         let at = self.now + self.latency(&op, fault);
         tracing::trace!(id = id.0, now = self.now, at, ?fault, "{}", self.describe(&op));
         self.serial += 1;
-        self.note(&[1, id.0, kind as u64, at, hash_of(&op)]);
-        let flight = Flight {
+        self.add_to_trace(&[1, id.0, kind as u64, at, hash_of(&op)]);
+        let flight = InFlightOp {
             id,
             op,
             inode,
@@ -389,7 +389,7 @@ impl SimDisk {
         let id = flight.id;
         let result = self.execute(flight);
         tracing::trace!(id = id.0, now = self.now, error = ?result.as_ref().err(), "{kind:?} done");
-        self.note(&[2, id.0, self.now, hash_of_result(&result)]);
+        self.add_to_trace(&[2, id.0, self.now, hash_of_result(&result)]);
         self.boundaries += u64::from(kind.changes_disk());
         Some(Completion { op: id, result })
     }
@@ -400,7 +400,7 @@ impl SimDisk {
     pub fn crash(mut self, kind: Crash, seed: u64) -> SimDisk {
         let mut rng = Rng::new(seed);
         for (_, flight) in std::mem::take(&mut self.flights) {
-            self.cut_short(flight, kind, &mut rng);
+            self.interrupt(flight, kind, &mut rng);
         }
         self.files.clear();
         self.opening.clear();
@@ -412,11 +412,11 @@ impl SimDisk {
         self.tree.collect(&BTreeSet::new());
         self.stop_at = None;
         self.sync_failed = false;
-        self.note(&[3, kind as u64, seed]);
+        self.add_to_trace(&[3, kind as u64, seed]);
         self
     }
 
-    fn note(&mut self, words: &[u64]) {
+    fn add_to_trace(&mut self, words: &[u64]) {
         for word in words {
             self.trace = rng::mix(self.trace.rotate_left(5) ^ word);
         }
@@ -620,7 +620,7 @@ impl SimDisk {
         }
     }
 
-    fn execute(&mut self, flight: Flight) -> Result<Done, DiskError> {
+    fn execute(&mut self, flight: InFlightOp) -> Result<Done, DiskError> {
         let seq = self.next_seq();
         let fault = flight.fault;
         if let Some(FaultKind::Error(error)) = fault
@@ -877,7 +877,7 @@ impl SimDisk {
     }
 
     /// Applies an operation that was in flight at a crash: not at all, fully, or, for a write, in arbitrary sectors.
-    fn cut_short(&mut self, flight: Flight, kind: Crash, rng: &mut Rng) {
+    fn interrupt(&mut self, flight: InFlightOp, kind: Crash, rng: &mut Rng) {
         if rng.odds(1, 4) || matches!(flight.fault, Some(FaultKind::Error(_) | FaultKind::Lose)) {
             return;
         }
@@ -903,7 +903,7 @@ impl SimDisk {
             DiskOp::Close { .. } | DiskOp::Read { .. } | DiskOp::List { .. } => {}
             op => {
                 // The result does not matter, because the process has crashed.
-                let _ = self.execute(Flight {
+                let _ = self.execute(InFlightOp {
                     op,
                     fault: None,
                     ..flight

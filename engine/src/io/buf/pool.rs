@@ -24,17 +24,17 @@ use crate::limits::BLOCK;
 const SLAB: usize = 2 << 20;
 
 /// Largest size carved from a slab.
-const LARGEST_CARVED: usize = 1 << 20;
+const MAX_CARVED: usize = 1 << 20;
 
 /// Largest size that is recycled at all; beyond it every buffer is mapped and unmapped.
-const LARGEST_POOLED: usize = 64 << 20;
+const MAX_POOLED: usize = 64 << 20;
 
 /// Smallest size whose slabs ask for huge pages; smaller ones hold idle partitions and must cost single pages.
 /// Measured (2-core VM, Linux 6.18): 4 GiB of 1 MiB direct writes take 0.07 s of system time from huge pages and
 /// 0.2 s from small ones, because the kernel pins one page instead of 256.
-const SMALLEST_HUGE: usize = 64 << 10;
+const MIN_HUGE: usize = 64 << 10;
 
-const CLASSES: usize = (LARGEST_POOLED / BLOCK).ilog2() as usize + 1;
+const CLASSES: usize = (MAX_POOLED / BLOCK).ilog2() as usize + 1;
 
 /// Bytes mapped for buffers, in use or free.
 static MAPPED: AtomicUsize = AtomicUsize::new(0);
@@ -65,7 +65,7 @@ unsafe impl Send for Chunk {}
 
 /// The capacity of a buffer that must hold at least `wanted` bytes.
 pub(super) fn capacity_for(wanted: usize) -> usize {
-    if wanted <= LARGEST_POOLED {
+    if wanted <= MAX_POOLED {
         wanted.max(BLOCK).next_power_of_two()
     } else {
         wanted
@@ -84,17 +84,17 @@ fn capacity_of(class: usize) -> usize {
 
 /// How many free chunks of a class one thread may cache: about a slab's worth, and at least 8 for carved sizes.
 fn local_bound(class: usize) -> usize {
-    let least = if capacity_of(class) <= LARGEST_CARVED {
+    let min_chunks = if capacity_of(class) <= MAX_CARVED {
         8
     } else {
         1
     };
-    (SLAB / capacity_of(class)).max(least)
+    (SLAB / capacity_of(class)).max(min_chunks)
 }
 
 /// The part of a slab that is not carved yet.
 #[derive(Clone, Copy)]
-struct Rest {
+struct SlabRemainder {
     next: NonNull<u8>,
     left: usize,
 }
@@ -102,7 +102,7 @@ struct Rest {
 /// The free memory of one thread.
 struct Local {
     free: [Vec<Chunk>; CLASSES],
-    rest: [Option<Rest>; CLASSES],
+    rest: [Option<SlabRemainder>; CLASSES],
 }
 
 thread_local! {
@@ -116,12 +116,12 @@ struct Shared {
     /// The most recently used chunk is at the back.
     free: [VecDeque<Chunk>; CLASSES],
     /// Chunks whose pages were released to the kernel.
-    bare: [Vec<Chunk>; CLASSES],
+    released: [Vec<Chunk>; CLASSES],
 }
 
 static SHARED: Mutex<Shared> = Mutex::new(Shared {
     free: [const { VecDeque::new() }; CLASSES],
-    bare: [const { Vec::new() }; CLASSES],
+    released: [const { Vec::new() }; CLASSES],
 });
 
 fn shared() -> MutexGuard<'static, Shared> {
@@ -134,7 +134,7 @@ impl Shared {
             .pop_back()
             .or_else(|| self.split_larger(class))
             .or_else(|| {
-                let chunk = self.bare[class].pop()?;
+                let chunk = self.released[class].pop()?;
                 RESIDENT.fetch_add(capacity_of(class), Ordering::Relaxed);
                 Some(chunk)
             })
@@ -145,8 +145,8 @@ impl Shared {
     /// than one thread may cache.
     fn split_larger(&mut self, class: usize) -> Option<Chunk> {
         let capacity = capacity_of(class);
-        let larger = (class + 1..=class_of(LARGEST_CARVED))
-            .find(|larger| capacity >= SMALLEST_HUGE && self.free[*larger].len() > local_bound(*larger))?;
+        let larger = (class + 1..=class_of(MAX_CARVED))
+            .find(|larger| capacity >= MIN_HUGE && self.free[*larger].len() > local_bound(*larger))?;
         let whole = self.free[larger].pop_front()?;
         // SAFETY: every offset lies within the free chunk, whose only owner is `whole`.
         let piece = |at| Chunk(unsafe { whole.0.add(at) });
@@ -176,7 +176,7 @@ impl Shared {
 
 /// Memory for a capacity given by [`capacity_for`]: aligned to the block, initialised, owned by the caller.
 pub(super) fn take(capacity: usize) -> NonNull<u8> {
-    if capacity > LARGEST_POOLED {
+    if capacity > MAX_POOLED {
         return map(capacity);
     }
     let class = class_of(capacity);
@@ -191,7 +191,7 @@ pub(super) fn take(capacity: usize) -> NonNull<u8> {
 
 /// Returns to the pool what [`take`] allocated for `capacity`.
 pub(super) fn give(start: NonNull<u8>, capacity: usize) {
-    if capacity > LARGEST_POOLED {
+    if capacity > MAX_POOLED {
         // SAFETY: mapped by `take` with exactly this capacity, and the caller gives up its only owner.
         unsafe { unmap(start, capacity) };
         return;
@@ -216,16 +216,16 @@ fn give_shared(class: usize, chunks: impl Iterator<Item = Chunk>) {
         std::iter::from_fn(|| shared.surplus()).collect()
     };
     // No lock is needed: this thread now owns these chunks.
-    let mut bare = Vec::new();
+    let mut released = Vec::new();
     for (class, chunk) in surplus {
         let capacity = capacity_of(class);
-        if capacity > LARGEST_CARVED {
+        if capacity > MAX_CARVED {
             // `surplus` has already subtracted the chunk, and `unmap` subtracts it again.
             RESIDENT.fetch_add(capacity, Ordering::Relaxed);
             // SAFETY: a chunk above the carved sizes is a mapping of its own, of its class's capacity, and free.
             unsafe { unmap(chunk.0, capacity) };
         } else {
-            if capacity >= SMALLEST_HUGE {
+            if capacity >= MIN_HUGE {
                 // Otherwise the kernel fills the hole again, uncounted, to make a huge page.
                 let slab = chunk.0.as_ptr().map_addr(|address| address & !(SLAB - 1));
                 // SAFETY: the advice only selects pages, and changes no contents.
@@ -233,13 +233,13 @@ fn give_shared(class: usize, chunks: impl Iterator<Item = Chunk>) {
             }
             // SAFETY: the chunk is free and whole pages of a private anonymous mapping: they will read as zeros.
             unsafe { libc::madvise(chunk.0.as_ptr().cast(), capacity, libc::MADV_DONTNEED) };
-            bare.push((class, chunk));
+            released.push((class, chunk));
         }
     }
-    if !bare.is_empty() {
+    if !released.is_empty() {
         let mut shared = shared();
-        bare.into_iter()
-            .for_each(|(class, chunk)| shared.bare[class].push(chunk));
+        released.into_iter()
+            .for_each(|(class, chunk)| shared.released[class].push(chunk));
     }
 }
 
@@ -266,17 +266,17 @@ impl Local {
 
     fn fresh(&mut self, class: usize) -> NonNull<u8> {
         let capacity = capacity_of(class);
-        if capacity > LARGEST_CARVED {
+        if capacity > MAX_CARVED {
             return map(capacity);
         }
-        let rest = self.rest[class].take().unwrap_or_else(|| Rest {
+        let rest = self.rest[class].take().unwrap_or_else(|| SlabRemainder {
             next: new_slab(capacity),
             left: SLAB,
         });
         if rest.left > capacity {
             // SAFETY: `left` bytes from `next` are the rest of a slab, and more than `capacity`.
             let next = unsafe { rest.next.add(capacity) };
-            self.rest[class] = Some(Rest {
+            self.rest[class] = Some(SlabRemainder {
                 next,
                 left: rest.left - capacity,
             });
@@ -308,7 +308,7 @@ impl Drop for Local {
 
 fn new_slab(chunk: usize) -> NonNull<u8> {
     let slab = map(SLAB);
-    if chunk < SMALLEST_HUGE {
+    if chunk < MIN_HUGE {
         // SAFETY: the range was just mapped. The advice cannot fail in a way that matters: it only selects pages.
         unsafe { libc::madvise(slab.as_ptr().cast(), SLAB, libc::MADV_NOHUGEPAGE) };
     }
@@ -373,8 +373,8 @@ mod tests {
             (BLOCK, BLOCK),
             (BLOCK + 1, 2 * BLOCK),
             (1 << 20, 1 << 20),
-            (LARGEST_POOLED, LARGEST_POOLED),
-            (LARGEST_POOLED + 1, LARGEST_POOLED + SLAB),
+            (MAX_POOLED, MAX_POOLED),
+            (MAX_POOLED + 1, MAX_POOLED + SLAB),
         ] {
             assert_eq!(capacity_for(wanted), capacity, "{wanted}");
         }
@@ -409,7 +409,7 @@ mod tests {
     fn only_whole_pages_are_released() {
         let mut shared = Shared {
             free: [const { VecDeque::new() }; CLASSES],
-            bare: [const { Vec::new() }; CLASSES],
+            released: [const { Vec::new() }; CLASSES],
         };
         let sizes = [(4 << 10, 1000), (16 << 10, 100), (64 << 10, 1)];
         for (capacity, count) in sizes {

@@ -13,7 +13,7 @@ use crate::io::uring::{IoEvent, Reactor, RingConfig, RingError, now};
 const KERNEL: (u32, u32) = (6, 1);
 
 /// How long bytes may take over loopback before the ring counts as broken, in nanoseconds.
-const PATIENCE: u64 = 2_000_000_000;
+const LOOPBACK_TIMEOUT_NS: u64 = 2_000_000_000;
 
 /// The kernel's default RLIMIT_MEMLOCK. All processes of a user share it, so less is never advised.
 const USUAL_MEMLOCK: u64 = 8 << 20;
@@ -40,11 +40,11 @@ pub(super) fn findings(data_dir: &Path, needs: Needs, shards: u16) -> Vec<Findin
         Finding::ok("page size", format!("{} bytes", page_size())),
     ];
     // The directory is checked separately. If it is unusable, the ring is tested on `/`.
-    let anywhere = Path::new("/");
+    let fallback = Path::new("/");
     let dir = if super::block_sizes(data_dir).is_ok() {
         data_dir
     } else {
-        anywhere
+        fallback
     };
     match Reactor::new(&RingConfig::new(dir)) {
         Ok(reactor) => {
@@ -144,7 +144,7 @@ fn ring(mut reactor: Reactor) -> Vec<Finding> {
     ];
     let missing: Vec<String> = optional
         .iter()
-        .filter(|(there, ..)| !there)
+        .filter(|(is_supported, ..)| !is_supported)
         .map(|(_, what, since)| format!("{what} (Linux {since})"))
         .collect();
     let features = if missing.is_empty() {
@@ -182,7 +182,7 @@ fn loopback(reactor: &mut Reactor) -> Result<(), String> {
         .map_err(text)?;
     let mut stream = TcpStream::connect(addr).map_err(text)?;
     stream.write_all(HELLO).map_err(text)?;
-    let until = now().mono.saturating_add(PATIENCE);
+    let until = now().mono.saturating_add(LOOPBACK_TIMEOUT_NS);
     let mut got = Vec::new();
     while got.len() < HELLO.len() {
         if now().mono >= until {

@@ -29,8 +29,8 @@ impl Backoff {
         self.factor = (self.factor * if took > SLOW * usual { GROWTH } else { DECAY }).clamp(1.0, MAX_FACTOR);
     }
 
-    pub(super) fn stretch(&self, rest_ns: u64) -> u64 {
-        (rest_ns as f64 * self.factor) as u64
+    pub(super) fn stretch(&self, pause_ns: u64) -> u64 {
+        (pause_ns as f64 * self.factor) as u64
     }
 }
 

@@ -63,7 +63,7 @@ impl DeviceQueue {
 }
 
 impl Ticket {
-    pub(super) fn is_up(&self, limit: u64) -> bool {
+    pub(super) fn is_admitted(&self, limit: u64) -> bool {
         let ahead = self.start.saturating_sub(self.queue.0.released.load(Relaxed));
         ahead == 0 || ahead + self.cost <= limit
     }

@@ -5,7 +5,7 @@
 
 /// Background work runs at the start of each period. All shards have the same clock, so they pause together.
 const PERIOD_NS: u64 = 20_000_000;
-const LEAST_SHARE: f64 = 0.65;
+const MIN_SHARE: f64 = 0.65;
 /// An operation is a stall when it takes this long, and several times longer than usual.
 const STALL_NS: u64 = 3_000_000;
 const STALL_FACTOR: u64 = 8;
@@ -41,7 +41,7 @@ impl DutyCycle {
             .replace(now)
             .is_some_and(|at| now < at + 2 * QUOTA_NS)
         {
-            self.pause = (self.pause(now) + took as f64 / QUOTA_NS as f64 + MARGIN).min(1.0 - LEAST_SHARE);
+            self.pause = (self.pause(now) + took as f64 / QUOTA_NS as f64 + MARGIN).min(1.0 - MIN_SHARE);
             self.changed_at = now;
         }
     }

@@ -26,18 +26,18 @@ const CONTENDED_NS: u64 = 200_000_000;
 /// The limit is multiplied by this while the device is not contended.
 const IDLE_FACTOR: u64 = 16;
 /// An operation that takes longer is considered hung, and no longer counts against the limit.
-const OVERDUE_NS: u64 = 50_000_000;
+const HUNG_NS: u64 = 50_000_000;
 /// The polling interval for a waiting ticket: other shards do not wake this one when they release theirs.
 const POLL_NS: u64 = 100_000;
 /// A producer that was just acknowledged may send more within this time.
 const QUIET_NS: u64 = 100_000;
 /// Reads and catch-up yield to a busy journal for this long. After that, only the limit restricts them.
-const GIVE_WAY_NS: u64 = 1_000_000;
+const YIELD_NS: u64 = 1_000_000;
 /// The cost of the smallest operation and of a sync, in bytes.
 const MIN_COST: u64 = 16 << 10;
 const SYNC_COST: u64 = 64 << 10;
 /// A pause of catch-up or compaction ends once producers have appended this much, because both must outpace producers.
-const MAX_PRODUCED_PER_REST: u64 = 32 << 10;
+const MAX_PRODUCED_PER_PAUSE: u64 = 32 << 10;
 const MAX_WRITE: u64 = 1 << 20;
 const MAX_CREDIT: f64 = (2 << 20) as f64;
 /// The minimum and maximum step by which a deleted file is shrunk, in bytes.
@@ -74,13 +74,13 @@ struct Class {
     credit: f64,
     /// The work done so far, divided by the weight. The class with the lowest value goes next.
     virtual_time: f64,
-    rests_until: u64,
+    resumes_at: u64,
     /// Bytes that producers have appended since the class's pause began.
     produced: u64,
 }
 
 #[derive(Debug)]
-struct Flight {
+struct InFlightOp {
     job: Job,
     ticket: Option<Ticket>,
     since: u64,
@@ -106,8 +106,8 @@ pub(crate) struct IoScheduler {
     classes: [Class; WEIGHTS.len()],
     virtual_time: f64,
     /// The next operation, which waits for its ticket to be admitted.
-    next: Option<(Flight, DiskOp)>,
-    flights: BTreeMap<OpId, Flight>,
+    next: Option<(InFlightOp, DiskOp)>,
+    flights: BTreeMap<OpId, InFlightOp>,
     /// Journal writes in flight, with their size and start time.
     journal: BTreeMap<OpId, (u64, u64)>,
     journal_done_at: u64,
@@ -115,8 +115,8 @@ pub(crate) struct IoScheduler {
     busy_since: u64,
     /// Catch-up bytes that are accepted but not durable, and how many of them each journal write in flight accounts
     /// for.
-    copied: u64,
-    copies_in_flight: BTreeMap<OpId, u64>,
+    catch_up_bytes: u64,
+    catch_up_in_flight: BTreeMap<OpId, u64>,
     /// Whether producers put little into the last journal write. They then gain more from an idle device than from a
     /// fair share.
     is_light: bool,
@@ -142,8 +142,8 @@ impl IoScheduler {
             journal: BTreeMap::new(),
             journal_done_at: 0,
             busy_since: 0,
-            copied: 0,
-            copies_in_flight: BTreeMap::new(),
+            catch_up_bytes: 0,
+            catch_up_in_flight: BTreeMap::new(),
             is_light: true,
             appended: 0,
             shrink_bytes: SHRINK_RANGE.0,
@@ -161,7 +161,7 @@ impl IoScheduler {
         for flight in self
             .flights
             .values_mut()
-            .filter(|flight| now >= flight.since + OVERDUE_NS)
+            .filter(|flight| now >= flight.since + HUNG_NS)
         {
             flight.ticket = None;
         }
@@ -175,14 +175,14 @@ impl IoScheduler {
     pub(crate) fn note_append(&mut self, now: u64, bytes: u64, is_awaited: bool) {
         self.appended += if self.is_deleting() { bytes } else { 0 };
         if !is_awaited {
-            self.copied += bytes;
+            self.catch_up_bytes += bytes;
             return;
         }
         for class in [IoClass::CatchUp, IoClass::Compaction] {
             let class = &mut self.classes[class as usize];
             class.produced += bytes;
-            if class.produced > MAX_PRODUCED_PER_REST {
-                class.rests_until = 0;
+            if class.produced > MAX_PRODUCED_PER_PAUSE {
+                class.resumes_at = 0;
             }
         }
         // Update the shared value rarely, because every shard reads it.
@@ -195,14 +195,14 @@ impl IoScheduler {
     pub(crate) fn admits_copy(&self) -> bool {
         match (self.is_contended(), self.is_light) {
             (false, _) => true,
-            (true, false) => self.copied < self.piece(),
-            (true, true) => self.copied < self.piece() / 2 && self.copies_resume_at().is_none(),
+            (true, false) => self.catch_up_bytes < self.piece(),
+            (true, true) => self.catch_up_bytes < self.piece() / 2 && self.copies_resume_at().is_none(),
         }
     }
 
     /// The end of the current catch-up pause, if any.
     pub(crate) fn copies_resume_at(&self) -> Option<u64> {
-        Some(self.classes[IoClass::CatchUp as usize].rests_until).filter(|until| *until > self.now)
+        Some(self.classes[IoClass::CatchUp as usize].resumes_at).filter(|until| *until > self.now)
     }
 
     /// Whether background writes should go one at a time, with pauses between them.
@@ -211,12 +211,12 @@ impl IoScheduler {
     }
 
     /// Pauses the class for a multiple of the time that its last operation took.
-    fn rest(&mut self, class: IoClass, took: u64) {
+    fn pause_class(&mut self, class: IoClass, took: u64) {
         // Catch-up also costs the network and the CPU of two brokers.
         let factor = if class == IoClass::CatchUp { 8 } else { 3 };
         if self.is_gentle() {
-            self.classes[class as usize].rests_until =
-                self.now + self.backoff.stretch(factor * took).min(OVERDUE_NS);
+            self.classes[class as usize].resumes_at =
+                self.now + self.backoff.stretch(factor * took).min(HUNG_NS);
             self.classes[class as usize].produced = 0;
         }
     }
@@ -280,7 +280,7 @@ impl IoScheduler {
         }
         match self.journal.is_empty() && self.classes[IoClass::WriteBack as usize].weight <= 1.0 {
             true => Some(self.journal_done_at + QUIET_NS),
-            false => self.opens_at(IoClass::WriteBack as usize),
+            false => self.earliest_start(IoClass::WriteBack as usize),
         }
     }
 
@@ -321,39 +321,39 @@ impl IoScheduler {
                 self.busy_since = self.now;
             }
             self.journal.insert(id, (bytes, self.now));
-            let copied = self.copied - self.copies_in_flight.values().sum::<u64>();
-            self.copies_in_flight.extend((copied > 0).then_some((id, copied)));
+            let catch_up_bytes = self.catch_up_bytes - self.catch_up_in_flight.values().sum::<u64>();
+            self.catch_up_in_flight.extend((catch_up_bytes > 0).then_some((id, catch_up_bytes)));
         }
     }
 
     /// The earliest time at which a class may start an operation; `None` if it must wait for a journal write to
     /// complete.
-    fn opens_at(&self, class: usize) -> Option<u64> {
+    fn earliest_start(&self, class: usize) -> Option<u64> {
         let state = &self.classes[class];
         let pauses = class != IoClass::WriteBack as usize && self.is_contended();
         let pause = self.duty.paused_until(self.now).filter(|_| pauses);
-        let rested = state.rests_until.max(pause.unwrap_or(0));
+        let pause_end = state.resumes_at.max(pause.unwrap_or(0));
         match self.journal.values().next() {
             // A synced write leaves the device idle between its steps, which one read can use.
             Some(_) if class == IoClass::Read as usize && self.flights.is_empty() && self.next.is_none() => {
-                Some(rested)
+                Some(pause_end)
             }
             Some(_) if class == IoClass::Read as usize || class == IoClass::CatchUp as usize => {
-                Some(rested.max(self.busy_since + GIVE_WAY_NS))
+                Some(pause_end.max(self.busy_since + YIELD_NS))
             }
             Some((_, since)) if state.credit <= 0.0 => {
-                (class != IoClass::Scrub as usize).then_some(since + OVERDUE_NS)
+                (class != IoClass::Scrub as usize).then_some(since + HUNG_NS)
             }
-            _ => Some(rested),
+            _ => Some(pause_end),
         }
     }
 
     fn waiting_classes(&self) -> impl Iterator<Item = (usize, u64)> {
         let waiting = (0..self.classes.len()).filter(|class| !self.classes[*class].queue.is_empty());
-        waiting.filter_map(|class| Some((class, self.opens_at(class)?)))
+        waiting.filter_map(|class| Some((class, self.earliest_start(class)?)))
     }
 
-    fn pick(&mut self) -> Option<(Flight, DiskOp)> {
+    fn pick(&mut self) -> Option<(InFlightOp, DiskOp)> {
         let open = self
             .waiting_classes()
             .filter(|(_, at)| *at <= self.now)
@@ -377,7 +377,7 @@ impl IoScheduler {
             cost
         }));
         Some((
-            Flight {
+            InFlightOp {
                 job,
                 ticket,
                 since: self.now,
@@ -390,12 +390,12 @@ impl IoScheduler {
     /// Issues the operations that may start now. Call after the turn's journal writes are issued.
     pub(crate) fn dispatch(&mut self, ops: &mut Vec<(OpId, DiskOp)>) {
         while let Some((mut flight, op)) = self.next.take().or_else(|| self.pick()) {
-            let is_up = flight
+            let is_admitted = flight
                 .ticket
                 .as_ref()
-                .is_none_or(|ticket| ticket.is_up(self.limit()));
+                .is_none_or(|ticket| ticket.is_admitted(self.limit()));
             // The wait is bounded, because the shard with the earlier ticket may hang.
-            if !is_up && self.now < flight.since + 20 * OVERDUE_NS {
+            if !is_admitted && self.now < flight.since + 20 * HUNG_NS {
                 self.next = Some((flight, op));
                 return;
             }
@@ -415,16 +415,16 @@ impl IoScheduler {
                 micros = now.saturating_sub(since) / 1000,
                 "journal write completed"
             );
-            let copied = self.copies_in_flight.remove(&op).unwrap_or(0);
-            self.is_light = bytes.saturating_sub(copied) < SYNC_COST;
+            let catch_up_bytes = self.catch_up_in_flight.remove(&op).unwrap_or(0);
+            self.is_light = bytes.saturating_sub(catch_up_bytes) < SYNC_COST;
             if bytes < SYNC_COST {
                 self.backoff.observe(now.saturating_sub(since));
             }
-            if copied > 0 {
-                self.rest(IoClass::CatchUp, now.saturating_sub(since));
+            if catch_up_bytes > 0 {
+                self.pause_class(IoClass::CatchUp, now.saturating_sub(since));
             }
-            self.copied -= copied;
-            self.earn(bytes + SYNC_COST);
+            self.catch_up_bytes -= catch_up_bytes;
+            self.add_credit(bytes + SYNC_COST);
         }
         let Some(mut flight) = self.flights.remove(&op) else {
             return Some(completion);
@@ -436,14 +436,14 @@ impl IoScheduler {
             IoClass::WriteBack => {}
             IoClass::Compaction => {
                 self.duty.observe(now, took);
-                self.rest(IoClass::Compaction, took);
+                self.pause_class(IoClass::Compaction, took);
             }
             IoClass::CatchUp if !matches!(completion.result, Ok(Done::Read(_))) => {
-                self.rest(IoClass::CatchUp, took);
+                self.pause_class(IoClass::CatchUp, took);
             }
             _ => self.duty.observe(now, took),
         }
-        let result = flight.job.absorb(completion.result);
+        let result = flight.job.complete_piece(completion.result);
         if result.is_none() {
             self.classes[flight.job.class as usize]
                 .queue
@@ -452,7 +452,7 @@ impl IoScheduler {
         Some(Completion { op, result: result? })
     }
 
-    fn earn(&mut self, journal_cost: u64) {
+    fn add_credit(&mut self, journal_cost: u64) {
         self.journal_done_at = self.now;
         for class in &mut self.classes {
             let earned = journal_cost as f64 * class.weight;
@@ -462,7 +462,7 @@ impl IoScheduler {
 
     /// Adjusts the deletion step so that it delays a journal write only briefly.
     fn pace_deletion(&mut self, took: u64, is_shrink: bool) {
-        self.rest(IoClass::Deletion, took);
+        self.pause_class(IoClass::Deletion, took);
         if is_shrink {
             self.appended /= 2;
             let next = if took > SHRINK_NS {
@@ -476,7 +476,7 @@ impl IoScheduler {
 
     pub(crate) fn next_wake(&self) -> Option<u64> {
         let counted = self.flights.values().filter(|flight| flight.ticket.is_some());
-        let overdue = counted.map(|flight| flight.since + OVERDUE_NS).min();
+        let overdue = counted.map(|flight| flight.since + HUNG_NS).min();
         let start = match self.next {
             Some(_) => Some(self.now + POLL_NS * if overdue.is_some() { 10 } else { 1 }),
             None => self.waiting_classes().map(|(_, at)| at).min(),

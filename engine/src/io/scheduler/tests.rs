@@ -143,15 +143,15 @@ fn operations_that_hang_do_not_block_readers() {
             .min()
             .unwrap();
     }
-    assert!(rig.now <= OVERDUE_NS + POLL_NS);
+    assert!(rig.now <= HUNG_NS + POLL_NS);
 }
 
 #[test]
 fn catch_up_rests_only_while_it_outpaces_producers() {
     let mut io = IoScheduler::new();
     io.note_append(0, 1000, true);
-    io.rest(IoClass::CatchUp, 1_000_000);
-    io.note_append(0, MAX_PRODUCED_PER_REST, true);
+    io.pause_class(IoClass::CatchUp, 1_000_000);
+    io.note_append(0, MAX_PRODUCED_PER_PAUSE, true);
     assert!(!io.admits_copy());
     io.note_append(0, 1, true);
     assert!(io.admits_copy());
@@ -164,7 +164,7 @@ fn compaction_rests_only_while_it_outpaces_producers() {
     rig.submit(0, IoClass::Compaction);
     assert!(rig.turn() > 0);
     rig.complete();
-    rig.shards[0].note_append(rig.now, MAX_PRODUCED_PER_REST, true);
+    rig.shards[0].note_append(rig.now, MAX_PRODUCED_PER_PAUSE, true);
     assert_eq!(rig.turn(), 0);
     rig.shards[0].note_append(rig.now, 1, true);
     assert!(rig.turn() > 0);

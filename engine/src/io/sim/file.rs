@@ -159,7 +159,7 @@ struct Version {
 
 /// An unsynced change of length or allocation.
 #[derive(Debug, Clone, Copy)]
-enum Shape {
+enum SizeChange {
     Resize(u64),
     /// A write beyond the end made the file this long.
     Extend(u64),
@@ -175,7 +175,7 @@ pub(super) struct SimFile {
     visible: Content,
     durable: Content,
     dirty: BTreeMap<u64, Vec<Version>>,
-    shapes: Vec<(u64, Shape)>,
+    size_changes: Vec<(u64, SizeChange)>,
     /// Blocks whose reads fail.
     unreadable: BTreeSet<u64>,
 }
@@ -187,7 +187,7 @@ impl SimFile {
             visible: Content::default(),
             durable: Content::default(),
             dirty: BTreeMap::new(),
-            shapes: Vec::new(),
+            size_changes: Vec::new(),
             unreadable: BTreeSet::new(),
         }
     }
@@ -237,7 +237,7 @@ impl SimFile {
     pub(super) fn write(&mut self, seq: u64, pos: u64, bytes: &[u8], durable: bool) {
         self.push_write(seq, pos, bytes, false);
         if durable {
-            self.commit_shapes(u64::MAX);
+            self.commit_size_changes(u64::MAX);
             for block in blocks(pos, bytes.len() as u64) {
                 *self.durable.slot_mut(block) = self.visible.slot(block);
                 self.dirty.remove(&block);
@@ -255,7 +255,7 @@ impl SimFile {
         self.unreadable.retain(|block| !touched.contains(block));
         let end = pos + bytes.len() as u64;
         if end > self.visible.len {
-            self.shapes.push((seq, Shape::Extend(end)));
+            self.size_changes.push((seq, SizeChange::Extend(end)));
         }
         self.visible.write(pos, bytes);
         for block in blocks(pos, bytes.len() as u64) {
@@ -271,17 +271,17 @@ impl SimFile {
     pub(super) fn resize(&mut self, seq: u64, len: u64) {
         self.unreadable.split_off(&len.div_ceil(BLOCK_U64));
         self.visible.resize(len);
-        self.shapes.push((seq, Shape::Resize(len)));
+        self.size_changes.push((seq, SizeChange::Resize(len)));
     }
 
     pub(super) fn allocate(&mut self, seq: u64, pos: u64, len: u64) {
         self.visible.allocate(pos, len);
-        self.shapes.push((seq, Shape::Allocate { pos, len }));
+        self.size_changes.push((seq, SizeChange::Allocate { pos, len }));
     }
 
     /// Makes all changes up to `upto` durable.
     pub(super) fn sync(&mut self, upto: u64) {
-        self.commit_shapes(upto);
+        self.commit_size_changes(upto);
         let end = self.durable.len.div_ceil(BLOCK_U64);
         let durable = &mut self.durable;
         self.dirty.retain(|block, versions| {
@@ -298,7 +298,7 @@ impl SimFile {
     /// Applies a failed sync. Arbitrary sectors of its data reach the disk, and all of it is marked clean. With
     /// `evict`, the cache also drops the data that did not reach the disk.
     pub(super) fn sync_failed(&mut self, upto: u64, evict: bool, rng: &mut Rng) {
-        self.commit_shapes(upto);
+        self.commit_size_changes(upto);
         let end = self.durable.len.div_ceil(BLOCK_U64);
         let mut kept = BTreeMap::new();
         for (block, mut versions) in std::mem::take(&mut self.dirty) {
@@ -318,15 +318,15 @@ impl SimFile {
 
     /// Applies a power cut. Each unsynced sector survives with a probability of `keep` in 4.
     pub(super) fn lose_power(&mut self, keep: u64, rng: &mut Rng) {
-        let survivors = rng.index(self.shapes.len() + 1);
+        let survivors = rng.index(self.size_changes.len() + 1);
         let upto = match survivors {
             0 => None,
-            n => Some(self.shapes[n - 1].0),
+            n => Some(self.size_changes[n - 1].0),
         };
         if let Some(upto) = upto {
-            self.commit_shapes(upto);
+            self.commit_size_changes(upto);
         }
-        self.shapes.clear();
+        self.size_changes.clear();
         let end = self.durable.len.div_ceil(BLOCK_U64);
         for (block, versions) in std::mem::take(&mut self.dirty) {
             if block < end {
@@ -344,22 +344,22 @@ impl SimFile {
         self.durable.resize(len);
     }
 
-    fn commit_shapes(&mut self, upto: u64) {
-        let count = self.shapes.iter().take_while(|(seq, _)| *seq <= upto).count();
-        for (seq, shape) in self.shapes.drain(..count).collect::<Vec<_>>() {
-            match shape {
-                Shape::Resize(len) => {
+    fn commit_size_changes(&mut self, upto: u64) {
+        let count = self.size_changes.iter().take_while(|(seq, _)| *seq <= upto).count();
+        for (seq, size_change) in self.size_changes.drain(..count).collect::<Vec<_>>() {
+            match size_change {
+                SizeChange::Resize(len) => {
                     self.durable.resize(len);
-                    self.forget_beyond(len, seq);
+                    self.truncate_versions(len, seq);
                 }
-                Shape::Extend(len) => self.durable.len = self.durable.len.max(len),
-                Shape::Allocate { pos, len } => self.durable.allocate(pos, len),
+                SizeChange::Extend(len) => self.durable.len = self.durable.len.max(len),
+                SizeChange::Allocate { pos, len } => self.durable.allocate(pos, len),
             }
         }
     }
 
     /// Removes truncated bytes from the versions older than the truncation, so that they cannot reappear.
-    fn forget_beyond(&mut self, len: u64, before: u64) {
+    fn truncate_versions(&mut self, len: u64, before: u64) {
         for (_, versions) in self.dirty.range_mut(len.div_ceil(BLOCK_U64)..) {
             versions.retain(|version| version.seq > before);
         }

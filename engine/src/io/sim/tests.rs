@@ -60,7 +60,7 @@ fn sync_root(disk: &mut SimDisk) {
 }
 
 /// The distinct states of the disk from `make` after a power cut, over many seeds.
-fn cuts<T: Ord>(make: impl Fn() -> SimDisk, look: impl Fn(&SimDisk) -> T) -> BTreeSet<T> {
+fn after_power_cuts<T: Ord>(make: impl Fn() -> SimDisk, look: impl Fn(&SimDisk) -> T) -> BTreeSet<T> {
     let disk = make();
     (0..200)
         .map(|seed| look(&disk.clone().crash(Crash::Power, seed)))
@@ -98,7 +98,7 @@ fn unsynced_sectors_survive_a_power_cut_one_by_one_and_synced_ones_always() {
         assert_eq!(read(&mut disk, A, 4096, 4096), vec![b'b'; 4096]);
         disk
     };
-    let seen = cuts(make, |disk| sectors(&disk.peek("f").unwrap()));
+    let seen = after_power_cuts(make, |disk| sectors(&disk.peek("f").unwrap()));
     assert!(seen.iter().all(|s| s.starts_with("aaaaaaaa") && !s.contains('?')));
     assert!(seen.contains("aaaaaaaaaaaaaaaa") && seen.contains("aaaaaaaabbbbbbbb"));
     assert!(
@@ -112,7 +112,7 @@ fn unsynced_sectors_survive_a_power_cut_one_by_one_and_synced_ones_always() {
         run(&mut disk, DiskOp::Sync { file: A }).unwrap();
         disk
     };
-    let seen = cuts(synced, |disk| sectors(&disk.peek("f").unwrap()));
+    let seen = after_power_cuts(synced, |disk| sectors(&disk.peek("f").unwrap()));
     assert_eq!(seen, BTreeSet::from(["aaaaaaaabbbbbbbb".to_owned()]));
 }
 
@@ -123,7 +123,7 @@ fn a_journal_write_is_promised_at_its_completion_and_torn_before() {
         run(&mut disk, write(A, 0, b'b', 1)).unwrap();
         disk
     };
-    let seen = cuts(done, |disk| sectors(&disk.peek("f").unwrap()));
+    let seen = after_power_cuts(done, |disk| sectors(&disk.peek("f").unwrap()));
     assert_eq!(seen, BTreeSet::from(["bbbbbbbbaaaaaaaa".to_owned()]));
 
     let in_flight = || {
@@ -131,7 +131,7 @@ fn a_journal_write_is_promised_at_its_completion_and_torn_before() {
         disk.submit(OpId(1), write(A, 0, b'c', 1));
         disk
     };
-    let seen = cuts(in_flight, |disk| sectors(&disk.peek("f").unwrap()));
+    let seen = after_power_cuts(in_flight, |disk| sectors(&disk.peek("f").unwrap()));
     assert!(seen.contains("bbbbbbbbaaaaaaaa") && seen.contains("ccccccccaaaaaaaa"));
     assert!(
         seen.iter().any(|s| s.contains('?')),
@@ -182,13 +182,13 @@ fn names_are_promised_by_a_sync_of_their_directory_only() {
         disk
     };
     let there = |disk: &SimDisk| disk.peek("d/f").is_some();
-    assert_eq!(cuts(|| make(None), there), BTreeSet::from([false, true]));
+    assert_eq!(after_power_cuts(|| make(None), there), BTreeSet::from([false, true]));
     let root = || make(Some(DiskOp::SyncDir { path: path("") }));
-    assert_eq!(cuts(root, there), BTreeSet::from([false, true]));
+    assert_eq!(after_power_cuts(root, there), BTreeSet::from([false, true]));
     let parent = || make(Some(DiskOp::SyncDir { path: path("d") }));
-    assert_eq!(cuts(parent, there), BTreeSet::from([true]));
+    assert_eq!(after_power_cuts(parent, there), BTreeSet::from([true]));
     assert_eq!(
-        cuts(|| make(Some(DiskOp::SyncAll)), there),
+        after_power_cuts(|| make(Some(DiskOp::SyncAll)), there),
         BTreeSet::from([true])
     );
 }
@@ -206,8 +206,8 @@ fn a_sync_of_everything_may_leave_contents_in_the_devices_cache() {
         disk
     };
     let is_there = |disk: &SimDisk| disk.peek("f").unwrap().iter().all(|byte| *byte == b'b');
-    assert_eq!(cuts(|| make(false), is_there), BTreeSet::from([false, true]));
-    assert_eq!(cuts(|| make(true), is_there), BTreeSet::from([true]));
+    assert_eq!(after_power_cuts(|| make(false), is_there), BTreeSet::from([false, true]));
+    assert_eq!(after_power_cuts(|| make(true), is_there), BTreeSet::from([true]));
 }
 
 #[test]
@@ -221,7 +221,7 @@ fn a_rename_is_atomic_and_its_target_never_missing() {
         run(&mut disk, DiskOp::Rename { from, to }).unwrap();
         disk
     };
-    let seen = cuts(make, |disk| {
+    let seen = after_power_cuts(make, |disk| {
         let names = disk
             .names("")
             .unwrap()
@@ -254,14 +254,14 @@ fn an_unpromised_unlink_brings_the_file_back_with_its_bytes() {
         run(&mut disk, DiskOp::Close { file: A }).unwrap();
         disk
     };
-    let seen = cuts(make, |disk| disk.peek("f").map(|bytes| sectors(&bytes)));
+    let seen = after_power_cuts(make, |disk| disk.peek("f").map(|bytes| sectors(&bytes)));
     assert_eq!(seen, BTreeSet::from([None, Some("a".repeat(16))]));
     let synced = || {
         let mut disk = make();
         sync_root(&mut disk);
         disk
     };
-    assert_eq!(cuts(synced, |disk| disk.peek("f").is_some()), [false].into());
+    assert_eq!(after_power_cuts(synced, |disk| disk.peek("f").is_some()), [false].into());
 }
 
 #[test]
@@ -274,7 +274,7 @@ fn later_changes_of_a_name_hold_without_the_earlier_ones() {
         }
         disk
     };
-    let seen = cuts(make, |disk| {
+    let seen = after_power_cuts(make, |disk| {
         disk.names("")
             .unwrap()
             .into_iter()
@@ -300,7 +300,7 @@ fn lengths_survive_as_a_prefix_and_cut_bytes_come_back_as_zeros() {
     let mut expect = vec![b'a'; 300];
     expect[100..].fill(0);
     assert_eq!(make().peek("f").unwrap(), expect);
-    let seen = cuts(make, |disk| {
+    let seen = after_power_cuts(make, |disk| {
         let bytes = disk.peek("f").unwrap();
         let zeros = bytes.iter().filter(|b| **b == 0).count();
         (bytes.len(), zeros)
@@ -347,7 +347,7 @@ fn a_sync_covers_only_what_completed_before_it_was_submitted() {
         assert_eq!(disk.in_flight(), 0);
         disk
     };
-    let seen = cuts(make, |disk| sectors(&disk.peek("f").unwrap()));
+    let seen = after_power_cuts(make, |disk| sectors(&disk.peek("f").unwrap()));
     assert!(seen.contains("aaaaaaaaaaaaaaaa"), "the write is not promised");
 }
 

@@ -34,7 +34,7 @@ enum Node {
 
 /// A name within a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Place {
+struct Location {
     dir: Inode,
     name: String,
 }
@@ -44,8 +44,8 @@ struct Place {
 struct Change {
     seq: u64,
     inode: Inode,
-    from: Option<Place>,
-    to: Option<Place>,
+    from: Option<Location>,
+    to: Option<Location>,
 }
 
 impl Change {
@@ -53,7 +53,7 @@ impl Change {
         [&self.from, &self.to]
             .into_iter()
             .flatten()
-            .any(|place| place.dir == dir)
+            .any(|location| location.dir == dir)
     }
 }
 
@@ -63,7 +63,7 @@ pub(super) struct Tree {
     nodes: BTreeMap<Inode, Arc<Node>>,
     changes: Vec<Change>,
     /// The durable name of every inode that has one.
-    promised: BTreeMap<Inode, Place>,
+    durable_names: BTreeMap<Inode, Location>,
     /// The device of every inode that is not on that of the root.
     devices: BTreeMap<Inode, Device>,
     next: Inode,
@@ -74,7 +74,7 @@ impl Tree {
         Tree {
             nodes: BTreeMap::from([(ROOT, Arc::new(Node::Directory(Directory::default())))]),
             changes: Vec::new(),
-            promised: BTreeMap::new(),
+            durable_names: BTreeMap::new(),
             devices: BTreeMap::new(),
             next: ROOT + 1,
         }
@@ -119,25 +119,25 @@ impl Tree {
         self.directory(at).map(|_| at)
     }
 
-    fn place(&self, path: &str) -> Result<Place, DiskError> {
+    fn location(&self, path: &str) -> Result<Location, DiskError> {
         let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
         assert!(
             !name.is_empty() && name != "." && name != "..",
             "a name in {path:?}"
         );
-        Ok(Place {
+        Ok(Location {
             dir: self.resolve_dir(parent)?,
             name: name.to_owned(),
         })
     }
 
-    fn lookup(&self, place: &Place) -> Option<Inode> {
-        self.directory(place.dir).ok()?.visible.get(&place.name).copied()
+    fn lookup(&self, location: &Location) -> Option<Inode> {
+        self.directory(location.dir).ok()?.visible.get(&location.name).copied()
     }
 
     /// Inode and class of the file at `path`, when there is one.
     pub(super) fn find(&self, path: &str) -> Option<(Inode, FileClass)> {
-        let inode = self.lookup(&self.place(path).ok()?)?;
+        let inode = self.lookup(&self.location(path).ok()?)?;
         match self.nodes.get(&inode).map(Arc::as_ref) {
             Some(Node::File(file)) => Some((inode, file.class)),
             _ => None,
@@ -168,7 +168,7 @@ impl Tree {
         inode
     }
 
-    fn change(&mut self, seq: u64, inode: Inode, from: Option<Place>, to: Option<Place>) {
+    fn change(&mut self, seq: u64, inode: Inode, from: Option<Location>, to: Option<Location>) {
         let change = Change { seq, inode, from, to };
         self.apply(&change, true);
         self.changes.push(change);
@@ -178,14 +178,14 @@ impl Tree {
         // Without hard links an inode has one name, so a later change applies even if earlier ones were lost.
         let old = match visible {
             true => change.from.clone(),
-            false => self.promised.remove(&change.inode),
+            false => self.durable_names.remove(&change.inode),
         };
-        if let Some(place) = old
-            && let Some(directory) = self.directory_mut(place.dir)
+        if let Some(location) = old
+            && let Some(directory) = self.directory_mut(location.dir)
         {
             let names = directory.names_mut(visible);
-            if names.get(&place.name) == Some(&change.inode) {
-                names.remove(&place.name);
+            if names.get(&location.name) == Some(&change.inode) {
+                names.remove(&location.name);
             }
         }
         if let Some(to) = &change.to
@@ -193,8 +193,8 @@ impl Tree {
         {
             let replaced = directory.names_mut(visible).insert(to.name.clone(), change.inode);
             if !visible {
-                replaced.map(|inode| self.promised.remove(&inode));
-                self.promised.insert(change.inode, to.clone());
+                replaced.map(|inode| self.durable_names.remove(&inode));
+                self.durable_names.insert(change.inode, to.clone());
             }
         }
     }
@@ -207,16 +207,16 @@ impl Tree {
         class: FileClass,
         create: bool,
     ) -> Result<Inode, DiskError> {
-        let place = self.place(path)?;
-        match self.lookup(&place) {
+        let location = self.location(path)?;
+        match self.lookup(&location) {
             Some(inode) if self.directory(inode).is_ok() => Err(DiskError::Io(EISDIR)),
             Some(inode) => {
                 self.file_mut(inode).class = class;
                 Ok(inode)
             }
             None if create => {
-                let inode = self.add(Node::File(SimFile::new(class)), self.device(place.dir));
-                self.change(seq, inode, None, Some(place));
+                let inode = self.add(Node::File(SimFile::new(class)), self.device(location.dir));
+                self.change(seq, inode, None, Some(location));
                 Ok(inode)
             }
             None => Err(DiskError::NotFound),
@@ -224,37 +224,37 @@ impl Tree {
     }
 
     pub(super) fn make_dir(&mut self, seq: u64, path: &str, device: Device) -> Result<(), DiskError> {
-        let place = self.place(path)?;
-        if self.lookup(&place).is_some() {
+        let location = self.location(path)?;
+        if self.lookup(&location).is_some() {
             return Err(DiskError::Exists);
         }
         let inode = self.add(Node::Directory(Directory::default()), device);
-        self.change(seq, inode, None, Some(place));
+        self.change(seq, inode, None, Some(location));
         Ok(())
     }
 
     pub(super) fn remove_dir(&mut self, seq: u64, path: &str) -> Result<(), DiskError> {
-        let place = self.place(path)?;
-        let inode = self.lookup(&place).ok_or(DiskError::NotFound)?;
+        let location = self.location(path)?;
+        let inode = self.lookup(&location).ok_or(DiskError::NotFound)?;
         if !self.directory(inode)?.visible.is_empty() {
             return Err(DiskError::Exists);
         }
-        self.change(seq, inode, Some(place), None);
+        self.change(seq, inode, Some(location), None);
         Ok(())
     }
 
     pub(super) fn unlink(&mut self, seq: u64, path: &str) -> Result<(), DiskError> {
-        let place = self.place(path)?;
-        let inode = self.lookup(&place).ok_or(DiskError::NotFound)?;
+        let location = self.location(path)?;
+        let inode = self.lookup(&location).ok_or(DiskError::NotFound)?;
         if self.directory(inode).is_ok() {
             return Err(DiskError::Io(EISDIR));
         }
-        self.change(seq, inode, Some(place), None);
+        self.change(seq, inode, Some(location), None);
         Ok(())
     }
 
     pub(super) fn rename(&mut self, seq: u64, from: &str, to: &str) -> Result<(), DiskError> {
-        let (from, to) = (self.place(from)?, self.place(to)?);
+        let (from, to) = (self.location(from)?, self.location(to)?);
         let inode = self.lookup(&from).ok_or(DiskError::NotFound)?;
         if from == to {
             return Ok(());
@@ -313,8 +313,8 @@ impl Tree {
     /// Makes all name changes on `device` up to `upto` durable.
     pub(super) fn sync_names(&mut self, device: Device, upto: u64) {
         let is_due = |change: &Change| {
-            let mut places = change.from.iter().chain(&change.to);
-            change.seq <= upto && places.any(|place| self.device(place.dir) == device)
+            let mut locations = change.from.iter().chain(&change.to);
+            change.seq <= upto && locations.any(|location| self.device(location.dir) == device)
         };
         let due: Vec<bool> = self.changes.iter().map(is_due).collect();
         let mut due = due.into_iter();
@@ -377,12 +377,12 @@ impl Tree {
             alive.insert(change.inode);
             self.reach(change.inode, true, &mut alive);
             self.reach(change.inode, false, &mut alive);
-            let places = [&change.from, &change.to];
-            alive.extend(places.into_iter().flatten().map(|place| place.dir));
+            let locations = [&change.from, &change.to];
+            alive.extend(locations.into_iter().flatten().map(|location| location.dir));
         }
         self.nodes.retain(|inode, _| alive.contains(inode));
         self.devices.retain(|inode, _| alive.contains(inode));
-        self.promised.retain(|inode, _| alive.contains(inode));
+        self.durable_names.retain(|inode, _| alive.contains(inode));
     }
 
     fn reach(&self, from: Inode, visible: bool, found: &mut BTreeSet<Inode>) {

@@ -21,7 +21,7 @@ use rustix::fs::fstat;
 
 use super::RingConfig;
 use super::helper::{Helper, Work, duplicate};
-use super::inject::{self, Injector, Strike};
+use super::inject::{self, Injector, Injection};
 use super::ring::{Kind, Ring, Tag};
 use super::slab::{Key, Slab};
 use super::syncs::SharedSyncs;
@@ -92,7 +92,7 @@ struct OpenFile {
     path: Option<Rc<str>>,
 }
 
-struct WriteFlight {
+struct InFlightWrite {
     fd: Rc<OwnedFd>,
     pos: u64,
     bufs: Vec<BufSlice>,
@@ -103,7 +103,7 @@ struct WriteFlight {
     sync: bool,
 }
 
-struct ReadFlight {
+struct InFlightRead {
     fd: Rc<OwnedFd>,
     /// The start of the read: the requested position, rounded down for direct I/O.
     pos: u64,
@@ -124,8 +124,8 @@ struct Tear {
     what: FaultKind,
     bits: u64,
     direct: bool,
-    old: ReadFlight,
-    write: WriteFlight,
+    old: InFlightRead,
+    write: InFlightWrite,
 }
 
 enum Step {
@@ -138,8 +138,8 @@ enum Step {
         is_link: bool,
     },
     Close(RawFd),
-    Write(WriteFlight),
-    Read(ReadFlight),
+    Write(InFlightWrite),
+    Read(InFlightRead),
     Sync(Rc<OwnedFd>),
     Resize(Rc<OwnedFd>, u64),
     Allocate {
@@ -165,10 +165,10 @@ enum Step {
     /// The first step of an injected torn write, which reads the old contents.
     Tear(Box<Tear>),
     /// The second step of an injected torn write, which writes the result and then fails with EIO.
-    Torn(WriteFlight),
+    Torn(InFlightWrite),
 }
 
-struct Flight {
+struct InFlightOp {
     op: OpId,
     step: Step,
     retries: u8,
@@ -179,7 +179,7 @@ pub(super) struct DiskDriver {
     root: Arc<OwnedFd>,
     align: usize,
     files: HashMap<FileId, OpenFile, BuildHasherDefault<IdHasher>>,
-    flights: Slab<Flight>,
+    flights: Slab<InFlightOp>,
     queue: VecDeque<(OpId, DiskOp)>,
     depth: usize,
     helper: Helper,
@@ -223,8 +223,8 @@ impl DiskDriver {
     }
 
     /// The eventfd that becomes readable when the helper thread has results.
-    pub(super) fn helper_bell(&self) -> RawFd {
-        self.helper.bell()
+    pub(super) fn helper_event_fd(&self) -> RawFd {
+        self.helper.event_fd()
     }
 
     /// Whether some file had to be opened without direct I/O.
@@ -275,24 +275,24 @@ impl DiskDriver {
 
     /// Starts an operation, applying any injected fault.
     fn start(&mut self, ring: &mut Ring, op: OpId, disk_op: DiskOp) {
-        match self.strike(&disk_op) {
+        match self.injection(&disk_op) {
             None => self.begin(ring, op, disk_op),
-            Some(strike) => self.begin_struck(ring, op, disk_op, strike),
+            Some(injection) => self.begin_with_fault(ring, op, disk_op, injection),
         }
     }
 
-    fn strike(&mut self, disk_op: &DiskOp) -> Option<Strike> {
+    fn injection(&mut self, disk_op: &DiskOp) -> Option<Injection> {
         let faults = self.faults.as_deref_mut().filter(|faults| !faults.is_idle())?;
         // An empty write never reaches the disk, so no fault applies.
         if matches!(disk_op, DiskOp::Write { bufs, .. } if inject::total(bufs) == 0) {
             return None;
         }
         let (class, path) = class_and_path(&self.files, disk_op);
-        faults.strike(disk_op, class, &path)
+        faults.injection(disk_op, class, &path)
     }
 
-    fn begin_struck(&mut self, ring: &mut Ring, op: OpId, disk_op: DiskOp, strike: Strike) {
-        let Strike { what, bits } = strike;
+    fn begin_with_fault(&mut self, ring: &mut Ring, op: OpId, disk_op: DiskOp, injection: Injection) {
+        let Injection { what, bits } = injection;
         match (what, disk_op) {
             (FaultKind::Error(error), disk_op) => {
                 if matches!(disk_op, DiskOp::Sync { .. } | DiskOp::SyncAll) {
@@ -306,7 +306,7 @@ impl DiskDriver {
                     .sec(nanos / 1_000_000_000)
                     .nsec((nanos % 1_000_000_000) as u32);
                 let time = Box::new(time);
-                self.fly(ring, op, Step::Stalled { time, then });
+                self.submit_step(ring, op, Step::Stalled { time, then });
             }
             (
                 FaultKind::TornWrite | FaultKind::ShortWrite,
@@ -316,8 +316,8 @@ impl DiskDriver {
                     bufs,
                     sync,
                 },
-            ) => match self.tear(file, pos, bufs, sync, strike) {
-                Ok(tear) => self.fly(ring, op, Step::Tear(Box::new(tear))),
+            ) => match self.tear(file, pos, bufs, sync, injection) {
+                Ok(tear) => self.submit_step(ring, op, Step::Tear(Box::new(tear))),
                 Err(error) => self.complete_early(op, Err(error)),
             },
             (
@@ -342,10 +342,10 @@ impl DiskDriver {
                 );
             }
             (FaultKind::FlipOnRead, DiskOp::Read { file, pos, len }) => {
-                match self.read_flight(file, pos, len) {
+                match self.prepare_read(file, pos, len) {
                     Ok(read) => {
                         let flip = Some(bits);
-                        self.fly(ring, op, Step::Read(ReadFlight { flip, ..read }));
+                        self.submit_step(ring, op, Step::Read(InFlightRead { flip, ..read }));
                     }
                     Err(error) => self.complete_early(op, Err(error)),
                 }
@@ -360,15 +360,15 @@ impl DiskDriver {
         pos: u64,
         bufs: Vec<BufSlice>,
         sync: bool,
-        strike: Strike,
+        injection: Injection,
     ) -> Result<Tear, DiskError> {
         let open = self.file(file)?;
-        let write = WriteFlight::new(open.fd, pos, bufs, sync);
+        let write = InFlightWrite::new(open.fd, pos, bufs, sync);
         Ok(Tear {
-            what: strike.what,
-            bits: strike.bits,
+            what: injection.what,
+            bits: injection.bits,
             direct: open.direct,
-            old: self.read_flight(file, pos, write.total)?,
+            old: self.prepare_read(file, pos, write.total)?,
             write,
         })
     }
@@ -378,8 +378,8 @@ impl DiskDriver {
         self.ready.push_back(Completion { op, result });
     }
 
-    fn fly(&mut self, ring: &mut Ring, op: OpId, step: Step) {
-        let key = self.flights.insert(Flight { op, step, retries: 0 });
+    fn submit_step(&mut self, ring: &mut Ring, op: OpId, step: Step) {
+        let key = self.flights.insert(InFlightOp { op, step, retries: 0 });
         self.push(ring, key);
     }
 
@@ -408,7 +408,7 @@ impl DiskDriver {
                 self.complete_early(op, Ok(Done::Ok));
                 Ok(())
             }
-            other => self.first_step(other).map(|step| self.fly(ring, op, step)),
+            other => self.first_step(other).map(|step| self.submit_step(ring, op, step)),
         };
         if let Err(error) = started {
             self.complete_early(op, Err(error));
@@ -421,7 +421,7 @@ impl DiskDriver {
         work: impl FnOnce(&Arc<OwnedFd>) -> Result<Work, DiskError>,
     ) -> Result<(), DiskError> {
         let work = work(&self.root)?;
-        let key = self.flights.insert(Flight {
+        let key = self.flights.insert(InFlightOp {
             op,
             step: Step::Helper,
             retries: 0,
@@ -455,8 +455,8 @@ impl DiskDriver {
                 pos,
                 bufs,
                 sync,
-            } => Step::Write(WriteFlight::new(self.file(file)?.fd, pos, bufs, sync)),
-            DiskOp::Read { file, pos, len } => Step::Read(self.read_flight(file, pos, len)?),
+            } => Step::Write(InFlightWrite::new(self.file(file)?.fd, pos, bufs, sync)),
+            DiskOp::Read { file, pos, len } => Step::Read(self.prepare_read(file, pos, len)?),
             DiskOp::Sync { file } => Step::Sync(self.file(file)?.fd),
             DiskOp::Resize { file, len } => Step::Resize(self.file(file)?.fd, len),
             DiskOp::Allocate { file, pos, len } => Step::Allocate {
@@ -494,7 +494,7 @@ impl DiskDriver {
     }
 
     /// Direct reads cover whole blocks: `pos` 5000, `len` 100 reads 4096..8192 and returns bytes 904..1004 of that.
-    fn read_flight(&self, file: FileId, pos: u64, len: usize) -> Result<ReadFlight, DiskError> {
+    fn prepare_read(&self, file: FileId, pos: u64, len: usize) -> Result<InFlightRead, DiskError> {
         let open = self.file(file)?;
         let align = if open.direct { self.align } else { 1 };
         let skip = (pos % align as u64) as usize;
@@ -503,7 +503,7 @@ impl DiskDriver {
             .and_then(|span| span.checked_next_multiple_of(align))
             .filter(|span| *span <= isize::MAX as usize)
             .ok_or(DiskError::Io(libc::EINVAL))?;
-        Ok(ReadFlight {
+        Ok(InFlightRead {
             fd: open.fd,
             pos: pos - skip as u64,
             skip,
@@ -592,7 +592,7 @@ impl DiskDriver {
                 None
             }
             Next::Begin => {
-                if let Some(Flight {
+                if let Some(InFlightOp {
                     op,
                     step: Step::Stalled { then, .. },
                     ..
@@ -608,9 +608,9 @@ impl DiskDriver {
     }
 
     /// Completes the operations that the helper thread has finished.
-    pub(super) fn complete_helped(&mut self, ring: &mut Ring) -> Vec<Completion> {
-        let answers = self.helper.answers();
-        answers
+    pub(super) fn complete_helper_jobs(&mut self, ring: &mut Ring) -> Vec<Completion> {
+        let results = self.helper.results();
+        results
             .into_iter()
             .filter_map(|(key, result)| self.end(ring, key, result))
             .collect()
@@ -643,7 +643,7 @@ impl DiskDriver {
     }
 
     fn opened(&mut self, key: Key, result: Result<usize, i32>) -> Next {
-        let Some(Flight {
+        let Some(InFlightOp {
             step:
                 Step::Open {
                     file,
@@ -714,9 +714,9 @@ enum Next {
     End(Result<Done, DiskError>),
 }
 
-impl WriteFlight {
-    fn new(fd: Rc<OwnedFd>, pos: u64, bufs: Vec<BufSlice>, sync: bool) -> WriteFlight {
-        WriteFlight {
+impl InFlightWrite {
+    fn new(fd: Rc<OwnedFd>, pos: u64, bufs: Vec<BufSlice>, sync: bool) -> InFlightWrite {
+        InFlightWrite {
             fd,
             pos,
             total: inject::total(&bufs),
@@ -782,7 +782,7 @@ impl WriteFlight {
     }
 }
 
-impl ReadFlight {
+impl InFlightRead {
     fn advance(&mut self, result: Result<usize, i32>) -> Next {
         let count = match result {
             Ok(count) => count,
@@ -838,14 +838,14 @@ fn old_read(step: &mut Step, result: Result<usize, i32>) -> Next {
         Next::End(Err(_)) => BufSlice::empty(),
         other => return other,
     };
-    let WriteFlight {
+    let InFlightWrite {
         fd, pos, bufs, sync, ..
     } = &tear.write;
-    let remains = inject::remains(tear.what, bufs, &old, tear.direct, tear.bits);
-    if remains.is_empty() {
+    let torn_bytes = inject::torn_bytes(tear.what, bufs, &old, tear.direct, tear.bits);
+    if torn_bytes.is_empty() {
         return Next::End(Err(DiskError::Io(libc::EIO)));
     }
-    *step = Step::Torn(WriteFlight::new(Rc::clone(fd), *pos, vec![remains], *sync));
+    *step = Step::Torn(InFlightWrite::new(Rc::clone(fd), *pos, vec![torn_bytes], *sync));
     Next::Step
 }
 
@@ -973,8 +973,8 @@ mod tests {
     fn a_short_write_continues_with_the_rest_of_the_same_bytes() {
         let bufs: Vec<BufSlice> = [&b"abcd"[..], b"", b"efg", b"h"].map(BufSlice::copy_of).into();
         let fd = Rc::new(super::super::helper::eventfd().unwrap());
-        let mut write = WriteFlight::new(fd, 0, bufs, false);
-        let rest = |write: &mut WriteFlight| {
+        let mut write = InFlightWrite::new(fd, 0, bufs, false);
+        let rest = |write: &mut InFlightWrite| {
             write.fill_iovecs();
             write.iovecs.iter().map(|v| v.iov_len).collect::<Vec<_>>()
         };

@@ -32,11 +32,11 @@ pub(super) enum Work {
     List(Arc<OwnedFd>, CString),
 }
 
-type Answer = (Key, Result<Done, DiskError>);
+type JobResult = (Key, Result<Done, DiskError>);
 
 struct Shared {
-    answers: Mutex<Vec<Answer>>,
-    bell: File,
+    results: Mutex<Vec<JobResult>>,
+    event_fd: File,
 }
 
 /// The running thread and its job channel.
@@ -66,21 +66,21 @@ impl Helper {
     pub(super) fn new() -> Result<Helper, i32> {
         Ok(Helper {
             shared: Arc::new(Shared {
-                answers: Mutex::new(Vec::new()),
-                bell: File::from(eventfd()?),
+                results: Mutex::new(Vec::new()),
+                event_fd: File::from(eventfd()?),
             }),
             worker: None,
         })
     }
 
     /// The eventfd that becomes readable when there are results.
-    pub(super) fn bell(&self) -> i32 {
-        self.shared.bell.as_raw_fd()
+    pub(super) fn event_fd(&self) -> i32 {
+        self.shared.event_fd.as_raw_fd()
     }
 
     /// Removes and returns the results so far.
-    pub(super) fn answers(&self) -> Vec<Answer> {
-        std::mem::take(&mut *self.shared.answers.lock().unwrap_or_else(PoisonError::into_inner))
+    pub(super) fn results(&self) -> Vec<JobResult> {
+        std::mem::take(&mut *self.shared.results.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Queues `work`. Fails if the thread cannot be started or has ended.
@@ -113,13 +113,13 @@ fn start(shared: Arc<Shared>) -> Result<Worker, DiskError> {
         .name("disk-helper".to_owned())
         .spawn(move || {
             for (key, work) in queue {
-                let answer = execute(work);
+                let result = execute(work);
                 shared
-                    .answers
+                    .results
                     .lock()
                     .unwrap_or_else(PoisonError::into_inner)
-                    .push((key, answer));
-                if let Err(error) = (&shared.bell).write_all(&1u64.to_ne_bytes()) {
+                    .push((key, result));
+                if let Err(error) = (&shared.event_fd).write_all(&1u64.to_ne_bytes()) {
                     tracing::error!(%error, "the disk helper could not report a result");
                 }
             }

@@ -29,7 +29,7 @@ pub type FiredCounts = [[u64; Effect::ALL.len()]; CLASS_ROWS];
 
 /// A fault to apply to one operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Strike {
+pub(super) struct Injection {
     pub(super) what: FaultKind,
     /// Random bits that decide the details, such as which sectors are written.
     pub(super) bits: u64,
@@ -51,7 +51,7 @@ pub struct Injector {
 struct LogLimit {
     since: u64,
     lines: u32,
-    silent: u64,
+    suppressed: u64,
 }
 
 impl LogLimit {
@@ -61,11 +61,11 @@ impl LogLimit {
             (self.since, self.lines) = (now, 0);
         }
         if self.lines == LOG_LINES {
-            self.silent += 1;
+            self.suppressed += 1;
             return None;
         }
         self.lines += 1;
-        Some(std::mem::take(&mut self.silent))
+        Some(std::mem::take(&mut self.suppressed))
     }
 }
 
@@ -122,10 +122,10 @@ impl Injector {
     }
 
     /// Matches an operation on `path` against the rules. Counts, logs and returns the fault that fires, if any.
-    pub(super) fn strike(&mut self, op: &DiskOp, class: Option<FileClass>, path: &str) -> Option<Strike> {
+    pub(super) fn injection(&mut self, op: &DiskOp, class: Option<FileClass>, path: &str) -> Option<Injection> {
         let kind = OpKind::of(op);
         let hit = self.plan.draw(kind, class, path, &mut self.rng)?;
-        let strike = Strike {
+        let injection = Injection {
             what: hit.what,
             bits: self.rng.bits(),
         };
@@ -139,7 +139,7 @@ impl Injector {
             let (shard, rule) = (self.shard, hit.rule);
             tracing::warn!(shard, rule, %effect, operation = %kind, path, pos, len, left_out, "injected fault");
         }
-        Some(strike)
+        Some(injection)
     }
 }
 
@@ -208,7 +208,7 @@ fn short_sectors(sectors: usize, bits: u64) -> Vec<bool> {
 ///
 /// Example: a direct write of 8192 bytes that is short after 9 sectors gives 8192 bytes, of which the first 4608 are
 /// new and the rest old. A buffered one gives 4608 bytes.
-pub(super) fn remains(what: FaultKind, new: &[BufSlice], old: &[u8], direct: bool, bits: u64) -> BufSlice {
+pub(super) fn torn_bytes(what: FaultKind, new: &[BufSlice], old: &[u8], direct: bool, bits: u64) -> BufSlice {
     let bytes = copy(new);
     let sectors = bytes.len().div_ceil(SECTOR);
     let (landed, end) = match what {
@@ -250,7 +250,7 @@ mod tests {
     #[test]
     fn a_torn_write_leaves_whole_sectors_of_both() {
         for bits in 0..200 {
-            let left = remains(FaultKind::TornWrite, &write(8192), &[2; 5000], true, bits);
+            let left = torn_bytes(FaultKind::TornWrite, &write(8192), &[2; 5000], true, bits);
             assert_eq!(left.len(), 8192);
             let kinds: Vec<u8> = left.chunks(SECTOR).map(|sector| sector[0]).collect();
             assert!(
@@ -271,11 +271,11 @@ mod tests {
     fn a_short_write_leaves_a_prefix() {
         let mut lengths = std::collections::BTreeSet::new();
         for bits in 0..200 {
-            let left = remains(FaultKind::ShortWrite, &write(8192), &[], false, bits);
+            let left = torn_bytes(FaultKind::ShortWrite, &write(8192), &[], false, bits);
             assert!(left.len() < 8192 && left.len().is_multiple_of(SECTOR));
             assert!(left.iter().all(|byte| *byte == 1));
             lengths.insert(left.len());
-            let direct = remains(FaultKind::ShortWrite, &write(8192), &[2; 8192], true, bits);
+            let direct = torn_bytes(FaultKind::ShortWrite, &write(8192), &[2; 8192], true, bits);
             assert_eq!(direct.len(), left.len().next_multiple_of(BLOCK));
             assert!(direct[..left.len()].iter().all(|byte| *byte == 1));
             assert!(direct[left.len()..].iter().all(|byte| *byte == 2));
@@ -298,7 +298,7 @@ mod tests {
 
     #[test]
     fn strikes_repeat_with_the_seed_and_differ_by_shard() {
-        let strikes = |shard, seed| {
+        let injections = |shard, seed| {
             let mut injector = Injector::new(shard, seed);
             let when = When::Chance {
                 after: 5,
@@ -310,7 +310,7 @@ mod tests {
             );
             let op = DiskOp::Sync { file: FileId(1) };
             let drawn: Vec<_> = (0..300)
-                .map(|_| injector.strike(&op, Some(FileClass::Segment), "logs/x"))
+                .map(|_| injector.injection(&op, Some(FileClass::Segment), "logs/x"))
                 .collect();
             let fired = drawn.iter().flatten().count() as u64;
             let segment = FileClass::ALL
@@ -323,9 +323,9 @@ mod tests {
             assert!(fired > 20, "{fired}");
             drawn
         };
-        assert_eq!(strikes(0, 9), strikes(0, 9));
-        assert_ne!(strikes(0, 9), strikes(1, 9));
-        assert_ne!(strikes(0, 9), strikes(0, 10));
+        assert_eq!(injections(0, 9), injections(0, 9));
+        assert_ne!(injections(0, 9), injections(1, 9));
+        assert_ne!(injections(0, 9), injections(0, 10));
     }
 
     #[test]

@@ -195,7 +195,7 @@ impl Event {
 
 /// The mailbox as the reactor sees it.
 struct Mailbox {
-    bell: Arc<mailbox::Bell>,
+    bell: Arc<mailbox::Doorbell>,
     event: Event,
 }
 
@@ -207,14 +207,14 @@ pub struct Reactor {
     net: NetDriver,
     mailbox: Option<Mailbox>,
     /// Wake-ups of other rings that are in flight.
-    wakes: Slab<Arc<mailbox::Bell>>,
+    wakes: Slab<Arc<mailbox::Doorbell>>,
     /// Completions taken from the ring and not dispatched yet.
     cqes: VecDeque<Cqe>,
     turn_bytes: usize,
     grain: usize,
     direct_warned: bool,
     /// Whether a mailbox wake-up arrived during [`Disk::run`] and is still to be reported.
-    mail_kept: bool,
+    mail_pending: bool,
     /// A ring belongs to the thread that made it.
     not_send: PhantomData<*const ()>,
 }
@@ -243,7 +243,7 @@ impl Reactor {
             errno,
         })?;
         let buffers = RecvBuffers::new(&ring, cfg.recv_buffers, cfg.recv_buffer_bytes)?;
-        let mut helper = Event::new(Kind::Helper, disk.helper_bell());
+        let mut helper = Event::new(Kind::Helper, disk.helper_event_fd());
         helper.arm(&mut ring);
         Ok(Reactor {
             ring,
@@ -256,7 +256,7 @@ impl Reactor {
             turn_bytes: cfg.turn_bytes.max(1),
             grain,
             direct_warned: false,
-            mail_kept: false,
+            mail_pending: false,
             not_send: PhantomData,
         })
     }
@@ -272,7 +272,7 @@ impl Reactor {
         if self.ring.features.msg_ring {
             bell.set_ring(Some(self.ring.fd()));
         }
-        let mut event = Event::new(Kind::Bell, bell.event_fd());
+        let mut event = Event::new(Kind::Doorbell, bell.event_fd());
         event.arm(&mut self.ring);
         self.mailbox = Some(Mailbox { bell, event });
     }
@@ -367,10 +367,10 @@ impl Reactor {
         handler: &mut dyn FnMut(IoEvent<'_>),
     ) -> Result<(), RingError> {
         self.send_wakes();
-        self.net.end_lull(&mut self.ring);
+        self.net.arm_deferred_receives(&mut self.ring);
         self.net.start_sends(&mut self.ring, self.turn_bytes.div_ceil(2));
-        let mut wait = self.patience(wait_until);
-        let mut mail = std::mem::take(&mut self.mail_kept);
+        let mut wait = self.wait_timeout(wait_until);
+        let mut mail = std::mem::take(&mut self.mail_pending);
         if mail {
             wait = Some(Duration::ZERO);
         }
@@ -395,7 +395,7 @@ impl Reactor {
     }
 
     /// How long this turn may wait.
-    fn patience(&mut self, wait_until: Option<u64>) -> Option<Duration> {
+    fn wait_timeout(&mut self, wait_until: Option<u64>) -> Option<Duration> {
         if self.disk.has_ready() || self.net.has_ready() || !self.cqes.is_empty() {
             return Some(Duration::ZERO);
         }
@@ -474,11 +474,11 @@ impl Reactor {
             }
             Kind::Helper => {
                 self.helper.arm(ring);
-                for completion in self.disk.complete_helped(ring) {
+                for completion in self.disk.complete_helper_jobs(ring) {
                     handler(IoEvent::Disk(completion));
                 }
             }
-            Kind::Bell => {
+            Kind::Doorbell => {
                 if let Some(mailbox) = &mut self.mailbox {
                     mailbox.event.arm(ring);
                 }
@@ -516,7 +516,7 @@ impl Disk for Reactor {
             })
             .map_err(|error| DiskGone(error.to_string()))?;
         }
-        self.mail_kept |= mail;
+        self.mail_pending |= mail;
         let results: Option<Vec<_>> = results.into_iter().collect();
         results.ok_or_else(|| DiskGone("an operation vanished".to_owned()))
     }

@@ -56,7 +56,7 @@ enum Phase {
 
 impl Phase {
     /// Whether a connection may move from this phase to `next`.
-    fn leads_to(self, next: Phase) -> bool {
+    fn can_become(self, next: Phase) -> bool {
         match next {
             Phase::Open => false,
             Phase::Flushing | Phase::Releasing => self == Phase::Open,
@@ -80,13 +80,13 @@ enum Receive {
 
 /// How the next bytes are received if no fill is pending.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Manner {
+enum ReceiveMode {
     /// By a multishot receive.
     Multishot,
     /// By one short receive, because a fill has just completed and another may follow.
     Short,
     /// The short receive is in flight, or it has completed and the caller may still request a fill.
-    Looking,
+    Peeking,
 }
 
 /// A fill in progress. `buf` has room for the `left` bytes that are missing.
@@ -106,7 +106,7 @@ impl Fill {
 }
 
 /// A connection's send queue, and the memory that the kernel reads during a send.
-struct SendFlight {
+struct SendQueue {
     bufs: VecDeque<BufSlice>,
     /// Bytes of the first slice already sent.
     skip: usize,
@@ -117,11 +117,11 @@ struct SendFlight {
     is_listed: bool,
 }
 
-impl SendFlight {
-    fn new() -> Box<SendFlight> {
+impl SendQueue {
+    fn new() -> Box<SendQueue> {
         // SAFETY: all-zero is a valid `msghdr`.
         let message = unsafe { std::mem::zeroed() };
-        Box::new(SendFlight {
+        Box::new(SendQueue {
             bufs: VecDeque::new(),
             skip: 0,
             iovecs: Vec::new(),
@@ -185,17 +185,17 @@ struct Conn {
     receive: Receive,
     /// The pending fill, which takes the next bytes.
     fill: Option<Fill>,
-    manner: Manner,
+    receive_mode: ReceiveMode,
     paused: bool,
     /// Whether the peer has closed its side. Set only with `reports_eof`.
     eof: bool,
-    send: Box<SendFlight>,
+    send: Box<SendQueue>,
 }
 
 impl Conn {
     fn set_phase(&mut self, next: Phase) {
         assert!(
-            self.phase.leads_to(next),
+            self.phase.can_become(next),
             "a connection goes from {:?} to {next:?}",
             self.phase
         );
@@ -220,7 +220,7 @@ impl Conn {
 
     /// Whether the caller may still request a fill. No other receive is armed until it has had the chance.
     fn awaits_caller(&self) -> bool {
-        self.manner == Manner::Looking
+        self.receive_mode == ReceiveMode::Peeking
             && self.phase == Phase::Open
             && self.receive == Receive::Off
             && self.fill.is_none()
@@ -253,7 +253,7 @@ pub(super) struct NetDriver {
     buffers: RecvBuffers,
     ready: VecDeque<Ready>,
     /// Connections whose next receive is deferred until the caller has had the chance to request a fill.
-    lull: Vec<Key>,
+    deferred_receives: Vec<Key>,
     /// Connections with new data to send in this turn, and those whose large sends wait for budget.
     to_send: Vec<Key>,
     large_sends: VecDeque<Key>,
@@ -284,7 +284,7 @@ impl NetDriver {
             listeners: Vec::new(),
             buffers,
             ready: VecDeque::new(),
-            lull: Vec::new(),
+            deferred_receives: Vec::new(),
             to_send: Vec::new(),
             large_sends: VecDeque::new(),
             reports_eof: false,
@@ -296,12 +296,12 @@ impl NetDriver {
     }
 
     /// Arms the receives that were deferred for the caller. Call before entering the ring.
-    pub(super) fn end_lull(&mut self, ring: &mut Ring) {
-        while let Some(key) = self.lull.pop() {
+    pub(super) fn arm_deferred_receives(&mut self, ring: &mut Ring) {
+        while let Some(key) = self.deferred_receives.pop() {
             if let Some(conn) = self.conns.get_mut(key).filter(|conn| conn.awaits_caller()) {
-                conn.manner = Manner::Multishot;
+                conn.receive_mode = ReceiveMode::Multishot;
             }
-            self.settle(ring, key);
+            self.reconcile(ring, key);
         }
     }
 
@@ -416,7 +416,7 @@ impl NetDriver {
                 let key = self.insert(socket);
                 let conn = conn_id(key);
                 self.ready.push_back(Ready::Adopted { conn, tag });
-                self.settle(ring, key);
+                self.reconcile(ring, key);
             }
             NetOp::Send { conn, bufs } => self.change(ring, conn, |conn| {
                 if conn.phase != Phase::Closing {
@@ -456,7 +456,7 @@ impl NetDriver {
         let key = key_of(conn);
         if let Some(conn) = self.conns.get_mut(key) {
             change(conn);
-            self.settle(ring, key);
+            self.reconcile(ring, key);
         }
     }
 
@@ -470,16 +470,16 @@ impl NetDriver {
             phase: Phase::Open,
             receive: Receive::Off,
             fill: None,
-            manner: Manner::Multishot,
+            receive_mode: ReceiveMode::Multishot,
             paused: false,
             eof: false,
-            send: SendFlight::new(),
+            send: SendQueue::new(),
         })
     }
 
     /// Arms or cancels receives and schedules a send to match the connection's state. Removes the connection once it
     /// has finished closing or releasing.
-    fn settle(&mut self, ring: &mut Ring, key: Key) {
+    fn reconcile(&mut self, ring: &mut Ring, key: Key) {
         let Some(conn) = self.conns.get_mut(key) else {
             return;
         };
@@ -552,7 +552,7 @@ impl NetDriver {
             let key = self.insert(fd);
             let (conn, listener) = (conn_id(key), index as u16);
             handler(NetEvent::Accepted { conn, listener, peer });
-            self.settle(ring, key);
+            self.reconcile(ring, key);
         }
     }
 
@@ -598,9 +598,9 @@ impl NetDriver {
         }
         self.give_back(cqe);
         if self.conns.get(key).is_some_and(Conn::awaits_caller) {
-            self.lull.push(key);
+            self.deferred_receives.push(key);
         } else {
-            self.settle(ring, key);
+            self.reconcile(ring, key);
         }
     }
 
@@ -640,7 +640,7 @@ impl NetDriver {
         if conn.phase == Phase::Closing {
             conn.send.bufs.clear();
         }
-        self.settle(ring, key);
+        self.reconcile(ring, key);
     }
 
     /// Leaks everything that the kernel may still access.
@@ -664,8 +664,8 @@ fn accept_tag(index: u16) -> Tag {
 fn arm_receive(ring: &mut Ring, key: Key, conn: &mut Conn) {
     conn.receive = Receive::Armed;
     let fd = types::Fd(conn.fd.as_raw_fd());
-    let entry = if conn.manner == Manner::Short {
-        conn.manner = Manner::Looking;
+    let entry = if conn.receive_mode == ReceiveMode::Short {
+        conn.receive_mode = ReceiveMode::Peeking;
         opcode::Recv::new(fd, std::ptr::null_mut(), PEEK_BYTES)
             .buf_group(GROUP)
             .build()
@@ -718,7 +718,7 @@ fn take_data(key: Key, conn: &mut Conn, data: &[u8], handler: &mut Handler<'_>) 
 
 fn end_fill(key: Key, conn: &mut Conn, handler: &mut Handler<'_>) {
     if let Some(fill) = conn.fill.take_if(|fill| fill.left == 0) {
-        conn.manner = Manner::Short;
+        conn.receive_mode = ReceiveMode::Short;
         handler(NetEvent::Filled {
             conn: conn_id(key),
             buf: fill.buf,

@@ -32,7 +32,7 @@ pub(super) enum Kind {
     /// The eventfd of the helper thread.
     Helper,
     /// The eventfd of the mailbox.
-    Bell,
+    Doorbell,
     /// Another ring woke this one.
     Mail,
     /// A wake-up sent to another ring was delivered or failed.
@@ -51,7 +51,7 @@ impl Kind {
             Kind::Ignored,
             Kind::Disk,
             Kind::Helper,
-            Kind::Bell,
+            Kind::Doorbell,
             Kind::Mail,
             Kind::WakeSent,
             Kind::Accept,

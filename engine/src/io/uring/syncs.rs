@@ -36,7 +36,7 @@ impl Handle {
 #[derive(Debug, Default)]
 pub struct SharedSyncs {
     /// Serializes syncs. Otherwise one could succeed before a concurrent failure is recorded.
-    turn: Mutex<()>,
+    sync_lock: Mutex<()>,
     failed: AtomicBool,
     /// Never held during a system call, because shard threads take this lock.
     in_use: Mutex<FileSystems<Arc<Handle>>>,
@@ -85,7 +85,7 @@ impl SharedSyncs {
 
     /// Syncs all file systems in use, including those of `directories`.
     pub(super) fn run(&self, root: &OwnedFd, directories: &BTreeSet<String>) -> Result<Done, DiskError> {
-        let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.sync_lock.lock().unwrap_or_else(PoisonError::into_inner);
         self.add_directories(root, directories)?;
         let in_use = self.in_use().clone();
         for handle in in_use.to_sync() {

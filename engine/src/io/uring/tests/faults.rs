@@ -15,7 +15,7 @@ const BLOCKS: usize = 4;
 const LEN: usize = BLOCKS * 4096;
 
 /// A segment filled with ones, and a fault that fires once.
-fn struck(fault: Fault) -> (TempDir, Reactor) {
+fn with_fault(fault: Fault) -> (TempDir, Reactor) {
     let dir = TempDir::new().unwrap();
     let mut disk = reactor(dir.path());
     disk.inject(Injector::new(0, 7));
@@ -51,7 +51,7 @@ fn overwrite(disk: &mut Reactor) -> (Result<(), DiskError>, Vec<u8>) {
 
 #[test]
 fn a_torn_write_lands_in_part_and_fails() {
-    let (_dir, mut disk) = struck(always(FaultKind::TornWrite));
+    let (_dir, mut disk) = with_fault(always(FaultKind::TornWrite));
     let (result, sectors) = overwrite(&mut disk);
     assert_eq!(result, Err(EIO));
     assert_eq!(sectors.len(), LEN / 512);
@@ -67,7 +67,7 @@ fn a_torn_write_lands_in_part_and_fails() {
 
 #[test]
 fn a_short_write_lands_up_to_a_sector_and_fails() {
-    let (_dir, mut disk) = struck(always(FaultKind::ShortWrite));
+    let (_dir, mut disk) = with_fault(always(FaultKind::ShortWrite));
     let (result, sectors) = overwrite(&mut disk);
     assert_eq!(result, Err(EIO));
     let landed = sectors.iter().take_while(|byte| **byte == 2).count();
@@ -95,12 +95,12 @@ fn torn_and_short_writes_of_the_end_of_a_buffered_file() {
 #[test]
 fn errors_reach_nothing() {
     for (error, expect) in [(EIO, EIO), (DiskError::NoSpace, DiskError::NoSpace)] {
-        let (_dir, mut disk) = struck(always(FaultKind::Error(error)).kind(OpKind::Write));
+        let (_dir, mut disk) = with_fault(always(FaultKind::Error(error)).kind(OpKind::Write));
         let (result, sectors) = overwrite(&mut disk);
         assert_eq!(result, Err(expect));
         assert!(sectors.iter().all(|byte| *byte == 1));
     }
-    let (_dir, mut disk) = struck(always(FaultKind::Error(EIO)));
+    let (_dir, mut disk) = with_fault(always(FaultKind::Error(EIO)));
     let grow = DiskOp::Resize {
         file: FILE,
         len: 8 * 4096,
@@ -124,7 +124,7 @@ fn an_open_that_fails_leaves_the_id_free() {
 
 #[test]
 fn a_lost_write_is_told_as_done() {
-    let (_dir, mut disk) = struck(always(FaultKind::Lose));
+    let (_dir, mut disk) = with_fault(always(FaultKind::Lose));
     let (result, sectors) = overwrite(&mut disk);
     assert_eq!(result, Ok(()));
     assert!(sectors.iter().all(|byte| *byte == 1));
@@ -136,7 +136,7 @@ fn wrong_bits(bytes: &[u8], expect: u8) -> u32 {
 
 #[test]
 fn a_bit_flips_on_the_disk() {
-    let (_dir, mut disk) = struck(always(FaultKind::FlipOnWrite));
+    let (_dir, mut disk) = with_fault(always(FaultKind::FlipOnWrite));
     ok(&mut disk, write(0, vec![block(2, BLOCKS)]));
     for _ in 0..2 {
         assert_eq!(wrong_bits(&bytes(&mut disk, read(0, LEN)), 2), 1);
@@ -145,7 +145,7 @@ fn a_bit_flips_on_the_disk() {
 
 #[test]
 fn a_bit_flips_in_memory() {
-    let (_dir, mut disk) = struck(always(FaultKind::FlipOnRead));
+    let (_dir, mut disk) = with_fault(always(FaultKind::FlipOnRead));
     let wrong = bytes(&mut disk, read(1000, 5000));
     assert_eq!((wrong.len(), wrong_bits(&wrong, 1)), (5000, 1));
     assert_eq!(wrong_bits(&bytes(&mut disk, read(1000, 5000)), 1), 0);
@@ -155,7 +155,7 @@ fn a_bit_flips_in_memory() {
 fn a_stall_delays_its_operation_and_no_other() {
     const STALL: Duration = Duration::from_secs(3);
     let fault = always(FaultKind::Stall(STALL.as_nanos() as u64)).kind(OpKind::Write);
-    let (_dir, mut disk) = struck(fault);
+    let (_dir, mut disk) = with_fault(fault);
     let start = Instant::now();
     disk.submit_disk(OpId(1), write(0, vec![block(2, 1)]));
     disk.submit_disk(OpId(2), write(4096, vec![block(3, 1)]));
@@ -195,7 +195,7 @@ fn stalls_keep_to_the_depth_and_lose_nothing_that_waits() {
 
 #[test]
 fn a_reactor_dropped_during_a_stall_ends_at_once() {
-    let (_dir, mut disk) = struck(always(FaultKind::Stall(600_000_000_000)));
+    let (_dir, mut disk) = with_fault(always(FaultKind::Stall(600_000_000_000)));
     disk.submit_disk(OpId(1), write(0, vec![block(2, 1)]));
     disk.turn(Some(0), &mut |_| {}).unwrap();
     let start = Instant::now();
@@ -206,7 +206,7 @@ fn a_reactor_dropped_during_a_stall_ends_at_once() {
 #[test]
 fn same_seed_same_order_same_bytes() {
     let run = || {
-        let (_dir, mut disk) = struck(always(FaultKind::TornWrite));
+        let (_dir, mut disk) = with_fault(always(FaultKind::TornWrite));
         overwrite(&mut disk).1
     };
     assert_eq!(run(), run());
@@ -220,7 +220,7 @@ fn no_sync_of_everything_succeeds_after_one_that_failed() {
         let config = RingConfig::new(dir.path());
         let mut one = Reactor::new(&config).unwrap();
         let mut other = Reactor::new(&config).unwrap();
-        let mut stranger = reactor(dir.path());
+        let mut unrelated = reactor(dir.path());
         one.inject(Injector::new(0, 7));
         opened(&mut one, open("checkpoint", FileClass::Checkpoint));
         ok(&mut other, DiskOp::SyncAll);
@@ -236,6 +236,6 @@ fn no_sync_of_everything_succeeds_after_one_that_failed() {
         };
         assert_eq!(run(&mut one, sync).map(|_| ()), Err(EIO));
         assert_eq!(run(&mut other, DiskOp::SyncAll).map(|_| ()), Err(EIO));
-        ok(&mut stranger, DiskOp::SyncAll);
+        ok(&mut unrelated, DiskOp::SyncAll);
     }
 }

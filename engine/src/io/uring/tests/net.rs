@@ -384,9 +384,9 @@ fn a_peer_that_only_ends_its_side_gets_what_is_queued() {
 #[test]
 fn a_connection_moves_between_shards_without_losing_a_byte() {
     // Room for all of them, should the second shard be slow.
-    let mut corners = mesh::<(u64, Socket)>(2, 8).unwrap();
-    let mut second = corners.pop().unwrap();
-    let mut first = corners.pop().unwrap();
+    let mut nodes = mesh::<(u64, Socket)>(2, 8).unwrap();
+    let mut second = nodes.pop().unwrap();
+    let mut first = nodes.pop().unwrap();
     let payload = pattern(7, 8 << 20);
     let (send_addr, receive_addr) = std::sync::mpsc::channel();
     let accepting = std::thread::spawn(move || {
@@ -471,9 +471,9 @@ fn a_connection_moves_between_shards_without_losing_a_byte() {
 #[test]
 fn sleeping_shards_miss_no_message() {
     const ROUNDS: u64 = 20_000;
-    let mut corners = mesh::<u64>(3, 8).unwrap();
-    let mut outside = corners.pop().unwrap();
-    let shards: Vec<_> = corners
+    let mut nodes = mesh::<u64>(3, 8).unwrap();
+    let mut outside = nodes.pop().unwrap();
+    let shards: Vec<_> = nodes
         .into_iter()
         .enumerate()
         .map(|(me, mut endpoint)| {
@@ -522,10 +522,10 @@ fn sleeping_shards_miss_no_message() {
 #[test]
 fn a_waker_of_another_thread_wakes_a_sleeping_shard() {
     let dir = TempDir::new().unwrap();
-    let corner = mesh::<()>(1, 1).unwrap().remove(0);
+    let node = mesh::<()>(1, 1).unwrap().remove(0);
     let mut reactor = Reactor::new(&config(&dir)).unwrap();
-    reactor.attach(&corner);
-    let waker = corner.waker();
+    reactor.attach(&node);
+    let waker = node.waker();
     for _ in 0..100 {
         let waker = waker.clone();
         let thread = std::thread::spawn(move || waker.wake());
@@ -537,14 +537,14 @@ fn a_waker_of_another_thread_wakes_a_sleeping_shard() {
 #[test]
 fn mail_that_comes_during_start_up_is_told_afterwards() {
     let dir = TempDir::new().unwrap();
-    let mut corner = mesh::<u8>(1, 1).unwrap().remove(0);
+    let mut node = mesh::<u8>(1, 1).unwrap().remove(0);
     let mut reactor = Reactor::new(&config(&dir)).unwrap();
-    reactor.attach(&corner);
-    corner.send(0, 7).unwrap();
+    reactor.attach(&node);
+    node.send(0, 7).unwrap();
     let list = DiskOp::List { path: String::new() };
     assert!(reactor.run(vec![list]).unwrap()[0].is_ok());
     assert!(matches!(turn(&mut reactor).pop_front(), Some(Seen::Mail)));
-    assert_eq!(corner.drain(|_, message| assert_eq!(message, 7)), 1);
+    assert_eq!(node.drain(|_, message| assert_eq!(message, 7)), 1);
 }
 
 #[test]
