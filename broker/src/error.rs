@@ -256,9 +256,9 @@ mod tests {
     #[test]
     fn kafka_clients_see_numbers_of_kafka_and_retry_what_is_retriable() {
         for error in WireError::ALL {
-            let told = error.in_kafka();
-            assert!(told.code() < 1000, "{error}");
-            assert!(told.retriable() || !error.retriable(), "{error}");
+            let mapped = error.in_kafka();
+            assert!(mapped.code() < 1000, "{error}");
+            assert!(mapped.retriable() || !error.retriable(), "{error}");
         }
         assert_eq!(WireError::DiskStalled.in_kafka(), WireError::StorageError);
     }

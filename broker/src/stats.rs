@@ -123,7 +123,7 @@ pub struct Metric {
     pub get: fn(&ShardStats) -> u64,
 }
 
-macro_rules! figures {
+macro_rules! define_metrics {
     (@by_shard) => { false };
     (@by_shard shard) => { true };
     (
@@ -172,19 +172,19 @@ macro_rules! figures {
             name: stringify!($field),
             help: $help,
             kind: Kind::$kind,
-            by_shard: figures!(@by_shard $($scope)?),
+            by_shard: define_metrics!(@by_shard $($scope)?),
             get: |stats| stats.$field.get(),
         },)* $(Metric {
             name: stringify!($pfield),
             help: $phelp,
             kind: Kind::$pkind,
-            by_shard: figures!(@by_shard $($pscope)?),
+            by_shard: define_metrics!(@by_shard $($pscope)?),
             get: |stats| stats.private().$pfield.get(),
         }),*];
     };
 }
 
-figures! {
+define_metrics! {
     Gauge connections "Open connections.";
     Counter connections_accepted "Connections accepted or taken over.";
     Counter connections_refused "Connections closed at once because the limit was reached.";
@@ -361,16 +361,16 @@ impl Followers {
     /// Publishes new lags. The update is skipped if a reader holds the lock: the shard must not block, and publishes
     /// again soon.
     pub fn set(&self, lags: impl IntoIterator<Item = FollowerLag>) {
-        if let Ok(mut told) = self.0.try_lock() {
-            *told = lags.into_iter().collect();
+        if let Ok(mut published) = self.0.try_lock() {
+            *published = lags.into_iter().collect();
         }
     }
 
     /// The lags, sorted by node id.
     #[must_use]
     pub fn get(&self) -> Arc<[FollowerLag]> {
-        let told = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        Arc::clone(&told)
+        let published = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        Arc::clone(&published)
     }
 }
 
@@ -463,8 +463,8 @@ impl ShardStats {
         self.fault_rules.set(injector.rules().len() as u64);
         self.faults_fired.set(injector.total());
         let counts = injector.fired().iter().flatten();
-        for (figure, count) in self.fault_hits.iter().zip(counts) {
-            figure.set(*count);
+        for (metric, count) in self.fault_hits.iter().zip(counts) {
+            metric.set(*count);
         }
     }
 
@@ -521,7 +521,7 @@ impl ShardStats {
         if let Some(percent) = (100 * once).checked_div(once + twice) {
             self.private().written_once_percent.set(percent);
         }
-        for (figure, value) in [
+        for (metric, value) in [
             (&self.partitions_fenced, gauges.fenced as u64),
             (&self.partitions_stray, gauges.strays as u64),
             (&self.appends_waiting, gauges.waiting as u64),
@@ -561,7 +561,7 @@ impl ShardStats {
             (&self.restored_ranges, stats.restored_ranges),
             (&self.restored_bytes, stats.restored_bytes),
         ] {
-            figure.set(value);
+            metric.set(value);
         }
     }
 }

@@ -27,8 +27,8 @@ impl<T> Table<T> {
     /// Stores an item and returns its id.
     pub(crate) fn insert(&mut self, item: T) -> u64 {
         if let Some(slot) = self.free.pop() {
-            let (generation, place) = &mut self.slots[slot as usize];
-            *place = Some(item);
+            let (generation, entry) = &mut self.slots[slot as usize];
+            *entry = Some(item);
             return number(slot, *generation);
         }
         let slot =
@@ -37,25 +37,25 @@ impl<T> Table<T> {
         number(slot, 0)
     }
 
-    fn place(&self, key: u64) -> Option<usize> {
+    fn slot_of(&self, key: u64) -> Option<usize> {
         let slot = key as u32 as usize;
         (self.slots.get(slot)?.0 == (key >> 32) as u32).then_some(slot)
     }
 
     pub(crate) fn get_mut(&mut self, key: u64) -> Option<&mut T> {
-        let slot = self.place(key)?;
+        let slot = self.slot_of(key)?;
         self.slots[slot].1.as_mut()
     }
 
     pub(crate) fn get(&self, key: u64) -> Option<&T> {
-        self.slots[self.place(key)?].1.as_ref()
+        self.slots[self.slot_of(key)?].1.as_ref()
     }
 
     /// Removes an item and invalidates its id.
     pub(crate) fn remove(&mut self, key: u64) -> Option<T> {
-        let slot = self.place(key)?;
-        let (generation, place) = &mut self.slots[slot];
-        let item = place.take()?;
+        let slot = self.slot_of(key)?;
+        let (generation, entry) = &mut self.slots[slot];
+        let item = entry.take()?;
         *generation = generation.wrapping_add(1);
         self.free.push(slot as u32);
         Some(item)
