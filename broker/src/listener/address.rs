@@ -28,16 +28,16 @@ impl PerAddress {
         }
     }
 
-    /// Adds one to the address's count, unless it has reached `most`.
-    pub(crate) fn admit(&self, address: IpAddr, most: usize) -> Option<Share> {
+    /// Adds one to the address's count, unless it has reached `max`.
+    pub(crate) fn admit(&self, address: IpAddr, max: usize) -> Option<Share> {
         let mut share = self.share(address);
         share += 1;
-        (share.total() <= most).then_some(share)
+        (share.total() <= max).then_some(share)
     }
 
     /// Like [`PerAddress::admit`], but localhost is exempt.
-    pub(crate) fn admit_remote(&self, address: IpAddr, most: usize) -> Option<Share> {
-        self.admit(address, if is_localhost(address) { usize::MAX } else { most })
+    pub(crate) fn admit_remote(&self, address: IpAddr, max: usize) -> Option<Share> {
+        self.admit(address, if is_localhost(address) { usize::MAX } else { max })
     }
 }
 

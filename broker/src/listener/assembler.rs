@@ -6,16 +6,16 @@ use crate::kafka;
 use crate::native::{FrameError, HEADER, Header};
 
 /// A frame of up to this length is allocated in full at once, so it is never copied.
-const STRAIGHT: usize = 2 << 20;
+const MAX_PREALLOCATED_BYTES: usize = 2 << 20;
 /// The initial buffer of a longer frame. It is too small for a huge page, because garbage input usually parses as such
 /// a length. The buffer grows by the factor [`GROWTH`] as bytes arrive.
 const FIRST_BYTES: usize = 32 << 10;
 const GROWTH: usize = 16;
 
 /// A frame that lacks at least this many bytes is filled in place. Fewer are not worth a separate receive.
-const FILL_LEAST: usize = 64 << 10;
+const MIN_FILL_BYTES: usize = 64 << 10;
 /// A buffer with less free space than this is grown before it is lent out.
-const ROOM_LEAST: usize = 4 << 10;
+const MIN_ROOM_BYTES: usize = 4 << 10;
 
 /// The protocol of a connection, which determines its framing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -106,14 +106,14 @@ impl Assembler {
 
     /// Whether [`Assembler::lend`] would lend a buffer.
     pub(crate) fn wants_fill(&self) -> bool {
-        matches!(&self.frame, Some((buf, len)) if len - buf.len() >= FILL_LEAST)
+        matches!(&self.frame, Some((buf, len)) if len - buf.len() >= MIN_FILL_BYTES)
     }
 
     /// Lends out the buffer of a frame that lacks many bytes. Also returns how many to read into it.
     pub(crate) fn lend(&mut self) -> Option<(AppendBuf, usize)> {
-        let (mut buf, len) = self.frame.take_if(|(buf, len)| *len - buf.len() >= FILL_LEAST)?;
-        if buf.remaining() < ROOM_LEAST {
-            buf = moved(&buf, buf.len().saturating_mul(GROWTH).min(len));
+        let (mut buf, len) = self.frame.take_if(|(buf, len)| *len - buf.len() >= MIN_FILL_BYTES)?;
+        if buf.remaining() < MIN_ROOM_BYTES {
+            buf = copy_with_capacity(&buf, buf.len().saturating_mul(GROWTH).min(len));
         }
         self.lent = Some((len, buf.len()));
         let room = (len - buf.len()).min(buf.remaining());
@@ -170,7 +170,7 @@ impl Assembler {
         if !room(len) {
             return Step::Blocked;
         }
-        let mut buf = AppendBuf::with_capacity(if len <= STRAIGHT { len } else { FIRST_BYTES });
+        let mut buf = AppendBuf::with_capacity(if len <= MAX_PREALLOCATED_BYTES { len } else { FIRST_BYTES });
         buf.append(&self.start);
         self.start.clear();
         self.frame = Some((buf, len));
@@ -183,13 +183,13 @@ fn append(buf: &mut AppendBuf, len: usize, data: &[u8]) {
     if data.len() > buf.remaining() {
         let needed = buf.len() + data.len();
         let capacity = buf.capacity().saturating_mul(GROWTH).max(needed).min(len);
-        *buf = moved(buf, capacity);
+        *buf = copy_with_capacity(buf, capacity);
     }
     buf.append(data);
 }
 
 /// Copies `buf` into a buffer of at least `capacity` bytes.
-fn moved(buf: &AppendBuf, capacity: usize) -> AppendBuf {
+fn copy_with_capacity(buf: &AppendBuf, capacity: usize) -> AppendBuf {
     let mut larger = AppendBuf::with_capacity(capacity);
     larger.append(buf);
     larger

@@ -44,10 +44,10 @@ const SLOWEST_BYTES_PER_SECOND: u64 = 1 << 20;
 const LARGE_FRAME: usize = 1 << 20;
 
 /// A pass over the starved connections ends after this many have found no room.
-const MOST_MISSES: usize = 16;
+const MAX_MISSES: usize = 16;
 
 /// Minimum milliseconds between two warnings about malformed requests, or about refused connections.
-const SILENCE_MS: u64 = 10_000;
+const WARNING_INTERVAL_MS: u64 = 10_000;
 
 /// The largest request before authentication.
 const LOGIN_MAX_FRAME: usize = 16 << 10;
@@ -81,7 +81,7 @@ enum Slot {
     /// The response is complete, but waits for an earlier one.
     Ready(Vec<BufSlice>),
     /// The request has no response (acks=0).
-    Silent,
+    NoResponse,
 }
 
 #[derive(Debug)]
@@ -109,7 +109,7 @@ struct Conn {
     /// The part of `held` used by requests in progress and by unsent responses.
     busy: usize,
     /// Dispatch is suspended because `busy` exceeds the connection's budget.
-    deaf: bool,
+    dispatch_paused: bool,
     /// No more bytes will be read.
     eof: bool,
     _permit: Option<Permit>,
@@ -197,13 +197,13 @@ pub struct Listener {
     /// Connections waiting for the shard's budget.
     starved: VecDeque<ConnId>,
     /// Warnings about malformed requests are suppressed until this time.
-    silent_until: u64,
+    malformed_muted_until: u64,
     /// Warnings about `max.connections` are suppressed until this time.
-    crowded_until: u64,
+    refusals_muted_until: u64,
     timers: BTreeSet<(u64, ConnId)>,
     /// Bytes held by all connections, and how many of those are in backlogs.
     held: usize,
-    kept: usize,
+    backlog_bytes: usize,
     /// Requests without a response on all connections, and how many of those are fetches, which may be parked.
     in_flight: usize,
     fetches: usize,
@@ -214,9 +214,9 @@ pub struct Listener {
 /// The limit on one connection's requests in flight. A follower's acknowledgements queue behind its parked fetches, so
 /// a low limit meant for clients would delay every produce.
 fn max_in_flight(limits: &Limits, is_broker: bool) -> usize {
-    const LEAST_FOR_BROKERS: usize = 64;
+    const MIN_FOR_BROKERS: usize = 64;
     match is_broker {
-        true => limits.max_in_flight.max(LEAST_FOR_BROKERS),
+        true => limits.max_in_flight.max(MIN_FOR_BROKERS),
         false => limits.max_in_flight,
     }
 }
@@ -234,11 +234,11 @@ impl Listener {
             runnable: VecDeque::new(),
             large: Vec::new(),
             starved: VecDeque::new(),
-            silent_until: 0,
-            crowded_until: 0,
+            malformed_muted_until: 0,
+            refusals_muted_until: 0,
             timers: BTreeSet::new(),
             held: 0,
-            kept: 0,
+            backlog_bytes: 0,
             in_flight: 0,
             fetches: 0,
             accepting: true,
@@ -371,7 +371,7 @@ impl Listener {
             starved: false,
             is_broker: false,
             busy: 0,
-            deaf: false,
+            dispatch_paused: false,
             eof: false,
             _permit: permit,
             last_activity: now.mono,
@@ -380,8 +380,8 @@ impl Listener {
         };
         if full {
             self.stats.connections_refused.add(1);
-            if self.accepting && self.crowded_until <= now.mono {
-                self.crowded_until = now.after_ms(SILENCE_MS);
+            if self.accepting && self.refusals_muted_until <= now.mono {
+                self.refusals_muted_until = now.after_ms(WARNING_INTERVAL_MS);
                 tracing::warn!(
                     %peer, most,
                     "connection refused: max.connections is reached (this message is rate-limited)"
@@ -414,7 +414,7 @@ impl Listener {
         if conn.paused || conn.stage == Stage::Leaving || conn.assembler.has_backlog() {
             conn.assembler.keep(data);
             conn.held += data.len();
-            self.kept += data.len();
+            self.backlog_bytes += data.len();
             self.hold(data.len());
             return;
         }
@@ -501,12 +501,12 @@ impl Listener {
     fn feed(&mut self, now: Now, id: ConnId, mut data: &[u8], net: &mut Vec<NetOp>) {
         let limits = self.limits.clone();
         loop {
-            let free = match self.held == self.kept {
+            let free = match self.held == self.backlog_bytes {
                 // Only backlogs hold memory, so waiting would free none. Ignore the budget to avoid a deadlock.
                 true => usize::MAX,
                 false => self.free_bytes(),
             };
-            let crowded = self.in_flight.saturating_sub(self.fetches) >= limits.max_requests;
+            let at_request_limit = self.in_flight.saturating_sub(self.fetches) >= limits.max_requests;
             let Some(conn) = self.conns.get_mut(&id) else {
                 return;
             };
@@ -540,7 +540,7 @@ impl Listener {
                     // One request may be larger than the share.
                     let is_over_share = len.min(limits.max_shard_bytes / 4) > address_room;
                     let has_room =
-                        is_awaited || (!crowded && !is_over_share && fits(len, free, limits.max_shard_bytes));
+                        is_awaited || (!at_request_limit && !is_over_share && fits(len, free, limits.max_shard_bytes));
                     waits = has_own && !has_room;
                     greeting || (has_own && has_room)
                 })
@@ -569,9 +569,9 @@ impl Listener {
                         self.starved.push_back(id);
                     }
                     let is_crowded_out = waits && conn.held.total() < limits.max_shard_bytes / 4;
-                    let kept = data.len();
-                    self.kept += kept;
-                    self.hold(kept);
+                    let backlog_bytes = data.len();
+                    self.backlog_bytes += backlog_bytes;
+                    self.hold(backlog_bytes);
                     self.pause(id, net);
                     if is_crowded_out {
                         self.evict_hoarders(net);
@@ -591,7 +591,7 @@ impl Listener {
     /// arrive before a pause takes effect can push an address past its share.
     fn evict_hoarders(&mut self, net: &mut Vec<NetOp>) {
         let eighth = self.limits.max_shard_bytes / 8;
-        if self.kept < eighth {
+        if self.backlog_bytes < eighth {
             return;
         }
         let hoards = |conn: &Conn| {
@@ -613,8 +613,8 @@ impl Listener {
         self.stats.malformed.add(1);
         // Log the reason, because the client sees only a disconnect. The rate limit keeps garbage from flooding the
         // log.
-        if let Some(conn) = self.conns.get(&id).filter(|_| self.silent_until <= now.mono) {
-            self.silent_until = now.after_ms(SILENCE_MS);
+        if let Some(conn) = self.conns.get(&id).filter(|_| self.malformed_muted_until <= now.mono) {
+            self.malformed_muted_until = now.after_ms(WARNING_INTERVAL_MS);
             tracing::warn!(
                 peer = %conn.peer, %error,
                 "closing a connection: invalid request length, or above socket.request.max.bytes (this \
@@ -659,7 +659,7 @@ impl Listener {
             };
             if conn.busy > self.limits.max_connection_bytes {
                 // Stop serving a peer that does not read its responses, or it would exhaust the shard's budget.
-                conn.deaf = true;
+                conn.dispatch_paused = true;
                 continue;
             }
             let Some((frame, timer)) = conn.frames.pop_front() else {
@@ -700,7 +700,7 @@ impl Listener {
 
     /// Completes a request that has no response.
     pub fn skip(&mut self, now: Now, id: ConnId, seq: Seq, net: &mut Vec<NetOp>) {
-        self.settle(now, id, seq, Slot::Silent, 0, net);
+        self.settle(now, id, seq, Slot::NoResponse, 0, net);
     }
 
     fn settle(&mut self, now: Now, id: ConnId, seq: Seq, with: Slot, bytes: usize, net: &mut Vec<NetOp>) {
@@ -727,7 +727,7 @@ impl Listener {
         conn.busy = conn.busy - reserved + bytes;
         conn.last_activity = now.mono;
         let mut ready = Vec::new();
-        while let Some(Slot::Ready(_) | Slot::Silent) = conn.slots.front() {
+        while let Some(Slot::Ready(_) | Slot::NoResponse) = conn.slots.front() {
             conn.first += 1;
             if let Some(Slot::Ready(bufs)) = conn.slots.pop_front() {
                 ready.extend(bufs);
@@ -749,7 +749,7 @@ impl Listener {
         }
         self.hold(bytes);
         self.release(reserved);
-        self.hear_again(id);
+        self.resume_dispatch(id);
         self.count(self.in_flight - 1);
         self.proceed(now, id, net);
     }
@@ -764,19 +764,19 @@ impl Listener {
         conn.held -= freed;
         conn.busy = conn.busy.saturating_sub(freed);
         conn.last_activity = now.mono;
-        self.hear_again(id);
+        self.resume_dispatch(id);
         self.stats.sent_bytes.add(bytes as u64);
         self.release(freed);
         self.proceed(now, id, net);
     }
 
     /// Resumes dispatch on a connection that is back within its budget.
-    fn hear_again(&mut self, id: ConnId) {
+    fn resume_dispatch(&mut self, id: ConnId) {
         if let Some(conn) = self.conns.get_mut(&id)
-            && conn.deaf
+            && conn.dispatch_paused
             && conn.busy <= self.limits.max_connection_bytes
         {
-            conn.deaf = false;
+            conn.dispatch_paused = false;
             self.runnable.push_back(id);
         }
     }
@@ -831,7 +831,7 @@ impl Listener {
             }
             // A large frame may find no room where a small one does.
             misses += usize::from(self.conns.get(&next).is_some_and(|conn| conn.starved));
-            if misses == MOST_MISSES {
+            if misses == MAX_MISSES {
                 break;
             }
         }
@@ -849,7 +849,7 @@ impl Listener {
         }
         let backlog = conn.assembler.take_backlog();
         conn.held -= backlog.len();
-        self.kept -= backlog.len();
+        self.backlog_bytes -= backlog.len();
         self.release(backlog.len());
         self.feed(now, id, &backlog, net);
         let Some(conn) = self.conns.get_mut(&id) else {
@@ -895,10 +895,10 @@ impl Listener {
 
     /// Removes a closed connection. Returns whether it may still have requests in progress.
     pub fn closed(&mut self, now: Now, id: ConnId, net: &mut Vec<NetOp>) -> bool {
-        let is_in_work = self.forget(id).is_some_and(|conn| conn.in_flight > 0);
+        let has_requests = self.forget(id).is_some_and(|conn| conn.in_flight > 0);
         // Other connections may be waiting for just the memory that this one held.
         self.feed_starved(now, net);
-        is_in_work
+        has_requests
     }
 
     fn forget(&mut self, id: ConnId) -> Option<Conn> {
@@ -907,7 +907,7 @@ impl Listener {
         if conn.paused {
             self.stats.paused_connections.sub(1);
         }
-        self.kept -= conn.assembler.backlog_len();
+        self.backlog_bytes -= conn.assembler.backlog_len();
         self.release(conn.held.own());
         self.count(self.in_flight - conn.in_flight);
         self.stats.connections.set(self.conns.len() as u64);

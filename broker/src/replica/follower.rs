@@ -65,7 +65,7 @@ pub struct Follower {
     unclean: bool,
     high_watermark: Offset,
     /// The leader's high watermark, which may be beyond the local log end.
-    told: Offset,
+    leader_high_watermark: Offset,
     stage: Stage,
 }
 
@@ -85,7 +85,7 @@ impl Follower {
             eligible: record.eligible.contains(&me),
             unclean: record.unclean,
             high_watermark,
-            told: high_watermark,
+            leader_high_watermark: high_watermark,
             stage: if busy { Stage::Busy } else { Stage::Ready },
         }
     }
@@ -165,15 +165,15 @@ impl Follower {
         self.stage = stage;
     }
 
-    /// Records the leader's high watermark `told`. The local log ends at `log_end`.
-    pub fn heard(&mut self, told: Offset, log_end: Offset) {
-        self.told = self.told.max(told);
+    /// Records the leader's high watermark `leader_high_watermark`. The local log ends at `log_end`.
+    pub fn heard(&mut self, leader_high_watermark: Offset, log_end: Offset) {
+        self.leader_high_watermark = self.leader_high_watermark.max(leader_high_watermark);
         self.grew(log_end);
     }
 
     /// Records that the local log matches the leader's and ends at `log_end`.
     pub fn grew(&mut self, log_end: Offset) {
-        self.high_watermark = self.high_watermark.max(self.told.min(log_end));
+        self.high_watermark = self.high_watermark.max(self.leader_high_watermark.min(log_end));
     }
 
     /// Records a truncation to `offset` and caps the high watermark there. After an unclean election the new leader's
@@ -197,14 +197,14 @@ impl Follower {
     /// Caps the high watermark at `log_end`, which may be below the requested truncation point.
     pub fn shrank(&mut self, log_end: Offset) {
         self.high_watermark = self.high_watermark.min(log_end);
-        self.told = self.told.min(log_end);
+        self.leader_high_watermark = self.leader_high_watermark.min(log_end);
     }
 
     /// Decides how to apply a fetch response to the local log `own`. `end_of` returns the largest local epoch that is
     /// not above its argument, and that epoch's end offset.
     pub fn judge<B>(
         &self,
-        answer: &FetchedPartition<B>,
+        response: &FetchedPartition<B>,
         own: &PartitionView,
         end_of: impl Fn(LeaderEpoch) -> Option<(LeaderEpoch, Offset)>,
     ) -> Step {
@@ -212,38 +212,38 @@ impl Follower {
             // The log end has moved since the fetch was sent, so the response is stale.
             return Step::Again;
         }
-        match answer.error {
-            Some(WireError::OffsetOutOfRange) if answer.epoch.is_none_or(|epoch| epoch == self.epoch) => {
-                return self.start_over(answer.log_start, own);
+        match response.error {
+            Some(WireError::OffsetOutOfRange) if response.epoch.is_none_or(|epoch| epoch == self.epoch) => {
+                return self.on_out_of_range(response.log_start, own);
             }
             // The leader's metadata may lag and its epoch begin shortly, or the next partition record names another
             // leader.
             Some(_) => return Step::Rest,
             None => {}
         }
-        if answer.epoch != Some(self.epoch) && !canary::has(Canary::UnfencedFetch) {
+        if response.epoch != Some(self.epoch) && !canary::has(Canary::UnfencedFetch) {
             return Step::Again;
         }
-        let (Some(epoch), Some(end)) = (answer.diverging_epoch, answer.diverging_end) else {
+        let (Some(epoch), Some(end)) = (response.diverging_epoch, response.diverging_end) else {
             return Step::Take;
         };
         let own_end = end_of(epoch).map_or(own.log_start, |(_, end)| end);
-        let cut = end.min(own_end);
-        if cut < self.high_watermark && self.in_sync && !self.unclean {
+        let truncate_to = end.min(own_end);
+        if truncate_to < self.high_watermark && self.in_sync && !self.unclean {
             return Step::Stop;
         }
-        match cut < own.log_start && !canary::has(Canary::GapBelowStart) {
+        match truncate_to < own.log_start && !canary::has(Canary::GapBelowStart) {
             // The logs diverge below the local log start, so resync. Example: the log starts at 200, and an unclean
             // election picks a leader whose log ends at 150. A plain truncation would continue at 200 and miss the new
             // 150..200.
-            true => answer.log_start.map_or(Step::Rest, Step::StartAt),
-            false => Step::Cut(cut.max(own.log_start)),
+            true => response.log_start.map_or(Step::Rest, Step::StartAt),
+            false => Step::Cut(truncate_to.max(own.log_start)),
         }
     }
 
     /// Handles `OffsetOutOfRange`: resyncs if the leader's log starts after the local log end.
-    fn start_over(&self, leaders_start: Option<Offset>, own: &PartitionView) -> Step {
-        match leaders_start.filter(|start| *start > own.log_end) {
+    fn on_out_of_range(&self, leader_log_start: Option<Offset>, own: &PartitionView) -> Step {
+        match leader_log_start.filter(|start| *start > own.log_end) {
             None => Step::Rest,
             // The leader deletes only records that the whole ISR has, so this replica is about to learn that it has
             // left the ISR.
@@ -280,7 +280,7 @@ mod tests {
         }
     }
 
-    fn answer(diverging: Option<(u32, u64)>) -> FetchedPartition<Vec<u8>> {
+    fn response(diverging: Option<(u32, u64)>) -> FetchedPartition<Vec<u8>> {
         FetchedPartition {
             partition: ringfence_engine::types::PartitionId::default(),
             error: None,
@@ -304,7 +304,7 @@ mod tests {
     #[test]
     fn logs_are_cut_where_they_part() {
         let follower = following(&[1], 100);
-        let judge = |diverging| follower.judge(&answer(diverging), &own(0, 300), end_of);
+        let judge = |diverging| follower.judge(&response(diverging), &own(0, 300), end_of);
         assert_eq!(judge(None), Step::Take);
         assert_eq!(judge(Some((2, 280))), Step::Cut(Offset(280)));
         // The leader never had epoch 2: truncate to the local end of the last common epoch.
@@ -315,7 +315,7 @@ mod tests {
     #[test]
     fn who_is_in_sync_lets_go_of_nothing_committed() {
         let in_sync = following(&[1, 2], 260);
-        let judge = |follower: &Follower, at| follower.judge(&answer(Some((2, at))), &own(0, 300), end_of);
+        let judge = |follower: &Follower, at| follower.judge(&response(Some((2, at))), &own(0, 300), end_of);
         assert_eq!(judge(&in_sync, 260), Step::Cut(Offset(260)));
         assert_eq!(judge(&in_sync, 259), Step::Stop);
         assert_eq!(judge(&following(&[1], 260), 259), Step::Cut(Offset(259)));
@@ -347,7 +347,7 @@ mod tests {
         let gone = FetchedPartition {
             error: Some(WireError::OffsetOutOfRange),
             log_start: Some(Offset(400)),
-            ..answer(None)
+            ..response(None)
         };
         let judge = |follower: Follower| follower.judge(&gone, &own(0, 300), end_of);
         assert_eq!(judge(following(&[1], 0)), Step::StartAt(Offset(400)));
@@ -357,10 +357,10 @@ mod tests {
     #[test]
     fn answers_to_other_questions_are_dropped() {
         let follower = following(&[1], 0);
-        assert_eq!(follower.judge(&answer(None), &own(0, 299), end_of), Step::Again);
+        assert_eq!(follower.judge(&response(None), &own(0, 299), end_of), Step::Again);
         let old = FetchedPartition {
             epoch: Some(LeaderEpoch(6)),
-            ..answer(Some((1, 0)))
+            ..response(Some((1, 0)))
         };
         assert_eq!(follower.judge(&old, &own(0, 300), end_of), Step::Again);
     }

@@ -24,17 +24,17 @@ use crate::metadata::records::PartitionRecord;
 use crate::native::{Acks, FetchPartition};
 
 /// Maximum log end samples kept per follower to measure its lag in time.
-const MARKS: usize = 64;
+const MAX_LAG_SAMPLES: usize = 64;
 /// An undecided ISR proposal is resent after this interval.
-const PROPOSE_AGAIN_NS: u64 = 500_000_000;
+const PROPOSAL_RETRY_NS: u64 = 500_000_000;
 /// Backoff before proposing a follower again that the controller rejected. Such a follower is shutting down or gone.
-const REFUSED_NS: u64 = 3_000_000_000;
-/// A follower that left the ISR this many times within [`OFTEN_NS`] must keep up for [`STEADY_NS`] before it rejoins.
+const REJECTION_BACKOFF_NS: u64 = 3_000_000_000;
+/// A follower that left the ISR this many times within [`FLAP_WINDOW_NS`] must keep up for [`FLAP_REJOIN_DELAY_NS`] before it rejoins.
 /// Otherwise a follower starved of I/O would flap forever. The delay is waived below `min.insync.replicas`, where it
 /// would block all `acks=all` writes.
-const OFTEN: usize = 3;
-const OFTEN_NS: u64 = 600_000_000_000;
-const STEADY_NS: u64 = 30_000_000_000;
+const FLAP_SHRINKS: usize = 3;
+const FLAP_WINDOW_NS: u64 = 600_000_000_000;
+const FLAP_REJOIN_DELAY_NS: u64 = 30_000_000_000;
 
 /// Identifies a follower by node, incarnation and fetch session. Offsets reported in one session prove nothing in
 /// another.
@@ -51,7 +51,7 @@ pub struct Asker {
 /// The leader's view of one follower.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Progress {
-    asker: Asker,
+    follower_id: Asker,
     /// The follower's log is known to match the leader's up to this offset.
     matched: Offset,
     /// The fetch offset and the synced offset, both as reported by the follower.
@@ -62,11 +62,11 @@ struct Progress {
     /// The latest time whose leader log end the follower has reached (Kafka's `lastCaughtUpTimeMs`).
     caught_up_at: u64,
     /// Samples of (time, leader log end) that the follower has not reached yet.
-    marks: VecDeque<(u64, Offset)>,
+    log_end_samples: VecDeque<(u64, Offset)>,
     /// Since when the follower has stayed within the lag limit.
     steady_since: Option<u64>,
     /// The high watermark last sent to the follower.
-    told: Offset,
+    sent_high_watermark: Offset,
     /// When the controller refused to add this incarnation to the ISR.
     refused_at: Option<u64>,
     acceptance: Acceptance,
@@ -74,7 +74,7 @@ struct Progress {
 
 impl Progress {
     /// The end offset that the follower reports, which may exceed `matched`.
-    fn word(&self, durability: Durability) -> Offset {
+    fn reported_end(&self, durability: Durability) -> Offset {
         match durability {
             Durability::Sync => self.durable,
             Durability::Memory => self.position,
@@ -82,7 +82,7 @@ impl Progress {
     }
 
     fn counted(&self, durability: Durability) -> Offset {
-        let own = self.word(durability);
+        let own = self.reported_end(durability);
         match canary::has(Canary::UnmatchedAck) {
             true => own,
             false => own.min(self.matched),
@@ -91,21 +91,21 @@ impl Progress {
 
     /// Returns the last activity of the follower's session if the session is open and the follower has reached `end`,
     /// otherwise 0.
-    fn listened_at(
+    fn idle_seen_at(
         &self,
         end: Offset,
         durability: Durability,
         heard_at: impl Fn(Asker) -> Option<u64>,
     ) -> u64 {
         match self.counted(durability) >= end {
-            true => heard_at(self.asker).unwrap_or(0),
+            true => heard_at(self.follower_id).unwrap_or(0),
             false => 0,
         }
     }
 
     /// Returns when the follower was last caught up. If it has reached the log end `end`, that is when it was last
     /// heard from.
-    fn in_step_at(&self, end: Offset, durability: Durability) -> u64 {
+    fn last_caught_up_at(&self, end: Offset, durability: Durability) -> u64 {
         match self.counted(durability) >= end {
             true => self.seen_at,
             false => self.caught_up_at,
@@ -149,9 +149,9 @@ pub struct Leader {
     followers: BTreeMap<u32, Progress>,
     pub(crate) log_starts: LogStarts,
     /// When each node recently left the ISR.
-    left: BTreeMap<u32, Vec<u64>>,
+    isr_removals: BTreeMap<u32, Vec<u64>>,
     /// For lag metrics: each removed follower's counted end at its removal, and when it was last caught up.
-    parted: BTreeMap<u32, (Offset, u64)>,
+    at_removal: BTreeMap<u32, (Offset, u64)>,
 }
 
 impl Leader {
@@ -175,8 +175,8 @@ impl Leader {
             since: 0,
             followers: BTreeMap::new(),
             log_starts: LogStarts::default(),
-            left: BTreeMap::new(),
-            parted: BTreeMap::new(),
+            isr_removals: BTreeMap::new(),
+            at_removal: BTreeMap::new(),
         };
         leader.advance();
         leader
@@ -220,7 +220,7 @@ impl Leader {
     pub fn generation(&self, node: u32) -> u64 {
         self.followers
             .get(&node)
-            .map_or(0, |progress| progress.asker.generation)
+            .map_or(0, |progress| progress.follower_id.generation)
     }
 
     /// Whether every other ISR member has been heard from since `since`, which shows that none of them has become the
@@ -234,7 +234,7 @@ impl Leader {
             self.followers.get(node).is_some_and(|progress| {
                 progress
                     .seen_at
-                    .max(progress.listened_at(end, durability, &heard_at))
+                    .max(progress.idle_seen_at(end, durability, &heard_at))
                     >= since
             })
         }) && (self.isr.len() > 1 || self.replicas.len() == 1)
@@ -246,11 +246,11 @@ impl Leader {
         self.replicas.len() > 1
     }
 
-    /// Whether `asker` is one of the other replicas. Any other requester reads only committed records, whatever id it
+    /// Whether `follower_id` is one of the other replicas. Any other requester reads only committed records, whatever id it
     /// claims.
     #[must_use]
-    pub fn has_replica(&self, asker: Asker) -> bool {
-        asker.node != self.me && self.replicas.contains(&asker.node)
+    pub fn has_replica(&self, follower_id: Asker) -> bool {
+        follower_id.node != self.me && self.replicas.contains(&follower_id.node)
     }
 
     /// Whether acknowledgements wait for `node`, because it is in the ISR or in a proposed ISR.
@@ -298,12 +298,12 @@ impl Leader {
             return false;
         }
         for node in self.isr.iter().filter(|node| !record.isr.contains(node)) {
-            let times = self.left.entry(*node).or_default();
-            times.retain(|at| now.saturating_sub(*at) < OFTEN_NS);
+            let times = self.isr_removals.entry(*node).or_default();
+            times.retain(|at| now.saturating_sub(*at) < FLAP_WINDOW_NS);
             times.push(now);
             if let Some(progress) = self.followers.get(node) {
-                let at = progress.in_step_at(self.accepted_end, self.durability);
-                self.parted.insert(*node, (progress.counted(self.durability), at));
+                let at = progress.last_caught_up_at(self.accepted_end, self.durability);
+                self.at_removal.insert(*node, (progress.counted(self.durability), at));
             }
             // The node may have restarted on another disk, so only fetches from now on may bring it back into the ISR.
             self.followers.remove(node);
@@ -327,7 +327,7 @@ impl Leader {
     /// Records that `node` is registered with incarnation `generation`. Progress reported with a higher generation came
     /// from a disk that has since been replaced, and is dropped. Returns whether there was any.
     pub fn replaced(&mut self, node: u32, generation: u64) -> bool {
-        let other = |progress: &Progress| progress.asker.generation > generation;
+        let other = |progress: &Progress| progress.follower_id.generation > generation;
         let is_other = self.followers.get(&node).is_some_and(other);
         is_other && self.followers.remove(&node).is_some()
     }
@@ -347,8 +347,8 @@ impl Leader {
 
     /// Records a fetch from a follower whose log matches up to `offset` and is synced up to `durable`. Returns whether
     /// the high watermark advanced.
-    pub fn fetched(&mut self, now: u64, asker: Asker, offset: Offset, durable: Offset) -> bool {
-        self.fetched_with(now, asker, offset, durable, Acceptance::Durable)
+    pub fn fetched(&mut self, now: u64, follower_id: Asker, offset: Offset, durable: Offset) -> bool {
+        self.fetched_with(now, follower_id, offset, durable, Acceptance::Durable)
     }
 
     /// Returns whether `fetch` shows that the follower has accepted this epoch. A partition that never had a record
@@ -366,41 +366,41 @@ impl Leader {
     pub(crate) fn fetched_with(
         &mut self,
         now: u64,
-        asker: Asker,
+        follower_id: Asker,
         offset: Offset,
         durable: Offset,
         acceptance: Acceptance,
     ) -> bool {
-        if !self.has_replica(asker) {
+        if !self.has_replica(follower_id) {
             return false;
         }
         let since = self.since;
-        let progress = self.followers.entry(asker.node).or_insert_with(|| Progress {
-            asker,
+        let progress = self.followers.entry(follower_id.node).or_insert_with(|| Progress {
+            follower_id,
             matched: Offset(0),
             position: Offset(0),
             durable: Offset(0),
             seen_at: now,
             caught_up_at: since,
-            marks: VecDeque::new(),
+            log_end_samples: VecDeque::new(),
             steady_since: None,
-            told: Offset(0),
+            sent_high_watermark: Offset(0),
             refused_at: None,
             acceptance,
         });
-        if asker.generation < progress.asker.generation {
+        if follower_id.generation < progress.follower_id.generation {
             return false;
         }
-        if asker.generation > progress.asker.generation {
+        if follower_id.generation > progress.follower_id.generation {
             progress.refused_at = None;
         }
-        let begins_anew = offset < progress.matched && !canary::has(Canary::DroppedCopyCounts);
-        if progress.asker != asker || begins_anew {
+        let is_resyncing = offset < progress.matched && !canary::has(Canary::DroppedCopyCounts);
+        if progress.follower_id != follower_id || is_resyncing {
             // Reset the progress. The follower may have truncated what an earlier session matched. Or its replica was
             // deleted and is resyncing on the same connection, and the empty log would count as synced up to the old
             // offset.
-            (progress.asker, progress.matched, progress.durable) = (asker, Offset(0), Offset(0));
-            (progress.told, progress.acceptance) = (Offset(0), acceptance);
+            (progress.follower_id, progress.matched, progress.durable) = (follower_id, Offset(0), Offset(0));
+            (progress.sent_high_watermark, progress.acceptance) = (Offset(0), acceptance);
         }
         progress.acceptance = match acceptance {
             Acceptance::Missing => acceptance,
@@ -409,28 +409,28 @@ impl Leader {
         progress.matched = progress.matched.max(offset);
         progress.position = offset;
         progress.durable = progress.durable.max(durable);
-        self.heard(now, asker.node)
+        self.update_caught_up(now, follower_id.node)
     }
 
     /// Records that the log up to `end` and the current high watermark were sent to a follower in this session.
-    pub fn shipped(&mut self, asker: Asker, end: Offset) {
+    pub fn shipped(&mut self, follower_id: Asker, end: Offset) {
         let high_watermark = self.high_watermark;
-        if let Some(progress) = self.session(asker) {
+        if let Some(progress) = self.session(follower_id) {
             progress.matched = progress.matched.max(end);
-            progress.told = high_watermark;
+            progress.sent_high_watermark = high_watermark;
         }
     }
 
     /// Records that a follower in `epoch` has synced up to `durable`. Returns whether the high watermark advanced.
-    pub fn acked(&mut self, now: u64, asker: Asker, epoch: LeaderEpoch, durable: Offset) -> bool {
+    pub fn acked(&mut self, now: u64, follower_id: Asker, epoch: LeaderEpoch, durable: Offset) -> bool {
         if epoch != self.epoch && !canary::has(Canary::UnmatchedAck) {
             return false;
         }
-        let Some(progress) = self.session(asker) else {
+        let Some(progress) = self.session(follower_id) else {
             return false;
         };
         progress.durable = progress.durable.max(durable);
-        self.heard(now, asker.node)
+        self.update_caught_up(now, follower_id.node)
     }
 
     /// Counts session activity as progress for followers at the log end, because they send nothing about an idle
@@ -438,7 +438,7 @@ impl Leader {
     pub fn listens(&mut self, heard_at: impl Fn(Asker) -> Option<u64>) {
         let (end, durability) = (self.accepted_end, self.durability);
         for progress in self.followers.values_mut() {
-            let at = progress.listened_at(end, durability, &heard_at);
+            let at = progress.idle_seen_at(end, durability, &heard_at);
             progress.seen_at = progress.seen_at.max(at);
             progress.caught_up_at = progress.caught_up_at.max(at);
         }
@@ -447,45 +447,45 @@ impl Leader {
     /// Whether a follower needs a response even without records: its high watermark is stale, it has yet to accept the
     /// epoch, or it must fetch again because its progress was dropped when it left the ISR.
     #[must_use]
-    pub fn has_news(&self, asker: Asker) -> bool {
-        match self.followers.get(&asker.node) {
-            Some(progress) if progress.asker != asker => false,
+    pub fn has_news(&self, follower_id: Asker) -> bool {
+        match self.followers.get(&follower_id.node) {
+            Some(progress) if progress.follower_id != follower_id => false,
             Some(progress) => {
-                progress.told < self.high_watermark || progress.acceptance == Acceptance::Missing
+                progress.sent_high_watermark < self.high_watermark || progress.acceptance == Acceptance::Missing
             }
-            None => self.has_replica(asker),
+            None => self.has_replica(follower_id),
         }
     }
 
     /// Whether the high watermark has risen since the last response of this session.
-    pub(crate) fn owes_high_watermark(&self, asker: Asker) -> bool {
-        let progress = self.followers.get(&asker.node);
-        progress.is_some_and(|progress| progress.asker == asker && progress.told < self.high_watermark)
+    pub(crate) fn owes_high_watermark(&self, follower_id: Asker) -> bool {
+        let progress = self.followers.get(&follower_id.node);
+        progress.is_some_and(|progress| progress.follower_id == follower_id && progress.sent_high_watermark < self.high_watermark)
     }
 
-    fn session(&mut self, asker: Asker) -> Option<&mut Progress> {
+    fn session(&mut self, follower_id: Asker) -> Option<&mut Progress> {
         self.followers
-            .get_mut(&asker.node)
-            .filter(|progress| progress.asker == asker)
+            .get_mut(&follower_id.node)
+            .filter(|progress| progress.follower_id == follower_id)
     }
 
     /// Updates a follower's caught-up time after a fetch or acknowledgement. Returns whether the high watermark
     /// advanced.
-    fn heard(&mut self, now: u64, node: u32) -> bool {
+    fn update_caught_up(&mut self, now: u64, node: u32) -> bool {
         let (end, durability) = (self.accepted_end, self.durability);
         if let Some(progress) = self.followers.get_mut(&node) {
             progress.seen_at = now;
-            if progress.marks.back().is_none_or(|(_, mark)| *mark < end) {
-                if progress.marks.len() == MARKS {
+            if progress.log_end_samples.back().is_none_or(|(_, sample)| *sample < end) {
+                if progress.log_end_samples.len() == MAX_LAG_SAMPLES {
                     // Replace the newest sample. That can overstate the follower's lag, but never understate it.
-                    progress.marks.pop_back();
+                    progress.log_end_samples.pop_back();
                 }
-                progress.marks.push_back((now, end));
+                progress.log_end_samples.push_back((now, end));
             }
             let counted = progress.counted(durability);
-            while let Some((at, _)) = progress.marks.front().filter(|(_, mark)| *mark <= counted) {
+            while let Some((at, _)) = progress.log_end_samples.front().filter(|(_, sample)| *sample <= counted) {
                 progress.caught_up_at = progress.caught_up_at.max(*at);
-                progress.marks.pop_front();
+                progress.log_end_samples.pop_front();
             }
             if counted >= end {
                 progress.caught_up_at = now;
@@ -495,16 +495,16 @@ impl Leader {
     }
 
     /// Returns when `node` was last caught up, or the start of the epoch if it has no recorded progress.
-    fn in_step_at(&self, node: u32) -> u64 {
+    fn last_caught_up_at(&self, node: u32) -> u64 {
         let progress = self.followers.get(&node);
         progress.map_or(self.since, |progress| {
-            progress.in_step_at(self.accepted_end, self.durability)
+            progress.last_caught_up_at(self.accepted_end, self.durability)
         })
     }
 
     /// The lowest fetch offset among the followers whose session `is_live`.
     pub(crate) fn slowest_fetch(&self, is_live: impl Fn(Asker) -> bool) -> Option<Offset> {
-        let live = self.followers.values().filter(|progress| is_live(progress.asker));
+        let live = self.followers.values().filter(|progress| is_live(progress.follower_id));
         live.map(|progress| progress.position).min()
     }
 
@@ -518,16 +518,16 @@ impl Leader {
     pub fn behind(&self, now: u64) -> impl Iterator<Item = Behind> {
         let others = self.replicas.iter().copied().filter(|node| *node != self.me);
         others.filter_map(move |node| {
-            let parted = self.parted.get(&node).copied();
+            let at_removal = self.at_removal.get(&node).copied();
             let (end, at) = match self.followers.get(&node) {
                 Some(progress) => {
                     let end = progress.counted(self.durability);
                     (end < self.accepted_end).then_some((end, progress.caught_up_at))?
                 }
                 None if self.isr.contains(&node) => (self.high_watermark, self.since),
-                None => parted.unwrap_or((Offset(0), self.since)),
+                None => at_removal.unwrap_or((Offset(0), self.since)),
             };
-            let at = parted.map_or(at, |(_, parted)| at.max(parted));
+            let at = at_removal.map_or(at, |(_, at_removal)| at.max(at_removal));
             let lasts = now.saturating_sub(at);
             Some(Behind { node, end, lasts })
         })
@@ -546,7 +546,7 @@ impl Leader {
             return None;
         }
         let (end, durability) = (self.accepted_end, self.durability);
-        let is_late = |progress: &Progress| now.saturating_sub(progress.in_step_at(end, durability)) > lag;
+        let is_late = |progress: &Progress| now.saturating_sub(progress.last_caught_up_at(end, durability)) > lag;
         // Fast path for a healthy partition: a shard checks thousands of them.
         if self.followers.len() + 1 == self.replicas.len()
             && !self.followers.values().any(is_late)
@@ -558,7 +558,7 @@ impl Leader {
             }
             return None;
         }
-        let is_late = |node: &u32| now.saturating_sub(self.in_step_at(*node)) > lag;
+        let is_late = |node: &u32| now.saturating_sub(self.last_caught_up_at(*node)) > lag;
         let late: Vec<u32> = self.replicas.iter().copied().filter(is_late).collect();
         self.review_without(now, &late)
     }
@@ -571,7 +571,7 @@ impl Leader {
                 false => progress.steady_since.or(Some(now)),
             };
         }
-        let wanted: Vec<u32> = self
+        let new_isr: Vec<u32> = self
             .replicas
             .iter()
             .copied()
@@ -583,11 +583,11 @@ impl Leader {
                     }
             })
             .collect();
-        let mut present = self.isr.clone();
-        present.sort_by_key(|node| self.replicas.iter().position(|replica| replica == node));
-        let settled = wanted == present && self.proposals.is_empty();
-        let asked = self.proposals.last() == Some(&wanted) && now < self.proposed_at + PROPOSE_AGAIN_NS;
-        if settled || asked {
+        let mut current_isr = self.isr.clone();
+        current_isr.sort_by_key(|node| self.replicas.iter().position(|replica| replica == node));
+        let settled = new_isr == current_isr && self.proposals.is_empty();
+        let already_proposed = self.proposals.last() == Some(&new_isr) && now < self.proposed_at + PROPOSAL_RETRY_NS;
+        if settled || already_proposed {
             return None;
         }
         if canary::has(Canary::ForgottenProposal) {
@@ -595,10 +595,10 @@ impl Leader {
         }
         // Keep each proposal once, the newest last. Otherwise the list would grow without bound while the controller is
         // unreachable.
-        self.proposals.retain(|isr| *isr != wanted);
-        self.proposals.push(wanted.clone());
+        self.proposals.retain(|isr| *isr != new_isr);
+        self.proposals.push(new_isr.clone());
         self.proposed_at = now;
-        Some(wanted)
+        Some(new_isr)
     }
 
     /// Whether a follower may join the ISR. It must have reached the high watermark, the epoch start and the log start,
@@ -608,19 +608,19 @@ impl Leader {
             return false;
         };
         let steady = progress.steady_since.map_or(0, |since| now.saturating_sub(since));
-        let often = self.left.get(&node).is_some_and(|times| {
-            let recent = times.iter().filter(|at| now.saturating_sub(**at) < OFTEN_NS);
-            recent.count() >= OFTEN
+        let is_flapping = self.isr_removals.get(&node).is_some_and(|times| {
+            let recent = times.iter().filter(|at| now.saturating_sub(**at) < FLAP_WINDOW_NS);
+            recent.count() >= FLAP_SHRINKS
         });
-        let least = match canary::has(Canary::JoinsBelowEpochStart) {
+        let min_end = match canary::has(Canary::JoinsBelowEpochStart) {
             true => self.high_watermark,
             false => self.high_watermark.max(self.epoch_start),
         };
         progress.steady_since.is_some()
-            && progress.refused_at.is_none_or(|at| now >= at + REFUSED_NS)
-            && self.counted(node) >= least
+            && progress.refused_at.is_none_or(|at| now >= at + REJECTION_BACKOFF_NS)
+            && self.counted(node) >= min_end
             && self.log_starts.may_join(node)
-            && (!often || steady >= STEADY_NS || !self.has_enough())
+            && (!is_flapping || steady >= FLAP_REJOIN_DELAY_NS || !self.has_enough())
     }
 
     /// Whether a batch with these acks may be appended now.
@@ -654,11 +654,11 @@ impl Leader {
     ///
     /// # Errors
     /// `FencedLeaderEpoch` when the requester's is older, `UnknownLeaderEpoch` when it is newer.
-    pub fn check_epoch(&self, asked: Option<LeaderEpoch>) -> Result<(), WireError> {
-        match asked {
+    pub fn check_epoch(&self, requested: Option<LeaderEpoch>) -> Result<(), WireError> {
+        match requested {
             _ if canary::has(Canary::UnfencedFetch) => Ok(()),
-            Some(asked) if asked < self.epoch => Err(WireError::FencedLeaderEpoch),
-            Some(asked) if asked > self.epoch => Err(WireError::UnknownLeaderEpoch),
+            Some(requested) if requested < self.epoch => Err(WireError::FencedLeaderEpoch),
+            Some(requested) if requested > self.epoch => Err(WireError::UnknownLeaderEpoch),
             _ => Ok(()),
         }
     }
@@ -685,8 +685,8 @@ impl Leader {
         let before = self.high_watermark;
         if self.has_enough() {
             let members = self.isr.iter().chain(self.proposals.iter().flatten());
-            let least = members.map(|node| self.counted(*node)).min();
-            self.high_watermark = before.max(least.unwrap_or(before));
+            let min_end = members.map(|node| self.counted(*node)).min();
+            self.high_watermark = before.max(min_end.unwrap_or(before));
         }
         self.high_watermark > before
     }
@@ -706,7 +706,7 @@ impl Hash for Leader {
         (self.accepted_end, self.durable_end).hash(state);
         (self.high_watermark, self.epoch_start).hash(state);
         for progress in self.followers.values() {
-            (progress.asker, progress.matched, progress.word(self.durability)).hash(state);
+            (progress.follower_id, progress.matched, progress.reported_end(self.durability)).hash(state);
         }
     }
 }

@@ -67,41 +67,41 @@ pub(crate) struct LogStarts {
 
 impl LogStarts {
     /// Returns the follower's entry, or `None` if the follower has since opened a newer session.
-    fn entry(&mut self, asker: Asker) -> Option<&mut FollowerStart> {
-        let known = self.followers.entry(asker.node).or_default();
-        if asker.session > known.session {
+    fn entry(&mut self, follower_id: Asker) -> Option<&mut FollowerStart> {
+        let known = self.followers.entry(follower_id.node).or_default();
+        if follower_id.session > known.session {
             *known = FollowerStart {
-                session: asker.session,
+                session: follower_id.session,
                 ..FollowerStart::default()
             };
         }
-        (asker.session == known.session).then_some(known)
+        (follower_id.session == known.session).then_some(known)
     }
 
-    pub(crate) fn reported(&mut self, asker: Asker, start: Offset) {
-        if let Some(known) = self.entry(asker) {
+    pub(crate) fn reported(&mut self, follower_id: Asker, start: Offset) {
+        if let Some(known) = self.entry(follower_id) {
             (known.start, known.highest) = (start, known.highest.max(start));
         }
     }
 
     /// Records that a follower that sends no reports was sent a response that moves its log start to `start`.
-    pub(crate) fn implied(&mut self, asker: Asker, start: Offset) {
-        if let Some(known) = self.entry(asker) {
+    pub(crate) fn implied(&mut self, follower_id: Asker, start: Offset) {
+        if let Some(known) = self.entry(follower_id) {
             known.implied = start;
         }
     }
 
     /// Records a fetch from `offset`, which confirms the implied log start.
-    pub(crate) fn fetched(&mut self, asker: Asker, offset: Offset) {
-        if let Some(known) = self.entry(asker) {
+    pub(crate) fn fetched(&mut self, follower_id: Asker, offset: Offset) {
+        if let Some(known) = self.entry(follower_id) {
             known.start = known.start.max(std::mem::take(&mut known.implied)).min(offset);
         }
     }
 
     /// Records that a follower was sent batches from `base` on. If its log starts inside the first batch, it restarts
     /// at `base`.
-    pub(crate) fn shipped(&mut self, asker: Asker, base: Offset) {
-        if let Some(known) = self.entry(asker) {
+    pub(crate) fn shipped(&mut self, follower_id: Asker, base: Offset) {
+        if let Some(known) = self.entry(follower_id) {
             known.start = known.start.min(base);
         }
     }

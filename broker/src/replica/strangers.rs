@@ -3,7 +3,7 @@
 //! Kafka clients expect to be accepted mid-sequence after a topic was recreated or `producer.id.expiration.ms` has
 //! passed. Accepting at once is unsafe with several batches in flight: if the first fails with a retriable error or
 //! goes to a former leader, and the second is accepted, the first can never be appended. An unknown producer is
-//! therefore rejected for [`PAUSE_NS`], during which it retries its earlier batches, and then starts at the lowest
+//! therefore rejected for [`REJECT_PERIOD_NS`], during which it retries its earlier batches, and then starts at the lowest
 //! sequence seen. While the table is full, further producers wait for a free entry.
 
 use std::collections::BTreeMap;
@@ -13,22 +13,22 @@ use ringfence_engine::types::PartitionId;
 use crate::canary::{self, Canary};
 
 /// Longer than a client needs to find a new leader and retry.
-const PAUSE_NS: u64 = 1_000_000_000;
+const REJECT_PERIOD_NS: u64 = 1_000_000_000;
 /// A batch that is not retried within this time counts as abandoned.
-const GIVEN_UP_NS: u64 = 10_000_000_000;
+const EXPIRY_NS: u64 = 10_000_000_000;
 /// Maximum number of tracked producers.
-const MOST: usize = 100_000;
+const MAX_PRODUCERS: usize = 100_000;
 
 /// Producers with recently rejected batches. Times are monotonic nanoseconds.
 #[derive(Debug, Default)]
 pub struct Strangers {
-    refused: BTreeMap<(PartitionId, i64), Stranger>,
+    refused: BTreeMap<(PartitionId, i64), UnknownProducer>,
     /// When expired entries are next removed.
     sweep_at: u64,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Stranger {
+struct UnknownProducer {
     /// The lowest rejected sequence, and when it was last rejected.
     lowest: i32,
     lowest_at: u64,
@@ -39,35 +39,35 @@ impl Strangers {
     /// Records that a batch with this producer id and base sequence was rejected, for any reason.
     pub fn refused(&mut self, now: u64, partition: PartitionId, (producer, sequence): (i64, i32)) {
         if now >= self.sweep_at {
-            self.sweep_at = now + PAUSE_NS;
+            self.sweep_at = now + REJECT_PERIOD_NS;
             self.refused
-                .retain(|_, stranger| now <= stranger.lowest_at + GIVEN_UP_NS);
+                .retain(|_, state| now <= state.lowest_at + EXPIRY_NS);
         }
-        if self.refused.len() == MOST && !self.refused.contains_key(&(partition, producer)) {
+        if self.refused.len() == MAX_PRODUCERS && !self.refused.contains_key(&(partition, producer)) {
             return;
         }
-        let new = Stranger {
+        let new = UnknownProducer {
             lowest: sequence,
             lowest_at: now,
             since: now,
         };
-        let stranger = self.refused.entry((partition, producer)).or_insert(new);
-        if now > stranger.lowest_at + GIVEN_UP_NS {
-            *stranger = new;
-        } else if is_up_to(sequence, stranger.lowest) {
-            (stranger.lowest, stranger.lowest_at) = (sequence, now);
+        let state = self.refused.entry((partition, producer)).or_insert(new);
+        if now > state.lowest_at + EXPIRY_NS {
+            *state = new;
+        } else if is_up_to(sequence, state.lowest) {
+            (state.lowest, state.lowest_at) = (sequence, now);
         }
     }
 
     /// Whether the producer may start at this sequence if the partition does not know it.
     #[must_use]
     pub fn may_begin(&self, now: u64, partition: PartitionId, (producer, sequence): (i64, i32)) -> bool {
-        let stranger = self.refused.get(&(partition, producer));
+        let state = self.refused.get(&(partition, producer));
         canary::has(Canary::StrangersAtOnce)
-            || stranger.is_some_and(|stranger| {
-                stranger.lowest == sequence
-                    && now >= stranger.since + PAUSE_NS
-                    && now <= stranger.lowest_at + GIVEN_UP_NS
+            || state.is_some_and(|state| {
+                state.lowest == sequence
+                    && now >= state.since + REJECT_PERIOD_NS
+                    && now <= state.lowest_at + EXPIRY_NS
             })
     }
 }
@@ -85,8 +85,8 @@ mod tests {
     fn more_producers_than_are_tracked_all_get_their_turn() {
         let at = PartitionId::default();
         let mut strangers = Strangers::default();
-        let mut waiting: Vec<i64> = (0..MOST as i64 + 10).collect();
-        for now in (0..20).map(|second| second * PAUSE_NS) {
+        let mut waiting: Vec<i64> = (0..MAX_PRODUCERS as i64 + 10).collect();
+        for now in (0..20).map(|second| second * REJECT_PERIOD_NS) {
             waiting.retain(|id| !strangers.may_begin(now, at, (*id, 5)));
             waiting.iter().for_each(|id| strangers.refused(now, at, (*id, 5)));
         }
@@ -99,7 +99,7 @@ mod tests {
         let mut strangers = Strangers::default();
         strangers.refused(1, at, (7, 3));
         strangers.refused(2, at, (7, i32::MAX - 1));
-        assert!(strangers.may_begin(PAUSE_NS + 1, at, (7, i32::MAX - 1)));
-        assert!(!strangers.may_begin(PAUSE_NS + 1, at, (7, 3)));
+        assert!(strangers.may_begin(REJECT_PERIOD_NS + 1, at, (7, i32::MAX - 1)));
+        assert!(!strangers.may_begin(REJECT_PERIOD_NS + 1, at, (7, 3)));
     }
 }

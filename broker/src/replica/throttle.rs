@@ -10,7 +10,7 @@ const BURST_NS: u64 = 20_000_000;
 const PORTION_NS: u64 = 2_000_000;
 
 /// Smaller reads are not worth their overhead.
-const LEAST_PORTION: usize = 64 << 10;
+const MIN_PORTION_BYTES: usize = 64 << 10;
 
 /// A rate limiter in bytes per second. A rate of 0 is unlimited.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,7 +51,7 @@ impl Throttle {
     pub fn portion(&self) -> usize {
         match self.rate {
             0 => usize::MAX,
-            rate => ((u128::from(rate) * u128::from(PORTION_NS) / 1_000_000_000) as usize).max(LEAST_PORTION),
+            rate => ((u128::from(rate) * u128::from(PORTION_NS) / 1_000_000_000) as usize).max(MIN_PORTION_BYTES),
         }
     }
 

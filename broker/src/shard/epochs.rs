@@ -16,27 +16,27 @@ use crate::native::{EpochQuestion, FetchPartition, FetchedPartition};
 
 /// An operation that waits for old epochs.
 #[derive(Debug)]
-pub(super) enum Curious {
+pub(super) enum EpochLookupWaiter {
     /// The divergence check of a follower's fetch, on the leader.
-    Follower { session: u64, asked: FetchPartition },
+    Follower { session: u64, requested: FetchPartition },
     /// The divergence check of a consumer's fetch.
     Consumer {
         task: Box<FetchTask>,
         parts: Vec<(u32, FetchPartition)>,
     },
     /// A follower that got a divergence and needs the local end of the diverging epoch.
-    Parted {
+    Diverged {
         from: u32,
-        answer: Box<FetchedPartition<BufSlice>>,
+        response: Box<FetchedPartition<BufSlice>>,
     },
     /// A follower that needs the epoch of its last record for its next fetch.
-    Asking,
+    NextFetch,
     /// A log end report for the controller.
     Controller,
     /// A client's EpochEnd request, with the partitions whose lookup has failed.
     Client {
         call: CallRef,
-        questions: Vec<(u32, EpochQuestion)>,
+        lookups: Vec<(u32, EpochQuestion)>,
         failed: Vec<(PartitionId, WireError)>,
     },
 }
@@ -47,10 +47,10 @@ impl Shard {
         now: Now,
         id: PartitionId,
         of: EpochOf,
-        who: Curious,
+        waiter: EpochLookupWaiter,
         out: &mut Outbox,
     ) -> u64 {
-        let token = self.store_calls.insert(StoreCall::Epochs(who));
+        let token = self.store_calls.insert(StoreCall::Epochs(waiter));
         self.store.read_epochs(now, token, id, of, &mut out.disk);
         token
     }
@@ -63,33 +63,33 @@ impl Shard {
         result: Result<(), ReadError>,
         out: &mut Outbox,
     ) {
-        let Some(StoreCall::Epochs(who)) = self.store_calls.remove(token) else {
+        let Some(StoreCall::Epochs(waiter)) = self.store_calls.remove(token) else {
             return;
         };
         let is_busy = result == Err(ReadError::Busy);
         let result = result.map_err(|error| WireError::from(&error));
-        match (who, result) {
+        match (waiter, result) {
             // The controller repeats its request.
-            (Curious::Controller, _) if is_busy => {}
-            (Curious::Controller, _) => self.on_end_read(id, out),
-            (Curious::Follower { session, asked }, result) => {
-                self.on_comparable(now, token, session, &asked, result, out);
+            (EpochLookupWaiter::Controller, _) if is_busy => {}
+            (EpochLookupWaiter::Controller, _) => self.on_end_read(id, out),
+            (EpochLookupWaiter::Follower { session, requested }, result) => {
+                self.on_follower_epochs_read(now, token, session, &requested, result, out);
             }
-            (Curious::Consumer { task, parts }, result) => self.resume_fetch(now, *task, parts, result, out),
-            (Curious::Parted { from, answer }, Ok(())) => self.on_fetched(now, from, *answer, out),
-            (Curious::Asking, Ok(())) => self.ask(id),
+            (EpochLookupWaiter::Consumer { task, parts }, result) => self.resume_fetch(now, *task, parts, result, out),
+            (EpochLookupWaiter::Diverged { from, response }, Ok(())) => self.on_fetched(now, from, *response, out),
+            (EpochLookupWaiter::NextFetch, Ok(())) => self.queue_fetch(id),
             // Retry later: the damage may be repaired by then.
-            (Curious::Parted { .. } | Curious::Asking, Err(_)) => self.ask_later(now, id),
+            (EpochLookupWaiter::Diverged { .. } | EpochLookupWaiter::NextFetch, Err(_)) => self.fetch_later(now, id),
             (
-                Curious::Client {
+                EpochLookupWaiter::Client {
                     call,
-                    questions,
+                    lookups,
                     mut failed,
                 },
                 result,
             ) => {
                 failed.extend(result.err().map(|error| (id, error)));
-                self.answer_epoch_ends(now, call, questions, failed, out);
+                self.answer_epoch_ends(now, call, lookups, failed, out);
             }
         }
     }

@@ -19,10 +19,10 @@ use ringfence_engine::scheduler::IoClass;
 use ringfence_engine::store::{ReadBytes, ReadRequest};
 use ringfence_engine::types::{Now, Offset, PartitionId};
 
-use super::epochs::Curious;
+use super::epochs::EpochLookupWaiter;
 use super::fetch::FetchPart;
-use super::follow::WORDS_PER_LAG;
-use super::{Life, Shard, StoreCall};
+use super::follow::FETCHES_PER_LAG;
+use super::{RunState, Shard, StoreCall};
 use crate::error::WireError;
 use crate::event::Outbox;
 use crate::native::{Ack, FetchPartition, FetchedPartition};
@@ -33,11 +33,11 @@ use crate::replica::log_start::{REPORT_EPOCH, is_copied_whole};
 use crate::replica::throttle::Throttle;
 
 /// Maximum pending requests per session. One more completes the oldest, so that the follower can send another.
-const PLACES: usize = 2;
+const MAX_PENDING_REQUESTS: usize = 2;
 
 /// A follower's fetch request that has no response yet.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct PendingRequest {
     /// The frontend's call id, on this shard.
     pub(super) call: u64,
     /// Monotonic time at which the response is sent even if it is empty.
@@ -48,73 +48,73 @@ pub(super) struct Place {
 
 /// A store read for a follower.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct FeedRead {
+pub(super) struct FollowerRead {
     session: u64,
     slot: u32,
     max_bytes: usize,
-    outside: bool,
+    outside_isr: bool,
     /// The log's `Horizon::purged` when the read began.
     purged: Offset,
 }
 
 /// Bytes that reads have returned or reserved.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Weight {
+struct BufferedBytes {
     all: usize,
     /// The share of replicas outside the ISR.
-    outside: usize,
+    outside_isr: usize,
 }
 
-impl Weight {
-    fn of(bytes: usize, outside: bool) -> Weight {
-        Weight {
+impl BufferedBytes {
+    fn of(bytes: usize, outside_isr: bool) -> BufferedBytes {
+        BufferedBytes {
             all: bytes,
-            outside: if outside { bytes } else { 0 },
+            outside_isr: if outside_isr { bytes } else { 0 },
         }
     }
 
-    fn add(&mut self, other: Weight) {
+    fn add(&mut self, other: BufferedBytes) {
         self.all += other.all;
-        self.outside += other.outside;
+        self.outside_isr += other.outside_isr;
     }
 
-    fn sub(&mut self, other: Weight) {
+    fn sub(&mut self, other: BufferedBytes) {
         self.all -= other.all;
-        self.outside -= other.outside;
+        self.outside_isr -= other.outside_isr;
     }
 }
 
-/// The state of a parked fetch. `Standing` (waiting for the partition to change) is the initial state, and follows an
-/// empty read or `Crowded`. `Held` and `Crowded` follow `Standing` or each other. `Reading` follows those three.
+/// The state of a parked fetch. `Parked` (waiting for the partition to change) is the initial state, and follows an
+/// empty read or `NoRoom`. `Throttled` and `NoRoom` follow `Parked` or each other. `Reading` follows those three.
 /// `Ready` follows any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum State {
-    Standing,
+enum FetchState {
+    Parked,
     /// Delayed by the throttle.
-    Held,
+    Throttled,
     /// The response has no room for its records.
-    Crowded,
+    NoRoom,
     /// A read with this store token is in flight.
     Reading(u64),
     Ready,
 }
 
 #[derive(Debug)]
-struct Question {
+struct ParkedFetch {
     part: FetchPart,
-    state: State,
+    state: FetchState,
     /// Its share of the session's buffered bytes.
-    weight: Weight,
+    buffered: BufferedBytes,
 }
 
 /// The fetch session of one follower connection.
 #[derive(Debug)]
-struct Feed {
-    asker: Asker,
+struct FollowerSession {
+    follower_id: Asker,
     heard_at: u64,
-    places: VecDeque<Place>,
+    requests: VecDeque<PendingRequest>,
     /// Parked fetches by partition slot.
-    questions: BTreeMap<u32, Question>,
+    fetches: BTreeMap<u32, ParkedFetch>,
     /// Slots in the order in which they became ready.
     ready: VecDeque<u32>,
     /// Fetches whose divergence check waits for old epochs, with the token of the store call.
@@ -124,8 +124,8 @@ struct Feed {
     /// Slots to check again because their partition changed.
     moved: Vec<u32>,
     /// Slots to check again, in order, when the response has room.
-    crowded: Vec<u32>,
-    weight: Weight,
+    no_room: Vec<u32>,
+    buffered: BufferedBytes,
     /// The follower reports its log starts; see [`crate::replica::log_start`].
     reports_starts: bool,
     /// See [`crate::replica::acceptance`].
@@ -134,19 +134,19 @@ struct Feed {
     closed: bool,
 }
 
-impl Feed {
-    fn new(asker: Asker) -> Feed {
-        Feed {
-            asker,
+impl FollowerSession {
+    fn new(follower_id: Asker) -> FollowerSession {
+        FollowerSession {
+            follower_id,
             heard_at: 0,
-            places: VecDeque::new(),
-            questions: BTreeMap::new(),
+            requests: VecDeque::new(),
+            fetches: BTreeMap::new(),
             comparing: BTreeMap::new(),
             ready: VecDeque::new(),
             refused: Vec::new(),
             moved: Vec::new(),
-            crowded: Vec::new(),
-            weight: Weight::default(),
+            no_room: Vec::new(),
+            buffered: BufferedBytes::default(),
             reports_starts: false,
             accepts_epochs: false,
             closed: false,
@@ -156,20 +156,20 @@ impl Feed {
     /// Drops a partition's parked fetch, which a new one replaces.
     fn forget(&mut self, partition: PartitionId, slot: u32) {
         self.comparing.remove(&partition);
-        if let Some(question) = self.questions.remove(&slot) {
-            self.weight.sub(question.weight);
-            if question.state == State::Ready {
+        if let Some(parked) = self.fetches.remove(&slot) {
+            self.buffered.sub(parked.buffered);
+            if parked.state == FetchState::Ready {
                 self.ready.retain(|other| *other != slot);
             }
         }
     }
 
     /// Returns how many bytes a read may return now, or `None` if the response has no room.
-    fn room(&self, part: &FetchPart, outside: bool) -> Option<usize> {
-        let most = self.places.back()?.max_bytes;
-        let left = most.saturating_sub(self.weight.all);
-        let left = match outside {
-            true => left.min((most / 2).saturating_sub(self.weight.outside)),
+    fn room(&self, part: &FetchPart, outside_isr: bool) -> Option<usize> {
+        let max_bytes = self.requests.back()?.max_bytes;
+        let left = max_bytes.saturating_sub(self.buffered.all);
+        let left = match outside_isr {
+            true => left.min((max_bytes / 2).saturating_sub(self.buffered.outside_isr)),
             false => left,
         };
         (left > 0).then_some(left.min(part.max_bytes).max(1))
@@ -178,10 +178,10 @@ impl Feed {
     fn is_due(&self, now: Now) -> bool {
         let something = !self.ready.is_empty() || !self.refused.is_empty();
         let late = self
-            .places
+            .requests
             .front()
-            .is_some_and(|place| place.deadline <= now.mono);
-        something || late || self.closed || self.places.len() > PLACES
+            .is_some_and(|pending| pending.deadline <= now.mono);
+        something || late || self.closed || self.requests.len() > MAX_PENDING_REQUESTS
     }
 
     /// Removes and returns the partitions of the next response.
@@ -191,13 +191,13 @@ impl Feed {
         while bytes <= max_bytes
             && let Some(slot) = self.ready.pop_front()
         {
-            if let Some(question) = self.questions.remove(&slot) {
-                self.weight.sub(question.weight);
-                bytes += question.weight.all;
-                parts.push(question.part);
+            if let Some(parked) = self.fetches.remove(&slot) {
+                self.buffered.sub(parked.buffered);
+                bytes += parked.buffered.all;
+                parts.push(parked.part);
             }
         }
-        if !self.places.is_empty() {
+        if !self.requests.is_empty() {
             self.make_room();
         }
         parts
@@ -205,11 +205,11 @@ impl Feed {
 
     /// Schedules another check of the fetches that had no room.
     fn make_room(&mut self) {
-        for slot in self.crowded.drain(..) {
-            if let Some(question) = self.questions.get_mut(&slot)
-                && question.state == State::Crowded
+        for slot in self.no_room.drain(..) {
+            if let Some(parked) = self.fetches.get_mut(&slot)
+                && parked.state == FetchState::NoRoom
             {
-                question.state = State::Standing;
+                parked.state = FetchState::Parked;
                 self.moved.push(slot);
             }
         }
@@ -223,146 +223,146 @@ pub(super) fn share_of(rate: u64, shards: u16) -> u64 {
 
 /// The follower fetch sessions of a shard.
 #[derive(Debug)]
-pub(super) struct Feeds {
-    by_session: BTreeMap<u64, Feed>,
+pub(super) struct FollowerSessions {
+    by_session: BTreeMap<u64, FollowerSession>,
     throttle: Throttle,
     /// The queue of throttled fetches, as (session, slot).
-    held: VecDeque<(u64, u32)>,
+    throttled: VecDeque<(u64, u32)>,
     /// (partition, trim task, part) of deletions that wait for the followers' log starts.
     pub(super) parked_trims: BTreeSet<(PartitionId, u64, u32)>,
 }
 
-impl Feeds {
+impl FollowerSessions {
     /// `rate` limits the bytes per second to replicas outside the ISR; 0 is unlimited.
-    pub(super) fn new(rate: u64) -> Feeds {
-        Feeds {
+    pub(super) fn new(rate: u64) -> FollowerSessions {
+        FollowerSessions {
             by_session: BTreeMap::new(),
             throttle: Throttle::new(rate),
-            held: VecDeque::new(),
+            throttled: VecDeque::new(),
             parked_trims: BTreeSet::new(),
         }
     }
 
     /// Monotonic time of the next request deadline or throttle release.
     pub(super) fn next_wake(&self) -> Option<u64> {
-        let places = self.by_session.values().filter_map(|feed| feed.places.front());
-        let held = (!self.held.is_empty()).then(|| self.throttle.opens_at());
-        places.map(|place| place.deadline).chain(held).min()
+        let requests = self.by_session.values().filter_map(|fetch_session| fetch_session.requests.front());
+        let throttled = (!self.throttled.is_empty()).then(|| self.throttle.opens_at());
+        requests.map(|pending| pending.deadline).chain(throttled).min()
     }
 
     /// Takes the (session, slot) of every fetch that needs another check.
     fn take_moved(&mut self) -> Vec<(u64, u32)> {
         let mut all = Vec::new();
-        for (session, feed) in &mut self.by_session {
-            all.extend(feed.moved.drain(..).map(|slot| (*session, slot)));
+        for (session, fetch_session) in &mut self.by_session {
+            all.extend(fetch_session.moved.drain(..).map(|slot| (*session, slot)));
         }
         all
     }
 
     /// Whether a fetch of a replica outside the ISR must queue for the throttle.
     fn must_wait(&self, now: Now) -> bool {
-        !self.held.is_empty() || !self.throttle.is_open(now.mono)
+        !self.throttled.is_empty() || !self.throttle.is_open(now.mono)
     }
 
     /// Dequeues the next throttled fetch, if the throttle is open.
     fn release(&mut self, now: Now) -> Option<(u64, u32)> {
         match self.throttle.is_open(now.mono) {
-            true => self.held.pop_front(),
+            true => self.throttled.pop_front(),
             false => None,
         }
     }
 
     /// Changes the state of a fetch that has no read in flight.
-    fn enter(&mut self, session: u64, slot: u32, state: State) {
-        let Some(feed) = self.by_session.get_mut(&session) else {
+    fn enter(&mut self, session: u64, slot: u32, state: FetchState) {
+        let Some(fetch_session) = self.by_session.get_mut(&session) else {
             return;
         };
-        let Some(question) = feed.questions.get_mut(&slot) else {
+        let Some(parked) = fetch_session.fetches.get_mut(&slot) else {
             return;
         };
-        let before = std::mem::replace(&mut question.state, state);
+        let before = std::mem::replace(&mut parked.state, state);
         match state {
-            State::Ready if before != State::Ready => feed.ready.push_back(slot),
-            State::Held if before != State::Held => self.held.push_back((session, slot)),
-            State::Crowded if before != State::Crowded => feed.crowded.push(slot),
+            FetchState::Ready if before != FetchState::Ready => fetch_session.ready.push_back(slot),
+            FetchState::Throttled if before != FetchState::Throttled => self.throttled.push_back((session, slot)),
+            FetchState::NoRoom if before != FetchState::NoRoom => fetch_session.no_room.push(slot),
             _ => {}
         }
     }
 
-    fn begin_read(&mut self, now: Now, read: FeedRead, token: u64) {
-        if read.outside {
+    fn begin_read(&mut self, now: Now, read: FollowerRead, token: u64) {
+        if read.outside_isr {
             self.throttle.spend(now.mono, read.max_bytes);
         }
-        if let Some(feed) = self.by_session.get_mut(&read.session)
-            && let Some(question) = feed.questions.get_mut(&read.slot)
+        if let Some(fetch_session) = self.by_session.get_mut(&read.session)
+            && let Some(parked) = fetch_session.fetches.get_mut(&read.slot)
         {
-            question.state = State::Reading(token);
-            question.weight = Weight::of(read.max_bytes, read.outside);
-            feed.weight.add(question.weight);
+            parked.state = FetchState::Reading(token);
+            parked.buffered = BufferedBytes::of(read.max_bytes, read.outside_isr);
+            fetch_session.buffered.add(parked.buffered);
         }
     }
 
     /// Schedules a check of every fetch that is parked on this partition.
     pub(super) fn moved(&mut self, slot: u32) {
-        for feed in self.by_session.values_mut() {
-            if feed.questions.contains_key(&slot) {
-                feed.moved.push(slot);
+        for fetch_session in self.by_session.values_mut() {
+            if fetch_session.fetches.contains_key(&slot) {
+                fetch_session.moved.push(slot);
             }
         }
     }
 
     /// Marks a session whose connection has closed.
     pub(super) fn close(&mut self, session: u64) {
-        if let Some(feed) = self.by_session.get_mut(&session) {
-            feed.closed = true;
+        if let Some(fetch_session) = self.by_session.get_mut(&session) {
+            fetch_session.closed = true;
         }
     }
 
     /// The time of the follower's last request, if its session still exists.
-    pub(super) fn heard_at(&self, asker: Asker) -> Option<u64> {
-        self.by_session.get(&asker.session).map(|feed| feed.heard_at)
+    pub(super) fn heard_at(&self, follower_id: Asker) -> Option<u64> {
+        self.by_session.get(&follower_id.session).map(|fetch_session| fetch_session.heard_at)
     }
 
     /// Records activity on the follower's session.
-    pub(super) fn heard(&mut self, now: Now, asker: Asker) {
-        if let Some(feed) = self.by_session.get_mut(&asker.session) {
-            feed.heard_at = now.mono;
+    pub(super) fn heard(&mut self, now: Now, follower_id: Asker) {
+        if let Some(fetch_session) = self.by_session.get_mut(&follower_id.session) {
+            fetch_session.heard_at = now.mono;
         }
     }
 }
 
 impl Shard {
     /// Handles a follower's fetch request.
-    pub(super) fn begin_feed(
+    pub(super) fn on_follower_fetch(
         &mut self,
         now: Now,
-        asker: Asker,
-        mut place: Place,
-        asked: &[FetchPartition],
+        follower_id: Asker,
+        mut pending: PendingRequest,
+        requested: &[FetchPartition],
         out: &mut Outbox,
     ) {
-        let feed = self.feeds.by_session.entry(asker.session);
-        let feed = feed.or_insert_with(|| Feed::new(asker));
-        feed.heard_at = now.mono;
+        let fetch_session = self.follower_sessions.by_session.entry(follower_id.session);
+        let fetch_session = fetch_session.or_insert_with(|| FollowerSession::new(follower_id));
+        fetch_session.heard_at = now.mono;
         // The follower derived its wait from its own `replica.lag.time.max.ms`, but the leader's value decides ISR
         // membership.
-        place.deadline = place
+        pending.deadline = pending
             .deadline
-            .min(now.after_ms(self.limits.replica_lag_ms / WORDS_PER_LAG));
-        feed.places.push_back(place);
-        feed.make_room();
-        for asked in asked {
-            self.take_question(now, asker, asked, out);
+            .min(now.after_ms(self.limits.replica_lag_ms / FETCHES_PER_LAG));
+        fetch_session.requests.push_back(pending);
+        fetch_session.make_room();
+        for requested in requested {
+            self.register_fetch(now, follower_id, requested, out);
         }
     }
 
     /// Handles a `FetchAck`: the follower's synced offsets, log start reports or capability announcements.
-    pub(super) fn on_acks(&mut self, now: Now, asker: Asker, acks: Vec<Ack>, out: &mut Outbox) {
+    pub(super) fn on_acks(&mut self, now: Now, follower_id: Asker, acks: Vec<Ack>, out: &mut Outbox) {
         if acks.is_empty() || acks == [ANNOUNCEMENT] {
-            let feed = self.feeds.by_session.entry(asker.session);
-            let feed = feed.or_insert_with(|| Feed::new(asker));
-            feed.reports_starts = true;
-            feed.accepts_epochs |= !acks.is_empty();
+            let fetch_session = self.follower_sessions.by_session.entry(follower_id.session);
+            let fetch_session = fetch_session.or_insert_with(|| FollowerSession::new(follower_id));
+            fetch_session.reports_starts = true;
+            fetch_session.accepts_epochs |= !acks.is_empty();
         }
         for ack in acks {
             let Some(state) = self.partitions.get_mut(&ack.partition) else {
@@ -373,86 +373,86 @@ impl Shard {
                 continue;
             };
             if ack.epoch == REPORT_EPOCH {
-                leader.log_starts.reported(asker, ack.durable_end);
-                self.feeds.moved(slot);
+                leader.log_starts.reported(follower_id, ack.durable_end);
+                self.follower_sessions.moved(slot);
                 self.wake_trims(now, ack.partition, out);
-            } else if leader.acked(now.mono, asker, ack.epoch, ack.durable_end) {
+            } else if leader.acked(now.mono, follower_id, ack.epoch, ack.durable_end) {
                 self.advanced(now, ack.partition, true, out);
             }
         }
     }
 
     /// Checks a partition's fetch for divergence, then parks it, rejects it, or waits for old epochs.
-    fn take_question(&mut self, now: Now, asker: Asker, asked: &FetchPartition, out: &mut Outbox) {
-        if let Some(feed) = self.feeds.by_session.get_mut(&asker.session)
-            && let Some(state) = self.partitions.get(&asked.partition)
+    fn register_fetch(&mut self, now: Now, follower_id: Asker, requested: &FetchPartition, out: &mut Outbox) {
+        if let Some(fetch_session) = self.follower_sessions.by_session.get_mut(&follower_id.session)
+            && let Some(state) = self.partitions.get(&requested.partition)
         {
-            feed.forget(asked.partition, state.slot());
+            fetch_session.forget(requested.partition, state.slot());
         }
-        let part = match self.fetch_part(0, asked) {
+        let part = match self.fetch_part(0, requested) {
             Ok(part) => part,
             Err(of) => {
-                let who = Curious::Follower {
-                    session: asker.session,
-                    asked: asked.clone(),
+                let waiter = EpochLookupWaiter::Follower {
+                    session: follower_id.session,
+                    requested: requested.clone(),
                 };
-                let token = self.read_epochs(now, asked.partition, of, who, out);
-                if let Some(feed) = self.feeds.by_session.get_mut(&asker.session) {
-                    feed.comparing.insert(asked.partition, token);
+                let token = self.read_epochs(now, requested.partition, of, waiter, out);
+                if let Some(fetch_session) = self.follower_sessions.by_session.get_mut(&follower_id.session) {
+                    fetch_session.comparing.insert(requested.partition, token);
                 }
                 return;
             }
         };
-        let feed = self.feeds.by_session.get(&asker.session);
+        let fetch_session = self.follower_sessions.by_session.get(&follower_id.session);
         let mut acceptance = Acceptance::Durable;
-        let state = self.partitions.get_mut(&asked.partition);
+        let state = self.partitions.get_mut(&requested.partition);
         if let Some(leader) = state.and_then(|state| state.leader_mut()) {
-            leader.log_starts.fetched(asker, asked.offset);
-            if feed.is_some_and(|feed| feed.accepts_epochs) {
-                acceptance = leader.acceptance(asked);
+            leader.log_starts.fetched(follower_id, requested.offset);
+            if fetch_session.is_some_and(|fetch_session| fetch_session.accepts_epochs) {
+                acceptance = leader.acceptance(requested);
             }
         }
-        self.note_follower(now, asker, &part, acceptance, out);
-        let Some(feed) = self.feeds.by_session.get_mut(&asker.session) else {
+        self.note_follower(now, follower_id, &part, acceptance, out);
+        let Some(fetch_session) = self.follower_sessions.by_session.get_mut(&follower_id.session) else {
             return;
         };
         let Some(slot) = part.slot else {
-            feed.refused.push(part);
+            fetch_session.refused.push(part);
             return;
         };
-        let question = Question {
+        let parked = ParkedFetch {
             part,
-            state: State::Standing,
-            weight: Weight::default(),
+            state: FetchState::Parked,
+            buffered: BufferedBytes::default(),
         };
-        feed.questions.insert(slot, question);
-        feed.moved.push(slot);
+        fetch_session.fetches.insert(slot, parked);
+        fetch_session.moved.push(slot);
     }
 
     /// Resumes a fetch after the store has read, or failed to read, the epochs for its divergence check.
-    pub(super) fn on_comparable(
+    pub(super) fn on_follower_epochs_read(
         &mut self,
         now: Now,
         token: u64,
         session: u64,
-        asked: &FetchPartition,
+        requested: &FetchPartition,
         result: Result<(), WireError>,
         out: &mut Outbox,
     ) {
-        let Some(feed) = self.feeds.by_session.get_mut(&session) else {
+        let Some(fetch_session) = self.follower_sessions.by_session.get_mut(&session) else {
             return;
         };
         // A newer fetch may have replaced this one.
-        if feed.comparing.get(&asked.partition) != Some(&token) {
+        if fetch_session.comparing.get(&requested.partition) != Some(&token) {
             return;
         }
-        feed.comparing.remove(&asked.partition);
+        fetch_session.comparing.remove(&requested.partition);
         match result {
             Ok(()) => {
-                let asker = feed.asker;
-                self.take_question(now, asker, asked, out);
+                let follower_id = fetch_session.follower_id;
+                self.register_fetch(now, follower_id, requested, out);
             }
-            Err(error) => feed.refused.push(FetchPart::failed(asked, error)),
+            Err(error) => fetch_session.refused.push(FetchPart::failed(requested, error)),
         }
     }
 
@@ -465,7 +465,7 @@ impl Shard {
             self.limits.catch_up_rate
         };
         let shards = if rate > 0 { self.throttled_shards() } else { 1 };
-        self.feeds.throttle.change(share_of(rate, shards));
+        self.follower_sessions.throttle.change(share_of(rate, shards));
     }
 
     /// Divides the node's rate again, because other shards may have started or finished serving catch-up reads.
@@ -498,20 +498,20 @@ impl Shard {
     }
 
     /// Starts reads for followers and sends the responses that are due. Called at the end of each loop turn.
-    pub(super) fn pump_feeds(&mut self, now: Now, out: &mut Outbox) {
+    pub(super) fn pump_follower_sessions(&mut self, now: Now, out: &mut Outbox) {
         loop {
-            let moved = self.feeds.take_moved();
+            let moved = self.follower_sessions.take_moved();
             let mut busy = !moved.is_empty();
             for (session, slot) in moved {
-                self.look(now, (session, slot), false, out);
+                self.check_fetch(now, (session, slot), false, out);
             }
-            while let Some(released) = self.feeds.release(now) {
-                self.look(now, released, true, out);
+            while let Some(released) = self.follower_sessions.release(now) {
+                self.check_fetch(now, released, true, out);
             }
             self.pump(now, out);
-            let sessions: Vec<u64> = self.feeds.by_session.keys().copied().collect();
+            let sessions: Vec<u64> = self.follower_sessions.by_session.keys().copied().collect();
             for session in sessions {
-                while self.answer_feed(now, session, out) {
+                while self.respond_if_due(now, session, out) {
                     busy = true;
                 }
             }
@@ -523,74 +523,74 @@ impl Shard {
 
     /// Checks a parked fetch: starts a read if there are records, or marks it ready if there is anything else to
     /// report. `released` means that it has already waited for the throttle.
-    fn look(&mut self, now: Now, (session, slot): (u64, u32), released: bool, out: &mut Outbox) {
-        let Some(feed) = self.feeds.by_session.get(&session) else {
+    fn check_fetch(&mut self, now: Now, (session, slot): (u64, u32), released: bool, out: &mut Outbox) {
+        let Some(fetch_session) = self.follower_sessions.by_session.get(&session) else {
             return;
         };
         let waits =
-            |question: &&Question| matches!(question.state, State::Standing | State::Held | State::Crowded);
-        let Some(question) = feed.questions.get(&slot).filter(waits) else {
+            |parked: &&ParkedFetch| matches!(parked.state, FetchState::Parked | FetchState::Throttled | FetchState::NoRoom);
+        let Some(parked) = fetch_session.fetches.get(&slot).filter(waits) else {
             return;
         };
-        let (asker, part) = (feed.asker, &question.part);
+        let (follower_id, part) = (fetch_session.follower_id, &parked.part);
         let leader = self.leading(part.partition, part.epoch);
         let Some(leader) = leader.ok().and_then(|state| state.leader()) else {
             // The response will carry the error.
-            return self.feeds.enter(session, slot, State::Ready);
+            return self.follower_sessions.enter(session, slot, FetchState::Ready);
         };
-        let limit = match leader.has_replica(asker) {
+        let limit = match leader.has_replica(follower_id) {
             // Followers get records as soon as they are accepted, so they sync in parallel with the leader.
             true => leader.accepted_end(),
             false => leader.high_watermark(),
         };
         if limit <= part.next {
             let view = self.store.view(part.partition);
-            let moved = view.is_some_and(|view| view.log_start > leader.log_starts.of(asker.node));
-            if (moved && leader.has_replica(asker)) || leader.has_news(asker) {
-                self.feeds.enter(session, slot, State::Ready);
+            let moved = view.is_some_and(|view| view.log_start > leader.log_starts.of(follower_id.node));
+            if (moved && leader.has_replica(follower_id)) || leader.has_news(follower_id) {
+                self.follower_sessions.enter(session, slot, FetchState::Ready);
             }
             return;
         }
-        let outside = !leader.waits_for(asker.node);
-        if outside && !released && self.feeds.must_wait(now) {
-            return self.feeds.enter(session, slot, State::Held);
+        let outside_isr = !leader.waits_for(follower_id.node);
+        if outside_isr && !released && self.follower_sessions.must_wait(now) {
+            return self.follower_sessions.enter(session, slot, FetchState::Throttled);
         }
         // While producers are active, catch-up reads are small: new records queue behind them on this connection and at
         // the follower.
         let piece = self
             .store
             .background_bytes()
-            .filter(|_| outside)
+            .filter(|_| outside_isr)
             .unwrap_or(usize::MAX);
-        let room = feed
-            .room(part, outside)
-            .filter(|_| feed.weight.outside < piece / 2);
+        let room = fetch_session
+            .room(part, outside_isr)
+            .filter(|_| fetch_session.buffered.outside_isr < piece / 2);
         let Some(room) = room.map(|room| room.min(piece)) else {
-            return self.feeds.enter(session, slot, State::Crowded);
+            return self.follower_sessions.enter(session, slot, FetchState::NoRoom);
         };
         // Reserve only the expected size. Otherwise, with one new record on each of 1,000 partitions, a response would
         // have room for eight partitions, and the follower would write its journal once per eight.
         let max_bytes = room.min(self.expected_bytes(part.partition, part.next, limit));
-        let max_bytes = match outside {
-            true => max_bytes.min(self.feeds.throttle.portion()),
+        let max_bytes = match outside_isr {
+            true => max_bytes.min(self.follower_sessions.throttle.portion()),
             false => max_bytes,
         };
-        let read = FeedRead {
+        let read = FollowerRead {
             session,
             slot,
             max_bytes,
-            outside,
+            outside_isr,
             purged: self.store.horizon(part.partition).purged,
         };
         let request = ReadRequest {
-            token: self.store_calls.insert(StoreCall::Feed(read)),
+            token: self.store_calls.insert(StoreCall::FollowerRead(read)),
             partition: part.partition,
             offset: part.next,
             limit,
             max_bytes,
         };
-        self.feeds.begin_read(now, read, request.token);
-        let class = if outside {
+        self.follower_sessions.begin_read(now, read, request.token);
+        let class = if outside_isr {
             IoClass::CatchUp
         } else {
             IoClass::Journal
@@ -599,80 +599,80 @@ impl Shard {
     }
 
     /// Handles a completed read for a follower.
-    pub(super) fn on_fed(
+    pub(super) fn on_follower_read(
         &mut self,
         now: Now,
         token: u64,
-        read: FeedRead,
+        read: FollowerRead,
         result: Result<ReadBytes, ReadError>,
     ) {
         let pieces = result.as_ref().map_or(&[][..], |read| &read.batches);
         let bytes: usize = pieces.iter().map(|piece| piece.len()).sum();
-        if read.outside {
-            self.feeds.throttle.give_back(read.max_bytes);
-            self.feeds.throttle.spend(now.mono, bytes);
+        if read.outside_isr {
+            self.follower_sessions.throttle.give_back(read.max_bytes);
+            self.follower_sessions.throttle.spend(now.mono, bytes);
             self.stats.catch_up_bytes.add(bytes as u64);
         }
-        let Some(feed) = self.feeds.by_session.get_mut(&read.session) else {
+        let Some(fetch_session) = self.follower_sessions.by_session.get_mut(&read.session) else {
             return;
         };
-        let asked = |question: &&mut Question| question.state == State::Reading(token);
-        let Some(question) = feed.questions.get_mut(&read.slot).filter(asked) else {
+        let requested = |parked: &&mut ParkedFetch| parked.state == FetchState::Reading(token);
+        let Some(parked) = fetch_session.fetches.get_mut(&read.slot).filter(requested) else {
             return;
         };
-        feed.weight.sub(question.weight);
-        question.weight = Weight::of(bytes, read.outside);
-        feed.weight.add(question.weight);
+        fetch_session.buffered.sub(parked.buffered);
+        parked.buffered = BufferedBytes::of(bytes, read.outside_isr);
+        fetch_session.buffered.add(parked.buffered);
         // After an empty read the fetch stays parked until the partition changes.
-        question.state = State::Standing;
-        let horizon = self.store.horizon(question.part.partition);
-        let state = self.partitions.get(&question.part.partition);
+        parked.state = FetchState::Parked;
+        let horizon = self.store.horizon(parked.part.partition);
+        let state = self.partitions.get(&parked.part.partition);
         let leader = state.and_then(|state| state.leader());
         match result {
             // Send the high watermark first; the next fetch gets the error. A follower ignores the high watermark of an
             // error response, and serves repair reads only below its own.
-            Err(_) if leader.is_some_and(|leader| leader.owes_high_watermark(feed.asker)) => {}
-            Err(error) => question.part.error = Some(WireError::from(&error)),
+            Err(_) if leader.is_some_and(|leader| leader.owes_high_watermark(fetch_session.follower_id)) => {}
+            Err(error) => parked.part.error = Some(WireError::from(&error)),
             Ok(_) if bytes == 0 => return,
             // Read again: the batches may hold records whose tombstones have since been purged.
-            Ok(_) if horizon.purged != read.purged => return feed.moved.push(read.slot),
+            Ok(_) if horizon.purged != read.purged => return fetch_session.moved.push(read.slot),
             Ok(read) => {
-                question.part.horizon = horizon;
-                question.part.next = read.next;
-                question.part.records = read.batches;
+                parked.part.horizon = horizon;
+                parked.part.next = read.next;
+                parked.part.records = read.batches;
             }
         }
-        self.feeds.enter(read.session, read.slot, State::Ready);
+        self.follower_sessions.enter(read.session, read.slot, FetchState::Ready);
     }
 
     /// Responds to a session's oldest request if it is due. Returns whether a response was sent.
-    fn answer_feed(&mut self, now: Now, session: u64, out: &mut Outbox) -> bool {
-        let stopping = self.life != Life::Running;
-        let Some(feed) = self.feeds.by_session.get_mut(&session) else {
+    fn respond_if_due(&mut self, now: Now, session: u64, out: &mut Outbox) -> bool {
+        let stopping = self.run_state != RunState::Running;
+        let Some(fetch_session) = self.follower_sessions.by_session.get_mut(&session) else {
             return false;
         };
-        if !stopping && !feed.is_due(now) {
+        if !stopping && !fetch_session.is_due(now) {
             return false;
         }
-        let Some(place) = feed.places.pop_front() else {
-            if feed.closed {
-                self.feeds.by_session.remove(&session);
+        let Some(pending) = fetch_session.requests.pop_front() else {
+            if fetch_session.closed {
+                self.follower_sessions.by_session.remove(&session);
             }
             return false;
         };
-        let (asker, parts) = (feed.asker, feed.take_ready(place.max_bytes));
-        let answers = parts
+        let (follower_id, parts) = (fetch_session.follower_id, fetch_session.take_ready(pending.max_bytes));
+        let responses = parts
             .into_iter()
-            .map(|part| self.feed_part(asker, part))
+            .map(|part| self.response_part(follower_id, part))
             .collect();
         self.with_frontend(now, out, |frontend, cx| {
-            frontend.respond_to_follower(cx, place.call, answers);
+            frontend.respond_to_follower(cx, pending.call, responses);
         });
         true
     }
 
     /// Records how a response changes the follower's log start.
-    fn note_shipped_start(&mut self, asker: Asker, part: &FetchPart) {
+    fn note_shipped_start(&mut self, follower_id: Asker, part: &FetchPart) {
         let state = self.partitions.get_mut(&part.partition);
         let Some(leader) = state.and_then(|state| state.leader_mut()) else {
             return;
@@ -680,18 +680,18 @@ impl Shard {
         let first = part.records.first().and_then(|piece| batch::peek(piece));
         let first = first.filter(is_copied_whole);
         let base = first.map_or(part.next, |header| header.base_offset);
-        leader.log_starts.shipped(asker, base);
-        let feed = self.feeds.by_session.get(&asker.session);
-        if feed.is_some_and(|feed| !feed.reports_starts)
+        leader.log_starts.shipped(follower_id, base);
+        let fetch_session = self.follower_sessions.by_session.get(&follower_id.session);
+        if fetch_session.is_some_and(|fetch_session| !fetch_session.reports_starts)
             && let Some(view) = self.store.view(part.partition)
             && view.log_start <= base
         {
-            leader.log_starts.implied(asker, view.log_start);
+            leader.log_starts.implied(follower_id, view.log_start);
         }
     }
 
     /// Builds one partition of a response. Checks leadership again, because it may have changed since the read.
-    fn feed_part(&mut self, asker: Asker, mut part: FetchPart) -> FetchedPartition<BufSlice> {
+    fn response_part(&mut self, follower_id: Asker, mut part: FetchPart) -> FetchedPartition<BufSlice> {
         if part.slot.is_some() {
             if let Err(error) = self.leading(part.partition, part.epoch) {
                 part.error = Some(error);
@@ -699,8 +699,8 @@ impl Shard {
             let state = self.partitions.get_mut(&part.partition);
             match state.and_then(|state| state.leader_mut()) {
                 Some(leader) if part.error.is_none() => {
-                    leader.shipped(asker, part.next);
-                    self.note_shipped_start(asker, &part);
+                    leader.shipped(follower_id, part.next);
+                    self.note_shipped_start(follower_id, &part);
                 }
                 _ => part.records.clear(),
             }
@@ -723,12 +723,12 @@ mod tests {
     /// While the follower is frozen, every append checks its parked fetch again.
     #[test]
     fn a_question_without_room_is_remembered_once() {
-        let asker = Asker {
+        let follower_id = Asker {
             node: 2,
             generation: 1,
             session: 9,
         };
-        let asked = FetchPartition {
+        let requested = FetchPartition {
             partition: PartitionId::default(),
             epoch: None,
             offset: Offset(0),
@@ -736,26 +736,26 @@ mod tests {
             last_fetched_epoch: None,
             durable_end: None,
         };
-        let mut feed = Feed::new(asker);
+        let mut fetch_session = FollowerSession::new(follower_id);
         for slot in [3, 1] {
-            let question = Question {
-                part: FetchPart::failed(&asked, WireError::OffsetOutOfRange),
-                state: State::Standing,
-                weight: Weight::default(),
+            let parked = ParkedFetch {
+                part: FetchPart::failed(&requested, WireError::OffsetOutOfRange),
+                state: FetchState::Parked,
+                buffered: BufferedBytes::default(),
             };
-            feed.questions.insert(slot, question);
+            fetch_session.fetches.insert(slot, parked);
         }
-        let mut feeds = Feeds::new(0);
-        feeds.by_session.insert(9, feed);
+        let mut follower_sessions = FollowerSessions::new(0);
+        follower_sessions.by_session.insert(9, fetch_session);
         for _ in 0..100 {
-            feeds.enter(9, 3, State::Crowded);
-            feeds.enter(9, 1, State::Crowded);
+            follower_sessions.enter(9, 3, FetchState::NoRoom);
+            follower_sessions.enter(9, 1, FetchState::NoRoom);
         }
-        let feed = feeds.by_session.get_mut(&9).unwrap();
-        assert_eq!(feed.crowded, [3, 1]);
-        feed.make_room();
-        assert_eq!((&feed.crowded[..], &feed.moved[..]), (&[][..], &[3, 1][..]));
-        feeds.enter(9, 3, State::Crowded);
-        assert_eq!(feeds.by_session[&9].crowded, [3]);
+        let fetch_session = follower_sessions.by_session.get_mut(&9).unwrap();
+        assert_eq!(fetch_session.no_room, [3, 1]);
+        fetch_session.make_room();
+        assert_eq!((&fetch_session.no_room[..], &fetch_session.moved[..]), (&[][..], &[3, 1][..]));
+        follower_sessions.enter(9, 3, FetchState::NoRoom);
+        assert_eq!(follower_sessions.by_session[&9].no_room, [3]);
     }
 }

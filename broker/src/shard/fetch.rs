@@ -13,7 +13,7 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::store::{ReadBytes, ReadRequest, Unread};
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 
-use super::epochs::Curious;
+use super::epochs::EpochLookupWaiter;
 use super::{Shard, StoreCall, Task};
 use crate::canary::{self, Canary};
 use crate::error::WireError;
@@ -24,9 +24,9 @@ use crate::replica::acceptance::Acceptance;
 use crate::replica::leader::{Asker, divergence};
 
 /// A fetch that already has records starts no read with less memory available than this.
-const LEAST_READ: usize = 64 << 10;
+const MIN_READ_BYTES: usize = 64 << 10;
 /// Minimum interval between the scrubs that read errors trigger on a partition.
-const LOOKED_AT_MS: i64 = 60_000;
+const MIN_SCRUB_INTERVAL_MS: i64 = 60_000;
 
 /// The partitions of one fetch request that this shard owns.
 #[derive(Debug)]
@@ -64,9 +64,9 @@ pub(super) struct FetchPart {
     got: usize,
     /// The expected size of the read in flight, and its hard limit.
     reserved: usize,
-    most: usize,
+    hard_limit: usize,
     /// Do not read again until the partition changes.
-    rest: bool,
+    skip_reads: bool,
     pub(super) error: Option<WireError>,
     diverging: Option<(LeaderEpoch, Offset)>,
     pub(super) records: Vec<BufSlice>,
@@ -75,19 +75,19 @@ pub(super) struct FetchPart {
 }
 
 impl FetchPart {
-    fn new(index: u32, asked: &FetchPartition) -> FetchPart {
+    fn new(index: u32, requested: &FetchPartition) -> FetchPart {
         FetchPart {
             index,
-            partition: asked.partition,
-            epoch: asked.epoch,
+            partition: requested.partition,
+            epoch: requested.epoch,
             slot: None,
-            next: asked.offset,
-            durable_end: asked.durable_end,
-            max_bytes: asked.max_bytes as usize,
+            next: requested.offset,
+            durable_end: requested.durable_end,
+            max_bytes: requested.max_bytes as usize,
             got: 0,
             reserved: 0,
-            most: 0,
-            rest: false,
+            hard_limit: 0,
+            skip_reads: false,
             error: None,
             diverging: None,
             records: Vec::new(),
@@ -140,10 +140,10 @@ impl FetchPart {
     }
 
     /// Creates a part that carries only an error.
-    pub(super) fn failed(asked: &FetchPartition, error: WireError) -> FetchPart {
+    pub(super) fn failed(requested: &FetchPartition, error: WireError) -> FetchPart {
         FetchPart {
             error: Some(error),
-            ..FetchPart::new(0, asked)
+            ..FetchPart::new(0, requested)
         }
     }
 }
@@ -201,12 +201,12 @@ impl Shard {
         parts: Vec<(u32, FetchPartition)>,
         out: &mut Outbox,
     ) {
-        for (index, asked) in &parts {
-            match self.fetch_part(*index, asked) {
+        for (index, requested) in &parts {
+            match self.fetch_part(*index, requested) {
                 Ok(part) => task.parts.push(part),
                 Err(of) => {
-                    let (id, task) = (asked.partition, Box::new(task));
-                    self.read_epochs(now, id, of, Curious::Consumer { task, parts }, out);
+                    let (id, task) = (requested.partition, Box::new(task));
+                    self.read_epochs(now, id, of, EpochLookupWaiter::Consumer { task, parts }, out);
                     return;
                 }
             }
@@ -218,12 +218,12 @@ impl Shard {
         self.deadlines.insert((deadline, key));
         self.pump_fetch(now, key, None, out);
         if self.fetches.len() > self.limits.max_fetches {
-            self.cut_a_wait(now, out);
+            self.complete_earliest_fetch(now, out);
         }
     }
 
     /// Completes the parked fetch with the earliest deadline. This bounds memory without rejecting the newest request.
-    fn cut_a_wait(&mut self, now: Now, out: &mut Outbox) {
+    fn complete_earliest_fetch(&mut self, now: Now, out: &mut Outbox) {
         let mut waits = self.deadlines.iter().map(|(_, key)| *key);
         let next = waits.find(|key| matches!(self.tasks.get(*key), Some(Task::Fetch(task)) if !task.hurry));
         if let Some(key) = next {
@@ -245,19 +245,19 @@ impl Shard {
         let Err(error) = result else {
             return self.begin_fetch(now, task, parts, out);
         };
-        let answer = |(index, asked): (u32, FetchPartition)| match self.fetch_part(index, &asked) {
+        let response = |(index, requested): (u32, FetchPartition)| match self.fetch_part(index, &requested) {
             Ok(part) => (index, self.fetched(part)),
-            Err(_) => (index, FetchedPartition::failed(asked.partition, error)),
+            Err(_) => (index, FetchedPartition::failed(requested.partition, error)),
         };
-        let answers = parts.into_iter().map(answer).collect();
-        self.finish(now, task.call, WorkResult::Fetch(answers), out);
+        let responses = parts.into_iter().map(response).collect();
+        self.finish(now, task.call, WorkResult::Fetch(responses), out);
     }
 
     /// Records a follower's progress. A fetch that failed validation or diverged is ignored.
     pub(super) fn note_follower(
         &mut self,
         now: Now,
-        asker: Asker,
+        follower_id: Asker,
         part: &FetchPart,
         acceptance: Acceptance,
         out: &mut Outbox,
@@ -269,7 +269,7 @@ impl Shard {
         let leader = leader.and_then(|state| state.leader_mut());
         let synced = part.durable_end.unwrap_or(Offset(0));
         let moved =
-            leader.is_some_and(|leader| leader.fetched_with(now.mono, asker, part.next, synced, acceptance));
+            leader.is_some_and(|leader| leader.fetched_with(now.mono, follower_id, part.next, synced, acceptance));
         if moved {
             self.advanced(now, part.partition, moved, out);
         }
@@ -277,20 +277,20 @@ impl Shard {
 
     /// Validates a partition's fetch: role, leader epoch, divergence, offset range. `Err` names the old epochs that
     /// must be read before the divergence check.
-    pub(super) fn fetch_part(&self, index: u32, asked: &FetchPartition) -> Result<FetchPart, EpochOf> {
-        let mut part = FetchPart::new(index, asked);
-        let slot = match self.leading(asked.partition, asked.epoch) {
+    pub(super) fn fetch_part(&self, index: u32, requested: &FetchPartition) -> Result<FetchPart, EpochOf> {
+        let mut part = FetchPart::new(index, requested);
+        let slot = match self.leading(requested.partition, requested.epoch) {
             Ok(state) => state.slot(),
             Err(error) => {
                 part.error = Some(error);
                 return Ok(part);
             }
         };
-        part.diverging = self.compare(asked)?;
+        part.diverging = self.compare(requested)?;
         if part.diverging.is_none() {
-            match self.store.view(asked.partition) {
+            match self.store.view(requested.partition) {
                 None => part.error = Some(WireError::UnknownTopicOrPartition),
-                Some(view) if asked.offset < view.log_start || asked.offset > view.log_end => {
+                Some(view) if requested.offset < view.log_start || requested.offset > view.log_end => {
                     part.error = Some(WireError::OffsetOutOfRange);
                 }
                 Some(_) => part.slot = Some(slot),
@@ -300,19 +300,19 @@ impl Shard {
     }
 
     /// Returns the diverging epoch and its end offset if the requester's log diverges from the local one.
-    fn compare(&self, asked: &FetchPartition) -> Result<Option<(LeaderEpoch, Offset)>, EpochOf> {
-        let view = self.store.view(asked.partition);
-        let (Some(last), Some(view)) = (asked.last_fetched_epoch, view) else {
+    fn compare(&self, requested: &FetchPartition) -> Result<Option<(LeaderEpoch, Offset)>, EpochOf> {
+        let view = self.store.view(requested.partition);
+        let (Some(last), Some(view)) = (requested.last_fetched_epoch, view) else {
             return Ok(None);
         };
-        if canary::has(Canary::RangeBeforeDivergence) && asked.offset > view.log_end {
+        if canary::has(Canary::RangeBeforeDivergence) && requested.offset > view.log_end {
             return Ok(None);
         }
-        // If this log has no epoch up to `last`, no record above its start is known to match.
-        let own = self.store.end_offset_for(asked.partition, last);
+        // If this log knows nothing about the epoch, no record is known to match.
+        let own = self.store.end_offset_for(requested.partition, last);
         let own = own.map_err(|Unread| EpochOf::End(last))?;
         let nothing = (last, view.log_start);
-        Ok(divergence(last, asked.offset, own.unwrap_or(nothing)))
+        Ok(divergence(last, requested.offset, own.unwrap_or(nothing)))
     }
 
     /// Starts the possible reads, then responds or parks. With `moved`, only the partition in that slot is checked.
@@ -346,7 +346,7 @@ impl Shard {
         };
         let Some(part) = task.parts.get(at) else { return };
         let Some(slot) = part.slot else { return };
-        if moved.is_some_and(|moved| moved != slot) || part.reserved > 0 || (part.rest && moved.is_none()) {
+        if moved.is_some_and(|moved| moved != slot) || part.reserved > 0 || (part.skip_reads && moved.is_none()) {
             return;
         }
         let (id, epoch, next, is_empty) = (part.partition, part.epoch, part.next, part.got == 0);
@@ -357,12 +357,12 @@ impl Shard {
         // Concurrent fetches can request far more than the available memory, so each read takes at most a quarter of
         // what is left. A fetch always gets its first batch, and then stops reading if memory is short.
         let room = self.limits.max_shard_bytes.saturating_sub(self.fetch_bytes) / 4;
-        if task.got + task.reserved > 0 && room < LEAST_READ {
+        if task.got + task.reserved > 0 && room < MIN_READ_BYTES {
             return;
         }
-        let most = max_bytes.min(room).max(1);
+        let hard_limit = max_bytes.min(room).max(1);
         // Reads in flight may return less than they reserved.
-        let may_get_more = task.reserved > 0 && most < part.max_bytes.saturating_sub(part.got);
+        let may_get_more = task.reserved > 0 && hard_limit < part.max_bytes.saturating_sub(part.got);
         let leader = match self.leading(id, epoch) {
             Ok(state) => state.leader(),
             Err(error) => {
@@ -371,7 +371,7 @@ impl Shard {
             }
         };
         let limit = leader.map_or(next, |leader| leader.high_watermark());
-        let overruled = leader.is_some_and(|leader| self.may_be_overruled(now, id, leader));
+        let overruled = leader.is_some_and(|leader| self.may_be_deposed_uncleanly(now, id, leader));
         if limit <= next || overruled {
             // A leader that may be deposed still serves committed records, but returns an error at the end of them.
             // Otherwise the consumer of a partitioned leader would get neither records nor an error, and never look for
@@ -382,10 +382,10 @@ impl Shard {
             return;
         }
         let expected = self.expected_bytes(id, next, limit);
-        if may_get_more && most < expected {
+        if may_get_more && hard_limit < expected {
             return;
         }
-        let max_bytes = most.min(expected);
+        let max_bytes = hard_limit.min(expected);
         let token = self.store_calls.insert(StoreCall::Read {
             task: key,
             part: at as u32,
@@ -398,8 +398,8 @@ impl Shard {
             task.reserved += max_bytes;
             self.fetch_bytes += max_bytes;
             task.parts[at].reserved = max_bytes;
-            task.parts[at].most = most;
-            task.parts[at].rest = false;
+            task.parts[at].hard_limit = hard_limit;
+            task.parts[at].skip_reads = false;
         }
         let request = ReadRequest {
             token,
@@ -439,28 +439,28 @@ impl Shard {
     ) {
         if let Err(ReadError::Disk(_)) = result {
             // Scrub now instead of on schedule, to find the extent of the damage and allow its repair.
-            let since_ms = self.store.wall_time(now).steady() - LOOKED_AT_MS;
+            let since_ms = self.store.wall_time(now).steady() - MIN_SCRUB_INTERVAL_MS;
             self.store.scrub(partition, since_ms);
         }
         let (key, at) = match self.store_calls.remove(token) {
-            Some(StoreCall::Lend { call, index, horizon }) => {
-                return self.on_lent(now, (call, index), (partition, horizon), result, out);
+            Some(StoreCall::RepairRead { call, index, horizon }) => {
+                return self.on_repair_read(now, (call, index), (partition, horizon), result, out);
             }
             Some(StoreCall::OwnCopy) => return self.on_own_copy(now, partition, result, out),
             Some(StoreCall::Read { task, part }) => (task, part),
-            Some(StoreCall::Feed(read)) => return self.on_fed(now, token, read, result),
+            Some(StoreCall::FollowerRead(read)) => return self.on_follower_read(now, token, read, result),
             Some(StoreCall::Neighbour(place)) => return self.on_neighbour(now, place, result, out),
             _ => return,
         };
         let at = at as usize;
-        let heals = matches!(result, Err(ReadError::Damaged { .. })) && self.may_heal(partition);
-        if heals {
+        let may_be_repaired = matches!(result, Err(ReadError::Damaged { .. })) && self.may_repair(partition);
+        if may_be_repaired {
             // A consumer is waiting, so start the repair now.
-            self.heal(now, out);
+            self.repair_from_replicas(now, out);
         }
         let result = result.map_err(|error| match error {
             // A retriable error, because the range may be repaired soon.
-            _ if heals => WireError::StorageError,
+            _ if may_be_repaired => WireError::StorageError,
             error => WireError::from(&error),
         });
         let end = self.store.view(partition).map(|view| view.high_watermark);
@@ -479,11 +479,11 @@ impl Shard {
             Ok(read) => {
                 let bytes: usize = read.batches.iter().map(|piece| piece.len()).sum();
                 let part = &mut task.parts[at];
-                let no_room = bytes > part.most || task.got + bytes > task.max_bytes;
+                let no_room = bytes > part.hard_limit || task.got + bytes > task.max_bytes;
                 let oversize = no_room && (part.got > 0 || task.first != Some(at));
                 task.hurry |= oversize;
-                part.rest = bytes == 0 || oversize;
-                if !part.rest {
+                part.skip_reads = bytes == 0 || oversize;
+                if !part.skip_reads {
                     let batches = part.continued_by(read.batches);
                     part.got += bytes;
                     part.next = read.next;
@@ -492,10 +492,10 @@ impl Shard {
                         .first()
                         .and_then(|bytes| batch::peek(bytes))
                         .map_or(0, |header| header.size);
-                    part.rest = bytes >= LEAST_READ
+                    part.skip_reads = bytes >= MIN_READ_BYTES
                         && Some(read.next) < end
                         && part.max_bytes.saturating_sub(part.got) < batch.max(part.max_bytes / 16);
-                    task.hurry |= part.rest;
+                    task.hurry |= part.skip_reads;
                     part.records.extend(batches);
                     task.got += bytes;
                     self.fetch_bytes += bytes;

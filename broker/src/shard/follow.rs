@@ -21,7 +21,7 @@ use ringfence_engine::io::buf::{AppendBuf, BufSlice};
 use ringfence_engine::io::{ConnId, NetOp, Socket};
 use ringfence_engine::types::{Now, Offset, PartitionId, ShardId};
 
-use super::epochs::Curious;
+use super::epochs::EpochLookupWaiter;
 use super::heal::Piece;
 use super::partition::{Partition, Role};
 use super::{Shard, StoreCall};
@@ -41,47 +41,47 @@ use crate::replica::follower::{Follower, Stage};
 use crate::replica::log_start::REPORT_EPOCH;
 
 /// Maximum fetches in flight per link.
-const MOST_ASKED: usize = 3;
+const MAX_IN_FLIGHT: usize = 3;
 /// The maximum wait of a fetch; the minimum number of fetches per `replica.lag.time.max.ms`; and how much longer than
 /// its wait a response may take before the connection counts as dead.
 const WAIT_MS: u64 = 500;
-pub(super) const WORDS_PER_LAG: u64 = 4;
-const PATIENCE_MS: u64 = 5_000;
+pub(super) const FETCHES_PER_LAG: u64 = 4;
+const REQUEST_TIMEOUT_MS: u64 = 5_000;
 /// Backoff before reconnecting to a node.
-const REDIAL_MS: u64 = 100;
+const RECONNECT_BACKOFF_MS: u64 = 100;
 /// The size limit of a response, and the bounds of one partition's limit. Fewer partitions get a larger share each.
 const FETCH_BYTES: u32 = 8 << 20;
-const LEAST_PART: u32 = 1 << 20;
-const MOST_PART: u32 = 4 << 20;
+const MIN_PARTITION_BYTES: u32 = 1 << 20;
+const MAX_PARTITION_BYTES: u32 = 4 << 20;
 /// Upper bounds of a request's bytes: without its partitions, and for each of them.
 const REQUEST_BYTES: usize = 128;
 const PART_BYTES: usize = 64;
 /// The size limit of a response frame: effectively none.
-const MOST_BYTES: usize = usize::MAX >> 1;
+const MAX_RESPONSE_BYTES: usize = usize::MAX >> 1;
 /// The number of full ISR checks per `replica.lag.time.max.ms`, and the maximum nanoseconds between two.
-const REVIEWS_PER_LAG: u64 = 20;
-const LONGEST_REVIEW: u64 = 500_000_000;
+const ISR_CHECKS_PER_LAG: u64 = 20;
+const MAX_ISR_CHECK_INTERVAL_NS: u64 = 500_000_000;
 /// Backoff after the store rejected a replicated batch or a truncation.
-const REFUSED_MS: u64 = 100;
+const STORE_ERROR_BACKOFF_MS: u64 = 100;
 
 /// Identifies a link: a shard of another node, and one of the connections (lanes) to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct Peering {
+pub(super) struct LinkId {
     node: u32,
     shard: ShardId,
     lane: u16,
 }
 
-impl Peering {
+impl LinkId {
     /// The lane for repair reads. Lanes for replication have lower numbers.
-    const COPIES: u16 = 0x7fff;
+    const REPAIR_LANE: u16 = 0x7fff;
 
     /// The link for a partition's repair reads from `node`, which has `shards` shards.
-    pub(super) fn for_copies(id: PartitionId, node: u32, shards: u16) -> Peering {
-        Peering {
+    pub(super) fn for_copies(id: PartitionId, node: u32, shards: u16) -> LinkId {
+        LinkId {
             node,
             shard: id.shard(shards),
-            lane: Peering::COPIES,
+            lane: LinkId::REPAIR_LANE,
         }
     }
 
@@ -90,23 +90,23 @@ impl Peering {
 
     /// The link for a partition's fetches from `node`, which has `shards` shards with `lanes` connections each. The
     /// rule is the one that assigns partitions to shards, so consecutive partitions use different links.
-    fn of(id: PartitionId, node: u32, shards: u16, lanes: u16) -> Peering {
-        let place = id.shard(shards * lanes.clamp(1, u16::MAX / shards)).0;
-        Peering {
+    fn of(id: PartitionId, node: u32, shards: u16, lanes: u16) -> LinkId {
+        let index_of_link = id.shard(shards * lanes.clamp(1, u16::MAX / shards)).0;
+        LinkId {
             node,
-            shard: ShardId(place % shards),
-            lane: place / shards,
+            shard: ShardId(index_of_link % shards),
+            lane: index_of_link / shards,
         }
     }
 
     fn tag(self) -> u64 {
         let lane = u64::from(self.lane) << 48;
-        Peering::MARK | lane | u64::from(self.node) << 16 | u64::from(self.shard.0)
+        LinkId::MARK | lane | u64::from(self.node) << 16 | u64::from(self.shard.0)
     }
 
     /// Decodes a tag of [`NetOp::Adopt`]. Returns `None` if the tag is not a link's.
-    pub(super) fn of_tag(tag: u64) -> Option<Peering> {
-        (tag & Peering::MARK != 0).then_some(Peering {
+    pub(super) fn of_tag(tag: u64) -> Option<LinkId> {
+        (tag & LinkId::MARK != 0).then_some(LinkId {
             node: (tag >> 16) as u32,
             shard: ShardId(tag as u16),
             lane: (tag >> 48) as u16 & 0x7fff,
@@ -129,7 +129,7 @@ enum LinkState {
 }
 
 #[derive(Debug)]
-struct Asked {
+struct InFlightRequest {
     correlation: u64,
     deadline: u64,
     /// For a repair read: the damaged partition.
@@ -141,15 +141,15 @@ struct Link {
     state: LinkState,
     assembler: Assembler,
     correlation: u64,
-    asked: VecDeque<Asked>,
+    in_flight: VecDeque<InFlightRequest>,
     /// Maximum partitions per request. The leader's `socket.request.max.bytes` may be smaller than this node's.
-    most_parts: usize,
+    max_partitions: usize,
     /// The first partition that did not fit the last fetch.
     turn: PartitionId,
     /// Partitions that are ready to be fetched, that are registered at the leader, and that have a synced offset to
     /// acknowledge.
     ready: BTreeSet<PartitionId>,
-    standing: BTreeSet<PartitionId>,
+    registered: BTreeSet<PartitionId>,
     unacked: BTreeSet<PartitionId>,
     /// Repair reads that are not yet sent.
     copies: BTreeMap<PartitionId, Piece>,
@@ -158,31 +158,31 @@ struct Link {
 /// The links of a shard.
 #[derive(Debug, Default)]
 pub(super) struct Links {
-    by_peer: BTreeMap<Peering, Link>,
-    conns: HashMap<ConnId, Peering>,
+    by_peer: BTreeMap<LinkId, Link>,
+    conns: HashMap<ConnId, LinkId>,
     /// Partitions in backoff, as (monotonic retry time, partition).
-    resting: BTreeSet<(u64, PartitionId)>,
+    in_backoff: BTreeSet<(u64, PartitionId)>,
 }
 
 impl Links {
-    fn to(&mut self, peering: Peering) -> &mut Link {
-        self.by_peer.entry(peering).or_insert_with(|| Link {
+    fn to(&mut self, link_id: LinkId) -> &mut Link {
+        self.by_peer.entry(link_id).or_insert_with(|| Link {
             state: LinkState::Down(0),
             assembler: Assembler::new(Protocol::Native),
             correlation: 0,
-            asked: VecDeque::new(),
-            most_parts: 1,
+            in_flight: VecDeque::new(),
+            max_partitions: 1,
             turn: PartitionId::default(),
             ready: BTreeSet::new(),
-            standing: BTreeSet::new(),
+            registered: BTreeSet::new(),
             unacked: BTreeSet::new(),
             copies: BTreeMap::new(),
         })
     }
 
     /// Queues a repair read on a link.
-    pub(super) fn ask_for_copy(&mut self, peering: Peering, id: PartitionId, piece: Piece) {
-        self.to(peering).copies.insert(id, piece);
+    pub(super) fn request_copy(&mut self, link_id: LinkId, id: PartitionId, piece: Piece) {
+        self.to(link_id).copies.insert(id, piece);
     }
 
     /// Cancels a partition's queued repair reads.
@@ -201,10 +201,10 @@ impl Links {
     pub(super) fn next_wake(&self) -> Option<u64> {
         let links = self.by_peer.values().filter_map(|link| match link.state {
             LinkState::Down(at) if link.is_wanted() => Some(at),
-            LinkState::Greeting(_) | LinkState::Open(_) => link.asked.front().map(|asked| asked.deadline),
+            LinkState::Greeting(_) | LinkState::Open(_) => link.in_flight.front().map(|in_flight| in_flight.deadline),
             _ => None,
         });
-        links.chain(self.resting.first().map(|(at, _)| *at)).min()
+        links.chain(self.in_backoff.first().map(|(at, _)| *at)).min()
     }
 }
 
@@ -229,7 +229,7 @@ impl Shard {
             .map_or(stored, |own| own.max(start));
         if canary::has(Canary::CutToWatermark) && state.pending == 0 {
             state.pending += 1;
-            let token = self.store_calls.insert(StoreCall::Cut);
+            let token = self.store_calls.insert(StoreCall::LogChange);
             self.store.truncate(now, token, id, known, &mut out.disk);
         }
         let follower = Follower::new(me, record, known, state.pending > 0);
@@ -238,28 +238,28 @@ impl Shard {
         // Parked producers and consumers must find the new leader.
         self.fail_parked(now, id, WireError::NotLeaderOrFollower, out);
         self.wake(slot);
-        self.ask(id);
+        self.queue_fetch(id);
     }
 
     /// The link to the leader of a followed partition.
-    fn peering(&self, id: PartitionId) -> Option<Peering> {
+    fn link_id(&self, id: PartitionId) -> Option<LinkId> {
         let node = self.partitions.get(&id)?.follower()?.leader()?;
         let broker = self.metadata.brokers().get(&node)?;
         let shards = broker.shards.max(1);
-        Some(Peering::of(id, node, shards, self.limits.replica_fetchers))
+        Some(LinkId::of(id, node, shards, self.limits.replica_fetchers))
     }
 
     /// Queues the partition for the next fetch, if its follower is ready.
-    pub(super) fn ask(&mut self, id: PartitionId) {
-        let leaves = self.is_leaving;
+    pub(super) fn queue_fetch(&mut self, id: PartitionId) {
+        let leaves = self.in_controlled_shutdown;
         let ready =
             |follower: &Follower| follower.stage() == Stage::Ready && (follower.is_in_sync() || !leaves);
         let follower = self.partitions.get(&id).and_then(|state| state.follower());
         if !follower.is_some_and(ready) {
             return;
         }
-        if let Some(peering) = self.peering(id) {
-            self.links.to(peering).ready.insert(id);
+        if let Some(link_id) = self.link_id(id) {
+            self.links.to(link_id).ready.insert(id);
         }
     }
 
@@ -267,7 +267,7 @@ impl Shard {
     pub(super) fn forget_link(&mut self, id: PartitionId) {
         for link in self.links.by_peer.values_mut() {
             link.ready.remove(&id);
-            link.standing.remove(&id);
+            link.registered.remove(&id);
             link.unacked.remove(&id);
         }
     }
@@ -290,7 +290,7 @@ impl Shard {
             for (node, broker) in self.metadata.brokers() {
                 if leader.replaced(*node, broker.generation) {
                     // The follower must fetch again to report its position.
-                    self.feeds.moved(slot);
+                    self.follower_sessions.moved(slot);
                 }
             }
         }
@@ -301,25 +301,25 @@ impl Shard {
             .map(|(id, _)| *id)
             .collect();
         for id in following {
-            let at = self.peering(id);
+            let at = self.link_id(id);
             let mut links = self.links.by_peer.iter();
-            if links.any(|(peering, link)| Some(*peering) != at && link.has(id)) {
+            if links.any(|(link_id, link)| Some(*link_id) != at && link.has(id)) {
                 self.forget_link(id);
-                self.unask(id);
+                self.refetch(id);
             }
-            self.ask(id);
+            self.queue_fetch(id);
             // Resend the acknowledgement, possibly on another link.
             self.followed_is_durable(id);
         }
     }
 
     /// Repeats a fetch in flight that the leader may have lost.
-    pub(super) fn unask(&mut self, id: PartitionId) {
+    pub(super) fn refetch(&mut self, id: PartitionId) {
         let state = self.partitions.get_mut(&id);
-        let asking = |follower: &&mut Follower| matches!(follower.stage(), Stage::Asking(_));
-        if let Some(follower) = state.and_then(|state| state.follower_mut()).filter(asking) {
+        let is_fetching = |follower: &&mut Follower| matches!(follower.stage(), Stage::Asking(_));
+        if let Some(follower) = state.and_then(|state| state.follower_mut()).filter(is_fetching) {
             follower.enter(Stage::Ready);
-            self.ask(id);
+            self.queue_fetch(id);
         }
     }
 
@@ -327,51 +327,51 @@ impl Shard {
     pub(super) fn pump_links(&mut self, now: Now, out: &mut Outbox) {
         while let Some((at, id)) = self
             .links
-            .resting
+            .in_backoff
             .first()
             .copied()
             .filter(|(at, _)| *at <= now.mono)
         {
-            self.links.resting.remove(&(at, id));
+            self.links.in_backoff.remove(&(at, id));
             let follower = self
                 .partitions
                 .get_mut(&id)
                 .and_then(|state| state.follower_mut());
             if let Some(follower) = follower.filter(|follower| follower.stage() == Stage::Resting(at)) {
                 follower.enter(Stage::Ready);
-                self.ask(id);
+                self.queue_fetch(id);
             }
         }
-        let peerings: Vec<Peering> = self.links.by_peer.keys().copied().collect();
-        for peering in peerings {
-            self.pump_link(now, peering, out);
+        let link_ids: Vec<LinkId> = self.links.by_peer.keys().copied().collect();
+        for link_id in link_ids {
+            self.pump_link(now, link_id, out);
         }
     }
 
-    fn pump_link(&mut self, now: Now, peering: Peering, out: &mut Outbox) {
-        let Some(link) = self.links.by_peer.get_mut(&peering) else {
+    fn pump_link(&mut self, now: Now, link_id: LinkId, out: &mut Outbox) {
+        let Some(link) = self.links.by_peer.get_mut(&link_id) else {
             return;
         };
         match link.state {
             LinkState::Down(at) if at <= now.mono && link.is_wanted() => {
                 link.state = LinkState::Dialing;
-                let Peering { node, shard, .. } = peering;
+                let LinkId { node, shard, .. } = link_id;
                 out.mail
                     .push((Peer::Control, Mail::News(News::Dial { node, shard })));
             }
             LinkState::Greeting(conn) | LinkState::Open(conn)
-                if link.asked.front().is_some_and(|asked| asked.deadline <= now.mono) =>
+                if link.in_flight.front().is_some_and(|in_flight| in_flight.deadline <= now.mono) =>
             {
-                tracing::warn!(node = peering.node, shard = %peering.shard, "the leader does not respond");
+                tracing::warn!(node = link_id.node, shard = %link_id.shard, "the leader does not respond");
                 out.net.push(NetOp::Close { conn, abort: true });
             }
             LinkState::Open(conn) => {
-                while self.links.by_peer.get(&peering).is_some_and(Link::wants_fetch) {
-                    self.send_fetch(now, peering, conn, out);
+                while self.links.by_peer.get(&link_id).is_some_and(Link::wants_fetch) {
+                    self.send_fetch(now, link_id, conn, out);
                 }
-                self.send_acks(peering, conn, out);
-                self.send_for_copies(now, peering, conn, out);
-                let link = self.links.by_peer.get_mut(&peering);
+                self.send_acks(link_id, conn, out);
+                self.send_for_copies(now, link_id, conn, out);
+                let link = self.links.by_peer.get_mut(&link_id);
                 // Receive the rest of a large response directly into its buffer.
                 if let Some((buf, len)) = link.and_then(|link| link.assembler.lend()) {
                     out.net.push(NetOp::Fill { conn, buf, len });
@@ -384,12 +384,12 @@ impl Shard {
     /// Sends requests in one write; returns the correlation id of the first.
     fn send(
         &mut self,
-        peering: Peering,
+        link_id: LinkId,
         conn: ConnId,
         requests: impl IntoIterator<Item = Request<BufSlice>>,
         out: &mut Outbox,
     ) -> u64 {
-        let Some(link) = self.links.by_peer.get_mut(&peering) else {
+        let Some(link) = self.links.by_peer.get_mut(&link_id) else {
             return 0;
         };
         let first = link.correlation + 1;
@@ -428,13 +428,13 @@ impl Shard {
         (!reports.is_empty()).then(|| self.fetch_ack(reports))
     }
 
-    fn send_fetch(&mut self, now: Now, peering: Peering, conn: ConnId, out: &mut Outbox) {
-        let Some(link) = self.links.by_peer.get_mut(&peering) else {
+    fn send_fetch(&mut self, now: Now, link_id: LinkId, conn: ConnId, out: &mut Outbox) {
+        let Some(link) = self.links.by_peer.get_mut(&link_id) else {
             return;
         };
         let ids = link.take_ready();
         let mut partitions = Vec::with_capacity(ids.len());
-        let max_bytes = (FETCH_BYTES / ids.len().max(1) as u32).clamp(LEAST_PART, MOST_PART);
+        let max_bytes = (FETCH_BYTES / ids.len().max(1) as u32).clamp(MIN_PARTITION_BYTES, MAX_PARTITION_BYTES);
         for id in ids {
             let Some(view) = self.store.view(id) else { continue };
             // A restart cannot recover these records, so give up eligibility.
@@ -449,7 +449,7 @@ impl Shard {
             if view.fenced.is_some() {
                 // A fenced replica cannot append, so it must not appear caught up. Otherwise the leader would keep
                 // proposing it for the ISR and the controller would keep refusing.
-                self.ask_later(now, id);
+                self.fetch_later(now, id);
                 continue;
             }
             // Check before the fetch, which could bring the replica into the ISR.
@@ -457,7 +457,7 @@ impl Shard {
                 continue;
             }
             let Ok(last_fetched_epoch) = self.store.last_record_epoch(id) else {
-                self.read_epochs(now, id, EpochOf::LastRecord, Curious::Asking, out);
+                self.read_epochs(now, id, EpochOf::LastRecord, EpochLookupWaiter::NextFetch, out);
                 continue;
             };
             let follower = self
@@ -480,11 +480,11 @@ impl Shard {
                 durable_end: Some(view.durable_end),
             });
         }
-        if let Some(link) = self.links.by_peer.get_mut(&peering) {
-            link.standing.extend(partitions.iter().map(|part| part.partition));
+        if let Some(link) = self.links.by_peer.get_mut(&link_id) {
+            link.registered.extend(partitions.iter().map(|part| part.partition));
         }
         let report = self.report_starts(conn, &partitions);
-        let wait_ms = WAIT_MS.min(self.limits.replica_lag_ms / WORDS_PER_LAG);
+        let wait_ms = WAIT_MS.min(self.limits.replica_lag_ms / FETCHES_PER_LAG);
         let request = Request::Fetch(FetchRequest {
             max_wait_ms: wait_ms as u32,
             min_bytes: 1,
@@ -494,38 +494,38 @@ impl Shard {
             generation: self.metadata.node().generation,
             partitions,
         });
-        let correlation = self.send(peering, conn, std::iter::once(request).chain(report), out);
-        if let Some(link) = self.links.by_peer.get_mut(&peering) {
-            link.asked.push_back(Asked {
+        let correlation = self.send(link_id, conn, std::iter::once(request).chain(report), out);
+        if let Some(link) = self.links.by_peer.get_mut(&link_id) {
+            link.in_flight.push_back(InFlightRequest {
                 correlation,
-                deadline: now.after_ms(WAIT_MS + PATIENCE_MS),
+                deadline: now.after_ms(WAIT_MS + REQUEST_TIMEOUT_MS),
                 copy: None,
             });
         }
     }
 
-    fn send_for_copies(&mut self, now: Now, peering: Peering, conn: ConnId, out: &mut Outbox) {
-        while let Some(link) = self.links.by_peer.get_mut(&peering)
-            && link.asked.len() < MOST_ASKED
+    fn send_for_copies(&mut self, now: Now, link_id: LinkId, conn: ConnId, out: &mut Outbox) {
+        while let Some(link) = self.links.by_peer.get_mut(&link_id)
+            && link.in_flight.len() < MAX_IN_FLIGHT
             && let Some((id, piece)) = link.copies.pop_first()
         {
             let request = piece.request(id, self.metadata.node());
-            let correlation = self.send(peering, conn, [request], out);
-            if let Some(link) = self.links.by_peer.get_mut(&peering) {
-                link.asked.push_back(Asked {
+            let correlation = self.send(link_id, conn, [request], out);
+            if let Some(link) = self.links.by_peer.get_mut(&link_id) {
+                link.in_flight.push_back(InFlightRequest {
                     correlation,
-                    deadline: now.after_ms(PATIENCE_MS),
+                    deadline: now.after_ms(REQUEST_TIMEOUT_MS),
                     copy: Some(id),
                 });
             }
         }
     }
 
-    fn send_acks(&mut self, peering: Peering, conn: ConnId, out: &mut Outbox) {
-        let Some(link) = self.links.by_peer.get_mut(&peering) else {
+    fn send_acks(&mut self, link_id: LinkId, conn: ConnId, out: &mut Outbox) {
+        let Some(link) = self.links.by_peer.get_mut(&link_id) else {
             return;
         };
-        let (ids, most_parts) = (std::mem::take(&mut link.unacked), link.most_parts);
+        let (ids, max_partitions) = (std::mem::take(&mut link.unacked), link.max_partitions);
         let ack = |id: PartitionId| {
             let follower = self.partitions.get(&id)?.follower()?;
             Some(Ack {
@@ -535,15 +535,15 @@ impl Shard {
             })
         };
         let partitions: Vec<Ack> = ids.into_iter().filter_map(ack).collect();
-        for acks in partitions.chunks(most_parts) {
-            self.send(peering, conn, [self.fetch_ack(acks.to_vec())], out);
+        for acks in partitions.chunks(max_partitions) {
+            self.send(link_id, conn, [self.fetch_ack(acks.to_vec())], out);
         }
     }
 
     /// Queues an acknowledgement after more of a followed partition became durable.
     pub(super) fn followed_is_durable(&mut self, id: PartitionId) {
-        if let Some(peering) = self.peering(id)
-            && let Some(link) = self.links.by_peer.get_mut(&peering)
+        if let Some(link_id) = self.link_id(id)
+            && let Some(link) = self.links.by_peer.get_mut(&link_id)
         {
             link.unacked.insert(id);
         }
@@ -560,48 +560,48 @@ impl Shard {
     ) {
         // Connections to one shard are interchangeable, so any link that is dialing it may take this one.
         let mut links = self.links.by_peer.iter_mut();
-        let waits = |(at, link): &(&Peering, &mut Link)| {
+        let waits = |(at, link): &(&LinkId, &mut Link)| {
             (at.node, at.shard) == (node, shard) && link.state == LinkState::Dialing
         };
-        let Some((peering, link)) = links.find(waits) else {
+        let Some((link_id, link)) = links.find(waits) else {
             return;
         };
         match socket {
             Some(socket) => {
                 link.state = LinkState::Adopting;
-                let tag = peering.tag();
+                let tag = link_id.tag();
                 out.net.push(NetOp::Adopt { socket, tag });
             }
-            None => link.state = LinkState::Down(now.after_ms(REDIAL_MS)),
+            None => link.state = LinkState::Down(now.after_ms(RECONNECT_BACKOFF_MS)),
         }
     }
 
     /// Sends Hello on a link's newly adopted connection.
-    pub(super) fn on_link(&mut self, now: Now, conn: ConnId, peering: Peering, out: &mut Outbox) {
-        let link = self.links.by_peer.get_mut(&peering);
+    pub(super) fn on_link(&mut self, now: Now, conn: ConnId, link_id: LinkId, out: &mut Outbox) {
+        let link = self.links.by_peer.get_mut(&link_id);
         let Some(link) = link.filter(|link| link.state == LinkState::Adopting) else {
             out.net.push(NetOp::Close { conn, abort: true });
             return;
         };
         link.state = LinkState::Greeting(conn);
         link.assembler = Assembler::new(Protocol::Native);
-        self.links.conns.insert(conn, peering);
+        self.links.conns.insert(conn, link_id);
         let hello = Request::Hello(HelloRequest {
             role: native::Role::Broker,
             cluster: self.metadata.node().cluster,
             node: Some(self.metadata.node().node),
             generation: self.metadata.node().generation,
-            shard: Some(peering.shard),
+            shard: Some(link_id.shard),
             software: SOFTWARE.to_owned(),
         });
         // The empty acknowledgement announces that this follower reports its log starts.
         let accepts = (!Mutant::FollowersSkipEmptyEpochs.is_on()).then(|| self.fetch_ack(vec![ANNOUNCEMENT]));
         let requests = [hello, self.fetch_ack(Vec::new())].into_iter().chain(accepts);
-        let correlation = self.send(peering, conn, requests, out);
-        if let Some(link) = self.links.by_peer.get_mut(&peering) {
-            link.asked.push_back(Asked {
+        let correlation = self.send(link_id, conn, requests, out);
+        if let Some(link) = self.links.by_peer.get_mut(&link_id) {
+            link.in_flight.push_back(InFlightRequest {
                 correlation,
-                deadline: now.after_ms(PATIENCE_MS),
+                deadline: now.after_ms(REQUEST_TIMEOUT_MS),
                 copy: None,
             });
         }
@@ -609,37 +609,37 @@ impl Shard {
 
     /// Handles a closed link. Its outstanding fetches are repeated on the next connection.
     pub(super) fn on_link_closed(&mut self, now: Now, conn: ConnId) {
-        let Some(peering) = self.links.conns.remove(&conn) else {
+        let Some(link_id) = self.links.conns.remove(&conn) else {
             return;
         };
-        let Some(link) = self.links.by_peer.get_mut(&peering) else {
+        let Some(link) = self.links.by_peer.get_mut(&link_id) else {
             return;
         };
-        link.state = LinkState::Down(now.after_ms(REDIAL_MS));
+        link.state = LinkState::Down(now.after_ms(RECONNECT_BACKOFF_MS));
         link.assembler = Assembler::new(Protocol::Native);
-        let asked = std::mem::take(&mut link.asked);
-        let standing = std::mem::take(&mut link.standing);
-        for id in asked.into_iter().filter_map(|asked| asked.copy) {
-            self.no_word_from(now, peering.node, id);
+        let in_flight = std::mem::take(&mut link.in_flight);
+        let registered = std::mem::take(&mut link.registered);
+        for id in in_flight.into_iter().filter_map(|in_flight| in_flight.copy) {
+            self.on_repair_link_closed(now, link_id.node, id);
         }
-        for id in standing {
-            self.unask(id);
+        for id in registered {
+            self.refetch(id);
         }
     }
 
     /// Handles bytes received on a link.
     pub(super) fn on_link_bytes(&mut self, now: Now, conn: ConnId, mut data: &[u8], out: &mut Outbox) {
-        let Some(peering) = self.links.conns.get(&conn).copied() else {
+        let Some(link_id) = self.links.conns.get(&conn).copied() else {
             return;
         };
-        while let Some(link) = self.links.by_peer.get_mut(&peering) {
-            let goes_on = match link.assembler.feed(&mut data, MOST_BYTES, |_| true) {
+        while let Some(link) = self.links.by_peer.get_mut(&link_id) {
+            let keep_open = match link.assembler.feed(&mut data, MAX_RESPONSE_BYTES, |_| true) {
                 assembler::Step::More => return,
                 assembler::Step::Started { .. } => true,
-                assembler::Step::Whole(frame) => self.on_link_frame(now, peering, conn, frame, out),
+                assembler::Step::Whole(frame) => self.on_link_frame(now, link_id, conn, frame, out),
                 assembler::Step::Blocked | assembler::Step::Garbage(_) => false,
             };
-            if !goes_on {
+            if !keep_open {
                 break;
             }
         }
@@ -648,14 +648,14 @@ impl Shard {
 
     /// Handles a direct read into the buffer of a large response.
     pub(super) fn on_link_filled(&mut self, now: Now, conn: ConnId, buf: AppendBuf, out: &mut Outbox) {
-        let peering = self.links.conns.get(&conn).copied();
-        let Some((peering, link)) =
-            peering.and_then(|peering| Some((peering, self.links.by_peer.get_mut(&peering)?)))
+        let link_id = self.links.conns.get(&conn).copied();
+        let Some((link_id, link)) =
+            link_id.and_then(|link_id| Some((link_id, self.links.by_peer.get_mut(&link_id)?)))
         else {
             return;
         };
         if let (_, assembler::Step::Whole(frame)) = link.assembler.filled(buf)
-            && !self.on_link_frame(now, peering, conn, frame, out)
+            && !self.on_link_frame(now, link_id, conn, frame, out)
         {
             out.net.push(NetOp::Close { conn, abort: true });
         }
@@ -665,70 +665,70 @@ impl Shard {
     fn on_link_frame(
         &mut self,
         now: Now,
-        peering: Peering,
+        link_id: LinkId,
         conn: ConnId,
         bytes: BufSlice,
         out: &mut Outbox,
     ) -> bool {
-        let link = self.links.by_peer.get_mut(&peering);
-        let response = Frame::open(bytes, MOST_BYTES)
+        let link = self.links.by_peer.get_mut(&link_id);
+        let response = Frame::open(bytes, MAX_RESPONSE_BYTES)
             .ok()
-            .and_then(|frame| link?.open_answer(&frame));
-        response.is_some_and(|response| self.on_answer(now, peering, conn, response, out))
+            .and_then(|frame| link?.decode_response(&frame));
+        response.is_some_and(|response| self.on_response(now, link_id, conn, response, out))
     }
 
     /// Handles a response. Returns whether to keep the connection.
-    fn on_answer(
+    fn on_response(
         &mut self,
         now: Now,
-        peering: Peering,
+        link_id: LinkId,
         conn: ConnId,
         response: Response<BufSlice>,
         out: &mut Outbox,
     ) -> bool {
         match response {
             Response::Hello(hello) => {
-                let is_it = hello.node == NodeId(peering.node) && hello.shard == peering.shard;
-                if let Some(link) = self.links.by_peer.get_mut(&peering).filter(|_| is_it) {
+                let is_expected = hello.node == NodeId(link_id.node) && hello.shard == link_id.shard;
+                if let Some(link) = self.links.by_peer.get_mut(&link_id).filter(|_| is_expected) {
                     link.state = LinkState::Open(conn);
-                    link.most_parts =
+                    link.max_partitions =
                         ((hello.max_frame as usize).saturating_sub(REQUEST_BYTES) / PART_BYTES).max(1);
                 }
-                is_it
+                is_expected
             }
-            Response::Fetch(answer) if peering.lane == Peering::COPIES => {
-                for part in &answer.partitions {
-                    self.on_copy(now, peering.node, part, out);
+            Response::Fetch(fetched) if link_id.lane == LinkId::REPAIR_LANE => {
+                for part in &fetched.partitions {
+                    self.on_copy(now, link_id.node, part, out);
                 }
                 true
             }
-            Response::Fetch(answer) => {
-                for part in answer.partitions {
-                    let link = self.links.by_peer.get_mut(&peering);
-                    if link.is_some_and(|link| link.standing.remove(&part.partition)) {
-                        self.on_fetched(now, peering.node, part, out);
+            Response::Fetch(fetched) => {
+                for part in fetched.partitions {
+                    let link = self.links.by_peer.get_mut(&link_id);
+                    if link.is_some_and(|link| link.registered.remove(&part.partition)) {
+                        self.on_fetched(now, link_id.node, part, out);
                     } else {
-                        self.on_unawaited(peering.node, &part);
+                        self.on_late_response(link_id.node, &part);
                     }
                 }
                 true
             }
             other => {
-                tracing::warn!(node = peering.node, answer = ?other, "the leader refused a fetch");
+                tracing::warn!(node = link_id.node, answer = ?other, "the leader refused a fetch");
                 false
             }
         }
     }
 
     /// Fetches again after a backoff, by which time a problem with the local log may be resolved.
-    pub(super) fn ask_later(&mut self, now: Now, id: PartitionId) {
+    pub(super) fn fetch_later(&mut self, now: Now, id: PartitionId) {
         let follower = self.partitions.get(&id).and_then(|state| state.follower());
         if follower.is_some_and(|own| matches!(own.stage(), Stage::Ready | Stage::Asking(_))) {
-            self.rest(now, id, REFUSED_MS);
+            self.back_off(now, id, STORE_ERROR_BACKOFF_MS);
         }
     }
 
-    fn rest(&mut self, now: Now, id: PartitionId, ms: u64) {
+    fn back_off(&mut self, now: Now, id: PartitionId, ms: u64) {
         let at = now.after_ms(ms);
         let follower = self
             .partitions
@@ -736,7 +736,7 @@ impl Shard {
             .and_then(|state| state.follower_mut());
         if let Some(follower) = follower {
             follower.enter(Stage::Resting(at));
-            self.links.resting.insert((at, id));
+            self.links.in_backoff.insert((at, id));
         }
     }
 
@@ -744,30 +744,30 @@ impl Shard {
     ///
     /// Partitions whose ISR may change soon are checked on every call. The rest, and damaged logs, are checked less
     /// often: there may be thousands, and a follower needs the whole `replica.lag.time.max.ms` to fall out of sync.
-    pub(super) fn review_replicas(&mut self, now: Now, out: &mut Outbox) {
+    pub(super) fn check_isrs(&mut self, now: Now, out: &mut Outbox) {
         self.review_trims(now, out);
         let lag = self.limits.replica_lag_ms.saturating_mul(1_000_000);
-        let restless = std::mem::take(&mut self.restless);
-        if self.review_all_at > now.mono {
-            for id in restless {
-                self.review(now, lag, id, out);
+        let unstable_isrs = std::mem::take(&mut self.unstable_isrs);
+        if self.full_isr_check_at > now.mono {
+            for id in unstable_isrs {
+                self.check_isr(now, lag, id, out);
             }
             return;
         }
-        let pause = (lag / REVIEWS_PER_LAG).min(LONGEST_REVIEW);
-        self.review_all_at = now.mono.saturating_add(pause);
+        let pause = (lag / ISR_CHECKS_PER_LAG).min(MAX_ISR_CHECK_INTERVAL_NS);
+        self.full_isr_check_at = now.mono.saturating_add(pause);
         let led = |(id, state): (&PartitionId, &Partition)| (state.role() == Role::Leading).then_some(*id);
         let led: Vec<PartitionId> = self.partitions.iter().filter_map(led).collect();
         for id in led {
-            self.review(now, lag, id, out);
+            self.check_isr(now, lag, id, out);
         }
-        if !self.restless.is_empty() {
+        if !self.unstable_isrs.is_empty() {
             self.review_throttle();
         }
-        self.heal(now, out);
+        self.repair_from_replicas(now, out);
     }
 
-    fn review(&mut self, now: Now, lag: u64, id: PartitionId, out: &mut Outbox) {
+    fn check_isr(&mut self, now: Now, lag: u64, id: PartitionId, out: &mut Outbox) {
         let state = self
             .partitions
             .get_mut(&id)
@@ -775,11 +775,11 @@ impl Shard {
         let Some(leader) = state.and_then(|state| state.leader_mut()) else {
             return;
         };
-        leader.listens(|asker| self.feeds.heard_at(asker));
+        leader.listens(|follower_id| self.follower_sessions.heard_at(follower_id));
         // Judge liveness by the session, because the throttle can delay a single partition for a long time.
-        let is_live = |asker| {
-            self.feeds
-                .heard_at(asker)
+        let is_live = |follower_id| {
+            self.follower_sessions
+                .heard_at(follower_id)
                 .is_some_and(|at| now.mono.saturating_sub(at) <= lag)
         };
         self.store.limit_purge(id, leader.slowest_fetch(is_live));
@@ -802,7 +802,7 @@ impl Shard {
             out.mail.push((Peer::Control, Mail::News(news)));
         }
         if leader.is_restless() {
-            self.restless.insert(id);
+            self.unstable_isrs.insert(id);
         }
     }
 
@@ -813,7 +813,7 @@ impl Shard {
         };
         if state.leader().is_some_and(|leader| leader.has_followers()) {
             let slot = state.slot();
-            self.feeds.moved(slot);
+            self.follower_sessions.moved(slot);
         }
     }
 }
@@ -825,13 +825,13 @@ impl Link {
     }
 
     fn wants_fetch(&self) -> bool {
-        let asks = !self.ready.is_empty() && self.asked.len() < MOST_ASKED;
-        asks || (!self.standing.is_empty() && self.asked.is_empty())
+        let may_fetch = !self.ready.is_empty() && self.in_flight.len() < MAX_IN_FLIGHT;
+        may_fetch || (!self.registered.is_empty() && self.in_flight.is_empty())
     }
 
     /// Takes the partitions of the next fetch, round-robin if not all fit.
     fn take_ready(&mut self) -> BTreeSet<PartitionId> {
-        if self.ready.len() <= self.most_parts {
+        if self.ready.len() <= self.max_partitions {
             return std::mem::take(&mut self.ready);
         }
         let mut in_turn = self
@@ -839,7 +839,7 @@ impl Link {
             .range(self.turn..)
             .chain(self.ready.range(..self.turn))
             .copied();
-        let taken: BTreeSet<PartitionId> = in_turn.by_ref().take(self.most_parts).collect();
+        let taken: BTreeSet<PartitionId> = in_turn.by_ref().take(self.max_partitions).collect();
         self.turn = in_turn.next().unwrap_or_default();
         for id in &taken {
             self.ready.remove(id);
@@ -849,21 +849,21 @@ impl Link {
 
     /// Whether the partition is queued or registered on this link.
     fn has(&self, id: PartitionId) -> bool {
-        self.ready.contains(&id) || self.standing.contains(&id)
+        self.ready.contains(&id) || self.registered.contains(&id)
     }
 
     /// Decodes the response to the oldest request in flight. Returns `None` if the frame is not that response.
-    fn open_answer(&mut self, frame: &Frame<BufSlice>) -> Option<Response<BufSlice>> {
-        let asked = self.asked.front()?;
+    fn decode_response(&mut self, frame: &Frame<BufSlice>) -> Option<Response<BufSlice>> {
+        let in_flight = self.in_flight.front()?;
         let api = match self.state {
             LinkState::Greeting(_) => Api::Hello,
             _ => Api::Fetch,
         };
-        let is_it = asked.correlation == frame.header.correlation;
-        let response = Response::decode(api, frame).ok().filter(|_| is_it)?;
+        let is_expected = in_flight.correlation == frame.header.correlation;
+        let response = Response::decode(api, frame).ok().filter(|_| is_expected)?;
         // A refused request stays in the queue, and is retried when the connection closes.
         if !matches!(response, Response::Refused(_)) {
-            self.asked.pop_front();
+            self.in_flight.pop_front();
         }
         Some(response)
     }
@@ -884,11 +884,11 @@ mod tests {
                     topic: TopicId([9; 16]),
                     index,
                 };
-                let peering = Peering::of(id, 7, shards, lanes);
-                assert_eq!(peering.shard, id.shard(shards));
-                assert_eq!(Peering::of_tag(peering.tag()), Some(peering));
-                assert_ne!(peering, Peering::for_copies(id, 7, shards));
-                used.insert(peering);
+                let link_id = LinkId::of(id, 7, shards, lanes);
+                assert_eq!(link_id.shard, id.shard(shards));
+                assert_eq!(LinkId::of_tag(link_id.tag()), Some(link_id));
+                assert_ne!(link_id, LinkId::for_copies(id, 7, shards));
+                used.insert(link_id);
             }
             let most = lanes.min(u16::MAX / shards);
             assert_eq!(used.len(), usize::from(shards) * usize::from(most));

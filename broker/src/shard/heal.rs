@@ -27,7 +27,7 @@ use ringfence_engine::scheduler::IoClass;
 use ringfence_engine::store::{ReadBytes, ReadRequest};
 use ringfence_engine::types::{Now, Offset, PartitionId};
 
-use super::follow::Peering;
+use super::follow::LinkId;
 use super::partition::Partition;
 use super::{Shard, StoreCall};
 use crate::error::WireError;
@@ -37,42 +37,42 @@ use crate::replica::follower::Follower;
 use crate::replica::horizon;
 
 /// Maximum partitions under repair at once.
-const MOST: usize = 4;
+const MAX_CONCURRENT_REPAIRS: usize = 4;
 /// Maximum bytes per repair read. A larger range is fetched in pieces.
 const PIECE: u64 = 1 << 20;
 /// The largest damaged range at the log start that is buffered in memory.
-const MOST_GATHERED: u64 = 128 << 20;
+const MAX_GATHERED_BYTES: u64 = 128 << 20;
 /// Timeout of a repair read, after which the next replica is tried.
-const PATIENCE_MS: u64 = 5_000;
-/// Backoff after every replica has failed. It doubles up to [`MOST_DOUBLED`] times.
-const REST_MS: u64 = 1_000;
-const MOST_DOUBLED: u32 = 6;
+const REQUEST_TIMEOUT_MS: u64 = 5_000;
+/// Backoff after every replica has failed. It doubles up to [`MAX_BACKOFF_DOUBLINGS`] times.
+const BACKOFF_MS: u64 = 1_000;
+const MAX_BACKOFF_DOUBLINGS: u32 = 6;
 
-/// The state of a partition's repair. `Resting` is the initial state and follows any. `Reading` and `Asking` follow it,
+/// The state of a partition's repair. `Backoff` is the initial state and follows any. `Reading` and `Fetching` follow it,
 /// and `Writing` follows those.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Stage {
+enum RepairState {
     /// Reading from the local log.
     Reading,
     /// Waiting for a response from `node`, until this monotonic time.
-    Asking { node: u32, until: u64 },
+    Fetching { node: u32, until: u64 },
     /// The store is writing the copy.
     Writing,
     /// The next attempt starts at this monotonic time.
-    Resting(u64),
+    Backoff(u64),
 }
 
-impl Stage {
+impl RepairState {
     fn is_due(self, now: Now) -> bool {
-        matches!(self, Stage::Resting(at) if at <= now.mono)
+        matches!(self, RepairState::Backoff(at) if at <= now.mono)
     }
 }
 
 #[derive(Debug)]
 struct Attempt {
-    stage: Stage,
+    stage: RepairState,
     /// Index of the damaged range to repair. It advances when no replica can supply the range.
-    wound: usize,
+    damage_index: usize,
     /// Failed requests since the last successful repair.
     failed: usize,
     /// The replicas that have confirmed that they lack the range too. One that is unreachable, or has just started and
@@ -80,12 +80,12 @@ struct Attempt {
     /// up recoverable records.
     denied: BTreeSet<u32>,
     /// The local log has already been tried.
-    asked_myself: bool,
+    tried_local: bool,
     /// First offset of the range under repair.
     first: Offset,
     /// First offsets of ranges that no replica could supply. Only for these is the leader's given-up marker accepted as
     /// a copy.
-    barren: BTreeSet<Offset>,
+    unavailable: BTreeSet<Offset>,
     /// Batches from `first` on that are not yet passed to the store, and the offset after them.
     gathered: Option<(Vec<u8>, Offset)>,
 }
@@ -106,7 +106,7 @@ impl Attempt {
 
 /// The repairs in progress.
 #[derive(Debug, Default)]
-pub(super) struct Healing {
+pub(super) struct ReplicaRepairs {
     attempts: BTreeMap<PartitionId, Attempt>,
 }
 
@@ -141,34 +141,34 @@ impl Piece {
 
 impl Shard {
     /// Expires timed-out repair reads and starts the attempts that are due. Called periodically.
-    pub(super) fn heal(&mut self, now: Now, out: &mut Outbox) {
-        let wounded: BTreeSet<PartitionId> = self.store.wounded().into_iter().collect();
-        let in_store = |attempt: &Attempt| matches!(attempt.stage, Stage::Reading | Stage::Writing);
-        self.healing
+    pub(super) fn repair_from_replicas(&mut self, now: Now, out: &mut Outbox) {
+        let damaged: BTreeSet<PartitionId> = self.store.wounded().into_iter().collect();
+        let in_store = |attempt: &Attempt| matches!(attempt.stage, RepairState::Reading | RepairState::Writing);
+        self.replica_repairs
             .attempts
-            .retain(|id, attempt| wounded.contains(id) || in_store(attempt));
+            .retain(|id, attempt| damaged.contains(id) || in_store(attempt));
         let late = |(id, attempt): (&PartitionId, &Attempt)| match attempt.stage {
-            Stage::Asking { until, .. } if until <= now.mono => Some(*id),
+            RepairState::Fetching { until, .. } if until <= now.mono => Some(*id),
             _ => None,
         };
-        let late: Vec<PartitionId> = self.healing.attempts.iter().filter_map(late).collect();
-        late.into_iter().for_each(|id| self.not_healed(now, id));
-        let rests = |attempt: &Attempt| matches!(attempt.stage, Stage::Resting(_));
-        let mut under_way = self.healing.attempts.values().filter(|own| !rests(own)).count();
-        for id in wounded {
-            if under_way >= MOST {
+        let late: Vec<PartitionId> = self.replica_repairs.attempts.iter().filter_map(late).collect();
+        late.into_iter().for_each(|id| self.on_repair_failed(now, id));
+        let in_backoff = |attempt: &Attempt| matches!(attempt.stage, RepairState::Backoff(_));
+        let mut under_way = self.replica_repairs.attempts.values().filter(|own| !in_backoff(own)).count();
+        for id in damaged {
+            if under_way >= MAX_CONCURRENT_REPAIRS {
                 return;
             }
-            let stage = self.healing.attempts.get(&id).map(|attempt| attempt.stage);
+            let stage = self.replica_repairs.attempts.get(&id).map(|attempt| attempt.stage);
             if stage.is_none_or(|stage| stage.is_due(now)) {
-                under_way += usize::from(self.ask_for_copy(now, id, out));
+                under_way += usize::from(self.request_copy(now, id, out));
             }
         }
     }
 
     /// The next damaged range to repair in a partition.
-    fn wound(&self, id: PartitionId) -> Option<Wound> {
-        let nth = self.healing.attempts.get(&id).map_or(0, |attempt| attempt.wound);
+    fn next_damage(&self, id: PartitionId) -> Option<Wound> {
+        let nth = self.replica_repairs.attempts.get(&id).map_or(0, |attempt| attempt.damage_index);
         // Other replicas need not have records above the high watermark.
         self.store.wound(id, nth, self.committed(id)?)
     }
@@ -182,14 +182,14 @@ impl Shard {
 
     /// Whether the partition's damage may still be repaired: some live replica has not confirmed that it lacks the
     /// range.
-    pub(super) fn may_heal(&self, id: PartitionId) -> bool {
-        let attempt = self.healing.attempts.get(&id);
+    pub(super) fn may_repair(&self, id: PartitionId) -> bool {
+        let attempt = self.replica_repairs.attempts.get(&id);
         let denied = |node: &u32| attempt.is_some_and(|attempt| attempt.denied.contains(node));
-        !self.lenders(id).iter().all(denied) && self.store.wound(id, 0, Offset(u64::MAX)).is_some()
+        !self.sources(id).iter().all(denied) && self.store.wound(id, 0, Offset(u64::MAX)).is_some()
     }
 
     /// The other live replicas, in the order in which they are tried.
-    fn lenders(&self, id: PartitionId) -> Vec<u32> {
+    fn sources(&self, id: PartitionId) -> Vec<u32> {
         let topic = self.metadata.topic(id.topic);
         let Some(record) = topic.and_then(|topic| topic.partitions.get(id.index as usize)) else {
             return Vec::new();
@@ -204,47 +204,47 @@ impl Shard {
     }
 
     /// Requests the next piece of a damaged range. Returns false if there is no such range or no other live replica.
-    fn ask_for_copy(&mut self, now: Now, id: PartitionId, out: &mut Outbox) -> bool {
-        let lenders = self.lenders(id);
-        let Some(wound) = self.wound(id).filter(|_| !lenders.is_empty()) else {
+    fn request_copy(&mut self, now: Now, id: PartitionId, out: &mut Outbox) -> bool {
+        let sources = self.sources(id);
+        let Some(damage) = self.next_damage(id).filter(|_| !sources.is_empty()) else {
             return false;
         };
-        let attempt = self.healing.attempts.entry(id).or_insert(Attempt {
-            stage: Stage::Resting(0),
-            wound: 0,
+        let attempt = self.replica_repairs.attempts.entry(id).or_insert(Attempt {
+            stage: RepairState::Backoff(0),
+            damage_index: 0,
             failed: 0,
             denied: BTreeSet::new(),
-            asked_myself: false,
+            tried_local: false,
             first: Offset(0),
-            barren: BTreeSet::new(),
+            unavailable: BTreeSet::new(),
             gathered: None,
         });
-        if attempt.first.0 != wound.offsets.start {
+        if attempt.first.0 != damage.offsets.start {
             attempt.gathered = None;
         }
-        attempt.first = Offset(wound.offsets.start);
+        attempt.first = Offset(damage.offsets.start);
         let piece = Piece {
             first: attempt.gathered.as_ref().map_or(attempt.first, |(_, next)| *next),
-            bytes: wound.bytes.unwrap_or(PIECE).min(PIECE) as u32,
+            bytes: damage.bytes.unwrap_or(PIECE).min(PIECE) as u32,
         };
-        if wound.ask_yourself && !attempt.asked_myself {
-            attempt.stage = Stage::Reading;
+        if damage.ask_yourself && !attempt.tried_local {
+            attempt.stage = RepairState::Reading;
             let request = ReadRequest {
                 token: self.store_calls.insert(StoreCall::OwnCopy),
                 partition: id,
                 offset: piece.first,
-                limit: Offset(wound.offsets.end),
+                limit: Offset(damage.offsets.end),
                 max_bytes: piece.bytes as usize,
             };
             self.store.read_as(now, IoClass::CatchUp, request, &mut out.disk);
             return true;
         }
-        let node = lenders[attempt.failed % lenders.len()];
-        let until = now.after_ms(PATIENCE_MS);
-        attempt.stage = Stage::Asking { node, until };
+        let node = sources[attempt.failed % sources.len()];
+        let until = now.after_ms(REQUEST_TIMEOUT_MS);
+        attempt.stage = RepairState::Fetching { node, until };
         if let Some(broker) = self.metadata.brokers().get(&node) {
-            let peering = Peering::for_copies(id, node, broker.shards.max(1));
-            self.links.ask_for_copy(peering, id, piece);
+            let link_id = LinkId::for_copies(id, node, broker.shards.max(1));
+            self.links.request_copy(link_id, id, piece);
         }
         true
     }
@@ -257,21 +257,21 @@ impl Shard {
         result: Result<ReadBytes, ReadError>,
         out: &mut Outbox,
     ) {
-        let wound = self.wound(id);
-        let reading = |attempt: &&mut Attempt| attempt.stage == Stage::Reading;
-        let Some(attempt) = self.healing.attempts.get_mut(&id).filter(reading) else {
+        let damage = self.next_damage(id);
+        let reading = |attempt: &&mut Attempt| attempt.stage == RepairState::Reading;
+        let Some(attempt) = self.replica_repairs.attempts.get_mut(&id).filter(reading) else {
             return;
         };
-        let wound = wound.filter(|wound| wound.offsets.start == attempt.first.0);
+        let damage = damage.filter(|damage| damage.offsets.start == attempt.first.0);
         let copy = result
             .ok()
-            .zip(wound)
-            .map(|(read, wound)| usable(&read.batches, &wound, true));
-        attempt.stage = Stage::Resting(0);
-        attempt.asked_myself = true;
+            .zip(damage)
+            .map(|(read, damage)| usable(&read.batches, &damage, true));
+        attempt.stage = RepairState::Backoff(0);
+        attempt.tried_local = true;
         match copy.filter(|copy| !copy.is_empty()) {
             Some(copy) => self.put_copy(now, id, (&copy, Horizon::default()), out),
-            None => self.heal(now, out),
+            None => self.repair_from_replicas(now, out),
         }
     }
 
@@ -279,23 +279,23 @@ impl Shard {
     /// a copy of such a range only as a whole.
     fn put_or_gather(&mut self, now: Now, id: PartitionId, piece: &[u8], out: &mut Outbox) {
         let start = self.store.view(id).map_or(0, |view| view.log_start.0);
-        let at_start = self.wound(id).filter(|wound| {
-            let fits = wound.bytes.is_some_and(|bytes| bytes <= MOST_GATHERED);
-            start > 0 && wound.offsets.start == start && fits && !wound.ask_yourself
+        let at_start = self.next_damage(id).filter(|damage| {
+            let fits = damage.bytes.is_some_and(|bytes| bytes <= MAX_GATHERED_BYTES);
+            start > 0 && damage.offsets.start == start && fits && !damage.ask_yourself
         });
-        let (Some(wound), Some(attempt)) = (at_start, self.healing.attempts.get_mut(&id)) else {
+        let (Some(damage), Some(attempt)) = (at_start, self.replica_repairs.attempts.get_mut(&id)) else {
             return self.put_copy(now, id, (piece, Horizon::default()), out);
         };
-        attempt.stage = Stage::Resting(0);
-        match attempt.gather(piece, Offset(wound.offsets.end)) {
+        attempt.stage = RepairState::Backoff(0);
+        match attempt.gather(piece, Offset(damage.offsets.end)) {
             Some(whole) => self.put_copy(now, id, (&whole, Horizon::default()), out),
-            None => self.heal(now, out),
+            None => self.repair_from_replicas(now, out),
         }
     }
 
     fn put_copy(&mut self, now: Now, id: PartitionId, (copy, source): (&[u8], Horizon), out: &mut Outbox) {
-        if let Some(attempt) = self.healing.attempts.get_mut(&id) {
-            attempt.stage = Stage::Writing;
+        if let Some(attempt) = self.replica_repairs.attempts.get_mut(&id) {
+            attempt.stage = RepairState::Writing;
             attempt.gathered = None;
         }
         let token = self.store_calls.insert(StoreCall::Restore);
@@ -304,32 +304,32 @@ impl Shard {
     }
 
     /// Fails a repair read whose connection to `node` has closed, unless the attempt has moved on to another replica.
-    pub(super) fn no_word_from(&mut self, now: Now, node: u32, id: PartitionId) {
-        let stage = self.healing.attempts.get(&id).map(|attempt| attempt.stage);
-        if matches!(stage, Some(Stage::Asking { node: asked, .. }) if asked == node) {
-            self.not_healed(now, id);
+    pub(super) fn on_repair_link_closed(&mut self, now: Now, node: u32, id: PartitionId) {
+        let stage = self.replica_repairs.attempts.get(&id).map(|attempt| attempt.stage);
+        if matches!(stage, Some(RepairState::Fetching { node: asked, .. }) if asked == node) {
+            self.on_repair_failed(now, id);
         }
     }
 
     /// Moves on to the next replica, with a backoff after each full round.
-    pub(super) fn not_healed(&mut self, now: Now, id: PartitionId) {
+    pub(super) fn on_repair_failed(&mut self, now: Now, id: PartitionId) {
         self.links.forget_copy(id);
-        let lenders = self.lenders(id).len().max(1);
-        if let Some(attempt) = self.healing.attempts.get_mut(&id) {
+        let sources = self.sources(id).len().max(1);
+        if let Some(attempt) = self.replica_repairs.attempts.get_mut(&id) {
             attempt.failed += 1;
-            let rounds = (attempt.failed / lenders) as u32;
-            let is_round = attempt.failed.is_multiple_of(lenders);
+            let rounds = (attempt.failed / sources) as u32;
+            let is_round = attempt.failed.is_multiple_of(sources);
             if is_round {
-                attempt.wound += 1;
+                attempt.damage_index += 1;
                 attempt.gathered = None;
-                attempt.asked_myself = false;
-                attempt.barren.insert(attempt.first);
+                attempt.tried_local = false;
+                attempt.unavailable.insert(attempt.first);
             }
-            let rest = match is_round {
-                true => REST_MS << rounds.saturating_sub(1).min(MOST_DOUBLED),
+            let backoff_ms = match is_round {
+                true => BACKOFF_MS << rounds.saturating_sub(1).min(MAX_BACKOFF_DOUBLINGS),
                 false => 0,
             };
-            attempt.stage = Stage::Resting(now.after_ms(rest));
+            attempt.stage = RepairState::Backoff(now.after_ms(backoff_ms));
         }
     }
 
@@ -342,22 +342,22 @@ impl Shard {
         out: &mut Outbox,
     ) {
         let id = part.partition;
-        let wound = self.wound(id);
-        let asked = |own: &&Attempt| matches!(own.stage, Stage::Asking { node, .. } if node == from);
-        let Some(attempt) = self.healing.attempts.get(&id).filter(asked) else {
+        let damage = self.next_damage(id);
+        let asked = |own: &&Attempt| matches!(own.stage, RepairState::Fetching { node, .. } if node == from);
+        let Some(attempt) = self.replica_repairs.attempts.get(&id).filter(asked) else {
             return;
         };
-        let wound = wound.filter(|wound| wound.offsets.start == attempt.first.0);
+        let damage = damage.filter(|damage| damage.offsets.start == attempt.first.0);
         let leads = |state: &Partition| state.follower().and_then(Follower::leader) == Some(from);
         let follows = self.partitions.get(&id).is_some_and(leads);
-        if let Some(wound) = wound.as_ref().filter(|_| follows)
-            && is_given_up(&part.records, wound)
-            && self.store.check_give_up(id, &wound.offsets).is_ok()
+        if let Some(damage) = damage.as_ref().filter(|_| follows)
+            && is_given_up(&part.records, damage)
+            && self.store.check_give_up(id, &damage.offsets).is_ok()
         {
-            self.give_up_too(now, id, wound.offsets.clone(), out);
+            self.give_up_too(now, id, damage.offsets.clone(), out);
             return;
         }
-        let is_barren = attempt.barren.contains(&attempt.first);
+        let is_unavailable = attempt.unavailable.contains(&attempt.first);
         let source = horizon::of_repair_source(part);
         if let Some(piece) = part
             .records
@@ -365,17 +365,17 @@ impl Shard {
             .filter(|_| self.store.needs_splice(id, attempt.first, source))
         {
             let batches = batch::batches(piece).map_while(Result::ok);
-            let wanted = batches.take_while(|(header, _)| !header.is_given_up() || (follows && is_barren));
+            let wanted = batches.take_while(|(header, _)| !header.is_given_up() || (follows && is_unavailable));
             return match wanted.map(|(header, _)| header.size).sum() {
                 0 => self.has_no_copy(now, from, part),
                 len => self.put_copy(now, id, (&piece[..len], source), out),
             };
         }
 
-        let copy = wound.map(|wound| {
+        let copy = damage.map(|damage| {
             // A given-up marker is shorter than the records that it replaces.
-            let or_given_up = follows && is_barren && wound.bytes.is_none();
-            usable(&part.records, &wound, or_given_up)
+            let or_given_up = follows && is_unavailable && damage.bytes.is_none();
+            usable(&part.records, &damage, or_given_up)
         });
         match copy.filter(|copy| part.error.is_none() && !copy.is_empty()) {
             Some(copy) => self.put_or_gather(now, id, &copy, out),
@@ -387,18 +387,18 @@ impl Shard {
         let id = part.partition;
         tracing::debug!(partition = %id, from, error = ?part.error, "a replica has no copy of damaged offsets");
         if part.error.is_none_or(|error| error == WireError::DamagedRange)
-            && let Some(attempt) = self.healing.attempts.get_mut(&id)
+            && let Some(attempt) = self.replica_repairs.attempts.get_mut(&id)
         {
             attempt.denied.insert(from);
         }
-        self.not_healed(now, id);
+        self.on_repair_failed(now, id);
     }
 
     fn give_up_too(&mut self, now: Now, id: PartitionId, offsets: Range<u64>, out: &mut Outbox) {
         let (first, next) = (offsets.start, offsets.end);
         tracing::warn!(partition = %id, first, next, "skipping damaged offsets that the leader has given up");
-        if let Some(attempt) = self.healing.attempts.get_mut(&id) {
-            attempt.stage = Stage::Writing;
+        if let Some(attempt) = self.replica_repairs.attempts.get_mut(&id) {
+            attempt.stage = RepairState::Writing;
         }
         let token = self.store_calls.insert(StoreCall::Restore);
         self.store.give_up(now, token, id, offsets, &mut out.disk);
@@ -414,29 +414,29 @@ impl Shard {
     ) {
         match result {
             Ok(()) => {
-                if let Some(attempt) = self.healing.attempts.get_mut(&id) {
-                    attempt.stage = Stage::Resting(0);
+                if let Some(attempt) = self.replica_repairs.attempts.get_mut(&id) {
+                    attempt.stage = RepairState::Backoff(0);
                     attempt.failed = 0;
                     attempt.denied.clear();
-                    attempt.asked_myself = false;
+                    attempt.tried_local = false;
                 }
-                self.heal(now, out);
+                self.repair_from_replicas(now, out);
             }
             Err(CommandError::Busy) => {
-                if let Some(attempt) = self.healing.attempts.get_mut(&id) {
-                    attempt.stage = Stage::Resting(now.after_ms(REST_MS / 10));
-                    attempt.asked_myself = false;
+                if let Some(attempt) = self.replica_repairs.attempts.get_mut(&id) {
+                    attempt.stage = RepairState::Backoff(now.after_ms(BACKOFF_MS / 10));
+                    attempt.tried_local = false;
                 }
             }
             Err(error) => {
                 tracing::warn!(partition = %id, %error, "cannot repair damaged offsets with another replica's copy");
-                self.not_healed(now, id);
+                self.on_repair_failed(now, id);
             }
         }
     }
 
     /// Serves a repair read of committed records. Any replica may do so, whatever its role.
-    pub(super) fn lend(
+    pub(super) fn serve_repair_read(
         &mut self,
         now: Now,
         call: CallRef,
@@ -451,7 +451,7 @@ impl Shard {
         };
         match limit {
             Ok(limit) => {
-                let token = self.store_calls.insert(StoreCall::Lend {
+                let token = self.store_calls.insert(StoreCall::RepairRead {
                     call,
                     index,
                     horizon: self.store.horizon(partition),
@@ -465,11 +465,11 @@ impl Shard {
                 };
                 self.store.read_as(now, IoClass::CatchUp, request, &mut out.disk);
             }
-            Err(error) => self.lent(now, call, index, partition, Err(error), out),
+            Err(error) => self.respond_to_repair_read(now, call, index, partition, Err(error), out),
         }
     }
 
-    pub(super) fn on_lent(
+    pub(super) fn on_repair_read(
         &mut self,
         now: Now,
         (call, index): (CallRef, u32),
@@ -481,10 +481,10 @@ impl Shard {
         let result = result
             .map(|read| (read, horizon))
             .map_err(|error| WireError::from(&error));
-        self.lent(now, call, index, partition, result, out);
+        self.respond_to_repair_read(now, call, index, partition, result, out);
     }
 
-    fn lent(
+    fn respond_to_repair_read(
         &mut self,
         now: Now,
         call: CallRef,
@@ -493,7 +493,7 @@ impl Shard {
         result: Result<(ReadBytes, Horizon), WireError>,
         out: &mut Outbox,
     ) {
-        let answer = match result {
+        let response = match result {
             Err(error) => FetchedPartition::failed(partition, error),
             Ok((read, source)) => {
                 let view = self.store.view(partition);
@@ -512,26 +512,26 @@ impl Shard {
                 part
             }
         };
-        self.finish(now, call, WorkResult::Fetch(vec![(index, answer)]), out);
+        self.finish(now, call, WorkResult::Fetch(vec![(index, response)]), out);
     }
 }
 
 /// Whether a response starts with a given-up marker that covers the whole damaged range.
-fn is_given_up(records: &[BufSlice], wound: &Wound) -> bool {
+fn is_given_up(records: &[BufSlice], damage: &Wound) -> bool {
     let first = records.first().and_then(|piece| batch::peek(piece));
     first.is_some_and(|first| {
         first.is_given_up()
-            && first.base_offset.0 <= wound.offsets.start
-            && first.next_offset().0 >= wound.offsets.end
+            && first.base_offset.0 <= damage.offsets.start
+            && first.next_offset().0 >= damage.offsets.end
     })
 }
 
 /// Returns the batches of a response that lie within the damaged range. `or_given_up` includes given-up markers.
-fn usable(records: &[BufSlice], wound: &Wound, or_given_up: bool) -> Vec<u8> {
+fn usable(records: &[BufSlice], damage: &Wound, or_given_up: bool) -> Vec<u8> {
     let mut bytes: Vec<u8> = records.iter().flat_map(|piece| piece.iter().copied()).collect();
     let within = batch::batches(&bytes)
         .map_while(Result::ok)
-        .take_while(|(header, _)| header.next_offset().0 <= wound.offsets.end)
+        .take_while(|(header, _)| header.next_offset().0 <= damage.offsets.end)
         .take_while(|(header, _)| header.count > 0 || or_given_up);
     let len = within.map(|(_, batch)| batch.len()).sum();
     bytes.truncate(len);

@@ -60,12 +60,12 @@ impl Shard {
         {
             nodes.entry(*node).or_default();
         }
-        let told = nodes.into_iter().map(|(node, lag)| FollowerLag { node, ..lag });
-        self.stats.followers.set(told);
+        let per_node = nodes.into_iter().map(|(node, lag)| FollowerLag { node, ..lag });
+        self.stats.followers.set(per_node);
     }
 
     /// Returns the followers' lag as report metrics named `name/node`.
-    pub(super) fn follower_figures(&self) -> Vec<Figure> {
+    pub(super) fn follower_metrics(&self) -> Vec<Figure> {
         let lags = self.stats.followers.get();
         let figures = lags.iter().flat_map(|lag| {
             FollowerLag::FIGURES.iter().map(|(name, _, read)| Figure {

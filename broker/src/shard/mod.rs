@@ -53,12 +53,12 @@ use crate::replica::strangers::Strangers;
 use crate::stats::{RecentLatency, ShardStats};
 use crate::table::{Map, Table};
 use crate::timeline::Report;
-use feed::{FeedRead, Feeds, Place};
+use feed::{FollowerRead, FollowerSessions, PendingRequest};
 use fetch::FetchTask;
-use follow::{Links, Peering};
-use heal::Healing;
+use follow::{Links, LinkId};
+use heal::ReplicaRepairs;
 use offsets::LookupTask;
-use order::Orders;
+use order::PendingCommands;
 use partition::{Partition, Role};
 use produce::ProduceTask;
 use repair::RepairTask;
@@ -66,17 +66,17 @@ use trim::TrimTask;
 use watches::Watches;
 
 /// Milliseconds that clients get to read their last responses during shutdown.
-const STOP_PATIENCE_MS: u64 = 5_000;
+const SHUTDOWN_TIMEOUT_MS: u64 = 5_000;
 
 /// Nanoseconds between ISR checks.
-const REVIEW_EVERY: u64 = 100_000_000;
+const ISR_CHECK_INTERVAL_NS: u64 = 100_000_000;
 
 /// Nanoseconds between publications of the store's metrics.
-const PUBLISH_EVERY: u64 = 500_000_000;
+const PUBLISH_INTERVAL_NS: u64 = 500_000_000;
 
 /// Each multiple of this many partitions adds one interval between metric updates or ISR checks, which visit all of
 /// them.
-const COUNTED_AT_ONCE: u64 = 3_000;
+const PARTITIONS_PER_INTERVAL: u64 = 3_000;
 
 /// The purpose of a pending store operation, looked up by its token.
 #[derive(Debug)]
@@ -90,21 +90,21 @@ enum StoreCall {
     /// A read of a fetch task's part.
     Read { task: u64, part: u32 },
     /// A read for a follower.
-    Feed(FeedRead),
+    FollowerRead(FollowerRead),
     /// A time lookup of a lookup task's part.
     Time { task: u64, part: u32 },
     /// The start of a leader epoch, for a control command.
-    Epoch { order: u64, epoch: LeaderEpoch },
+    Epoch { command: u64, epoch: LeaderEpoch },
     /// A replica deletion, for a control command.
-    Drop { order: u64 },
+    Drop { command: u64 },
     /// A read of a batch next to a damaged range, for a repair report.
-    Neighbour(repair::Place),
+    Neighbour(repair::NeighbourPosition),
     /// Giving up damaged records, for a part of a repair task.
     Repair { task: u64, part: u32 },
     /// A read of old epochs that are no longer in the epoch table.
-    Epochs(epochs::Curious),
+    Epochs(epochs::EpochLookupWaiter),
     /// A repair read for another replica.
-    Lend {
+    RepairRead {
         call: CallRef,
         index: u32,
         horizon: Horizon,
@@ -118,7 +118,7 @@ enum StoreCall {
     /// An append of a batch replicated from the leader.
     Copy,
     /// A truncation, a log start or an epoch that a leader's response demands.
-    Cut,
+    LogChange,
     /// A log start that the controller demands before an election.
     AdoptStart,
 }
@@ -135,7 +135,7 @@ enum Task {
 
 /// The shard's shutdown progress, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Life {
+enum RunState {
     /// Serving.
     Running,
     /// New requests are rejected while those in progress finish.
@@ -160,7 +160,7 @@ pub struct Shard {
     store_calls: Table<StoreCall>,
     /// (deadline, task).
     deadlines: BTreeSet<(u64, u64)>,
-    strangers: Strangers,
+    unknown_producers: Strangers,
     validator: Validator,
     validates_compressed: bool,
     compaction_defaults: CompactionPolicy,
@@ -175,41 +175,41 @@ pub struct Shard {
     roles_changed: bool,
     envelopes: Vec<(ShardId, Envelope)>,
     /// Monotonic time at which the controller session expires. `None` on a standalone node.
-    session: Option<u64>,
+    session_expires_at: Option<u64>,
     /// See [`crate::event::Order::Leave`].
-    is_leaving: bool,
-    feeds: Feeds,
+    in_controlled_shutdown: bool,
+    follower_sessions: FollowerSessions,
     links: Links,
-    healing: Healing,
+    replica_repairs: ReplicaRepairs,
     /// When the next ISR check is due.
-    review_at: u64,
+    isr_check_at: u64,
     /// When the next check of all partitions and of repairs is due, and the partitions whose ISR is checked sooner.
-    review_all_at: u64,
-    restless: BTreeSet<PartitionId>,
+    full_isr_check_at: u64,
+    unstable_isrs: BTreeSet<PartitionId>,
     /// Bytes that fetches hold or have reserved for reads in flight.
     fetch_bytes: usize,
-    orders: Orders,
-    life: Life,
+    commands: PendingCommands,
+    run_state: RunState,
     /// When shutdown aborts the connections that are still open.
     abort_at: u64,
     publish_at: u64,
-    figures_at: u64,
+    metrics_at: u64,
     sync_latency: RecentLatency,
     events: Vec<StoreEvent>,
     stats: Arc<ShardStats>,
 }
 
 /// Wakes every consumer and follower fetch that is parked on a partition.
-fn wake(waiters: &BTreeSet<(u32, u64)>, woken: &mut VecDeque<(u64, u32)>, feeds: &mut Feeds, slot: u32) {
+fn wake(waiters: &BTreeSet<(u32, u64)>, woken: &mut VecDeque<(u64, u32)>, follower_sessions: &mut FollowerSessions, slot: u32) {
     let waiting = waiters.range((slot, 0)..=(slot, u64::MAX));
     woken.extend(waiting.map(|(_, task)| (*task, slot)));
-    feeds.moved(slot);
+    follower_sessions.moved(slot);
 }
 
 impl Shard {
     /// Wakes every consumer and follower fetch that is parked on a partition.
     fn wake(&mut self, slot: u32) {
-        wake(&self.waiters, &mut self.woken, &mut self.feeds, slot);
+        wake(&self.waiters, &mut self.woken, &mut self.follower_sessions, slot);
     }
 
     /// Creates a shard over a recovered store. It leads no partition until the control thread assigns one.
@@ -224,7 +224,7 @@ impl Shard {
         if let Some(bytes) = compaction::cleaner_memory(&node.settings, node.shards) {
             store.set_cleaner_memory(bytes);
         }
-        let feeds = Feeds::new(feed::share_of(limits.catch_up_rate, node.shards));
+        let follower_sessions = FollowerSessions::new(feed::share_of(limits.catch_up_rate, node.shards));
         Shard {
             id,
             groups: GroupCoordinator::new(GroupConfig::new(&node.settings)),
@@ -240,8 +240,8 @@ impl Shard {
             ),
             validates_compressed: validates_compressed(&node.settings),
             compaction_defaults: compaction::defaults(&node.settings),
-            session: None,
-            is_leaving: false,
+            session_expires_at: None,
+            in_controlled_shutdown: false,
             metadata: MetadataCache::new(node),
             limits,
             store,
@@ -251,21 +251,21 @@ impl Shard {
             fetches: Map::default(),
             store_calls: Table::default(),
             deadlines: BTreeSet::new(),
-            strangers: Strangers::default(),
+            unknown_producers: Strangers::default(),
             waiters: BTreeSet::new(),
             woken: VecDeque::new(),
-            feeds,
+            follower_sessions,
             links: Links::default(),
-            healing: Healing::default(),
-            review_at: 0,
-            review_all_at: 0,
-            restless: BTreeSet::new(),
+            replica_repairs: ReplicaRepairs::default(),
+            isr_check_at: 0,
+            full_isr_check_at: 0,
+            unstable_isrs: BTreeSet::new(),
             fetch_bytes: 0,
-            orders: Orders::default(),
-            life: Life::Running,
+            commands: PendingCommands::default(),
+            run_state: RunState::Running,
             abort_at: u64::MAX,
             publish_at: 0,
-            figures_at: 0,
+            metrics_at: 0,
             sync_latency: RecentLatency::default(),
             events: Vec::new(),
             stats,
@@ -289,9 +289,9 @@ impl Shard {
             self.store.next_wake(),
             (!self.validator.is_idle()).then_some(0),
             Some(self.publish_at),
-            self.feeds.next_wake(),
+            self.follower_sessions.next_wake(),
             self.links.next_wake(),
-            (!self.metadata.brokers().is_empty()).then_some(self.review_at),
+            (!self.metadata.brokers().is_empty()).then_some(self.isr_check_at),
         ]
         .into_iter()
         .flatten()
@@ -301,7 +301,7 @@ impl Shard {
     /// Whether shutdown is complete: all accepted records are durable and all responses are sent.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
-        self.life == Life::Stopping && self.store.is_stopped() && !self.frontend.has_connections()
+        self.run_state == RunState::Stopping && self.store.is_stopped() && !self.frontend.has_connections()
     }
 
     /// Handles one event.
@@ -337,7 +337,7 @@ impl Shard {
         self.pump_validation(now, out);
         self.store.turn_end(now, &mut out.disk);
         self.pump(now, out);
-        self.pump_feeds(now, out);
+        self.pump_follower_sessions(now, out);
         self.pump_links(now, out);
         self.pump(now, out);
         self.frontend.turn_end(out);
@@ -394,18 +394,18 @@ impl Shard {
             Action::Work(work) => self.begin(now, work, out),
             Action::Hurry(call) => self.on_hurry(now, call, out),
             Action::FollowerFetch { peer, call, request } => {
-                let place = Place {
+                let pending = PendingRequest {
                     call,
                     deadline: now.after_ms(request.max_wait_ms.into()),
                     max_bytes: request.max_bytes as usize,
                 };
-                self.begin_feed(now, peer, place, &request.partitions, out);
+                self.on_follower_fetch(now, peer, pending, &request.partitions, out);
             }
             Action::FollowerAck(peer, acks) => {
-                self.feeds.heard(now, peer);
+                self.follower_sessions.heard(now, peer);
                 self.on_acks(now, peer, acks, out);
             }
-            Action::FollowerGone(peer) => self.feeds.close(peer.session),
+            Action::FollowerGone(peer) => self.follower_sessions.close(peer.session),
             Action::Report(call, partition) => {
                 let report = Report::of(&self.store, &self.stats.private().events, partition);
                 self.with_frontend(now, out, |frontend, cx| {
@@ -501,9 +501,9 @@ impl Shard {
     /// Connections to leaders belong to replication, all others to the frontend.
     fn on_net(&mut self, now: Now, event: NetEvent<'_>, out: &mut Outbox) {
         if let NetEvent::Adopted { conn, tag } = event
-            && let Some(peering) = Peering::of_tag(tag)
+            && let Some(link_id) = LinkId::of_tag(tag)
         {
-            return self.on_link(now, conn, peering, out);
+            return self.on_link(now, conn, link_id, out);
         }
         match event {
             NetEvent::Received { conn, data: [] } if self.links.has(conn) => {
@@ -527,7 +527,7 @@ impl Shard {
             Mail::Work(work) => self.begin(now, *work, out),
             Mail::Hurry(call) => self.on_hurry(now, call, out),
             Mail::Done(done) => self.with_frontend(now, out, |frontend, cx| frontend.work_done(cx, *done)),
-            Mail::Order(order) => self.on_order(now, order, out),
+            Mail::Order(order) => self.on_command(now, order, out),
             // Only the control thread receives shard events, so this is a wiring bug.
             Mail::News(news) => tracing::error!(
                 ?from,
@@ -577,7 +577,7 @@ impl Shard {
             StoreEvent::LogStart { partition, .. } => {
                 self.watches.touch(partition);
                 if let Some(state) = self.partitions.get(&partition) {
-                    self.feeds.moved(state.slot());
+                    self.follower_sessions.moved(state.slot());
                 }
             }
             StoreEvent::PartitionFenced { partition, reason } => {
@@ -632,21 +632,21 @@ impl Shard {
             self.abort_at = u64::MAX;
             self.frontend.close_all(true, out);
         }
-        if !self.metadata.brokers().is_empty() && self.review_at <= now.mono {
+        if !self.metadata.brokers().is_empty() && self.isr_check_at <= now.mono {
             // After a failover every ISR is changing. At a fixed rate the checks would crowd out all other work.
-            let many = 1 + self.restless.len() as u64 / COUNTED_AT_ONCE;
-            self.review_at = now.mono.saturating_add(many * REVIEW_EVERY);
-            self.review_replicas(now, out);
+            let many = 1 + self.unstable_isrs.len() as u64 / PARTITIONS_PER_INTERVAL;
+            self.isr_check_at = now.mono.saturating_add(many * ISR_CHECK_INTERVAL_NS);
+            self.check_isrs(now, out);
         }
         if self.publish_at <= now.mono {
-            self.publish_at = now.mono.saturating_add(PUBLISH_EVERY);
-            self.roles_changed |= self.is_past_session(now);
+            self.publish_at = now.mono.saturating_add(PUBLISH_INTERVAL_NS);
+            self.roles_changed |= self.is_session_expired(now);
             self.retry_drops(now, out);
             self.retry_epochs(now, out);
             self.stats.publish_stalls(&self.store, now.mono);
-            if self.figures_at <= now.mono {
-                let many = self.partitions.len() as u64 / COUNTED_AT_ONCE;
-                self.figures_at = now.mono.saturating_add(many * PUBLISH_EVERY);
+            if self.metrics_at <= now.mono {
+                let many = self.partitions.len() as u64 / PARTITIONS_PER_INTERVAL;
+                self.metrics_at = now.mono.saturating_add(many * PUBLISH_INTERVAL_NS);
                 self.publish(now);
             }
         }
@@ -680,17 +680,17 @@ impl Shard {
                 let task = FetchTask::new(call, deadline, min_bytes, max_bytes);
                 self.begin_fetch(now, task, parts, out);
             }
-            WorkKind::Lend(index, asked) => self.lend(now, call, (index, &asked), out),
-            WorkKind::EpochEnd(questions) => {
-                self.answer_epoch_ends(now, call, questions, Vec::new(), out);
+            WorkKind::Lend(index, asked) => self.serve_repair_read(now, call, (index, &asked), out),
+            WorkKind::EpochEnd(lookups) => {
+                self.answer_epoch_ends(now, call, lookups, Vec::new(), out);
             }
-            WorkKind::ListOffsets(questions) => self.begin_lookup(now, call, questions, out),
+            WorkKind::ListOffsets(lookups) => self.begin_lookup(now, call, lookups, out),
             WorkKind::Inspect {
                 inspection,
                 since_ms,
                 parts,
             } => self.answer_inspection(now, call, inspection, since_ms, parts, out),
-            WorkKind::Repair(orders) => self.begin_repair(now, call, orders, out),
+            WorkKind::Repair(commands) => self.begin_repair(now, call, commands, out),
             WorkKind::DeleteRecords(cuts) => self.begin_trim(now, call, deadline, cuts, out),
             WorkKind::Producers(partitions) => self.answer_producers(now, call, partitions, out),
         }
@@ -736,7 +736,7 @@ impl Shard {
         if watermark_moved && let Some(leader) = partition.leader() {
             self.watches.touch(id);
             self.store.set_high_watermark(id, leader.high_watermark());
-            wake(&self.waiters, &mut self.woken, &mut self.feeds, slot);
+            wake(&self.waiters, &mut self.woken, &mut self.follower_sessions, slot);
         }
         for (task, part) in partition.acknowledge() {
             self.acknowledged(now, task, part, out);

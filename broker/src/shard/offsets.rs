@@ -5,7 +5,7 @@ use ringfence_engine::error::ReadError;
 use ringfence_engine::store::Unread;
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 
-use super::epochs::Curious;
+use super::epochs::EpochLookupWaiter;
 use super::{Shard, StoreCall, Task};
 use crate::error::WireError;
 use crate::event::{CallRef, Outbox, WorkResult};
@@ -29,60 +29,60 @@ impl Shard {
         &mut self,
         now: Now,
         call: CallRef,
-        questions: Vec<(u32, EpochQuestion)>,
+        lookups: Vec<(u32, EpochQuestion)>,
         failed: Vec<(PartitionId, WireError)>,
         out: &mut Outbox,
     ) {
-        let is_unread = |question: &EpochQuestion| {
-            let partition = question.partition;
-            self.leading(partition, question.current).is_ok()
-                && self.store.end_offset_for(partition, question.epoch).is_err()
+        let is_unread = |lookup: &EpochQuestion| {
+            let partition = lookup.partition;
+            self.leading(partition, lookup.current).is_ok()
+                && self.store.end_offset_for(partition, lookup.epoch).is_err()
                 && !failed.iter().any(|(id, _)| *id == partition)
         };
-        let unread = questions.iter().find(|(_, question)| is_unread(question));
-        if let Some(EpochQuestion { partition, epoch, .. }) = unread.map(|(_, question)| question.clone()) {
-            let who = Curious::Client {
+        let unread = lookups.iter().find(|(_, lookup)| is_unread(lookup));
+        if let Some(EpochQuestion { partition, epoch, .. }) = unread.map(|(_, lookup)| lookup.clone()) {
+            let waiter = EpochLookupWaiter::Client {
                 call,
-                questions,
+                lookups,
                 failed,
             };
-            self.read_epochs(now, partition, EpochOf::End(epoch), who, out);
+            self.read_epochs(now, partition, EpochOf::End(epoch), waiter, out);
             return;
         }
-        let answers = questions
+        let responses = lookups
             .into_iter()
-            .map(|(index, question)| {
-                let partition = question.partition;
+            .map(|(index, lookup)| {
+                let partition = lookup.partition;
                 let why = failed.iter().find(|(id, _)| *id == partition);
                 let why = why.map_or(WireError::StorageError, |(_, error)| *error);
-                let found = self.leading(partition, question.current).and_then(|_| {
-                    let end = self.store.end_offset_for(partition, question.epoch);
+                let found = self.leading(partition, lookup.current).and_then(|_| {
+                    let end = self.store.end_offset_for(partition, lookup.epoch);
                     end.map_err(|Unread| why)
                 });
-                let answer = EpochEnd {
+                let response = EpochEnd {
                     partition,
                     error: found.as_ref().err().copied(),
                     epoch: found.ok().flatten().map(|(epoch, _)| epoch),
                     end: found.ok().flatten().map(|(_, end)| end),
                 };
-                (index, answer)
+                (index, response)
             })
             .collect();
-        self.finish(now, call, WorkResult::EpochEnd(answers), out);
+        self.finish(now, call, WorkResult::EpochEnd(responses), out);
     }
 
     pub(super) fn begin_lookup(
         &mut self,
         now: Now,
         call: CallRef,
-        questions: Vec<(u32, OffsetQuestion)>,
+        lookups: Vec<(u32, OffsetQuestion)>,
         out: &mut Outbox,
     ) {
-        let parts = questions
+        let parts = lookups
             .iter()
-            .map(|(index, question)| {
+            .map(|(index, lookup)| {
                 let blank = OffsetFound {
-                    partition: question.partition,
+                    partition: lookup.partition,
                     error: None,
                     timestamp: -1,
                     offset: None,
@@ -93,27 +93,27 @@ impl Shard {
             .collect();
         let key = self.tasks.insert(Task::Lookup(LookupTask {
             call,
-            left: questions.len(),
+            left: lookups.len(),
             parts,
         }));
-        for (part, (_, question)) in (0u32..).zip(questions) {
-            self.begin_question(now, key, part, &question, out);
+        for (part, (_, lookup)) in (0u32..).zip(lookups) {
+            self.begin_part_lookup(now, key, part, &lookup, out);
         }
     }
 
-    fn begin_question(
+    fn begin_part_lookup(
         &mut self,
         now: Now,
         task: u64,
         part: u32,
-        question: &OffsetQuestion,
+        lookup: &OffsetQuestion,
         out: &mut Outbox,
     ) {
-        let id = question.partition;
-        let known = self.leading(id, question.current).and_then(|state| {
+        let id = lookup.partition;
+        let known = self.leading(id, lookup.current).and_then(|state| {
             let leader = state.leader().ok_or(WireError::LeaderNotAvailable)?;
             let view = self.store.view(id).ok_or(WireError::UnknownTopicOrPartition)?;
-            if question.timestamp == TIMESTAMP_LATEST && !leader.knows_committed() {
+            if lookup.timestamp == TIMESTAMP_LATEST && !leader.knows_committed() {
                 return Err(WireError::OffsetNotAvailable);
             }
             Ok((leader.epoch(), leader.high_watermark(), view.log_start))
@@ -121,7 +121,7 @@ impl Shard {
         match known {
             Err(error) => self.settle_lookup(now, task, part, Err(error), None, out),
             Ok((epoch, high_watermark, log_start)) => {
-                let at_once = match question.timestamp {
+                let at_once = match lookup.timestamp {
                     TIMESTAMP_LATEST => Some(high_watermark),
                     TIMESTAMP_EARLIEST => Some(log_start),
                     _ => None,
@@ -132,7 +132,7 @@ impl Shard {
                 }
                 let token = self.store_calls.insert(StoreCall::Time { task, part });
                 let (store, disk) = (&mut self.store, &mut out.disk);
-                match question.timestamp {
+                match lookup.timestamp {
                     TIMESTAMP_NEWEST => store.offset_of_max_timestamp(now, token, id, high_watermark, disk),
                     timestamp => store.offset_for_time(now, token, id, timestamp, high_watermark, disk),
                 }
@@ -176,16 +176,16 @@ impl Shard {
         let Some(Task::Lookup(task)) = self.tasks.get_mut(key) else {
             return;
         };
-        let Some((_, answer)) = task.parts.get_mut(part as usize) else {
+        let Some((_, response)) = task.parts.get_mut(part as usize) else {
             return;
         };
-        answer.error = result.err();
-        answer.offset = result.ok().flatten().map(|(offset, _)| offset);
-        let own = answer
+        response.error = result.err();
+        response.offset = result.ok().flatten().map(|(offset, _)| offset);
+        let own = response
             .offset
-            .and_then(|offset| self.store.epoch_at(answer.partition, offset));
-        answer.timestamp = result.ok().flatten().map_or(-1, |(_, timestamp)| timestamp);
-        answer.epoch = own.or(epoch);
+            .and_then(|offset| self.store.epoch_at(response.partition, offset));
+        response.timestamp = result.ok().flatten().map_or(-1, |(_, timestamp)| timestamp);
+        response.epoch = own.or(epoch);
         task.left -= 1;
         if task.left == 0
             && let Some(Task::Lookup(task)) = self.tasks.remove(key)

@@ -7,10 +7,10 @@ use ringfence_engine::error::CommandError;
 use ringfence_engine::store::{PartitionView, Unread};
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, TopicId};
 
-use super::epochs::Curious;
+use super::epochs::EpochLookupWaiter;
 use super::partition::{Partition, Role};
-use super::session::OUT_OF_TOUCH;
-use super::{Life, Map, STOP_PATIENCE_MS, Shard, StoreCall};
+use super::session::SESSION_EXPIRED;
+use super::{RunState, Map, SHUTDOWN_TIMEOUT_MS, Shard, StoreCall};
 use crate::controller::history;
 use crate::error::WireError;
 use crate::event::{Mail, News, Order, Outbox, Peer};
@@ -22,17 +22,17 @@ use crate::stats::{CutCause, METRICS};
 use crate::timeline::{Change, Truncation, TruncationCause};
 
 /// The token of a retry whose command has already been reported.
-const NO_ORDER: u64 = u64::MAX;
+const NO_COMMAND: u64 = u64::MAX;
 
 /// Control commands whose effects are not all durable yet.
 #[derive(Debug, Default)]
-pub(super) struct Orders {
+pub(super) struct PendingCommands {
     /// By command token.
     open: Map<u64, Progress>,
     /// Deletions to retry, because a truncation of the partition was in progress.
-    again: Vec<(u64, PartitionId)>,
+    drops_to_retry: Vec<(u64, PartitionId)>,
     /// Epoch starts to retry, because the former follower was still truncating or the journal was full.
-    epochs_again: Vec<(u64, LeaderEpoch, PartitionId)>,
+    epochs_to_retry: Vec<(u64, LeaderEpoch, PartitionId)>,
 }
 
 #[derive(Debug, Default)]
@@ -42,9 +42,9 @@ struct Progress {
 }
 
 impl Shard {
-    pub(super) fn on_order(&mut self, now: Now, order: Order, out: &mut Outbox) {
-        self.roles_changed |= matches!(order, Order::Topics { .. } | Order::Drop { .. } | Order::Stop);
-        match order {
+    pub(super) fn on_command(&mut self, now: Now, command: Order, out: &mut Outbox) {
+        self.roles_changed |= matches!(command, Order::Topics { .. } | Order::Drop { .. } | Order::Stop);
+        match command {
             Order::Topics { token, epoch, topics } => self.serve_topics(now, token, epoch, topics, out),
             Order::Drop {
                 token,
@@ -66,7 +66,7 @@ impl Shard {
                 for (id, start) in history::demanded_starts(&partitions) {
                     self.adopt_start(now, id, start, out);
                 }
-                self.tell_ends(now, &partitions, out);
+                self.report_log_ends(now, &partitions, out);
             }
             Order::Brokers { brokers, controller } => {
                 self.metadata.set_controller(controller);
@@ -74,7 +74,7 @@ impl Shard {
             }
             Order::Throttle(granted) => self.throttle(granted),
             Order::InSession { until } => {
-                self.session = Some(until);
+                self.session_expires_at = Some(until);
                 self.metadata.set_clustered();
             }
             Order::Dialed { node, shard, socket } => self.on_dialed(now, node, shard, socket, out),
@@ -82,7 +82,7 @@ impl Shard {
             Order::NoProducerIds => self.frontend.grant_producer_ids(None, out),
             Order::Answer { call, response } => self.frontend.admin_done(call, *response),
             Order::Report { token } => self.report(now, token, out),
-            Order::Leave => self.is_leaving = true,
+            Order::Leave => self.in_controlled_shutdown = true,
             Order::Stop => self.begin_stop(now, out),
         }
     }
@@ -106,7 +106,7 @@ impl Shard {
         topics: Vec<Arc<Topic>>,
         out: &mut Outbox,
     ) {
-        self.orders.open.insert(token, Progress::default());
+        self.commands.open.insert(token, Progress::default());
         let before = (self.stats.isr_shrinks.get(), self.stats.isr_expands.get());
         for topic in topics {
             let known = self.metadata.topic(topic.id).cloned();
@@ -122,7 +122,7 @@ impl Shard {
             for id in owned {
                 let at = id.index as usize;
                 let same = |known: &Arc<Topic>| known.partitions.get(at) == topic.partitions.get(at);
-                if !(known.as_ref().is_some_and(same) && self.goes_on(id, epoch, &topic.partitions[at])) {
+                if !(known.as_ref().is_some_and(same) && self.is_up_to_date(id, epoch, &topic.partitions[at])) {
                     self.serve_partition(now, token, epoch, id, &topic, out);
                 }
             }
@@ -138,7 +138,7 @@ impl Shard {
                 "ISR changed on partitions led here"
             );
         }
-        self.close_order(token, out);
+        self.complete_command(token, out);
     }
 
     /// Adds partition changes to the timeline. Every replica keeps them, because the controller that made them may
@@ -166,7 +166,7 @@ impl Shard {
             bytes: self.store.bytes_between(id, to, view.log_end),
             epoch: self.store.epoch_at(id, to).unwrap_or_default().0,
             high_watermark: view.high_watermark.0,
-            leader_epoch: self.partitions.get(&id).map_or(view.epoch, Partition::ordered).0,
+            leader_epoch: self.partitions.get(&id).map_or(view.epoch, Partition::assigned_epoch).0,
             cause,
         };
         self.stats.private().events.truncated(id, truncation);
@@ -175,12 +175,12 @@ impl Shard {
     /// Whether a partition already has the role and epoch of its record, so that an update can skip it. Most updates
     /// change one partition. Without this check, a broker that rejoins 10,000 ISRs one by one keeps all shards busy for
     /// seconds.
-    fn goes_on(&self, id: PartitionId, epoch: LeaderEpoch, record: &PartitionRecord) -> bool {
+    fn is_up_to_date(&self, id: PartitionId, epoch: LeaderEpoch, record: &PartitionRecord) -> bool {
         let leads = record.leader == Some(self.metadata.node().node.0);
         let role = if leads { Role::Leading } else { Role::Following };
         let epoch = epoch.max(LeaderEpoch(record.leader_epoch));
         let state = self.partitions.get(&id);
-        state.is_some_and(|state| (state.role(), state.ordered()) == (role, epoch))
+        state.is_some_and(|state| (state.role(), state.assigned_epoch()) == (role, epoch))
     }
 
     fn serve_partition(
@@ -202,17 +202,17 @@ impl Shard {
         let role = self
             .partitions
             .get(&id)
-            .map(|state| (state.role(), state.ordered()));
+            .map(|state| (state.role(), state.assigned_epoch()));
         match role {
             // A stale update, from a deposed controller or a slow network.
-            Some((_, ordered)) if ordered > epoch => return,
+            Some((_, assigned_epoch)) if assigned_epoch > epoch => return,
             Some((Role::Dropping, _)) => return,
-            Some((Role::Leading, ordered)) if ordered == epoch => {
+            Some((Role::Leading, assigned_epoch)) if assigned_epoch == epoch => {
                 self.configure_log(id, topic);
                 self.update_leader(now, id, record, topic, out);
                 return;
             }
-            Some((Role::Following, ordered)) if ordered == epoch && record.leader != Some(me) => {
+            Some((Role::Following, assigned_epoch)) if assigned_epoch == epoch && record.leader != Some(me) => {
                 self.configure_log(id, topic);
                 let follower = self
                     .partitions
@@ -220,18 +220,18 @@ impl Shard {
                     .and_then(|state| state.follower_mut());
                 if let Some(follower) = follower.filter(|f| f.partition_epoch() < record.partition_epoch) {
                     follower.update(me, record);
-                    if self.is_leaving && !record.isr.contains(&me) {
+                    if self.in_controlled_shutdown && !record.isr.contains(&me) {
                         // Controlled shutdown: stop fetching once out of the ISR, and ignore responses still in flight.
                         self.forget_link(id);
-                        self.unask(id);
+                        self.refetch(id);
                     }
-                    self.ask(id);
+                    self.queue_fetch(id);
                 }
                 return;
             }
             Some(_) => {}
             None => {
-                self.know(id);
+                self.add_partition(id);
             }
         }
         self.configure_log(id, topic);
@@ -243,8 +243,8 @@ impl Shard {
         if let Some(state) = self.partitions.get_mut(&id) {
             state.open(epoch);
         }
-        let call = self.store_calls.insert(StoreCall::Epoch { order: token, epoch });
-        if let Some(progress) = self.orders.open.get_mut(&token) {
+        let call = self.store_calls.insert(StoreCall::Epoch { command: token, epoch });
+        if let Some(progress) = self.commands.open.get_mut(&token) {
             progress.left += 1;
         }
         self.store.begin_epoch(now, call, id, epoch, &mut out.disk);
@@ -262,7 +262,7 @@ impl Shard {
     }
 
     /// Adds a new partition and returns its slot.
-    fn know(&mut self, id: PartitionId) -> u32 {
+    fn add_partition(&mut self, id: PartitionId) -> u32 {
         let slot = self.next_slot;
         self.partitions.insert(id, Partition::opening(slot));
         self.next_slot += 1;
@@ -293,10 +293,10 @@ impl Shard {
         let moved = leader.update(now.mono, record) || altered;
         let short = !leader.has_enough();
         if leader.is_restless() {
-            self.restless.insert(id);
+            self.unstable_isrs.insert(id);
         }
         // Wake the followers' fetches: one that left the ISR must fetch again before it can rejoin.
-        self.feeds.moved(state.slot());
+        self.follower_sessions.moved(state.slot());
         self.advanced(now, id, moved, out);
         if short {
             self.fail_uncommitted(now, id, WireError::NotEnoughReplicasAfterAppend, out);
@@ -328,7 +328,7 @@ impl Shard {
     }
 
     /// Reports the replicas' log ends and epochs to the controller, for an election by log comparison.
-    fn tell_ends(&mut self, now: Now, partitions: &[PartitionId], out: &mut Outbox) {
+    fn report_log_ends(&mut self, now: Now, partitions: &[PartitionId], out: &mut Outbox) {
         let mut ends = Vec::new();
         let depth = history::MAX_EPOCH_ENDS / partitions.len().max(1);
         let (me, shards) = (self.id, self.metadata.node().shards);
@@ -336,7 +336,7 @@ impl Shard {
             match self.store.last_record_epoch(*id) {
                 Ok(epoch) => ends.extend(history::report(&self.store, *id, epoch, depth)),
                 Err(Unread) => {
-                    self.read_epochs(now, *id, EpochOf::LastRecord, Curious::Controller, out);
+                    self.read_epochs(now, *id, EpochOf::LastRecord, EpochLookupWaiter::Controller, out);
                 }
             }
         }
@@ -381,49 +381,49 @@ impl Shard {
         partitions: &[u32],
         out: &mut Outbox,
     ) {
-        self.orders.open.insert(token, Progress::default());
+        self.commands.open.insert(token, Progress::default());
         let owned: Vec<PartitionId> = self.owned(topic, partitions.iter().copied()).collect();
         for id in owned {
             self.fail_parked(now, id, WireError::UnknownTopicId, out);
             // Register an unknown partition too, so that it is not served while it is being deleted.
             let slot = match self.partitions.get(&id) {
                 Some(state) => state.slot(),
-                None => self.know(id),
+                None => self.add_partition(id),
             };
             if let Some(state) = self.partitions.get_mut(&id) {
                 state.enter(Role::Dropping);
             }
             self.wake(slot);
-            if let Some(progress) = self.orders.open.get_mut(&token) {
+            if let Some(progress) = self.commands.open.get_mut(&token) {
                 progress.left += 1;
             }
             self.drop_partition(now, token, id, out);
         }
-        self.close_order(token, out);
+        self.complete_command(token, out);
     }
 
-    fn drop_partition(&mut self, now: Now, order: u64, id: PartitionId, out: &mut Outbox) {
-        let call = self.store_calls.insert(StoreCall::Drop { order });
+    fn drop_partition(&mut self, now: Now, command: u64, id: PartitionId, out: &mut Outbox) {
+        let call = self.store_calls.insert(StoreCall::Drop { command });
         self.store.drop_partition(now, call, id, &mut out.disk);
     }
 
     /// Retries the deletions that conflicted with a truncation.
     pub(super) fn retry_drops(&mut self, now: Now, out: &mut Outbox) {
-        for (order, id) in std::mem::take(&mut self.orders.again) {
-            self.drop_partition(now, order, id, out);
+        for (command, id) in std::mem::take(&mut self.commands.drops_to_retry) {
+            self.drop_partition(now, command, id, out);
         }
     }
 
     /// Retries the epoch starts that conflicted with a truncation or a full journal.
     pub(super) fn retry_epochs(&mut self, now: Now, out: &mut Outbox) {
-        for (order, epoch, id) in std::mem::take(&mut self.orders.epochs_again) {
-            let is_wanted = |state: &Partition| state.role() == Role::Opening && state.ordered() == epoch;
+        for (command, epoch, id) in std::mem::take(&mut self.commands.epochs_to_retry) {
+            let is_wanted = |state: &Partition| state.role() == Role::Opening && state.assigned_epoch() == epoch;
             if !self.partitions.get(&id).is_some_and(is_wanted) {
                 // A later control command has superseded this epoch.
-                self.on_epoch(now, order, epoch, id, Ok(()), out);
+                self.on_epoch(now, command, epoch, id, Ok(()), out);
                 continue;
             }
-            let call = self.store_calls.insert(StoreCall::Epoch { order, epoch });
+            let call = self.store_calls.insert(StoreCall::Epoch { command, epoch });
             self.store.begin_epoch(now, call, id, epoch, &mut out.disk);
         }
     }
@@ -438,14 +438,14 @@ impl Shard {
         out: &mut Outbox,
     ) {
         match self.store_calls.remove(token) {
-            Some(StoreCall::Epoch { order, epoch }) => self.on_epoch(now, order, epoch, id, result, out),
-            Some(StoreCall::Drop { order }) => self.on_dropped(order, id, result, out),
+            Some(StoreCall::Epoch { command, epoch }) => self.on_epoch(now, command, epoch, id, result, out),
+            Some(StoreCall::Drop { command }) => self.on_dropped(command, id, result, out),
             Some(StoreCall::Repair { task, part }) => self.on_repaired(now, task, part, result, out),
-            Some(StoreCall::AdoptStart) if result.is_ok() => self.tell_ends(now, &[id], out),
+            Some(StoreCall::AdoptStart) if result.is_ok() => self.report_log_ends(now, &[id], out),
             Some(StoreCall::Restore) => self.on_restored(now, id, &result, out),
             Some(StoreCall::Trim { task, part }) => self.on_trimmed(now, (task, part), result, out),
-            Some(StoreCall::Cut) => {
-                self.on_cut(now, id, &result, out);
+            Some(StoreCall::LogChange) => {
+                self.on_log_changed(now, id, &result, out);
                 self.retry_epochs(now, out);
             }
             _ => {}
@@ -455,14 +455,14 @@ impl Shard {
     fn on_epoch(
         &mut self,
         now: Now,
-        order: u64,
+        command: u64,
         epoch: LeaderEpoch,
         id: PartitionId,
         result: Result<(), CommandError>,
         out: &mut Outbox,
     ) {
         if result == Err(CommandError::Busy) {
-            self.orders.epochs_again.push((order, epoch, id));
+            self.commands.epochs_to_retry.push((command, epoch, id));
             return;
         }
         let me = self.metadata.node().node.0;
@@ -472,7 +472,7 @@ impl Shard {
         if let Some(state) = self
             .partitions
             .get_mut(&id)
-            .filter(|state| state.role() == Role::Opening && state.ordered() == epoch)
+            .filter(|state| state.role() == Role::Opening && state.assigned_epoch() == epoch)
         {
             match (&result, view, topic, record) {
                 (Ok(()), Some(view), Some(topic), Some(record)) => {
@@ -484,35 +484,35 @@ impl Shard {
                     };
                     let leader = Leader::new(epoch, view.log_end, view.durable_end, &topic.settings);
                     state.lead(leader.among(now.mono, me, record, known));
-                    self.restless.insert(id);
+                    self.unstable_isrs.insert(id);
                 }
                 // The command fails now, but a retry opens the partition when space is available.
-                (Err(CommandError::NoSpace), ..) => self.orders.epochs_again.push((NO_ORDER, epoch, id)),
+                (Err(CommandError::NoSpace), ..) => self.commands.epochs_to_retry.push((NO_COMMAND, epoch, id)),
                 _ => state.enter(Role::Failed),
             }
         }
-        if let Some(progress) = self.orders.open.get_mut(&order) {
+        if let Some(progress) = self.commands.open.get_mut(&command) {
             progress.left -= 1;
             progress.failed.extend(result.err().map(|error| (id, error)));
         }
         self.roles_changed = true;
         self.advanced(now, id, true, out);
-        self.close_order(order, out);
+        self.complete_command(command, out);
     }
 
     fn on_dropped(
         &mut self,
-        order: u64,
+        command: u64,
         id: PartitionId,
         result: Result<(), CommandError>,
         out: &mut Outbox,
     ) {
-        let Some(progress) = self.orders.open.get_mut(&order) else {
+        let Some(progress) = self.commands.open.get_mut(&command) else {
             return;
         };
         match result {
             Err(CommandError::Busy) => {
-                self.orders.again.push((order, id));
+                self.commands.drops_to_retry.push((command, id));
                 return;
             }
             Ok(()) => {
@@ -521,20 +521,20 @@ impl Shard {
             Err(error) => progress.failed.push((id, error)),
         }
         progress.left -= 1;
-        self.close_order(order, out);
+        self.complete_command(command, out);
     }
 
     /// Reports a command to the control thread once each of its effects is durable or has failed.
-    fn close_order(&mut self, token: u64, out: &mut Outbox) {
+    fn complete_command(&mut self, token: u64, out: &mut Outbox) {
         if self
-            .orders
+            .commands
             .open
             .get(&token)
             .is_none_or(|progress| progress.left > 0)
         {
             return;
         }
-        if let Some(progress) = self.orders.open.remove(&token) {
+        if let Some(progress) = self.commands.open.remove(&token) {
             let failed = progress.failed;
             out.mail
                 .push((Peer::Control, Mail::News(News::Ordered { token, failed })));
@@ -564,7 +564,7 @@ impl Shard {
             name: metric.name.to_owned(),
             value: (metric.get)(&self.stats),
         });
-        let figures = figures.chain(self.follower_figures()).collect();
+        let figures = figures.chain(self.follower_metrics()).collect();
         let shard = ShardStanding {
             node: self.metadata.node().node,
             shard: self.id,
@@ -574,7 +574,7 @@ impl Shard {
         let partitions = self
             .partitions
             .iter()
-            .map(|(id, state)| self.standing(now, *id, state))
+            .map(|(id, state)| self.partition_status(now, *id, state))
             .collect();
         let report = News::Report {
             token,
@@ -584,10 +584,10 @@ impl Shard {
         out.mail.push((Peer::Control, Mail::News(report)));
     }
 
-    fn standing(&self, now: Now, id: PartitionId, state: &Partition) -> PartitionStanding {
+    fn partition_status(&self, now: Now, id: PartitionId, state: &Partition) -> PartitionStanding {
         let view = self.store.view(id);
         let leader = state.leader();
-        let silent = leader.is_some_and(|leader| self.may_be_deposed(now, id, leader));
+        let maybe_deposed = leader.is_some_and(|leader| self.may_be_deposed(now, id, leader));
         let topic = self.metadata.topic(id.topic);
         let record = topic.and_then(|topic| topic.partitions.get(id.index as usize));
         let nodes = |ids: &[u32]| ids.iter().map(|id| NodeId(*id)).collect();
@@ -600,7 +600,7 @@ impl Shard {
                 (Role::Following, Some(follower)) => follower.leader().map(NodeId),
                 _ => None,
             },
-            leader_epoch: state.ordered(),
+            leader_epoch: state.assigned_epoch(),
             partition_epoch: match (leader, state.follower()) {
                 (Some(leader), _) => leader.partition_epoch(),
                 (None, follower) => follower.map_or(0, |follower| follower.partition_epoch()),
@@ -627,17 +627,17 @@ impl Shard {
             }),
             fenced: match view.and_then(|view| view.fenced) {
                 Some(reason) => reason.to_string(),
-                None if silent => OUT_OF_TOUCH.to_owned(),
+                None if maybe_deposed => SESSION_EXPIRED.to_owned(),
                 None => String::new(),
             },
         }
     }
 
     fn begin_stop(&mut self, now: Now, out: &mut Outbox) {
-        if self.life != Life::Running {
+        if self.run_state != RunState::Running {
             return;
         }
-        self.life = Life::Draining;
+        self.run_state = RunState::Draining;
         self.frontend.begin_stop(out);
         let fetches: Vec<_> = self.fetches.keys().copied().collect();
         for call in fetches {
@@ -647,16 +647,16 @@ impl Shard {
 
     /// Ends draining once no request is in progress, then stops the store and closes the connections.
     pub(super) fn proceed_to_stop(&mut self, now: Now, out: &mut Outbox) {
-        if self.life == Life::Draining && self.tasks.len() == 0 && self.frontend.is_idle() {
-            self.life = Life::Stopping;
+        if self.run_state == RunState::Draining && self.tasks.len() == 0 && self.frontend.is_idle() {
+            self.run_state = RunState::Stopping;
             self.store.begin_stop();
-            self.abort_at = now.after_ms(STOP_PATIENCE_MS);
+            self.abort_at = now.after_ms(SHUTDOWN_TIMEOUT_MS);
             self.frontend.close_all(false, out);
         }
     }
 
     /// Whether new requests are rejected because the process is shutting down.
     pub(super) fn is_stopping(&self) -> bool {
-        self.life != Life::Running
+        self.run_state != RunState::Running
     }
 }

@@ -29,8 +29,8 @@ pub(super) enum Role {
 
 /// Bounds of the exponential backoff after a rejected fetch. They are low because a new leader rejects fetches until
 /// its epoch is durable, and its acknowledgements then wait for the followers.
-const LEAST_PAUSE_MS: u64 = 2;
-const MOST_PAUSE_MS: u64 = 100;
+const MIN_BACKOFF_MS: u64 = 2;
+const MAX_BACKOFF_MS: u64 = 100;
 
 /// A batch that awaits acknowledgement: (end offset, produce task, part index).
 type Parked = (Offset, u64, u32);
@@ -41,7 +41,7 @@ pub(super) struct Partition {
     slot: u32,
     role: Role,
     /// The newest leader epoch assigned by the controller.
-    ordered: LeaderEpoch,
+    assigned_epoch: LeaderEpoch,
     leader: Option<Leader>,
     follower: Option<Follower>,
     /// The number of appends, replicated batches and truncations pending in the store, and whether one of the latter
@@ -49,11 +49,11 @@ pub(super) struct Partition {
     pub(super) pending: u32,
     pub(super) failed: bool,
     /// The last truncation failed because the log was unreadable at the truncation point.
-    pub(super) lost_place: bool,
+    pub(super) truncation_unreadable: bool,
     /// The log start last reported to the leader.
     pub(super) last_report: LastReport,
     /// The backoff after the next rejected fetch.
-    pause_ms: u64,
+    backoff_ms: u64,
     /// Waiting for the leader's own counted end (acks=1), by end.
     on_leader: VecDeque<Parked>,
     /// Waiting for the high watermark (acks=all), by end.
@@ -66,14 +66,14 @@ impl Partition {
         Partition {
             slot,
             role: Role::Opening,
-            ordered: LeaderEpoch(0),
+            assigned_epoch: LeaderEpoch(0),
             leader: None,
             follower: None,
             pending: 0,
             failed: false,
-            lost_place: false,
+            truncation_unreadable: false,
             last_report: LastReport::default(),
-            pause_ms: LEAST_PAUSE_MS,
+            backoff_ms: MIN_BACKOFF_MS,
             on_leader: VecDeque::new(),
             on_all: VecDeque::new(),
         }
@@ -112,14 +112,14 @@ impl Partition {
     }
 
     /// The newest leader epoch assigned by the controller.
-    pub(super) fn ordered(&self) -> LeaderEpoch {
-        self.ordered
+    pub(super) fn assigned_epoch(&self) -> LeaderEpoch {
+        self.assigned_epoch
     }
 
     /// Starts becoming the leader of `epoch`, which is not yet durable.
     pub(super) fn open(&mut self, epoch: LeaderEpoch) {
         self.enter(Role::Opening);
-        self.ordered = epoch;
+        self.assigned_epoch = epoch;
     }
 
     /// Becomes the leader, once the epoch is durable.
@@ -132,23 +132,23 @@ impl Partition {
     /// Becomes a follower, possibly without a leader.
     pub(super) fn follow(&mut self, follower: Follower) {
         self.enter(Role::Following);
-        self.ordered = follower.epoch();
+        self.assigned_epoch = follower.epoch();
         self.leader = None;
         self.follower = Some(follower);
         self.last_report.invalidate();
-        self.pause_ms = LEAST_PAUSE_MS;
+        self.backoff_ms = MIN_BACKOFF_MS;
     }
 
     /// Returns the backoff in milliseconds after a rejected fetch, and doubles the next one.
     pub(super) fn refused(&mut self) -> u64 {
-        let pause = self.pause_ms;
-        self.pause_ms = (2 * pause).min(MOST_PAUSE_MS);
+        let pause = self.backoff_ms;
+        self.backoff_ms = (2 * pause).min(MAX_BACKOFF_MS);
         pause
     }
 
     /// Resets the backoff after a successful fetch.
     pub(super) fn served(&mut self) {
-        self.pause_ms = LEAST_PAUSE_MS;
+        self.backoff_ms = MIN_BACKOFF_MS;
     }
 
     pub(super) fn follower(&self) -> Option<&Follower> {

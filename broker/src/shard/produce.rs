@@ -7,7 +7,7 @@ use ringfence_engine::store::{AppendRequest, Appended};
 use ringfence_engine::types::{LeaderEpoch, Now, PartitionId};
 use ringfence_engine::validation::{Outcome, Rejection, Rules};
 
-use super::session::OUT_OF_TOUCH;
+use super::session::SESSION_EXPIRED;
 use super::{Shard, StoreCall, Task};
 use crate::error::WireError;
 use crate::event::{CallRef, Outbox, WorkResult};
@@ -135,14 +135,14 @@ impl Shard {
                     epoch,
                     batch: batch.records,
                     begins_anywhere: producer
-                        .is_some_and(|producer| self.strangers.may_begin(now.mono, partition, producer)),
+                        .is_some_and(|producer| self.unknown_producers.may_begin(now.mono, partition, producer)),
                     is_awaited: true,
                 };
                 self.validate(now, request, out);
             }
             Err((error, why)) => {
-                let answer = refused(partition, error, why.to_owned());
-                self.settle_produce(now, task, part, answer, out);
+                let response = refused(partition, error, why.to_owned());
+                self.settle_produce(now, task, part, response, out);
             }
         }
     }
@@ -160,7 +160,7 @@ impl Shard {
         let leader = state.leader().ok_or(plain(WireError::LeaderNotAvailable))?;
         leader.admit(acks).map_err(plain)?;
         if self.may_be_deposed(now, at, leader) {
-            return Err((WireError::NotLeaderOrFollower, OUT_OF_TOUCH));
+            return Err((WireError::NotLeaderOrFollower, SESSION_EXPIRED));
         }
         Ok(leader.epoch())
     }
@@ -248,16 +248,16 @@ impl Shard {
         if deposed {
             // Leadership changed while the batch was pending in the store. The new leader's log decides whether it
             // survives.
-            let answer = refused(partition, WireError::NotLeaderOrFollower, String::new());
-            self.settle_produce(now, task, part, answer, out);
-            self.settled(now, partition);
+            let response = refused(partition, WireError::NotLeaderOrFollower, String::new());
+            self.settle_produce(now, task, part, response, out);
+            self.fetch_when_idle(now, partition);
             return;
         }
         let appended = match result {
             Ok(appended) => appended,
             Err(error) => {
-                let answer = self.not_appended(partition, (&error).into(), error.to_string());
-                self.settle_produce(now, task, part, answer, out);
+                let response = self.not_appended(partition, (&error).into(), error.to_string());
+                self.settle_produce(now, task, part, response, out);
                 return;
             }
         };
@@ -326,8 +326,8 @@ impl Shard {
                 }
             }
             None => {
-                let answer = refused(partition, WireError::UnknownTopicId, String::new());
-                self.settle_produce(now, key, part, answer, out);
+                let response = refused(partition, WireError::UnknownTopicId, String::new());
+                self.settle_produce(now, key, part, response, out);
             }
         }
     }
@@ -349,11 +349,11 @@ impl Shard {
         else {
             return;
         };
-        if self.is_promise_void(now, partition, acks) {
-            let answer = refused(partition, WireError::NotLeaderOrFollower, OUT_OF_TOUCH.to_owned());
-            return self.settle_produce(now, key, part, answer, out);
+        if self.is_ack_unsafe(now, partition, acks) {
+            let response = refused(partition, WireError::NotLeaderOrFollower, SESSION_EXPIRED.to_owned());
+            return self.settle_produce(now, key, part, response, out);
         }
-        let answer = ProducedPartition {
+        let response = ProducedPartition {
             partition,
             error: None,
             base_offset: Some(appended.base),
@@ -361,7 +361,7 @@ impl Shard {
             log_start: self.store.view(partition).map(|view| view.log_start),
             message: String::new(),
         };
-        self.settle_produce(now, key, part, answer, out);
+        self.settle_produce(now, key, part, response, out);
     }
 
     /// Fails every parked batch of the partition with `error`.
@@ -404,7 +404,7 @@ impl Shard {
         };
         let producer = task.parts.get(part as usize).and_then(|part| part.producer);
         if let (Some(producer), Some(_)) = (producer, result.error) {
-            self.strangers.refused(now.mono, result.partition, producer);
+            self.unknown_producers.refused(now.mono, result.partition, producer);
         }
         if task.settle(part, result) {
             self.finish_produce(now, key, out);

@@ -18,9 +18,9 @@ use crate::event::{CallRef, Mail, News, Outbox, Peer, WorkResult};
 use crate::native::{Inspected, Inspection, Loss, LossReport, Neighbour, RepairKind, RepairOrder, Repaired};
 
 /// Maximum damaged ranges reported per partition.
-const MOST_TOLD: usize = 1000;
+const MAX_REPORTED_RANGES: usize = 1000;
 /// Maximum ranges per repair whose neighbouring batches are read.
-const MOST_LOOKED_AT: usize = 32;
+const MAX_RANGES_WITH_NEIGHBOURS: usize = 32;
 
 /// The repairs of one request.
 #[derive(Debug)]
@@ -34,7 +34,7 @@ pub(super) struct RepairTask {
 
 /// Identifies a neighbouring batch by its loss and its side (`behind` means after the loss).
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Place {
+pub(super) struct NeighbourPosition {
     task: u64,
     part: u32,
     loss: u32,
@@ -69,11 +69,11 @@ impl Shard {
         } else {
             since_ms
         };
-        let answers = parts
+        let responses = parts
             .into_iter()
             .map(|(index, partition)| (index, self.inspect(partition, inspection, since_ms)))
             .collect();
-        self.finish(now, call, WorkResult::Inspect(answers), out);
+        self.finish(now, call, WorkResult::Inspect(responses), out);
     }
 
     fn inspect(&mut self, partition: PartitionId, inspection: Inspection, since_ms: i64) -> Inspected {
@@ -94,7 +94,7 @@ impl Shard {
             total: view.total,
             unnamed_bytes: self.store.unnamed_loss(partition),
             ranges: losses.len() as u32,
-            losses: losses.iter().take(MOST_TOLD).map(Loss::of).collect(),
+            losses: losses.iter().take(MAX_REPORTED_RANGES).map(Loss::of).collect(),
         }
     }
 
@@ -108,8 +108,8 @@ impl Shard {
         let parts = orders
             .into_iter()
             .map(|(index, order)| {
-                let answer = self.to_be_repaired(&order);
-                (index, order, answer)
+                let response = self.to_be_repaired(&order);
+                (index, order, response)
             })
             .collect();
         let key = self.tasks.insert(Task::Repair(RepairTask {
@@ -118,12 +118,12 @@ impl Shard {
             carried_out: false,
             parts,
         }));
-        for (place, request) in self.neighbours(key) {
-            let token = self.store_calls.insert(StoreCall::Neighbour(place));
+        for (position, request) in self.neighbours(key) {
+            let token = self.store_calls.insert(StoreCall::Neighbour(position));
             self.store
                 .read(now, ReadRequest { token, ..request }, &mut out.disk);
         }
-        self.repair_on(now, key, out);
+        self.advance_repair(now, key, out);
     }
 
     /// Returns the records that the repair would give up, or the reason for rejecting it.
@@ -186,16 +186,16 @@ impl Shard {
     }
 
     /// Builds the reads of the batches around a task's losses.
-    fn neighbours(&mut self, key: u64) -> Vec<(Place, ReadRequest)> {
+    fn neighbours(&mut self, key: u64) -> Vec<(NeighbourPosition, ReadRequest)> {
         let Some(Task::Repair(task)) = self.tasks.get_mut(key) else {
             return Vec::new();
         };
         let mut reads = Vec::new();
-        for (part, (_, order, answer)) in (0u32..).zip(&task.parts) {
+        for (part, (_, order, response)) in (0u32..).zip(&task.parts) {
             let Some(view) = self.store.view(order.partition) else {
                 continue;
             };
-            for (loss, report) in (0u32..).zip(&answer.losses).take(MOST_LOOKED_AT) {
+            for (loss, report) in (0u32..).zip(&response.losses).take(MAX_RANGES_WITH_NEIGHBOURS) {
                 let (first, next) = (report.loss.first, report.loss.next);
                 let sides = [(false, first.0.checked_sub(1).map(Offset)), (true, Some(next))];
                 for (behind, offset) in sides {
@@ -203,7 +203,7 @@ impl Shard {
                     let Some(offset) = offset.filter(in_log) else {
                         continue;
                     };
-                    let place = Place {
+                    let position = NeighbourPosition {
                         task: key,
                         part,
                         loss,
@@ -216,7 +216,7 @@ impl Shard {
                         limit: view.log_end,
                         max_bytes: 1,
                     };
-                    reads.push((place, request));
+                    reads.push((position, request));
                 }
             }
         }
@@ -227,31 +227,31 @@ impl Shard {
     pub(super) fn on_neighbour(
         &mut self,
         now: Now,
-        place: Place,
+        position: NeighbourPosition,
         result: Result<ReadBytes, ReadError>,
         out: &mut Outbox,
     ) {
-        let Some(Task::Repair(task)) = self.tasks.get_mut(place.task) else {
+        let Some(Task::Repair(task)) = self.tasks.get_mut(position.task) else {
             return;
         };
         task.left -= 1;
         let report = task
             .parts
-            .get_mut(place.part as usize)
-            .and_then(|(_, _, answer)| answer.losses.get_mut(place.loss as usize));
+            .get_mut(position.part as usize)
+            .and_then(|(_, _, response)| response.losses.get_mut(position.loss as usize));
         // An unreadable neighbour is left out of the report.
         if let (Some(report), Ok(read)) = (report, result) {
-            let side = match place.behind {
+            let side = match position.behind {
                 true => &mut report.behind,
                 false => &mut report.before,
             };
-            side.extend(neighbour(&read, place.behind));
+            side.extend(neighbour(&read, position.behind));
         }
-        self.repair_on(now, place.task, out);
+        self.advance_repair(now, position.task, out);
     }
 
     /// Advances a task that has nothing pending: first executes the confirmed repairs, then responds.
-    fn repair_on(&mut self, now: Now, key: u64, out: &mut Outbox) {
+    fn advance_repair(&mut self, now: Now, key: u64, out: &mut Outbox) {
         let Some(Task::Repair(task)) = self.tasks.get_mut(key) else {
             return;
         };
@@ -261,8 +261,8 @@ impl Shard {
         if !std::mem::replace(&mut task.carried_out, true) {
             let confirmed = (0u32..).zip(&task.parts);
             let confirmed: Vec<(u32, RepairKind, PartitionId, Vec<Range<u64>>)> = confirmed
-                .filter(|(_, (_, order, answer))| order.confirmed && answer.error.is_none())
-                .map(|(part, (_, order, answer))| (part, order.kind, order.partition, ranges(order, answer)))
+                .filter(|(_, (_, order, response))| order.confirmed && response.error.is_none())
+                .map(|(part, (_, order, response))| (part, order.kind, order.partition, ranges(order, response)))
                 .collect();
             task.left = confirmed.iter().map(|(_, _, _, ranges)| ranges.len()).sum();
             if task.left > 0 {
@@ -273,15 +273,15 @@ impl Shard {
         let Some(Task::Repair(task)) = self.tasks.remove(key) else {
             return;
         };
-        let mut answers = Vec::with_capacity(task.parts.len());
-        for (index, order, mut answer) in task.parts {
-            answer.done = order.confirmed && answer.error.is_none();
-            if answer.done {
-                self.log_repair(&answer);
+        let mut responses = Vec::with_capacity(task.parts.len());
+        for (index, order, mut response) in task.parts {
+            response.done = order.confirmed && response.error.is_none();
+            if response.done {
+                self.log_repair(&response);
             }
-            answers.push((index, answer));
+            responses.push((index, response));
         }
-        self.finish(now, task.call, WorkResult::Repair(answers), out);
+        self.finish(now, task.call, WorkResult::Repair(responses), out);
     }
 
     fn carry_out(
@@ -317,9 +317,9 @@ impl Shard {
         };
         task.left -= 1;
         match (task.parts.get_mut(part as usize), result) {
-            (Some((_, _, answer)), Err(error)) => {
-                answer.error = Some(WireError::from(&error));
-                answer.message = error.to_string();
+            (Some((_, _, response)), Err(error)) => {
+                response.error = Some(WireError::from(&error));
+                response.message = error.to_string();
             }
             (Some((_, order, _)), Ok(())) if order.kind == RepairKind::LogEnd => {
                 let news = News::Sound(order.partition);
@@ -327,15 +327,15 @@ impl Shard {
             }
             _ => {}
         }
-        self.repair_on(now, key, out);
+        self.advance_repair(now, key, out);
     }
 
     /// Logs the records that were given up.
-    fn log_repair(&self, answer: &Repaired) {
-        let topic = self.metadata.topic(answer.partition.topic);
+    fn log_repair(&self, response: &Repaired) {
+        let topic = self.metadata.topic(response.partition.topic);
         let topic = topic.map_or("", |topic| topic.name.as_str());
-        let partition = answer.partition.index;
-        for report in &answer.losses {
+        let partition = response.partition.index;
+        for report in &response.losses {
             let Loss {
                 first,
                 next,
@@ -344,12 +344,12 @@ impl Shard {
                 ..
             } = &report.loss;
             let records = next.0 - first.0;
-            let (before, behind) = (sentence(&report.before), sentence(&report.behind));
+            let (before, behind) = (describe_neighbour(&report.before), describe_neighbour(&report.behind));
             tracing::warn!(topic, partition, %first, %next, records, bytes, cause, before, behind,
                 "offsets given up by the operator: permanently lost");
         }
-        if answer.losses.is_empty() {
-            let (log_end, bytes) = (answer.log_end, answer.unnamed_bytes);
+        if response.losses.is_empty() {
+            let (log_end, bytes) = (response.log_end, response.unnamed_bytes);
             tracing::warn!(topic, partition, %log_end, bytes,
                 "the operator accepted the loss after the log end: the partition is writable again");
         }
@@ -357,10 +357,10 @@ impl Shard {
 }
 
 /// The ranges to give up: the requested one, or each damaged one.
-fn ranges(order: &RepairOrder, answer: &Repaired) -> Vec<Range<u64>> {
+fn ranges(order: &RepairOrder, response: &Repaired) -> Vec<Range<u64>> {
     match order.kind {
         RepairKind::Damaged => {
-            let losses = answer.losses.iter().map(|report| &report.loss);
+            let losses = response.losses.iter().map(|report| &report.loss);
             losses.map(|loss| loss.first.0..loss.next.0).collect()
         }
         RepairKind::Range | RepairKind::LogEnd => std::iter::once(order.first.0..order.next.0).collect(),
@@ -392,7 +392,7 @@ fn neighbour(read: &ReadBytes, behind: bool) -> Option<Neighbour> {
 }
 
 /// Formats a neighbouring batch for the log message.
-fn sentence(side: &[Neighbour]) -> String {
+fn describe_neighbour(side: &[Neighbour]) -> String {
     let Some(batch) = side.first() else {
         return "not known".to_owned();
     };

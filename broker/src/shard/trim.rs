@@ -38,38 +38,38 @@ impl Shard {
         now: Now,
         call: CallRef,
         deadline: u64,
-        cuts: Vec<(u32, RecordsCut)>,
+        deletions: Vec<(u32, RecordsCut)>,
         out: &mut Outbox,
     ) {
-        let targets: Vec<_> = cuts.iter().map(|(_, cut)| self.trim_target(cut)).collect();
-        let parts = cuts.iter().zip(&targets).map(|((index, cut), target)| TrimPart {
+        let targets: Vec<_> = deletions.iter().map(|(_, deletion)| self.trim_target(deletion)).collect();
+        let parts = deletions.iter().zip(&targets).map(|((index, deletion), target)| TrimPart {
             index: *index,
             target: target.unwrap_or_default(),
-            result: RecordsDeleted::failed(cut.partition, WireError::RequestTimedOut),
+            result: RecordsDeleted::failed(deletion.partition, WireError::RequestTimedOut),
         });
         let task = self.tasks.insert(Task::Trim(TrimTask {
             call,
             deadline,
-            left: cuts.len(),
+            left: deletions.len(),
             parts: parts.collect(),
         }));
         self.deadlines.insert((deadline, task));
-        for (part, ((_, cut), target)) in (0u32..).zip(cuts.into_iter().zip(targets)) {
+        for (part, ((_, deletion), target)) in (0u32..).zip(deletions.into_iter().zip(targets)) {
             match target {
                 Ok(target) => {
                     let token = self.store_calls.insert(StoreCall::Trim { task, part });
                     self.store
-                        .set_log_start(now, token, cut.partition, target, &mut out.disk);
+                        .set_log_start(now, token, deletion.partition, target, &mut out.disk);
                 }
                 Err(error) => self.settle_trim(now, task, part, Err(error), out),
             }
         }
     }
 
-    fn trim_target(&self, cut: &RecordsCut) -> Result<Offset, WireError> {
-        let state = self.leading(cut.partition, None)?;
+    fn trim_target(&self, deletion: &RecordsCut) -> Result<Offset, WireError> {
+        let state = self.leading(deletion.partition, None)?;
         let leader = state.leader().ok_or(WireError::LeaderNotAvailable)?;
-        Ok(cut.before.unwrap_or(leader.high_watermark()))
+        Ok(deletion.before.unwrap_or(leader.high_watermark()))
     }
 
     fn trim_part(&self, task: u64, part: u32) -> Option<&TrimPart> {
@@ -91,7 +91,7 @@ impl Shard {
             return self.settle_trim(now, task, part, Err(WireError::from(&error)), out);
         }
         if let Some(id) = self.trim_part(task, part).map(|part| part.result.partition) {
-            self.feeds.parked_trims.insert((id, task, part));
+            self.follower_sessions.parked_trims.insert((id, task, part));
             self.check_trim(now, (id, task, part), out);
         }
     }
@@ -99,7 +99,7 @@ impl Shard {
     /// Checks a partition's parked deletions after a follower reported its log start.
     pub(super) fn wake_trims(&mut self, now: Now, id: PartitionId, out: &mut Outbox) {
         let parked = self
-            .feeds
+            .follower_sessions
             .parked_trims
             .range((id, 0, 0)..=(id, u64::MAX, u32::MAX));
         for parked in parked.copied().collect::<Vec<_>>() {
@@ -110,7 +110,7 @@ impl Shard {
     /// Checks all parked deletions for other ends of their wait: a dead follower, a leader change, a deleted topic, a
     /// shutdown.
     pub(super) fn review_trims(&mut self, now: Now, out: &mut Outbox) {
-        for parked in self.feeds.parked_trims.clone() {
+        for parked in self.follower_sessions.parked_trims.clone() {
             self.check_trim(now, parked, out);
         }
     }
@@ -125,7 +125,7 @@ impl Shard {
             Ok(low) if low < target => return,
             result => result,
         };
-        if self.feeds.parked_trims.remove(&(id, task, part)) {
+        if self.follower_sessions.parked_trims.remove(&(id, task, part)) {
             self.settle_trim(now, task, part, result, out);
         }
     }
@@ -186,7 +186,7 @@ impl Shard {
         };
         self.deadlines.remove(&(task.deadline, key));
         for (number, part) in (0u32..).zip(&task.parts) {
-            self.feeds
+            self.follower_sessions
                 .parked_trims
                 .remove(&(part.result.partition, key, number));
         }
@@ -201,8 +201,8 @@ impl Shard {
         partitions: Vec<(u32, PartitionId)>,
         out: &mut Outbox,
     ) {
-        let answers = partitions.into_iter().map(|(index, partition)| {
-            let answer = match self.leading(partition, None) {
+        let responses = partitions.into_iter().map(|(index, partition)| {
+            let response = match self.leading(partition, None) {
                 Err(error) => PartitionProducers::failed(partition, error),
                 Ok(_) => PartitionProducers {
                     partition,
@@ -210,10 +210,10 @@ impl Shard {
                     producers: self.producer_standings(partition),
                 },
             };
-            (index, answer)
+            (index, response)
         });
-        let answers = answers.collect();
-        self.finish(now, call, WorkResult::Producers(answers), out);
+        let responses = responses.collect();
+        self.finish(now, call, WorkResult::Producers(responses), out);
     }
 
     fn producer_standings(&self, partition: PartitionId) -> Vec<ProducerStanding> {

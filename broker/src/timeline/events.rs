@@ -182,11 +182,11 @@ impl EventLog {
         )
     }
 
-    /// Returns (topic, partition, ISR changes within `window_ms`) for the `most` partitions with the most changes.
+    /// Returns (topic, partition, ISR changes within `window_ms`) for the `max` partitions with the most changes.
     pub(crate) fn isr_changes(
         &self,
         window_ms: &RangeInclusive<i64>,
-        most: usize,
+        max: usize,
     ) -> Vec<(String, u32, u64)> {
         // The shard waits for the lock, so counting happens outside it.
         let mut changed: Vec<PartitionId> = {
@@ -212,6 +212,6 @@ impl EventLog {
                 run.len() as u64,
             ))
         };
-        runs.into_iter().filter_map(named).take(most).collect()
+        runs.into_iter().filter_map(named).take(max).collect()
     }
 }

@@ -326,7 +326,7 @@ fn nobody_joins_below_the_start_of_the_epoch() {
 fn a_follower_that_flaps_has_to_keep_up_for_a_while() {
     let mut leader = among_three(&[1, 2, 3]);
     let mut version = 1;
-    for round in 0..OFTEN as u64 {
+    for round in 0..FLAP_SHRINKS as u64 {
         version += 2;
         leader.update(round, &record(version - 1, &[1, 2]));
         leader.update(round, &record(version, &[1, 2, 3]));
@@ -346,7 +346,7 @@ fn a_follower_that_flaps_has_to_keep_up_for_a_while() {
 #[test]
 fn who_flaps_is_welcome_where_too_few_are_in_sync() {
     let mut leader = among_three(&[1, 2]);
-    for round in 0..=OFTEN as u32 {
+    for round in 0..=FLAP_SHRINKS as u32 {
         leader.update(round.into(), &record(2 * round + 2, &[1, 2]));
         leader.update(round.into(), &record(2 * round + 3, &[1]));
     }

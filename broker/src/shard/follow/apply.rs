@@ -8,14 +8,14 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::store::{Appended, Unread};
 use ringfence_engine::types::{Now, Offset, PartitionId};
 
-use super::REFUSED_MS;
+use super::STORE_ERROR_BACKOFF_MS;
 use crate::canary::Mutant;
 use crate::event::{Mail, News, Outbox, Peer};
 use crate::native::FetchedPartition;
 use crate::replica::follower::{Follower, Stage, Step};
 use crate::replica::horizon;
 use crate::replica::log_start::is_copied_whole;
-use crate::shard::epochs::Curious;
+use crate::shard::epochs::EpochLookupWaiter;
 use crate::shard::{Shard, StoreCall};
 use crate::stats::CutCause;
 use crate::timeline::TruncationCause;
@@ -60,12 +60,12 @@ impl Shard {
             .diverging_epoch
             .map(|epoch| (epoch, store.end_offset_for(id, epoch)));
         if let Some((epoch, Err(Unread))) = own_end {
-            let answer = Box::new(part);
+            let response = Box::new(part);
             self.read_epochs(
                 now,
                 id,
                 EpochOf::End(epoch),
-                Curious::Parted { from, answer },
+                EpochLookupWaiter::Diverged { from, response },
                 out,
             );
             return;
@@ -90,24 +90,24 @@ impl Shard {
                 step = Step::Rest;
             }
         }
-        self.take_step(now, from, step, part, out);
+        self.apply_step(now, from, step, part, out);
     }
 
     /// Takes the high watermark from a response whose fetch was already ended by a late error for an older epoch. The
     /// leader does not send that value again. It is safe to use, because a successful fetch in this epoch shows that
     /// the whole local log matches.
-    pub(super) fn on_unawaited(&mut self, from: u32, part: &FetchedPartition<BufSlice>) {
+    pub(super) fn on_late_response(&mut self, from: u32, part: &FetchedPartition<BufSlice>) {
         let id = part.partition;
         let follower = self
             .partitions
             .get_mut(&id)
             .and_then(|state| state.follower_mut());
         if let (Some(follower), Some(view)) = (follower, self.store.view(id))
-            && let (None, None, Some(told)) = (part.error, part.diverging_epoch, part.high_watermark)
+            && let (None, None, Some(leader_high_watermark)) = (part.error, part.diverging_epoch, part.high_watermark)
             && (follower.leader(), part.epoch) == (Some(from), Some(follower.epoch()))
             && matches!(follower.stage(), Stage::Ready | Stage::Resting(_))
         {
-            follower.heard(told, view.log_end);
+            follower.heard(leader_high_watermark, view.log_end);
             self.store.set_high_watermark(id, follower.high_watermark());
         }
     }
@@ -132,7 +132,7 @@ impl Shard {
         };
         if !follower.may_cut_deeper() || !matches!(follower.stage(), Stage::Ready | Stage::Asking(_)) {
             out.mail.extend(withdrawal(id, follower));
-            self.ask_later(now, id);
+            self.fetch_later(now, id);
             return true;
         }
         let bytes = self.store.bytes_between(id, view.log_start, view.log_end);
@@ -153,13 +153,13 @@ impl Shard {
                 .into_iter()
                 .for_each(|follower| follower.clear(view.log_start));
         }
-        let token = self.begin_cut(id);
+        let token = self.begin_log_change(id);
         self.store.clear(now, token, id, &mut out.disk);
         true
     }
 
     /// Carries out the `step` that [`Follower::judge`] chose for a response.
-    fn take_step(
+    fn apply_step(
         &mut self,
         now: Now,
         from: u32,
@@ -184,14 +184,14 @@ impl Shard {
                 follower.enter(Stage::Busy);
                 state.served();
                 self.store.set_high_watermark(id, high_watermark);
-                self.take_in(now, id, part, out);
+                self.append_fetched(now, id, part, out);
             }
             Step::Cut(offset) => {
                 let (epoch, common) = (follower.epoch().0, part.diverging_epoch.map(|epoch| epoch.0));
                 follower.cut(offset);
                 let may_go_deeper = follower.may_cut_deeper();
                 let withdrawal = withdrawal(id, follower);
-                let is_unreadable = std::mem::take(&mut state.lost_place);
+                let is_unreadable = std::mem::take(&mut state.truncation_unreadable);
                 let goes_deeper = is_unreadable && may_go_deeper;
                 out.mail.extend(withdrawal.filter(|_| is_unreadable));
                 let bytes = self.store.bytes_between(id, offset, view.log_end);
@@ -205,7 +205,7 @@ impl Shard {
                 );
                 self.stats.cut(cause, bytes);
                 self.record_truncation(now, id, offset, TruncationCause::Diverged);
-                let token = self.begin_cut(id);
+                let token = self.begin_log_change(id);
                 if goes_deeper {
                     tracing::warn!(partition = %id, to = offset.0, "truncation point is unreadable; truncating to an earlier offset");
                     self.store
@@ -233,16 +233,16 @@ impl Shard {
                     },
                 };
                 self.record_truncation(now, id, view.log_start, cause);
-                let token = self.begin_cut(id);
+                let token = self.begin_log_change(id);
                 self.store.start_at(now, token, id, offset, &mut out.disk);
             }
             Step::Again => {
                 follower.enter(Stage::Ready);
-                self.ask(id);
+                self.queue_fetch(id);
             }
             Step::Rest => {
                 let pause = state.refused();
-                self.rest(now, id, pause);
+                self.back_off(now, id, pause);
             }
             Step::Stop => {
                 tracing::error!(partition = %id, leader = from, "the leader lacks committed records; refusing to truncate, replication stopped");
@@ -253,9 +253,9 @@ impl Shard {
     }
 
     /// Counts a pending truncation, log start change or epoch start, and returns the token for its store command.
-    fn begin_cut(&mut self, id: PartitionId) -> u64 {
+    fn begin_log_change(&mut self, id: PartitionId) -> u64 {
         self.count_pending(id);
-        self.store_calls.insert(StoreCall::Cut)
+        self.store_calls.insert(StoreCall::LogChange)
     }
 
     /// Moves the log start as a response demands; returns the offset at which its batches continue the log.
@@ -275,7 +275,7 @@ impl Shard {
         if base < view.log_start && view.log_start == view.log_end && !Mutant::StartInsideBatchIgnored.is_on()
         {
             self.partitions.get_mut(&id)?.follower_mut()?.shrank(base);
-            let token = self.begin_cut(id);
+            let token = self.begin_log_change(id);
             self.store.start_at(now, token, id, base, &mut out.disk);
             return Some(base);
         }
@@ -283,7 +283,7 @@ impl Shard {
             && start > self.store.durable_log_start(id)?
             && start <= view.high_watermark
         {
-            let token = self.begin_cut(id);
+            let token = self.begin_log_change(id);
             self.store.set_log_start(now, token, id, start, &mut out.disk);
         }
         Some(view.log_end)
@@ -302,14 +302,14 @@ impl Shard {
             && view.log_end > Offset(0)
             && !Mutant::FollowersSkipEmptyEpochs.is_on()
         {
-            let token = self.begin_cut(id);
+            let token = self.begin_log_change(id);
             self.store.begin_epoch(now, token, id, epoch, &mut out.disk);
         }
     }
 
     /// Appends a response's batches. The log start moves first, so that no unverified records remain below the
     /// leader's.
-    fn take_in(&mut self, now: Now, id: PartitionId, part: FetchedPartition<BufSlice>, out: &mut Outbox) {
+    fn append_fetched(&mut self, now: Now, id: PartitionId, part: FetchedPartition<BufSlice>, out: &mut Outbox) {
         let next = self.follow_log_start(now, &part, out);
         self.accept_epoch(now, &part, out);
         // Acknowledgements wait for in-sync replicas only.
@@ -342,7 +342,7 @@ impl Shard {
         if let Some(state) = self.partitions.get_mut(&id).filter(|_| !taken) {
             state.failed = true;
         }
-        self.settled(now, id);
+        self.fetch_when_idle(now, id);
     }
 
     pub(in crate::shard) fn count_pending(&mut self, id: PartitionId) {
@@ -383,11 +383,11 @@ impl Shard {
                 state.failed = true;
             }
         }
-        self.settled(now, id);
+        self.fetch_when_idle(now, id);
     }
 
     /// Handles the result of a truncation, a log start change or an accepted epoch.
-    pub(in crate::shard) fn on_cut(
+    pub(in crate::shard) fn on_log_changed(
         &mut self,
         now: Now,
         id: PartitionId,
@@ -403,7 +403,7 @@ impl Shard {
             out.mail.extend(in_sync.map(|follower| step_down(id, follower)));
         }
         state.failed |= result.is_err();
-        state.lost_place = matches!(result, Err(CommandError::Unreadable(_)));
+        state.truncation_unreadable = matches!(result, Err(CommandError::Unreadable(_)));
         // Lower the high watermark only if it is beyond the log end. After a log start change, batches may still be
         // pending, and the leader does not resend the high watermark that came with them.
         if let (Some(follower), Some(view)) = (state.follower_mut(), self.store.view(id))
@@ -411,11 +411,11 @@ impl Shard {
         {
             follower.shrank(view.log_end);
         }
-        self.settled(now, id);
+        self.fetch_when_idle(now, id);
     }
 
     /// Fetches again once the store has completed all operations on the partition, with a backoff if one failed.
-    pub(in crate::shard) fn settled(&mut self, now: Now, id: PartitionId) {
+    pub(in crate::shard) fn fetch_when_idle(&mut self, now: Now, id: PartitionId) {
         let Some(state) = self.partitions.get_mut(&id).filter(|state| state.pending == 0) else {
             return;
         };
@@ -425,10 +425,10 @@ impl Shard {
             return;
         };
         if failed {
-            self.rest(now, id, REFUSED_MS);
+            self.back_off(now, id, STORE_ERROR_BACKOFF_MS);
         } else {
             follower.enter(Stage::Ready);
-            self.ask(id);
+            self.queue_fetch(id);
         }
     }
 }

@@ -50,12 +50,12 @@ fn what_control_has_no_room_for_waits_its_turn() {
     let mut heard = None;
     while rig.answer_admin(1, exists) > 0 {
         answered += 1;
-        if heard.is_none() && rig.has_heard(asked[5].client) {
+        if heard.is_none() && rig.has_response(asked[5].client) {
             heard = Some(answered);
         }
     }
     for (asked, size) in asked.iter().zip(sizes) {
-        let made: CreateTopicsResponse = rig.hear_kafka(asked);
+        let made: CreateTopicsResponse = rig.receive_kafka(asked);
         assert_eq!(errors(&made), vec![WireError::TopicAlreadyExists.code(); size]);
     }
     assert_eq!(answered, sizes.iter().sum::<usize>());
@@ -88,9 +88,9 @@ fn administration_ends_though_its_client_gives_no_time() {
     );
     let asked = rig.send_kafka(Api::CreateTopics, 7, &new_topics(1));
     rig.run(9 * MS);
-    assert!(!rig.has_heard(asked.client));
+    assert!(!rig.has_response(asked.client));
     rig.run(2 * MS);
-    let made: CreateTopicsResponse = rig.hear_kafka(&asked);
+    let made: CreateTopicsResponse = rig.receive_kafka(&asked);
     assert_eq!(errors(&made), [WireError::RequestTimedOut.code()]);
 }
 
@@ -105,7 +105,7 @@ fn a_broker_that_stops_sends_administration_elsewhere() {
     while rig.answer_admin(1, exists) > 0 {
         begun += 1;
     }
-    let made: CreateTopicsResponse = rig.hear_kafka(&asked);
+    let made: CreateTopicsResponse = rig.receive_kafka(&asked);
     let mut expected = vec![WireError::TopicAlreadyExists.code(); begun];
     expected.resize(100, WireError::NotController.code());
     assert!(begun < 100);
@@ -136,15 +136,15 @@ fn a_broker_that_stops_serves_no_one_on() {
     };
     let asked = rig.send_kafka_on(client, Api::ListOffsets, 4, &request);
     rig.run(MS);
-    let answer: ListOffsetsResponse = rig.hear_kafka(&asked);
+    let answer: ListOffsetsResponse = rig.receive_kafka(&asked);
     assert_eq!(
         answer.topics[0].partitions[0].error,
         WireError::NotLeaderOrFollower.code()
     );
 }
 
-/// Before version 3, clients do not know the error for disabled deletion. They treat the other error as transient and
-/// retry at once.
+/// Before version 3, clients do not know the error for disabled deletion. A stopping broker returns an error that they
+/// treat as transient.
 #[test]
 fn refusals_of_control_come_in_words_that_each_version_knows() {
     let mut rig = Rig::new(1);

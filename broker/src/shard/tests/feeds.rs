@@ -437,7 +437,7 @@ fn a_deletion_waits_for_every_live_follower_of_an_older_version() {
         }]),
     );
     for follower in &mut followers {
-        assert!(!rig.has_heard(client));
+        assert!(!rig.has_response(client));
         follower.run(&mut rig, 150);
     }
     let Response::DeleteRecords(parts) = rig.answer(client) else {

@@ -2,7 +2,7 @@
 
 use ringfence_engine::types::TopicId;
 
-use super::rig::{Asked, Client, MS, Rig, at, batch, produce};
+use super::rig::{SentRequest, Client, MS, Rig, at, batch, produce};
 use crate::error::WireError;
 use crate::event::Order;
 use crate::kafka::Api;
@@ -41,7 +41,7 @@ impl Consumer {
         consumer
     }
 
-    fn send(&mut self, positions: &[(i32, i64)]) -> Asked {
+    fn send(&mut self, positions: &[(i32, i64)]) -> SentRequest {
         let partitions = positions.iter().map(|&(index, offset)| PartitionWanted {
             index,
             offset,
@@ -57,8 +57,8 @@ impl Consumer {
     }
 
     /// Partition, error, and whether it has records.
-    fn receive(&mut self, sent: &Asked) -> Vec<(i32, i16, bool)> {
-        let response: FetchResponse = self.rig.hear_kafka(sent);
+    fn receive(&mut self, sent: &SentRequest) -> Vec<(i32, i16, bool)> {
+        let response: FetchResponse = self.rig.receive_kafka(sent);
         assert_eq!(response.error, 0);
         self.request.session = response.session;
         self.request.session_epoch += 1;
@@ -96,7 +96,7 @@ fn only_partitions_that_change_are_read_and_reported() {
     }];
     let sent = consumer.send(&[]);
     consumer.write(6);
-    assert!(!consumer.rig.has_heard(consumer.client));
+    assert!(!consumer.rig.has_response(consumer.client));
     consumer.rig.run(100 * MS);
     assert_eq!(consumer.receive(&sent), []);
 }
@@ -146,7 +146,7 @@ fn a_wrong_epoch_and_another_connection_are_refused() {
     assert_eq!(
         (
             elsewhere.error,
-            consumer.rig.hear_kafka::<FetchResponse>(&sent).error
+            consumer.rig.receive_kafka::<FetchResponse>(&sent).error
         ),
         (70, 71)
     );

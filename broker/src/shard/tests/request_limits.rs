@@ -2,7 +2,7 @@
 
 use ringfence_engine::types::TopicId;
 
-use super::rig::{Asked, MS, Rig, at, batch, produce, produced};
+use super::rig::{SentRequest, MS, Rig, at, batch, produce, produced};
 use super::stall_journal;
 use crate::frontend::fetch_plan::length;
 use crate::kafka::Api;
@@ -54,9 +54,9 @@ fn request(topic: TopicId, first: i32, [min_bytes, each, max_bytes]: [i32; 3]) -
 }
 
 /// The number of batches of each partition, in request order.
-fn response(rig: &mut Rig, sent: &Asked) -> Vec<usize> {
+fn response(rig: &mut Rig, sent: &SentRequest) -> Vec<usize> {
     rig.run(20 * MS);
-    let response: FetchResponse = rig.hear_kafka(sent);
+    let response: FetchResponse = rig.receive_kafka(sent);
     let size = batch(VALUE).len();
     let bytes = response.topics[0]
         .partitions
@@ -107,7 +107,7 @@ fn min_bytes_counts_all_partitions() {
     on_any_shards(|rig, topic| {
         let sent = rig.send_kafka(Api::Fetch, 17, &request(topic, 0, [65_000, 1 << 20, 1 << 20]));
         for partition in [0, 0, 0, 0, 1, 2, 0] {
-            assert!(!rig.has_heard(sent.client));
+            assert!(!rig.has_response(sent.client));
             write(rig, topic, partition, 1);
         }
         assert_eq!(response(rig, &sent), [5, 1, 1, 0, 0, 0]);

@@ -39,7 +39,7 @@ pub(crate) fn limits() -> Limits {
 pub(super) struct Client(usize);
 
 /// A request that a Kafka client has sent.
-pub(super) struct Asked {
+pub(super) struct SentRequest {
     pub(super) client: Client,
     header: kafka::Header,
 }
@@ -318,7 +318,7 @@ impl Rig {
     pub(super) fn ask_kafka<T: Field>(&mut self, api: kafka::Api, version: i16, body: &dyn Field) -> T {
         let asked = self.send_kafka(api, version, body);
         self.run(20 * MS);
-        self.hear_kafka(&asked)
+        self.receive_kafka(&asked)
     }
 
     /// Like `ask_kafka`, and also responds to the resulting requests to the control thread.
@@ -331,7 +331,7 @@ impl Rig {
     ) -> T {
         let asked = self.send_kafka(api, version, body);
         while self.answer_admin(usize::MAX, &answer) > 0 {}
-        self.hear_kafka(&asked)
+        self.receive_kafka(&asked)
     }
 
     /// A connection of a Kafka client.
@@ -340,7 +340,7 @@ impl Rig {
     }
 
     /// Sends a Kafka request on a new connection without waiting.
-    pub(super) fn send_kafka(&mut self, api: kafka::Api, version: i16, body: &dyn Field) -> Asked {
+    pub(super) fn send_kafka(&mut self, api: kafka::Api, version: i16, body: &dyn Field) -> SentRequest {
         let client = self.dial_kafka();
         self.send_kafka_on(client, api, version, body)
     }
@@ -352,7 +352,7 @@ impl Rig {
         api: kafka::Api,
         version: i16,
         body: &dyn Field,
-    ) -> Asked {
+    ) -> SentRequest {
         let header = kafka::Header {
             api,
             version,
@@ -362,11 +362,11 @@ impl Rig {
         for piece in kafka::request(&header, body) {
             self.send_bytes(client, &piece);
         }
-        Asked { client, header }
+        SentRequest { client, header }
     }
 
     /// Decodes the response that has arrived.
-    pub(super) fn hear_kafka<T: Field>(&mut self, asked: &Asked) -> T {
+    pub(super) fn receive_kafka<T: Field>(&mut self, asked: &SentRequest) -> T {
         let answer = BufSlice::copy_of(&std::mem::take(&mut self.wires[asked.client.0].inbox));
         kafka::read_answer(&asked.header, &answer).expect("one answer").1
     }
@@ -377,7 +377,7 @@ impl Rig {
     }
 
     /// Whether the client has received anything.
-    pub(super) fn has_heard(&self, client: Client) -> bool {
+    pub(super) fn has_response(&self, client: Client) -> bool {
         !self.wires[client.0].inbox.is_empty()
     }
 

@@ -25,7 +25,7 @@ fn a_highly_compressible_batch_keeps_its_place_and_lets_other_clients_pass() {
         rig.send(slow, &to(0, records));
     }
     rig.send(other, &to(1, zstd(1)));
-    while !rig.has_heard(other) && !rig.shard(0).validator.is_idle() {
+    while !rig.has_response(other) && !rig.shard(0).validator.is_idle() {
         rig.run(MS / 10);
     }
     assert_eq!(produced(rig.answer(other)), [(None, Some(0))]);
