@@ -7,21 +7,21 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::types::{Offset, PartitionId, TopicId};
 
-use super::brokers::Standing;
+use super::brokers::BrokerState;
 use super::changes::Item;
-use super::{Controller, MS, Outbox, answer, history};
+use super::{Controller, MS, Outbox, respond, history};
 use crate::metadata::ControllerEpoch;
 use crate::native::{Response, SessionAnswer, SessionRequest, TopicGone, TopicState};
 
 /// Time for ISR requests that leaders sent before a decision to reach the controller.
-const CALM_NS: u64 = 100_000_000;
+const QUIET_PERIOD_NS: u64 = 100_000_000;
 /// Most records in one response: well within a frame.
-const PAGE: usize = 5_000;
+const MAX_PAGE_RECORDS: usize = 5_000;
 /// The delay before an unanswered request for a log report is repeated.
-const ASK_AGAIN_NS: u64 = 500 * MS;
+const REPORT_RETRY_NS: u64 = 500 * MS;
 
 #[derive(Debug)]
-struct Question {
+struct ParkedHeartbeat {
     call: u64,
     /// The broker's revision; `None` if it has no metadata of this term.
     known: Option<u64>,
@@ -31,17 +31,17 @@ struct Question {
 /// Parked heartbeats, and what each broker has been sent.
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
-    open: BTreeMap<u32, Question>,
+    parked: BTreeMap<u32, ParkedHeartbeat>,
     /// Replicas that brokers shall report on, when they were asked, and the log start to adopt first.
     asked: BTreeMap<(u32, PartitionId), (u64, Option<Offset>)>,
     /// Brokers that keep a [copy of the metadata](crate::metadata::copy).
     pub(super) stamped: BTreeSet<u32>,
     /// The revision at which each broker's last full update of this term began.
-    told: BTreeMap<u32, u64>,
+    full_update_at: BTreeMap<u32, u64>,
     /// The revision for which each was last sent a full update. It names that again if the response was lost.
     outdated: BTreeMap<u32, u64>,
     /// The revision that each broker has acknowledged.
-    heard: BTreeMap<u32, u64>,
+    acknowledged: BTreeMap<u32, u64>,
 }
 
 impl Sessions {
@@ -51,17 +51,17 @@ impl Sessions {
     }
 
     /// Whether a broker has been sent metadata in this term.
-    pub(super) fn has_told(&self, node: u32) -> bool {
-        self.told.contains_key(&node)
+    pub(super) fn has_sent_metadata(&self, node: u32) -> bool {
+        self.full_update_at.contains_key(&node)
     }
 
     /// Whether no broker has been sent metadata in this term.
-    pub(super) fn has_told_nobody(&self) -> bool {
-        self.told.is_empty()
+    pub(super) fn has_sent_no_metadata(&self) -> bool {
+        self.full_update_at.is_empty()
     }
 
     /// Requests a report on a replica's log.
-    pub(super) fn ask(&mut self, node: u32, at: PartitionId) {
+    pub(super) fn request_report(&mut self, node: u32, at: PartitionId) {
         self.asked.entry((node, at)).or_default().1 = None;
     }
 
@@ -71,12 +71,12 @@ impl Sessions {
     }
 
     /// Removes the request for a report that has arrived.
-    pub(super) fn told(&mut self, node: u32, at: PartitionId) {
+    pub(super) fn on_report(&mut self, node: u32, at: PartitionId) {
         self.asked.remove(&(node, at));
     }
 
     /// The report requests that are due for a broker.
-    fn questions(&mut self, node: u32, now: u64) -> Vec<PartitionId> {
+    fn due_report_requests(&mut self, node: u32, now: u64) -> Vec<PartitionId> {
         let first = PartitionId {
             topic: TopicId([0; 16]),
             index: 0,
@@ -86,7 +86,7 @@ impl Sessions {
             index: u32::MAX,
         };
         let asked = self.asked.range_mut((node, first)..=(node, last));
-        let due = asked.filter(|(_, (at, _))| *at == 0 || now >= *at + ASK_AGAIN_NS);
+        let due = asked.filter(|(_, (at, _))| *at == 0 || now >= *at + REPORT_RETRY_NS);
         due.flat_map(|((_, partition), (at, start))| {
             *at = now.max(1);
             std::iter::once(*partition).chain(start.map(history::demand))
@@ -104,31 +104,31 @@ impl Controller {
     #[must_use]
     pub fn has_told_all(&self, me: u32) -> bool {
         let last = self.changes.last();
-        let has = |node: u32| self.sessions.heard.get(&node).is_some_and(|heard| *heard >= last);
+        let has = |node: u32| self.sessions.acknowledged.get(&node).is_some_and(|acknowledged| *acknowledged >= last);
         let mut others = self.brokers.live().map(|broker| broker.info.node.0);
-        self.stepped_at >= self.changed.1 + CALM_NS && others.all(|node| node == me || has(node))
+        self.stepped_at >= self.changed.1 + QUIET_PERIOD_NS && others.all(|node| node == me || has(node))
     }
 
     /// Parks a heartbeat until there is something to send, and completes the broker's previous one.
     pub(super) fn park(&mut self, now: u64, call: u64, request: &SessionRequest, out: &mut Outbox) {
-        let question = Question {
+        let heartbeat = ParkedHeartbeat {
             call,
             known: (request.controller_epoch == self.epoch).then_some(request.known),
             until: now + u64::from(request.max_wait_ms) * MS,
         };
-        if let Some(known) = question.known {
-            self.sessions.heard.insert(request.broker.node.0, known);
+        if let Some(known) = heartbeat.known {
+            self.sessions.acknowledged.insert(request.broker.node.0, known);
         }
-        if let Some(old) = self.sessions.open.insert(request.broker.node.0, question) {
-            answer(old.call, Response::Session(self.nothing_new(old.known)), out);
+        if let Some(old) = self.sessions.parked.insert(request.broker.node.0, heartbeat) {
+            respond(old.call, Response::Session(self.empty_response(old.known)), out);
         }
     }
 
-    fn nothing_new(&self, known: Option<u64>) -> SessionAnswer {
+    fn empty_response(&self, known: Option<u64>) -> SessionAnswer {
         SessionAnswer {
             // Epoch 0 makes a broker without metadata of this term ask for a full update again.
             controller_epoch: known.map_or(ControllerEpoch(0), |_| self.epoch),
-            store: known.map_or(0, |_| self.latest.0),
+            store: known.map_or(0, |_| self.latest_revision.0),
             revision: known.unwrap_or(0),
             anew: false,
             complete: false,
@@ -141,47 +141,47 @@ impl Controller {
     }
 
     /// Completes the parked heartbeats that have something to carry or have expired.
-    pub(super) fn answer_sessions(&mut self, now: u64, out: &mut Outbox) {
-        let nodes: Vec<u32> = self.sessions.open.keys().copied().collect();
+    pub(super) fn complete_heartbeats(&mut self, now: u64, out: &mut Outbox) {
+        let nodes: Vec<u32> = self.sessions.parked.keys().copied().collect();
         for node in nodes {
-            let standing = self.brokers.get(node).map(|broker| broker.standing);
-            let admitted = self.settled
+            let state = self.brokers.get(node).map(|broker| broker.state);
+            let admitted = self.has_taken_over
                 && !self.has_restored_records
-                && matches!(standing, Some(Standing::Live | Standing::Leaving));
-            let Some(question) = self.sessions.open.get(&node) else {
+                && matches!(state, Some(BrokerState::Live | BrokerState::Leaving));
+            let Some(heartbeat) = self.sessions.parked.get(&node) else {
                 continue;
             };
-            let since = self.sessions.told.get(&node).copied().unwrap_or(0);
+            let since = self.sessions.full_update_at.get(&node).copied().unwrap_or(0);
             let outdated = self.sessions.outdated.get(&node).copied();
-            let known = question
+            let known = heartbeat
                 .known
-                .filter(|known| Some(*known) != outdated && self.changes.leads_on_from(*known, since));
-            let (call, until) = (question.call, question.until);
-            if let (Some(named), None) = (question.known, known) {
+                .filter(|known| Some(*known) != outdated && self.changes.allows_incremental_update(*known, since));
+            let (call, until) = (heartbeat.call, heartbeat.until);
+            if let (Some(named), None) = (heartbeat.known, known) {
                 self.sessions.outdated.insert(node, named);
             }
             let asked = match admitted {
-                true => self.sessions.questions(node, now),
+                true => self.sessions.due_report_requests(node, now),
                 false => Vec::new(),
             };
-            let news = known != Some(self.changes.last()) && !self.writes.is_halfway(now);
-            let told = match admitted && (news || !asked.is_empty()) {
+            let has_changes = known != Some(self.changes.last()) && !self.writes.is_group_incomplete(now);
+            let response = match admitted && (has_changes || !asked.is_empty()) {
                 true => SessionAnswer {
                     asked,
-                    ..self.news(node, known)
+                    ..self.next_page(node, known)
                 },
-                false if now >= until => self.nothing_new(known),
+                false if now >= until => self.empty_response(known),
                 false => continue,
             };
-            self.sessions.open.remove(&node);
-            answer(call, Response::Session(told), out);
+            self.sessions.parked.remove(&node);
+            respond(call, Response::Session(response), out);
         }
     }
 
     /// One page of the changes since `known`.
-    fn news(&mut self, node: u32, known: Option<u64>) -> SessionAnswer {
+    fn next_page(&mut self, node: u32, known: Option<u64>) -> SessionAnswer {
         if known.is_none() {
-            self.sessions.told.insert(node, self.changes.last());
+            self.sessions.full_update_at.insert(node, self.changes.last());
         }
         let mut topics: BTreeMap<TopicId, TopicState> = BTreeMap::new();
         let notice = self
@@ -194,7 +194,7 @@ impl Controller {
         let mut complete = true;
         for (count, (at, item)) in self.changes.since(known.unwrap_or(0)).enumerate() {
             // A broker that named this revision would be sent back to the first page.
-            if count >= PAGE && self.sessions.outdated.get(&node) != Some(&revision) {
+            if count >= MAX_PAGE_RECORDS && self.sessions.outdated.get(&node) != Some(&revision) {
                 complete = false;
                 break;
             }
@@ -203,30 +203,30 @@ impl Controller {
                 Item::Brokers => continue,
                 Item::Topic(id) => (id, None),
                 Item::Partition(partition) => (partition.topic, Some(partition.index)),
-                Item::Gone(id) => {
+                Item::Deleted(id) => {
                     if let Some(deletion) = self.deletions.get_mut(&id) {
-                        deletion.told(node);
+                        deletion.mark_sent(node);
                         let partitions = deletion.partitions;
                         gone.push(TopicGone { id, partitions });
                     }
                     continue;
                 }
             };
-            let Some(held) = self.topics.get(&id) else {
+            let Some(stored) = self.topics.get(&id) else {
                 continue;
             };
             let state = topics.entry(id).or_insert_with(|| {
-                let mut state = TopicState::of(&held.topic);
-                self.defaults.complete(node, &held.topic, &mut state.settings);
+                let mut state = TopicState::of(&stored.topic);
+                self.defaults.complete(node, &stored.topic, &mut state.settings);
                 state
             });
             if let Some(index) = index {
-                state.add(index, &held.topic.partitions[index as usize]);
+                state.add(index, &stored.topic.partitions[index as usize]);
             }
         }
         SessionAnswer {
             controller_epoch: self.epoch,
-            store: self.latest.0,
+            store: self.latest_revision.0,
             revision: if complete { self.changes.last() } else { revision },
             anew: known.is_none(),
             complete,

@@ -6,24 +6,24 @@ use std::collections::BTreeMap;
 
 use ringfence_engine::types::{PartitionId, TopicId};
 
-use super::election::Wanted;
+use super::election::RequestedElection;
 use super::{Controller, MS, chunk_of};
 use crate::metadata::records::PartitionRecord;
 
 /// Checks per rebalance delay.
-const LOOKS: u64 = 16;
+const CHECKS_PER_DELAY: u64 = 16;
 
 /// Partitions whose preferred replica is in the ISR but not the leader.
 #[derive(Debug, Default)]
 pub(super) struct Balance {
     /// When each entered that state, in monotonic nanoseconds.
     since: BTreeMap<PartitionId, u64>,
-    look_at: u64,
+    next_check_at: u64,
 }
 
 impl Balance {
     /// Tracks a partition's new record.
-    pub(super) fn saw(&mut self, now: u64, at: PartitionId, record: &PartitionRecord) {
+    pub(super) fn track(&mut self, now: u64, at: PartitionId, record: &PartitionRecord) {
         let preferred = record.replicas.first();
         let waits = record.leader.is_some() && record.leader.as_ref() != preferred;
         if waits && preferred.is_some_and(|node| record.isr.contains(node)) {
@@ -40,10 +40,10 @@ impl Balance {
 
     /// Returns the partitions that have waited for `pause`, and restarts their wait in case the election fails.
     fn due(&mut self, now: u64, pause: u64) -> Vec<PartitionId> {
-        if now < self.look_at {
+        if now < self.next_check_at {
             return Vec::new();
         }
-        self.look_at = now + pause / LOOKS;
+        self.next_check_at = now + pause / CHECKS_PER_DELAY;
         let due = self.since.iter_mut().filter(|(_, since)| now >= **since + pause);
         due.map(|(at, since)| {
             *since = now;
@@ -57,11 +57,11 @@ impl Controller {
     /// Requests the preferred elections that are due.
     pub(super) fn rebalance(&mut self, now: u64) {
         let pause = self.settings.rebalance_ms * MS;
-        if !self.settled || pause == 0 {
+        if !self.has_taken_over || pause == 0 {
             return;
         }
         for at in self.balance.due(now, pause) {
-            self.wanted.entry(at).or_insert(Wanted::Preferred);
+            self.requested_elections.entry(at).or_insert(RequestedElection::Preferred);
             self.dirty.insert(chunk_of(at));
         }
     }

@@ -45,15 +45,15 @@ pub(super) fn explain(
 fn trouble(node: u32, after: &PartitionRecord, at: PartitionId, brokers: &Brokers) -> Option<&'static str> {
     Some(if !after.replicas.contains(&node) {
         "was reassigned away"
-    } else if brokers.is_leaving(node) {
+    } else if brokers.is_shutting_down(node) {
         "began a controlled shutdown"
     } else if !brokers.is_alive(node) {
         "was down or unreachable"
-    } else if brokers.has_lost(node, at) {
+    } else if brokers.has_lost_records(node, at) {
         "returned without its records"
     } else if brokers.is_arriving(node) || brokers.awaits_epoch(node, at) {
         "restarted"
-    } else if !brokers.is_there(node, at) {
+    } else if !brokers.is_replica_online(node, at) {
         "had a failed replica or a stalled disk"
     } else if brokers.is_exhausted(node, at) {
         "could not write for lack of space or another resource"

@@ -22,7 +22,7 @@ pub(super) enum Item {
     /// The record of a partition.
     Partition(PartitionId),
     /// A topic was deleted.
-    Gone(TopicId),
+    Deleted(TopicId),
 }
 
 /// The index.
@@ -32,7 +32,7 @@ pub(super) struct Changes {
     by_revision: BTreeMap<u64, Item>,
     by_item: HashMap<Item, u64>,
     /// The revision of the latest deletion that has left the index.
-    buried: u64,
+    last_completed_deletion: u64,
 }
 
 impl Changes {
@@ -58,16 +58,16 @@ impl Changes {
     }
 
     /// Removes a completed deletion from the index.
-    pub(super) fn bury(&mut self, topic: TopicId) {
-        let revision = self.by_item.get(&Item::Gone(topic));
-        self.buried = self.buried.max(revision.copied().unwrap_or(0));
-        self.forget(Item::Gone(topic));
+    pub(super) fn complete_deletion(&mut self, topic: TopicId) {
+        let revision = self.by_item.get(&Item::Deleted(topic));
+        self.last_completed_deletion = self.last_completed_deletion.max(revision.copied().unwrap_or(0));
+        self.forget(Item::Deleted(topic));
     }
 
     /// Whether an incremental update is enough for a broker at revision `known` whose last full update began at
     /// `since`.
-    pub(super) fn leads_on_from(&self, known: u64, since: u64) -> bool {
-        known.max(since) >= self.buried
+    pub(super) fn allows_incremental_update(&self, known: u64, since: u64) -> bool {
+        known.max(since) >= self.last_completed_deletion
     }
 
     /// What changed after `known`, the oldest change first.
@@ -99,16 +99,16 @@ mod tests {
     fn who_missed_a_deletion_that_is_over_begins_anew() {
         let topic = TopicId([1; 16]);
         let mut changes = Changes::default();
-        for item in [Item::Topic(topic), Item::Brokers, Item::Gone(topic)] {
+        for item in [Item::Topic(topic), Item::Brokers, Item::Deleted(topic)] {
             changes.note(item);
         }
-        assert!(changes.leads_on_from(2, 0), "it will be told");
-        changes.bury(topic);
+        assert!(changes.allows_incremental_update(2, 0), "it will be told");
+        changes.complete_deletion(topic);
         assert_eq!(changes.since(0).count(), 2);
-        assert!(!changes.leads_on_from(2, 0));
-        assert!(changes.leads_on_from(3, 0), "it was told");
+        assert!(!changes.allows_incremental_update(2, 0));
+        assert!(changes.allows_incremental_update(3, 0), "it was told");
         assert!(
-            changes.leads_on_from(1, 3),
+            changes.allows_incremental_update(1, 3),
             "it is being told all that there is, page by page"
         );
     }

@@ -171,7 +171,7 @@ pub(super) fn due_at(
         (count, all) => count == all && !replicas.any(|node| brokers.is_arriving(node)),
     };
     let since = available()
-        .filter_map(|node| brokers.first_heard_at(node))
+        .filter_map(|node| brokers.first_heartbeat_at(node))
         .min()?;
     Some(if complete { since } else { since + grace_ns })
 }

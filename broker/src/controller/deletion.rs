@@ -27,7 +27,7 @@ pub(super) struct Deletion {
     /// The number of illegal transitions, which would be controller bugs.
     refused: u64,
     /// Its tombstone is being removed.
-    burial: bool,
+    is_removing_tombstone: bool,
 }
 
 impl Deletion {
@@ -42,7 +42,7 @@ impl Deletion {
             deleted_ms: record.deleted_ms,
             replicas: offline.collect(),
             refused: 0,
-            burial: false,
+            is_removing_tombstone: false,
         }
     }
 
@@ -64,7 +64,7 @@ impl Deletion {
     }
 
     /// Notes that the deletion was sent to a broker. It is sent again whenever it may have been lost.
-    pub(super) fn told(&mut self, node: u32) {
+    pub(super) fn mark_sent(&mut self, node: u32) {
         use ReplicaStage::{DeletionStarted, DeletionSuccessful};
         if !matches!(self.stage(node), Some(DeletionStarted | DeletionSuccessful)) {
             self.enter(node, DeletionStarted);
@@ -80,7 +80,7 @@ impl Deletion {
     }
 
     /// Suspends the deletion on a dead broker.
-    pub(super) fn broker_left(&mut self, node: u32) {
+    pub(super) fn on_broker_lost(&mut self, node: u32) {
         use ReplicaStage::{DeletionIneligible, DeletionSuccessful};
         if !matches!(self.stage(node), Some(DeletionIneligible | DeletionSuccessful)) {
             self.enter(node, DeletionIneligible);
@@ -88,7 +88,7 @@ impl Deletion {
     }
 
     /// Resumes the deletion on a broker that is back. Returns whether it must be sent again.
-    pub(super) fn broker_came(&mut self, node: u32) -> bool {
+    pub(super) fn on_broker_returned(&mut self, node: u32) -> bool {
         let away = self.stage(node) == Some(ReplicaStage::DeletionIneligible);
         if away {
             self.enter(node, ReplicaStage::Offline);
@@ -113,8 +113,8 @@ impl Deletion {
     }
 
     /// Starts the removal of the tombstone. Returns false if it has already started.
-    pub(super) fn begin_burial(&mut self) -> bool {
-        !std::mem::replace(&mut self.burial, true)
+    pub(super) fn begin_tombstone_removal(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_removing_tombstone, true)
     }
 }
 
@@ -142,7 +142,7 @@ impl Controller {
     /// Deletions stop waiting for brokers that were forgotten.
     pub(super) fn exempt_former_members(&mut self) {
         for deletion in self.deletions.values_mut() {
-            deletion.keep(|node| self.brokers.knows(node) || self.recovery.pending.contains(&node));
+            deletion.keep(|node| self.brokers.is_registered(node) || self.recovery.pending.contains(&node));
         }
     }
 
@@ -165,17 +165,17 @@ impl Controller {
     }
 
     /// Drops a deletion whose tombstone has been removed.
-    pub(super) fn on_buried(&mut self, id: TopicId) {
+    pub(super) fn on_tombstone_removed(&mut self, id: TopicId) {
         if let Some(deletion) = self.deletions.remove(&id) {
-            self.figures.illegal_transitions += deletion.refused;
+            self.metrics.illegal_transitions += deletion.refused;
         }
-        self.changes.bury(id);
+        self.changes.complete_deletion(id);
     }
 
     /// Retries the removal of a tombstone that a full store rejected.
-    pub(super) fn put_off_burial(&mut self, id: TopicId) {
+    pub(super) fn retry_tombstone_removal(&mut self, id: TopicId) {
         if let Some(deletion) = self.deletions.get_mut(&id) {
-            deletion.burial = false;
+            deletion.is_removing_tombstone = false;
         }
     }
 }
@@ -203,9 +203,9 @@ mod tests {
     fn every_event_leads_from_every_stage_to_an_allowed_one() {
         use ReplicaStage::{DeletionIneligible, DeletionStarted, DeletionSuccessful, Offline};
         type Event = fn(&mut Deletion);
-        let left: Event = |deletion| deletion.broker_left(NODE);
-        let came: Event = |deletion| _ = deletion.broker_came(NODE);
-        let told: Event = |deletion| deletion.told(NODE);
+        let left: Event = |deletion| deletion.on_broker_lost(NODE);
+        let came: Event = |deletion| _ = deletion.on_broker_returned(NODE);
+        let told: Event = |deletion| deletion.mark_sent(NODE);
         let dropped: Event = |deletion| deletion.dropped(NODE);
         let table = [
             (Offline, [DeletionIneligible, Offline, DeletionStarted, Offline]),
@@ -246,10 +246,10 @@ mod tests {
     #[test]
     fn a_transition_that_is_not_allowed_is_refused_and_counted() {
         let mut deletion = deletion(ReplicaStage::DeletionIneligible);
-        deletion.told(NODE);
+        deletion.mark_sent(NODE);
         assert_eq!(deletion.stage(NODE), Some(ReplicaStage::DeletionIneligible));
         assert_eq!(deletion.refused(), 1);
-        deletion.told(NODE + 1);
+        deletion.mark_sent(NODE + 1);
         assert_eq!(deletion.refused(), 1, "it has no part in it");
     }
 }

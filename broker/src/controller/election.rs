@@ -1,22 +1,22 @@
 //! Leader election and ISR changes, as pure functions of a partition's record and the brokers' states
 //! (`docs/internals/controller.md`).
 //!
-//! `settled` computes the next record from the present state, whichever event changed it. The controller therefore
+//! `next_record` computes the next record from the present state, whichever event changed it. The controller therefore
 //! keeps no history of events.
 
 use ringfence_engine::types::{LeaderEpoch, PartitionId};
 
 use super::brokers::Brokers;
 use super::comparison::{Verdict, candidates};
-use super::restored::begin_again;
+use super::restored::reset_to_floor;
 use super::suspects::is_replaceable;
 use crate::canary::{self, Canary};
 use crate::config::{Durability, TopicSettings};
 use crate::metadata::records::PartitionRecord;
 
-/// A leader's request to change the ISR, or a follower's [withdrawal](Wish::is_withdrawal).
+/// A leader's request to change the ISR, or a follower's [withdrawal](IsrChangeRequest::is_withdrawal).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Wish {
+pub(super) struct IsrChangeRequest {
     pub(super) from: u32,
     pub(super) leader_epoch: LeaderEpoch,
     pub(super) partition_epoch: u32,
@@ -24,9 +24,9 @@ pub(super) struct Wish {
     pub(super) isr: Vec<(u32, u64)>,
 }
 
-impl Wish {
+impl IsrChangeRequest {
     /// Whether the request comes from the current leader and names the current leader epoch and partition epoch.
-    fn is_about(&self, record: &PartitionRecord) -> bool {
+    fn is_current(&self, record: &PartitionRecord) -> bool {
         let present = (record.leader, record.leader_epoch, record.partition_epoch);
         present == (Some(self.from), self.leader_epoch.0, self.partition_epoch)
     }
@@ -45,8 +45,8 @@ impl Wish {
         let may_be = |(node, generation): &&(u32, u64)| {
             record.isr.contains(node)
                 || (record.replicas.contains(node)
-                    && brokers.lives_as(*node, *generation, at)
-                    && !brokers.is_leaving(*node))
+                    && brokers.is_online_in_generation(*node, *generation, at)
+                    && !brokers.is_shutting_down(*node))
         };
         self.isr.iter().filter(may_be).map(|(node, _)| *node).collect()
     }
@@ -54,7 +54,7 @@ impl Wish {
 
 /// A requested election.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Wanted {
+pub(super) enum RequestedElection {
     /// Elect the first assigned replica, if it is in the ISR.
     Preferred,
     /// Elect this replica, although it may lack committed records.
@@ -63,9 +63,9 @@ pub(super) enum Wanted {
 
 /// The pending inputs for one partition.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Causes<'a> {
-    pub(super) wish: Option<&'a Wish>,
-    pub(super) wanted: Option<Wanted>,
+pub(super) struct PartitionInputs<'a> {
+    pub(super) isr_request: Option<&'a IsrChangeRequest>,
+    pub(super) requested: Option<RequestedElection>,
     /// Brokers that have deleted their replica.
     pub(super) dropped: &'a [u32],
     /// Brokers that have not been heard since a restore, registered or not.
@@ -75,64 +75,64 @@ pub(super) struct Causes<'a> {
     /// The target of a reassignment. An empty one cancels the reassignment in progress.
     pub(super) target: Option<&'a [u32]>,
     /// The result of comparing the replicas' logs.
-    pub(super) fullest: Option<&'a Verdict>,
+    pub(super) verdict: Option<&'a Verdict>,
 }
 
 /// Computes the next record of a partition.
 #[must_use]
-pub(super) fn settled(
+pub(super) fn next_record(
     record: &PartitionRecord,
     at: PartitionId,
     settings: &TopicSettings,
     brokers: &Brokers,
-    causes: &Causes<'_>,
+    inputs: &PartitionInputs<'_>,
 ) -> PartitionRecord {
-    if record.leader_epoch < causes.floor {
-        return begin_again(record, causes.floor);
+    if record.leader_epoch < inputs.floor {
+        return reset_to_floor(record, inputs.floor);
     }
-    let least = settings.min_insync_replicas;
+    let min_isr = settings.min_insync_replicas;
     let mut next = record.clone();
     // Once the minimum is lowered to the ISR's size, the high watermark advances again, past the eligible replicas.
     // With ISR {1}, eligible {2} and the minimum lowered from 2 to 1, node 1 commits alone; node 2 must not succeed it.
-    if next.isr.len() as u32 >= least && !canary::has(Canary::EligibleBelowMinimum) {
+    if next.isr.len() as u32 >= min_isr && !canary::has(Canary::EligibleBelowMinimum) {
         next.eligible.clear();
     }
-    let wish = causes.wish.filter(|wish| wish.is_about(record));
-    if let Some(wish) = wish {
-        set_isr(&mut next, wish.granted(record, brokers, at), least);
+    let isr_request = inputs.isr_request.filter(|isr_request| isr_request.is_current(record));
+    if let Some(isr_request) = isr_request {
+        set_isr(&mut next, isr_request.granted(record, brokers, at), min_isr);
     }
-    let verdict = causes
-        .fullest
+    let verdict = inputs
+        .verdict
         .filter(|verdict| applies(verdict, record, at, brokers));
     if let Some(verdict) = verdict {
         let winners = record.replicas.iter().filter(|node| verdict.isr.contains(node));
-        set_isr(&mut next, winners.copied().collect(), least);
+        set_isr(&mut next, winners.copied().collect(), min_isr);
     }
-    keep_who_is_there(&mut next, &record.isr, at, settings, brokers);
+    remove_unavailable_replicas(&mut next, &record.isr, at, settings, brokers);
     // A withdrawal needs a live leader. Without one, a damaged replica is better than none.
-    if let Some(wish) = causes.wish.filter(|wish| wish.is_withdrawal(record))
+    if let Some(isr_request) = inputs.isr_request.filter(|isr_request| isr_request.is_withdrawal(record))
         && next
             .leader
             .is_some_and(|leader| next.isr.contains(&leader) && brokers.may_lead(leader, at))
     {
-        next.eligible.retain(|node| *node != wish.from);
+        next.eligible.retain(|node| *node != isr_request.from);
     }
-    let is_member = |node| brokers.knows(node) || causes.awaited.is_some_and(|nodes| nodes.contains(&node));
+    let is_member = |node| brokers.is_registered(node) || inputs.awaited.is_some_and(|nodes| nodes.contains(&node));
     next.dropping
-        .retain(|node| is_member(*node) && !causes.dropped.contains(node));
-    if let Some(target) = causes.target {
+        .retain(|node| is_member(*node) && !inputs.dropped.contains(node));
+    if let Some(target) = inputs.target {
         begin_reassignment(&mut next, target);
     }
     let finished = finish_reassignment(&mut next);
-    let begins = finished || is_epoch_awaited(&next, at, brokers);
-    choose_leader(&mut next, at, brokers, causes.wanted, least, begins);
-    let withdrawal = causes.wish.filter(|wish| wish.is_withdrawal(record));
-    super::exhaustion::relieve(&mut next, at, brokers, withdrawal.map(|wish| wish.from), least);
-    let_go(&mut next, brokers, least);
+    let needs_new_epoch = finished || is_epoch_awaited(&next, at, brokers);
+    choose_leader(&mut next, at, brokers, inputs.requested, min_isr, needs_new_epoch);
+    let withdrawal = inputs.isr_request.filter(|isr_request| isr_request.is_withdrawal(record));
+    super::exhaustion::relieve(&mut next, at, brokers, withdrawal.map(|isr_request| isr_request.from), min_isr);
+    remove_stopping_followers(&mut next, brokers, min_isr);
     // All changes share one partition epoch. A refused ISR request raises it too, because the leader counts the
     // proposed members until it sees a newer record. If one of them had stopped, no write would be acknowledged any
     // more.
-    if next != *record || wish.is_some() {
+    if next != *record || isr_request.is_some() {
         next.partition_epoch = record.partition_epoch + 1;
     }
     next
@@ -145,7 +145,7 @@ pub(super) fn has_lost_tail(record: &PartitionRecord, settings: &TopicSettings, 
 }
 
 /// Whether a leaderless partition has a live candidate that only a [comparison](super::comparison) can elect.
-pub(super) fn is_doubtful(record: &PartitionRecord, at: PartitionId, brokers: &Brokers) -> bool {
+pub(super) fn has_unverified_candidate(record: &PartitionRecord, at: PartitionId, brokers: &Brokers) -> bool {
     candidates(record).any(|node| brokers.is_alive(node) && brokers.is_unverified(node, at))
 }
 
@@ -159,73 +159,73 @@ fn applies(verdict: &Verdict, record: &PartitionRecord, at: PartitionId, brokers
 /// incarnation.
 fn is_epoch_awaited(record: &PartitionRecord, at: PartitionId, brokers: &Brokers) -> bool {
     record.replicas.iter().any(|node| {
-        let spoke = brokers.spoke_in(*node, at);
+        let reported_epoch = brokers.last_reported_epoch(*node, at);
         brokers.awaits_epoch(*node, at)
-            || (spoke.is_some_and(|epoch| epoch.0 >= record.leader_epoch) && is_replaceable(record, *node))
+            || (reported_epoch.is_some_and(|epoch| epoch.0 >= record.leader_epoch) && is_replaceable(record, *node))
     })
 }
 
 /// Removes lost and unverified replicas from the ISR. Those known to lack records are not eligible either.
-fn keep_who_is_there(
+fn remove_unavailable_replicas(
     record: &mut PartitionRecord,
     stored_isr: &[u32],
     at: PartitionId,
     settings: &TopicSettings,
     brokers: &Brokers,
 ) {
-    let only = record.replicas.len() == 1;
+    let is_sole_replica = record.replicas.len() == 1;
     // A damaged sole replica stays in the ISR and serves its intact records.
-    let lost = |node: u32| brokers.has_lost(node, at) && (!only || brokers.is_wiped(node));
+    let lost = |node: u32| brokers.has_lost_records(node, at) && (!is_sole_replica || brokers.is_wiped(node));
     // A replica that joins with this change has caught up or won a comparison.
     let joins = |node: u32| !stored_isr.contains(&node) && !brokers.is_arriving(node);
     let is_complete = |node: u32| !lost(node) && (!brokers.is_unverified(node, at) || joins(node));
     // A leader with a failed replica keeps serving reads until it has a successor.
-    let heir = record
+    let has_successor = record
         .isr
         .iter()
         .any(|node| brokers.may_lead(*node, at) && is_complete(*node));
-    let tired = record.leader.filter(|_| !heir);
+    let leader_without_successor = record.leader.filter(|_| !has_successor);
     let mut isr = record.isr.clone();
     isr.retain(|node| {
-        let serves = only || tired == Some(*node);
-        is_complete(*node) && (brokers.is_there(*node, at) || (serves && brokers.is_alive(*node)))
+        let serves = is_sole_replica || leader_without_successor == Some(*node);
+        is_complete(*node) && (brokers.is_replica_online(*node, at) || (serves && brokers.is_alive(*node)))
     });
     // A restart loses records acknowledged from memory. If all candidates restarted, the logs are compared
     // ([`has_lost_tail`]).
-    let mut places = record.isr.iter().chain(&record.eligible).copied();
-    let last = places.next_back().filter(|_| canary::has(Canary::LastBackLeads));
-    let forgot = |node: u32| {
+    let mut members = record.isr.iter().chain(&record.eligible).copied();
+    let last = members.next_back().filter(|_| canary::has(Canary::LastBackLeads));
+    let lost_unsynced = |node: u32| {
         let restarted = settings.durability == Durability::Memory && brokers.is_arriving(node);
-        restarted && !only && Some(node) != last
+        restarted && !is_sole_replica && Some(node) != last
     };
-    isr.retain(|node| !forgot(*node));
+    isr.retain(|node| !lost_unsynced(*node));
     if isr != record.isr {
         set_isr(record, isr, settings.min_insync_replicas);
     }
-    record.eligible.retain(|node| !forgot(*node));
+    record.eligible.retain(|node| !lost_unsynced(*node));
     record.eligible.retain(|node| !lost(*node));
 }
 
 /// Removes followers in controlled shutdown from the ISR, down to the minimum. Otherwise acknowledgements would wait
 /// for them until they time out.
-fn let_go(record: &mut PartitionRecord, brokers: &Brokers, least: u32) {
-    let goes = |node: &u32| brokers.is_leaving(*node) && record.leader != Some(*node);
+fn remove_stopping_followers(record: &mut PartitionRecord, brokers: &Brokers, min_isr: u32) {
+    let is_stopping = |node: &u32| brokers.is_shutting_down(*node) && record.leader != Some(*node);
     let mut isr = record.isr.clone();
-    while isr.len() as u32 > least.max(1)
-        && let Some(place) = isr.iter().position(goes)
+    while isr.len() as u32 > min_isr.max(1)
+        && let Some(index) = isr.iter().position(is_stopping)
     {
-        isr.remove(place);
+        isr.remove(index);
     }
     if isr.len() < record.isr.len() {
-        set_isr(record, isr, least);
+        set_isr(record, isr, min_isr);
     }
 }
 
-/// Replaces the ISR. While it is smaller than `least` the high watermark stands still, so replicas that leave have
+/// Replaces the ISR. While it is smaller than `min_isr` the high watermark stands still, so replicas that leave have
 /// every committed record and become eligible.
-pub fn set_isr(record: &mut PartitionRecord, isr: Vec<u32>, least: u32) {
+pub fn set_isr(record: &mut PartitionRecord, isr: Vec<u32>, min_isr: u32) {
     let old = std::mem::replace(&mut record.isr, isr);
-    if record.isr.len() as u32 >= least {
+    if record.isr.len() as u32 >= min_isr {
         record.eligible.clear();
         return;
     }
@@ -289,8 +289,8 @@ pub fn begin_reassignment(record: &mut PartitionRecord, target: &[u32]) {
 fn finish_reassignment(record: &mut PartitionRecord) -> bool {
     let moving = !record.adding.is_empty() || !record.removing.is_empty();
     let target = target_of(record);
-    let whole = target.iter().all(|node| record.isr.contains(node));
-    if !moving || !whole {
+    let is_caught_up = target.iter().all(|node| record.isr.contains(node));
+    if !moving || !is_caught_up {
         return false;
     }
     record.adding.clear();
@@ -306,83 +306,83 @@ fn finish_reassignment(record: &mut PartitionRecord) -> bool {
 
 /// The replicas that remain when the reassignment finishes.
 pub(super) fn target_of(record: &PartitionRecord) -> Vec<u32> {
-    let stays = record
+    let retained = record
         .replicas
         .iter()
         .filter(|node| !record.removing.contains(node));
-    stays.copied().collect()
+    retained.copied().collect()
 }
 
 fn choose_leader(
     record: &mut PartitionRecord,
     at: PartitionId,
     brokers: &Brokers,
-    wanted: Option<Wanted>,
-    least: u32,
-    begins: bool,
+    requested: Option<RequestedElection>,
+    min_isr: u32,
+    needs_new_epoch: bool,
 ) {
-    let stays = record
+    let retained = record
         .leader
-        .filter(|leader| record.isr.contains(leader) && brokers.may_stay(*leader, at));
-    let only = record.replicas.len() == 1;
+        .filter(|leader| record.isr.contains(leader) && brokers.may_keep_epoch(*leader, at));
+    let is_sole_replica = record.replicas.len() == 1;
     let preferred = record.replicas.first().copied().filter(|node| {
-        wanted == Some(Wanted::Preferred) && record.isr.contains(node) && brokers.may_lead(*node, at)
+        requested == Some(RequestedElection::Preferred) && record.isr.contains(node) && brokers.may_lead(*node, at)
     });
-    match (stays, preferred.filter(|node| !brokers.is_exhausted(*node, at))) {
-        (Some(leader), Some(node)) if leader != node => lead(record, Some(node)),
-        (Some(leader), _) if !brokers.is_leaving(leader) && (only || brokers.is_there(leader, at)) => {
-            if begins {
-                lead(record, Some(leader));
+    match (retained, preferred.filter(|node| !brokers.is_exhausted(*node, at))) {
+        (Some(leader), Some(node)) if leader != node => start_epoch(record, Some(node)),
+        (Some(leader), _) if !brokers.is_shutting_down(leader) && (is_sole_replica || brokers.is_replica_online(leader, at)) => {
+            if needs_new_epoch {
+                start_epoch(record, Some(leader));
             }
         }
-        (stays, _) => {
+        (retained, _) => {
             let mut unverified = record.eligible.clone();
             unverified.retain(|node| brokers.is_unverified(*node, at));
             // A broker that awaits admission is elected only if no ISR member is ready, because it needs longer to
             // start serving.
-            let live = |node: u32| brokers.may_lead(node, at) || (only && brokers.may_serve(node, at));
-            let arriving = |node: u32| brokers.is_arriving(node) && !brokers.has_lost(node, at);
+            let live = |node: u32| brokers.may_lead(node, at) || (is_sole_replica && brokers.may_serve(node, at));
+            let arriving = |node: u32| brokers.is_arriving(node) && !brokers.has_lost_records(node, at);
             let ready = record.isr.iter().any(|node| live(*node));
-            let able = |node: u32| !unverified.contains(&node) && (live(node) || (!ready && arriving(node)));
+            let is_electable = |node: u32| !unverified.contains(&node) && (live(node) || (!ready && arriving(node)));
             // A leader in controlled shutdown stays until an ISR member can take over.
-            if stays.is_none() || record.isr.iter().any(|node| able(*node)) {
-                elect(record, able, least);
+            if retained.is_none() || record.isr.iter().any(|node| is_electable(*node)) {
+                elect(record, is_electable, min_isr);
             }
         }
     }
     // An unclean election is the last resort. Its winner may have been reassigned away since it reported.
-    if let Some(Wanted::Unclean(node)) = wanted
+    if let Some(RequestedElection::Unclean(node)) = requested
         && record.leader.is_none()
         && record.replicas.contains(&node)
         && brokers.may_serve(node, at)
     {
         record.eligible.clear();
         record.isr = vec![node];
-        lead(record, Some(node));
+        start_epoch(record, Some(node));
         record.unclean = true;
     }
 }
 
-/// Elects the first `able` ISR member in assignment order; else the first `able` eligible replica, which becomes the
-/// whole ISR; else no leader. The leader epoch rises unless the partition was and stays leaderless.
-pub fn elect(record: &mut PartitionRecord, able: impl Fn(u32) -> bool, least: u32) {
+/// Elects the first `is_electable` ISR member in assignment order; else the first `is_electable` eligible replica,
+/// which becomes the whole ISR; else no leader. The leader epoch rises unless the partition was and stays leaderless.
+pub fn elect(record: &mut PartitionRecord, is_electable: impl Fn(u32) -> bool, min_isr: u32) {
     let first = |nodes: &[u32]| {
         let mut assigned = record.replicas.iter().copied();
-        assigned.find(|node| nodes.contains(node) && able(*node))
+        assigned.find(|node| nodes.contains(node) && is_electable(*node))
     };
     match (first(&record.isr), first(&record.eligible)) {
-        (Some(node), _) => lead(record, Some(node)),
+        (Some(node), _) => start_epoch(record, Some(node)),
         (None, Some(node)) => {
-            set_isr(record, vec![node], least);
-            lead(record, Some(node));
+            set_isr(record, vec![node], min_isr);
+            start_epoch(record, Some(node));
         }
-        (None, None) if record.leader.is_some() => lead(record, None),
+        (None, None) if record.leader.is_some() => start_epoch(record, None),
         (None, None) => {}
     }
 }
 
 /// Sets the leader and starts a new leader epoch.
-fn lead(record: &mut PartitionRecord, leader: Option<u32>) {
+fn start_epoch(record: &mut PartitionRecord, leader: Option<u32>) {
     record.leader = leader;
     record.leader_epoch += 1;
     record.unclean = false;

@@ -55,11 +55,11 @@ impl Occasion {
         }
         let moved = (&present.replicas, &present.adding, &present.removing)
             != (&next.replicas, &next.adding, &next.removing);
-        let able = present.leader.filter(|leader| brokers.may_stay(*leader, at));
+        let able = present.leader.filter(|leader| brokers.may_keep_epoch(*leader, at));
         Some(match able {
             _ if next.unclean => Occasion::Unclean,
             None => Occasion::Offline,
-            Some(leader) if brokers.is_leaving(leader) => Occasion::ControlledShutdown,
+            Some(leader) if brokers.is_shutting_down(leader) => Occasion::ControlledShutdown,
             Some(_) if moved => Occasion::Reassignment,
             Some(_) => Occasion::Preferred,
         })

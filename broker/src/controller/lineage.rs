@@ -109,7 +109,7 @@ impl Lineage {
         self.is_stored
     }
 
-    pub(super) fn stored(&mut self) {
+    pub(super) fn mark_stored(&mut self) {
         self.is_stored = true;
     }
 }

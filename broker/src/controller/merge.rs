@@ -9,8 +9,8 @@ use ringfence_engine::types::TopicId;
 
 use super::restored::Recovery;
 use super::topics::{put_topic, steps_of, tombstone_of};
-use super::writes::{Parcel, chunk_bytes};
-use super::{Controller, Held};
+use super::writes::{MetadataBatch, chunk_bytes};
+use super::{Controller, StoredTopic};
 use crate::metadata::catalog::Topic;
 use crate::metadata::copy::{Assignment, CopiedTopic, MetadataCopy};
 use crate::metadata::records::{CHUNK, PartitionRecord, encode, partitions_key, tombstone_key, topic_key};
@@ -41,12 +41,12 @@ impl<'a> Merge<'a> {
     /// The transactions, to be committed in order. The records are valid after each.
     pub(super) fn transactions(mut self, copy: &MetadataCopy) -> VecDeque<Transaction> {
         let controller = self.controller;
-        for held in controller
+        for stored in controller
             .topics
             .values()
-            .filter(|held| copy.is_deleted(held.topic.id))
+            .filter(|stored| copy.is_deleted(stored.topic.id))
         {
-            self.delete(held);
+            self.delete(stored);
         }
         let (known, new): (Vec<_>, Vec<_>) = copy
             .topics()
@@ -68,8 +68,8 @@ impl<'a> Merge<'a> {
             .is_some_and(|recovery| recovery.altered.contains(&id.to_string()))
     }
 
-    fn delete(&mut self, held: &Held) {
-        let topic = &held.topic;
+    fn delete(&mut self, stored: &StoredTopic) {
+        let topic = &stored.topic;
         tracing::warn!(
             topic = topic.name,
             "deleting a topic again that was deleted after the backup"
@@ -78,7 +78,7 @@ impl<'a> Merge<'a> {
         transaction.remove(topic_key(&topic.name));
         transaction.put(
             tombstone_key(topic.id),
-            encode(tombstone_of(topic, held.created_ms)),
+            encode(tombstone_of(topic, stored.created_ms)),
         );
         self.names.remove(&topic.name);
         self.steps.push_back(transaction);
@@ -100,7 +100,7 @@ impl<'a> Merge<'a> {
             false => recovered_name(&copied.name, id),
         };
         tracing::warn!(topic = name, %id, "recovering a topic that etcd lacks");
-        let mut held = Held {
+        let mut stored = StoredTopic {
             topic: Topic {
                 id,
                 name: name.clone(),
@@ -113,47 +113,47 @@ impl<'a> Merge<'a> {
             chunks: Vec::new(),
             busy: false,
         };
-        self.assign(&mut held.topic, copied, is_partial);
+        self.assign(&mut stored.topic, copied, is_partial);
         self.names.insert(name, id);
         self.steps
-            .extend(steps_of(&held, 0).into_iter().map(|(transaction, _)| transaction));
+            .extend(steps_of(&stored, 0).into_iter().map(|(transaction, _)| transaction));
         displaced
     }
 
     fn rename(&mut self, id: TopicId) {
-        let mut held = self.controller.topics[&id].clone();
+        let mut stored = self.controller.topics[&id].clone();
         let mut transaction = Transaction::default();
-        transaction.remove(topic_key(&held.topic.name));
-        (held.topic.name, held.version) = (recovered_name(&held.topic.name, id), Version(0));
-        put_topic(&mut transaction, &held);
+        transaction.remove(topic_key(&stored.topic.name));
+        (stored.topic.name, stored.version) = (recovered_name(&stored.topic.name, id), Version(0));
+        put_topic(&mut transaction, &stored);
         self.steps.push_back(transaction);
     }
 
-    fn update(&mut self, stored: &Held, copied: &CopiedTopic, is_partial: bool) {
-        let (mut held, id) = (stored.clone(), stored.topic.id);
+    fn update(&mut self, original: &StoredTopic, copied: &CopiedTopic, is_partial: bool) {
+        let (mut stored, id) = (original.clone(), original.topic.id);
         if !self.is_altered(id) && !is_partial {
-            held.topic.config = copied.record.settings.clone();
+            stored.topic.config = copied.record.settings.clone();
         }
-        self.assign(&mut held.topic, copied, is_partial);
-        let (before, after) = (&stored.topic.partitions, &held.topic.partitions);
+        self.assign(&mut stored.topic, copied, is_partial);
+        let (before, after) = (&original.topic.partitions, &stored.topic.partitions);
         // A chunk that grows changes together with the topic's record.
         let first = match after.len() > before.len() {
             true => before.len() as u32 / CHUNK,
-            false => stored.chunks.len() as u32,
+            false => original.chunks.len() as u32,
         };
-        let mut parcel = Parcel::default();
+        let mut batch = MetadataBatch::default();
         let chunks = before.chunks(CHUNK as usize).zip(after.chunks(CHUNK as usize));
         for (chunk, (_, records)) in (0..first).zip(chunks).filter(|(_, (old, new))| old != new) {
-            parcel.put(
+            batch.put(
                 partitions_key(id, chunk),
-                stored.chunks[chunk as usize],
+                original.chunks[chunk as usize],
                 chunk_bytes(records),
             );
         }
-        self.steps.extend(parcel.finish());
-        if after.len() > before.len() || held.topic.config != stored.topic.config {
+        self.steps.extend(batch.finish());
+        if after.len() > before.len() || stored.topic.config != original.topic.config {
             self.steps.extend(
-                steps_of(&held, first)
+                steps_of(&stored, first)
                     .into_iter()
                     .map(|(transaction, _)| transaction),
             );

@@ -55,12 +55,12 @@ use crate::metadata::{Commit, ControllerEpoch, MetadataError, Transaction, Versi
 use crate::native::{BrokerInfo, Refusal, Request, Response, SessionRequest};
 use answers::Sessions;
 use balance::Balance;
-use brokers::{Brokers, Heard};
+use brokers::{Brokers, HeartbeatOutcome};
 use changes::{Changes, Item};
 use comparison::{Verdict, is_candidate};
 use defaults::{ClusterDefaults, Profile};
 use deletion::Deletion;
-use election::{Wanted, Wish};
+use election::{RequestedElection, IsrChangeRequest};
 pub use figures::{Figures, Occasion};
 use lineage::Lineage;
 use restored::{RECOVERY, Recovery, Restore};
@@ -69,9 +69,9 @@ use writes::{Waiter, Write, Writes};
 
 const MS: u64 = 1_000_000;
 /// How long a new controller waits for the previous controller's broker, and for brokers that could lead nothing.
-pub(crate) const HASTE_NS: u64 = 500 * MS;
+pub(crate) const SHORT_SESSION_NS: u64 = 500 * MS;
 /// A longer gap between steps means that the controller was paused and could not receive heartbeats.
-const DEAF_NS: u64 = 500 * MS;
+const MAX_STEP_GAP_NS: u64 = 500 * MS;
 
 /// The controller's configuration.
 #[derive(Debug, Clone)]
@@ -161,7 +161,7 @@ fn chunk_of(at: PartitionId) -> ChunkId {
 
 /// A topic as committed in the store.
 #[derive(Debug, Clone)]
-struct Held {
+struct StoredTopic {
     topic: Topic,
     created_ms: i64,
     version: Version,
@@ -178,42 +178,42 @@ pub struct Controller {
     epoch: ControllerEpoch,
     brokers: Brokers,
     defaults: ClusterDefaults,
-    topics: BTreeMap<TopicId, Held>,
+    topics: BTreeMap<TopicId, StoredTopic>,
     names: BTreeMap<String, TopicId>,
     deletions: BTreeMap<TopicId, Deletion>,
     changes: Changes,
     sessions: Sessions,
     /// Chunks whose records must be recomputed.
     dirty: BTreeSet<ChunkId>,
-    wishes: BTreeMap<PartitionId, Wish>,
-    wanted: BTreeMap<PartitionId, Wanted>,
+    isr_requests: BTreeMap<PartitionId, IsrChangeRequest>,
+    requested_elections: BTreeMap<PartitionId, RequestedElection>,
     dropped: BTreeMap<PartitionId, Vec<u32>>,
     /// Requested reassignment targets. An empty target cancels the reassignment.
     moves: BTreeMap<PartitionId, Vec<u32>>,
     surveys: BTreeMap<PartitionId, Survey>,
     /// Results of log comparisons that are not written yet.
-    fullest: BTreeMap<PartitionId, Verdict>,
+    verdicts: BTreeMap<PartitionId, Verdict>,
     /// Leaderless partitions that may need a log comparison, and when the wait for missing replicas ends.
     leaderless: BTreeMap<PartitionId, u64>,
     writes: Writes,
     waiters: Vec<Waiter>,
     /// Admin requests that wait for the takeover to complete or for a conflicting write.
     delayed: Vec<(u64, Request<BufSlice>, TopicId)>,
-    figures: Figures,
+    metrics: Figures,
     began_at: u64,
     stepped_at: u64,
     /// The takeover is complete: every registered broker has sent a heartbeat or timed out. Nothing is decided before.
-    settled: bool,
+    has_taken_over: bool,
     /// See [`Controller::doubt`].
-    doubted: Option<u32>,
+    previous_controller: Option<u32>,
     /// The revision of the last change, and its monotonic time.
     changed: (u64, u64),
     /// Some broker still runs its registered incarnation, so the whole cluster was not down.
-    warm: bool,
+    has_survivor: bool,
     /// Such a broker has unverified replicas: it may have lost records in a power cut.
-    in_doubt: bool,
+    has_unverified_survivor: bool,
     /// Brokers that were a leader, an ISR member or an eligible replica when the term began.
-    placed: BTreeSet<u32>,
+    candidate_brokers: BTreeSet<u32>,
     balance: Balance,
     shortfalls: shortfall::Shortfalls,
     /// The store is full; writes pause until this time.
@@ -223,8 +223,8 @@ pub struct Controller {
     /// The stored epoch floors from the last restore.
     restored: RestoredRecord,
     /// The store's revisions at the start of this term and at its latest write.
-    since: Version,
-    latest: Version,
+    start_revision: Version,
+    latest_revision: Version,
     lineage: Lineage,
     recovery: Recovery,
     /// Set once a restore is detected. This term then only reconciles the metadata and resigns.
@@ -235,7 +235,7 @@ pub struct Controller {
     has_restored_records: bool,
     /// Changes whose commit completed in the last step.
     decisions: Vec<(PartitionId, crate::timeline::Change)>,
-    over: bool,
+    is_term_over: bool,
 }
 
 impl Controller {
@@ -262,39 +262,39 @@ impl Controller {
             changes: Changes::default(),
             sessions: Sessions::default(),
             dirty: BTreeSet::new(),
-            wishes: BTreeMap::new(),
-            wanted: BTreeMap::new(),
+            isr_requests: BTreeMap::new(),
+            requested_elections: BTreeMap::new(),
             dropped: BTreeMap::new(),
             moves: BTreeMap::new(),
             surveys: BTreeMap::new(),
-            fullest: BTreeMap::new(),
+            verdicts: BTreeMap::new(),
             leaderless: BTreeMap::new(),
             writes: Writes::new(lineage.term()),
             waiters: Vec::new(),
             delayed: Vec::new(),
-            figures: Figures::default(),
+            metrics: Figures::default(),
             began_at: now.mono,
             stepped_at: now.mono,
-            settled: false,
-            doubted: None,
+            has_taken_over: false,
+            previous_controller: None,
             changed: (0, 0),
-            warm: false,
-            in_doubt: false,
-            placed: BTreeSet::new(),
+            has_survivor: false,
+            has_unverified_survivor: false,
+            candidate_brokers: BTreeSet::new(),
             balance: Balance::default(),
             shortfalls: shortfall::Shortfalls::default(),
             paused_until: 0,
             throttle: 0,
             restored: RestoredRecord::default(),
-            since: Version(u64::MAX),
-            latest: Version(0),
+            start_revision: Version(u64::MAX),
+            latest_revision: Version(0),
             lineage,
             recovery: Recovery::default(),
             restore: None,
             has_lost_writes: false,
             has_restored_records: false,
             decisions: Vec::new(),
-            over: false,
+            is_term_over: false,
         };
         controller.load(records, out)?;
         controller.has_restored_records = controller.has_records_below_floor();
@@ -313,7 +313,7 @@ impl Controller {
                 let record: BrokerRecord = decode(key, value)?;
                 if let Ok(node) = node.parse() {
                     self.defaults.set(node, decode(key, value)?);
-                    self.brokers.know(node, record, found.version);
+                    self.brokers.load(node, record, found.version);
                 }
             } else if let Some(id) = key.strip_prefix(TOMBSTONES) {
                 let record: Tombstone = decode(key, value)?;
@@ -339,13 +339,13 @@ impl Controller {
                 self.load_topic(key, name, found, &mut chunks)?;
             }
         }
-        let partitions = self.topics.values().flat_map(|held| &held.topic.partitions);
-        let places =
+        let partitions = self.topics.values().flat_map(|stored| &stored.topic.partitions);
+        let candidates =
             partitions.flat_map(|record| record.leader.iter().chain(&record.isr).chain(&record.eligible));
-        self.placed = places.copied().collect();
+        self.candidate_brokers = candidates.copied().collect();
         self.changes.note(Item::Brokers);
         let gone: Vec<TopicId> = self.deletions.keys().copied().collect();
-        gone.into_iter().for_each(|id| self.changes.note(Item::Gone(id)));
+        gone.into_iter().for_each(|id| self.changes.note(Item::Deleted(id)));
         // Chunks left by an interrupted topic creation or tombstone removal.
         let orphans = chunks
             .into_iter()
@@ -380,7 +380,7 @@ impl Controller {
                 ),
             });
         }
-        self.hold(Held {
+        self.add_topic(StoredTopic {
             topic: Topic {
                 id,
                 name: name.to_owned(),
@@ -397,34 +397,34 @@ impl Controller {
     }
 
     /// Adds a committed topic.
-    fn hold(&mut self, mut held: Held) {
+    fn add_topic(&mut self, mut stored: StoredTopic) {
         // The defaults may have changed while it was written.
-        held.topic.settings = held.topic.config.over(self.defaults.agreed());
-        let id = held.topic.id;
+        stored.topic.settings = stored.topic.config.over(self.defaults.agreed());
+        let id = stored.topic.id;
         self.changes.note(Item::Topic(id));
-        for (index, record) in (0u32..).zip(&held.topic.partitions) {
+        for (index, record) in (0u32..).zip(&stored.topic.partitions) {
             let at = PartitionId { topic: id, index };
             self.changes.note(Item::Partition(at));
-            self.balance.saw(self.stepped_at, at, record);
+            self.balance.track(self.stepped_at, at, record);
         }
-        self.names.insert(held.topic.name.clone(), id);
-        self.topics.insert(id, held);
+        self.names.insert(stored.topic.name.clone(), id);
+        self.topics.insert(id, stored);
     }
 
     /// Starts the takeover's timeouts now, so that the time spent loading records does not count against the brokers.
-    pub(crate) fn listens_from(&mut self, now: Now) {
+    pub(crate) fn start_timeouts(&mut self, now: Now) {
         (self.began_at, self.stepped_at) = (now.mono, now.mono);
     }
 
     /// Names the previous controller's broker. It is probably dead, so the takeover waits only briefly for it.
     pub fn doubt(&mut self, node: u32) {
-        self.doubted = Some(node);
+        self.previous_controller = Some(node);
     }
 
     /// Sets the store's revision at the start of this term. A broker that saw a later one before this term reveals a
     /// restore.
     pub fn begins_at(&mut self, revision: Version) {
-        (self.since, self.latest) = (revision, revision);
+        (self.start_revision, self.latest_revision) = (revision, revision);
     }
 
     /// The controller epoch.
@@ -436,19 +436,19 @@ impl Controller {
     /// The committed record of a partition.
     #[must_use]
     pub fn record(&self, at: PartitionId) -> Option<&PartitionRecord> {
-        let held = self.topics.get(&at.topic)?;
-        held.topic.partitions.get(at.index as usize)
+        let stored = self.topics.get(&at.topic)?;
+        stored.topic.partitions.get(at.index as usize)
     }
 
     /// All committed topics.
     pub fn topics(&self) -> impl Iterator<Item = &Topic> {
-        self.topics.values().map(|held| &held.topic)
+        self.topics.values().map(|stored| &stored.topic)
     }
 
     /// Whether the takeover is complete: every registered broker has sent a heartbeat or timed out.
     #[must_use]
     pub fn is_settled(&self) -> bool {
-        self.settled
+        self.has_taken_over
     }
 
     /// The number of brokers that have not reported since the metadata was restored.
@@ -469,7 +469,7 @@ impl Controller {
     /// The metrics of this term.
     #[must_use]
     pub fn figures(&self) -> Figures {
-        let partitions = self.topics.values().flat_map(|held| &held.topic.partitions);
+        let partitions = self.topics.values().flat_map(|stored| &stored.topic.partitions);
         Figures {
             offline_partitions: partitions.filter(|record| record.leader.is_none()).count() as u64,
             deletions_pending: self
@@ -478,32 +478,32 @@ impl Controller {
                 .filter(|deletion| !deletion.is_done())
                 .count() as u64,
             commits_in_flight: self.writes.in_flight() as u64,
-            illegal_transitions: self.figures.illegal_transitions
+            illegal_transitions: self.metrics.illegal_transitions
                 + self.deletions.values().map(Deletion::refused).sum::<u64>(),
-            ..self.figures
+            ..self.metrics
         }
     }
 
     /// Handles an event.
     pub fn step(&mut self, now: Now, event: Event, out: &mut Outbox) {
         self.decisions.clear();
-        if self.over {
+        if self.is_term_over {
             return;
         }
         let pause = now.mono.saturating_sub(self.stepped_at);
-        if pause > DEAF_NS {
+        if pause > MAX_STEP_GAP_NS {
             tracing::warn!(
                 ms = pause / MS,
                 "the controller was paused; extending broker sessions"
             );
-            self.brokers.excuse(pause);
+            self.brokers.extend_sessions(pause);
         }
         self.stepped_at = now.mono;
         match event {
             Event::Tick => {}
             Event::Request { call, request, fresh } => self.on_request(now, call, *request, fresh, out),
             Event::Hung { node, generation } => self.probe(node, generation, out),
-            Event::Refused { node, generation } => self.lose(node, generation),
+            Event::Refused { node, generation } => self.mark_dead(node, generation),
             Event::Restored if canary::has(Canary::BackupUnnoticed) => {}
             Event::Restored => self.on_restored(out),
             // The scans below visit all pending partitions, which is quadratic if done per commit. The next tick does them.
@@ -512,18 +512,18 @@ impl Controller {
             }
             Event::Committed { write, result } => self.on_committed(now, write, result, out),
         }
-        if self.over {
+        if self.is_term_over {
             return;
         }
         if self.restore.is_some() {
             return self.reconcile(now.mono, out);
         }
         for (call, request, fresh) in std::mem::take(&mut self.delayed) {
-            self.administer(now, call, request, fresh, out);
+            self.on_admin_request(now, call, request, fresh, out);
         }
-        self.look_who_is_silent(now.mono, out);
-        self.look_whether_settled(now.mono, out);
-        if self.over {
+        self.expire_sessions(now.mono, out);
+        self.try_complete_takeover(now.mono, out);
+        if self.is_term_over {
             return;
         }
         self.rebalance(now.mono);
@@ -532,13 +532,13 @@ impl Controller {
         self.end_surveys(now.mono);
         self.write_records(out);
         self.finish_waiters(out);
-        self.bury(out);
-        self.look_whether_restored(out);
+        self.remove_tombstones(out);
+        self.try_complete_recovery(out);
         self.count_reconciled(out);
         if self.changed.0 != self.changes.last() {
             self.changed = (self.changes.last(), now.mono);
         }
-        self.answer_sessions(now.mono, out);
+        self.complete_heartbeats(now.mono, out);
     }
 
     fn on_request(
@@ -550,8 +550,8 @@ impl Controller {
         out: &mut Outbox,
     ) {
         match request {
-            Request::Session(request) => self.on_session(now.mono, call, request, out),
-            other => self.administer(now, call, other, fresh, out),
+            Request::Session(request) => self.on_heartbeat(now.mono, call, request, out),
+            other => self.on_admin_request(now, call, other, fresh, out),
         }
     }
 
@@ -564,58 +564,58 @@ impl Controller {
         if level < FeatureLevel::GROUPS && self.names.contains_key(crate::group::topic::NAME) {
             return Some("consumer groups");
         }
-        let mut policies = self.topics.values().map(|held| held.topic.config.cleanup());
+        let mut policies = self.topics.values().map(|stored| stored.topic.config.cleanup());
         (level < FeatureLevel::COMPACTION && policies.any(|policy| policy != Cleanup::DELETE))
             .then_some("compaction")
     }
 
-    fn on_session(&mut self, now: u64, call: u64, request: Box<SessionRequest>, out: &mut Outbox) {
+    fn on_heartbeat(&mut self, now: u64, call: u64, request: Box<SessionRequest>, out: &mut Outbox) {
         let node = request.broker.node.0;
         if let Err(refusal) = self.check_history(now, &request) {
-            return answer(call, Response::Refused(refusal), out);
+            return respond(call, Response::Refused(refusal), out);
         }
         let level = FeatureLevel::of(request.lives.last().copied().unwrap_or(0));
         if let Some(feature) = self.feature_above(level) {
             let message =
                 format!("the cluster uses {feature}, which the release on node {node} lacks; upgrade it");
             let refusal = Refusal::because(crate::error::WireError::UnsupportedVersion, message);
-            return answer(call, Response::Refused(refusal), out);
+            return respond(call, Response::Refused(refusal), out);
         }
-        self.figures.returned_brokers += u64::from(self.brokers.is_gone(&request));
-        match self.brokers.hear(now, self.session_ns(), &request) {
-            Heard::Refused(error, why) => {
+        self.metrics.returned_brokers += u64::from(self.brokers.was_declared_dead(&request));
+        match self.brokers.on_heartbeat(now, self.session_ns(), &request) {
+            HeartbeatOutcome::Refused(error, why) => {
                 let refusal = Refusal::because(error, why);
-                answer(call, Response::Refused(refusal), out);
+                respond(call, Response::Refused(refusal), out);
                 return;
             }
-            Heard::Known => {
+            HeartbeatOutcome::Known => {
                 if request.rebooted {
                     // The previous controller may have failed before it finished comparing these logs.
-                    self.doubt_places(node, |record| {
+                    self.mark_replicas_unverified(node, |record| {
                         record.eligible.contains(&node)
                             || (record.leader.is_none() && is_candidate(record, node))
                     });
                 }
-                self.warm = true;
-                self.in_doubt |= self.brokers.is_in_doubt(node);
-                self.came_back(node);
+                self.has_survivor = true;
+                self.has_unverified_survivor |= self.brokers.has_unverified_replicas(node);
+                self.on_broker_changed(node);
             }
-            Heard::Again { changed: true } => self.came_back(node),
-            Heard::Again { changed: false } => {}
-            Heard::New => {
-                self.arrive(node);
+            HeartbeatOutcome::Repeated { changed: true } => self.on_broker_changed(node),
+            HeartbeatOutcome::Repeated { changed: false } => {}
+            HeartbeatOutcome::New => {
+                self.on_new_incarnation(node);
                 if request.rebooted {
                     tracing::info!(
                         node,
                         "no clean shutdown: its replicas lead only after catching up, or after a comparison with the other eligible ones"
                     );
-                    self.doubt_places(node, |record| record.replicas.contains(&node));
+                    self.mark_replicas_unverified(node, |record| record.replicas.contains(&node));
                 }
             }
         }
-        self.take_profile(node, Profile::reported(&request.ends));
+        self.apply_profile(node, Profile::reported(&request.ends));
         for wanted in &request.wanted {
-            let wish = Wish {
+            let isr_request = IsrChangeRequest {
                 from: node,
                 leader_epoch: wanted.leader_epoch,
                 partition_epoch: wanted.partition_epoch,
@@ -625,49 +625,49 @@ impl Controller {
                     .map(|member| (member.node.0, member.generation))
                     .collect(),
             };
-            self.wishes.insert(wanted.partition, wish);
+            self.isr_requests.insert(wanted.partition, isr_request);
             self.dirty.insert(chunk_of(wanted.partition));
         }
         for dropped in &request.dropped {
             self.on_dropped(node, dropped);
         }
-        self.on_ends(node, &request.ends);
+        self.on_log_reports(node, &request.ends);
         self.park(now, call, &request, out);
     }
 
     /// Applies a broker's defaults and limits to all topics, if they change anything.
-    fn take_profile(&mut self, node: u32, profile: Profile) {
+    fn apply_profile(&mut self, node: u32, profile: Profile) {
         if !self.defaults.set(node, profile) {
             return;
         }
-        for (id, held) in &mut self.topics {
-            held.topic.settings = held.topic.config.over(self.defaults.agreed());
+        for (id, stored) in &mut self.topics {
+            stored.topic.settings = stored.topic.config.over(self.defaults.agreed());
             self.changes.note(Item::Topic(*id));
             self.dirty
-                .extend((0..held.chunks.len() as u32).map(|chunk| (*id, chunk)));
+                .extend((0..stored.chunks.len() as u32).map(|chunk| (*id, chunk)));
         }
     }
 
     /// Handles a new incarnation. It is admitted only after the partitions that it led have new leader epochs and it
     /// has left every ISR for which it may lack data.
-    fn arrive(&mut self, node: u32) {
+    fn on_new_incarnation(&mut self, node: u32) {
         let hosted = self.partitions_where(|record| record.replicas.contains(&node));
         self.discard_comparisons(&hosted);
-        let void = match self.brokers.is_rewound(node) {
+        let needs_epoch = match self.brokers.is_rewound(node) {
             true => hosted,
             false => self.partitions_where(|record| record.leader == Some(node)),
         };
-        self.brokers.depose(node, void.into_iter());
-        let chunks = self.touch(node);
+        self.brokers.require_new_epochs(node, needs_epoch.into_iter());
+        let chunks = self.mark_broker_dirty(node);
         self.waiters.retain(|waiter| !waiter.admits(node));
         self.waiters.push(Waiter::admission(node, chunks));
     }
 
     /// Marks a broker's replicas of these partitions as unverified, where there are others to verify them against.
-    fn doubt_places(&mut self, node: u32, concerned: impl Fn(&PartitionRecord) -> bool) {
+    fn mark_replicas_unverified(&mut self, node: u32, concerned: impl Fn(&PartitionRecord) -> bool) {
         if !canary::has(Canary::CutReplicaLeads) && !canary::has(Canary::LastBackLeads) {
             let partitions = self.partitions_where(|record| record.replicas.len() > 1 && concerned(record));
-            self.brokers.doubt(node, partitions.into_iter());
+            self.brokers.mark_unverified(node, partitions.into_iter());
         }
     }
 
@@ -685,28 +685,28 @@ impl Controller {
     }
 
     /// Handles a broker that is in session again or has reported a new state.
-    pub(in crate::controller) fn came_back(&mut self, node: u32) {
+    pub(in crate::controller) fn on_broker_changed(&mut self, node: u32) {
         self.changes.note(Item::Brokers);
-        self.touch(node);
+        self.mark_broker_dirty(node);
         for (id, deletion) in &mut self.deletions {
-            if deletion.broker_came(node) {
-                self.changes.note(Item::Gone(*id));
+            if deletion.on_broker_returned(node) {
+                self.changes.note(Item::Deleted(*id));
             }
         }
     }
 
     /// Marks the chunks that involve a broker as dirty, and returns them.
-    fn touch(&mut self, node: u32) -> BTreeSet<ChunkId> {
+    fn mark_broker_dirty(&mut self, node: u32) -> BTreeSet<ChunkId> {
         let mut chunks = BTreeSet::new();
-        for held in self.topics.values() {
-            for (chunk, records) in (0u32..).zip(held.topic.partitions.chunks(CHUNK as usize)) {
+        for stored in self.topics.values() {
+            for (chunk, records) in (0u32..).zip(stored.topic.partitions.chunks(CHUNK as usize)) {
                 let concerned = |record: &PartitionRecord| {
                     record.replicas.contains(&node)
                         || record.leader == Some(node)
                         || record.dropping.contains(&node)
                 };
                 if records.iter().any(concerned) {
-                    chunks.insert((held.topic.id, chunk));
+                    chunks.insert((stored.topic.id, chunk));
                 }
             }
         }
@@ -722,40 +722,40 @@ impl Controller {
         }
     }
 
-    fn lose(&mut self, node: u32, generation: u64) {
-        if !self.brokers.lose(node, generation) {
+    fn mark_dead(&mut self, node: u32, generation: u64) {
+        if !self.brokers.mark_dead(node, generation) {
             return;
         }
-        self.figures.lost_brokers += 1;
+        self.metrics.lost_brokers += 1;
         self.sessions.forget(node);
         self.waiters.retain(|waiter| !waiter.admits(node));
         self.changes.note(Item::Brokers);
-        self.touch(node);
+        self.mark_broker_dirty(node);
         for deletion in self.deletions.values_mut() {
-            deletion.broker_left(node);
+            deletion.on_broker_lost(node);
         }
     }
 
     /// Declares brokers dead whose session has timed out, or resigns if this controller may be the one that is cut off.
-    fn look_who_is_silent(&mut self, now: u64, out: &mut Outbox) {
-        let silent = self.brokers.silent(now.saturating_sub(self.session_ns()));
-        if silent.is_empty() {
+    fn expire_sessions(&mut self, now: u64, out: &mut Outbox) {
+        let expired = self.brokers.expired(now.saturating_sub(self.session_ns()));
+        if expired.is_empty() {
             return;
         }
-        if self.settled && self.is_cut_off(now) {
-            self.stand_back(out);
+        if self.has_taken_over && self.is_cut_off(now) {
+            self.resign_as_isolated(out);
             return;
         }
-        silent
+        expired
             .into_iter()
-            .for_each(|(node, generation)| self.lose(node, generation));
+            .for_each(|(node, generation)| self.mark_dead(node, generation));
     }
 
     /// Whether fewer than half of the expected brokers are sending heartbeats. Brokers that are cut off together stop
     /// within one heartbeat interval of each other, so half a session timeout of silence is enough here.
     fn is_cut_off(&self, now: u64) -> bool {
         let since = now.saturating_sub(self.session_ns() / 2);
-        self.brokers.hears_few(since, &self.away()) && !canary::has(Canary::DecidesAlone)
+        self.brokers.hears_minority(since, &self.absent_brokers()) && !canary::has(Canary::DecidesAlone)
     }
 
     /// Resigns in favor of a node that may reach more brokers.
@@ -764,8 +764,8 @@ impl Controller {
     /// need two replicas would fail although the other brokers are healthy. No broker is evicted: the next term gives
     /// each a new timeout. That term proceeds with the brokers that it hears, however few, so the role does not keep
     /// rotating.
-    fn stand_back(&mut self, out: &mut Outbox) {
-        self.over = true;
+    fn resign_as_isolated(&mut self, out: &mut Outbox) {
+        self.is_term_over = true;
         let why = "no heartbeats from most brokers; resigning".to_owned();
         out.push(Effect::StandBack { why });
     }
@@ -775,55 +775,55 @@ impl Controller {
     ///
     /// A dead host neither sends heartbeats nor refuses connections, so it costs a session timeout. The controller
     /// waits because the broker may be alive and would lose its partitions. A broker that is no leader, ISR member or
-    /// eligible replica has none to lose, and gets only [`HASTE_NS`]. Otherwise one long-dead host would delay every
-    /// controller failover. If it is merely late, it rejoins like any returning broker. It cannot lead anything that
-    /// the records omit, because they are read after the previous term's last write.
-    fn look_whether_settled(&mut self, now: u64, out: &mut Outbox) {
-        if self.settled || !self.lineage.is_stored() || self.over {
+    /// eligible replica has none to lose, and gets only [`SHORT_SESSION_NS`]. Otherwise one long-dead host would delay
+    /// every controller failover. If it is merely late, it rejoins like any returning broker. It cannot lead anything
+    /// that the records omit, because they are read after the previous term's last write.
+    fn try_complete_takeover(&mut self, now: u64, out: &mut Outbox) {
+        if self.has_taken_over || !self.lineage.is_stored() || self.is_term_over {
             return;
         }
         // After a cluster-wide power cut, the first broker back may have lost records that its disk had acknowledged.
         // It must not lead alone while brokers with longer logs are still starting.
-        let warm = self.warm && !self.in_doubt;
-        let hasty = now >= self.began_at + HASTE_NS;
-        let has_place = |node: u32| !warm || self.placed.contains(&node);
+        let has_survivor = self.has_survivor && !self.has_unverified_survivor;
+        let is_short_wait_over = now >= self.began_at + SHORT_SESSION_NS;
+        let could_lead = |node: u32| !has_survivor || self.candidate_brokers.contains(&node);
         let all_heard = {
             let mut unheard = self.brokers.unheard().map(|broker| broker.info.node.0);
-            unheard.all(|node| hasty && (Some(node) == self.doubted || !has_place(node)))
+            unheard.all(|node| is_short_wait_over && (Some(node) == self.previous_controller || !could_lead(node)))
         };
         let late = now >= self.began_at + self.session_ns();
-        if !late && !(all_heard && (warm || !self.brokers.is_anyone_gone())) {
+        if !late && !(all_heard && (has_survivor || !self.brokers.has_dead_broker())) {
             return;
         }
         // Not even the local broker has reached this controller. Proceeding would leave every partition without a
         // leader.
-        if !self.brokers.is_anyone_heard() {
+        if !self.brokers.has_any_heartbeat() {
             if late {
-                self.stand_back(out);
+                self.resign_as_isolated(out);
             }
             return;
         }
-        self.settled = true;
+        self.has_taken_over = true;
         let unheard = self.brokers.unheard();
         let unheard: Vec<_> = unheard
             .map(|broker| (broker.info.node.0, broker.info.generation))
             .collect();
         unheard
             .into_iter()
-            .for_each(|(node, generation)| self.lose(node, generation));
-        for held in self.topics.values() {
-            let chunks = 0..held.chunks.len() as u32;
-            self.dirty.extend(chunks.map(|chunk| (held.topic.id, chunk)));
+            .for_each(|(node, generation)| self.mark_dead(node, generation));
+        for stored in self.topics.values() {
+            let chunks = 0..stored.chunks.len() as u32;
+            self.dirty.extend(chunks.map(|chunk| (stored.topic.id, chunk)));
         }
     }
 
     fn resign(&mut self, why: String, out: &mut Outbox) {
-        self.over = true;
+        self.is_term_over = true;
         out.push(Effect::Resign { why });
     }
 }
 
-fn answer(call: u64, response: Response<BufSlice>, out: &mut Outbox) {
+fn respond(call: u64, response: Response<BufSlice>, out: &mut Outbox) {
     out.push(Effect::Answer {
         call,
         response: Box::new(response),

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 /// A broker and its rack.
-pub(super) type Home<'a> = (u32, &'a str);
+pub(super) type BrokerRack<'a> = (u32, &'a str);
 
 /// Spreads leaders evenly over the live brokers, and the replicas of each partition evenly over the racks.
 ///
 /// An offline broker gets a replica only where no live one would do: there are too few, or its rack would be left out for good.
 pub(super) struct Placement<'a> {
-    live: Vec<Home<'a>>,
-    offline: Vec<Home<'a>>,
+    live: Vec<BrokerRack<'a>>,
+    offline: Vec<BrokerRack<'a>>,
     /// Live replicas that a partition needs to accept writes. This takes priority over rack balance.
     min_isr: usize,
     /// Rotates the placement, so that small topics do not all begin at the same broker.
@@ -19,8 +19,8 @@ pub(super) struct Placement<'a> {
 
 impl<'a> Placement<'a> {
     pub(super) fn new(
-        live: &[Home<'a>],
-        offline: Vec<Home<'a>>,
+        live: &[BrokerRack<'a>],
+        offline: Vec<BrokerRack<'a>>,
         min_isr: usize,
         start: usize,
     ) -> Placement<'a> {
@@ -62,7 +62,7 @@ impl<'a> Placement<'a> {
     }
 
     /// All brokers in the order in which a partition prefers them. Each round over the brokers pairs a leader with other followers.
-    fn in_turn(&self, partition: u32) -> Vec<Home<'a>> {
+    fn in_turn(&self, partition: u32) -> Vec<BrokerRack<'a>> {
         let (turn, count) = (self.start + partition as usize, self.live.len());
         let mut order = self.live.clone();
         if count > 1 {
@@ -92,7 +92,7 @@ mod tests {
 
     use super::*;
 
-    fn place(live: &[Home<'_>], factor: usize, range: std::ops::Range<u32>, start: usize) -> Vec<Vec<u32>> {
+    fn place(live: &[BrokerRack<'_>], factor: usize, range: std::ops::Range<u32>, start: usize) -> Vec<Vec<u32>> {
         let placement = Placement::new(live, Vec::new(), 1, start);
         range.map(|index| placement.place(index, factor)).collect()
     }

@@ -23,13 +23,13 @@ pub struct Records {
     brokers: Vec<BrokerInfo>,
     throttle: u64,
     /// The throttle last sent to the shards.
-    told_throttle: u64,
+    published_throttle: u64,
     topics: BTreeMap<TopicId, Arc<Topic>>,
     /// Topics that changed since the last update to the shards.
     changed: BTreeSet<TopicId>,
     gone: Vec<TopicGone>,
     /// Known topics that the full update in progress has not listed yet.
-    unnamed: BTreeSet<TopicId>,
+    unlisted: BTreeSet<TopicId>,
     /// The notice in the last complete update.
     notice: Notice,
     revision: u64,
@@ -81,45 +81,45 @@ impl Records {
     }
 
     /// Applies a heartbeat response. Returns the update once its last page has arrived.
-    pub fn take(&mut self, mut answer: SessionAnswer, defaults: &TopicSettings) -> Option<Update> {
-        if answer.controller_epoch < self.epoch {
-            if answer.controller_epoch != self.refused {
+    pub fn take(&mut self, mut response: SessionAnswer, defaults: &TopicSettings) -> Option<Update> {
+        if response.controller_epoch < self.epoch {
+            if response.controller_epoch != self.refused {
                 tracing::error!(
-                    epoch = answer.controller_epoch.0,
+                    epoch = response.controller_epoch.0,
                     followed = self.epoch.0,
                     "ignoring a controller with a stale controller epoch"
                 );
-                self.refused = answer.controller_epoch;
+                self.refused = response.controller_epoch;
             }
             return None;
         }
-        self.epoch = answer.controller_epoch;
-        let notice = Notice::take(&mut answer.gone);
-        if answer.complete {
-            (self.notice, self.revision) = (notice, answer.store);
+        self.epoch = response.controller_epoch;
+        let notice = Notice::take(&mut response.gone);
+        if response.complete {
+            (self.notice, self.revision) = (notice, response.store);
         }
-        if answer.anew {
-            self.unnamed = self.topics.keys().copied().collect();
+        if response.anew {
+            self.unlisted = self.topics.keys().copied().collect();
         }
-        (self.brokers, self.throttle) = (answer.brokers, answer.throttle);
-        for state in answer.topics {
+        (self.brokers, self.throttle) = (response.brokers, response.throttle);
+        for state in response.topics {
             let id = state.id;
             let topic = state.into_topic(self.topics.get(&id).map(|known| &**known), defaults);
             self.topics.insert(id, Arc::new(topic));
-            self.unnamed.remove(&id);
+            self.unlisted.remove(&id);
             self.changed.insert(id);
         }
-        for gone in answer.gone {
+        for gone in response.gone {
             self.forget(gone.id);
             self.gone.push(gone);
         }
-        answer.complete.then(|| self.update())
+        response.complete.then(|| self.update())
     }
 
     fn forget(&mut self, id: TopicId) {
         self.topics.remove(&id);
         self.changed.remove(&id);
-        self.unnamed.remove(&id);
+        self.unlisted.remove(&id);
     }
 
     /// Suspends retention and compaction of all topics while brokers are unreconciled, and resumes them.
@@ -148,13 +148,13 @@ impl Records {
     }
 
     fn update(&mut self) -> Update {
-        let forgotten: Vec<TopicId> = std::mem::take(&mut self.unnamed).into_iter().collect();
+        let forgotten: Vec<TopicId> = std::mem::take(&mut self.unlisted).into_iter().collect();
         forgotten.iter().for_each(|id| self.forget(*id));
         self.apply_suspension();
         let changed = std::mem::take(&mut self.changed);
-        let told = std::mem::replace(&mut self.told_throttle, self.throttle);
+        let published = std::mem::replace(&mut self.published_throttle, self.throttle);
         Update {
-            throttle: Some(self.throttle).filter(|throttle| *throttle != told),
+            throttle: Some(self.throttle).filter(|throttle| *throttle != published),
             topics: changed
                 .iter()
                 .filter_map(|id| self.topics.get(id).cloned())
@@ -179,10 +179,10 @@ impl Records {
     #[must_use]
     pub fn may_go(&self, node: u32) -> bool {
         !self.topics().any(|topic| {
-            let least = topic.settings.min_insync_replicas as usize;
+            let min_isr = topic.settings.min_insync_replicas as usize;
             topic.partitions.iter().any(|record| match record.leader {
                 Some(leader) if leader == node => record.isr.iter().any(|other| *other != node),
-                Some(_) => record.isr.contains(&node) && record.isr.len() > least,
+                Some(_) => record.isr.contains(&node) && record.isr.len() > min_isr,
                 None => false,
             })
         })

@@ -62,7 +62,7 @@ pub(super) enum Restore {
 }
 
 /// Resets a record from before the floor: no leader, no ISR, and epochs above all earlier ones.
-pub(super) fn begin_again(record: &PartitionRecord, floor: u32) -> PartitionRecord {
+pub(super) fn reset_to_floor(record: &PartitionRecord, floor: u32) -> PartitionRecord {
     PartitionRecord {
         leader: None,
         leader_epoch: floor,
@@ -83,7 +83,7 @@ impl Controller {
     /// Refuses a heartbeat while restored metadata is reconciled, or because it shows that this is necessary.
     pub(super) fn check_history(&mut self, now: u64, request: &SessionRequest) -> Result<(), Refusal> {
         let (node, stamp) = (request.broker.node.0, Stamp::reported(&request.ends));
-        if self.is_behind(request, stamp) && !canary::has(Canary::BackupUnnoticed) {
+        if self.is_store_behind(request, stamp) && !canary::has(Canary::BackupUnnoticed) {
             self.collect(now, request, stamp.is_some());
             let message = "etcd lacks metadata that this broker has seen; sending the controller its copy";
             return Err(Refusal::because(MetadataCopy::WANTED, message));
@@ -102,7 +102,7 @@ impl Controller {
     }
 
     /// Whether a broker has seen metadata that the store lacks.
-    fn is_behind(&self, request: &SessionRequest, stamp: Option<Stamp>) -> bool {
+    fn is_store_behind(&self, request: &SessionRequest, stamp: Option<Stamp>) -> bool {
         let node = request.broker.node.0;
         match stamp {
             Some(stamp) if stamp.is_import() => {
@@ -110,7 +110,7 @@ impl Controller {
                 let is_needed = stamp.epoch == 0
                     || self.topics.is_empty()
                     || (self.recovery.is_manual && self.restored.floor > 0);
-                is_needed && !self.brokers.knows(node) && !self.lineage.covers(stamp)
+                is_needed && !self.brokers.is_registered(node) && !self.lineage.covers(stamp)
             }
             Some(stamp) if stamp.term != 0 => !self.lineage.covers(stamp) || request.followed > self.epoch,
             Some(stamp) if self.recovery.pending.contains(&node) && stamp.epoch <= self.recovery.epoch => {
@@ -119,19 +119,19 @@ impl Controller {
             // Brokers of earlier releases report only epochs and revisions.
             _ if request.followed.0 <= self.restored.forgotten => false,
             _ => {
-                let later = request.followed >= self.epoch || request.seen >= self.since.0;
-                request.followed > self.epoch || (later && !self.sessions.has_told(node))
+                let later = request.followed >= self.epoch || request.seen >= self.start_revision.0;
+                request.followed > self.epoch || (later && !self.sessions.has_sent_metadata(node))
             }
         }
     }
 
     /// Suspends decisions, and keeps the newest copy that brokers send.
     fn collect(&mut self, now: u64, request: &SessionRequest, has_copy: bool) {
-        self.settled = false;
-        let patience = if has_copy { self.session_ns() } else { 0 };
+        self.has_taken_over = false;
+        let timeout = if has_copy { self.session_ns() } else { 0 };
         let restore = self.restore.get_or_insert(Restore::Collecting {
             followed: request.followed,
-            until: now + patience,
+            until: now + timeout,
             copy: None,
         });
         if let Restore::Collecting { followed, copy, .. } = restore {
@@ -147,11 +147,11 @@ impl Controller {
         if self.has_lost_writes {
             return;
         }
-        (self.has_lost_writes, self.settled) = (true, false);
+        (self.has_lost_writes, self.has_taken_over) = (true, false);
         self.restore = Some(Restore::Writing(VecDeque::new()));
         self.writes.abandon();
         self.begin_recovery(self.epoch, 0);
-        let transaction = self.announce(self.epoch);
+        let transaction = self.floor_transaction(self.epoch);
         self.writes.commit_unmarked(transaction, Write::Reconcile, out);
     }
 
@@ -199,7 +199,7 @@ impl Controller {
         recovery.floor = recovery.floor.max(floor_above(copy.head.leader_epoch));
         recovery.is_manual &= copy.head.is_partial || !copy.exists();
         recovery.merged_at = u64::MAX;
-        steps.push_front(self.announce(followed));
+        steps.push_front(self.floor_transaction(followed));
         self.lineage.cover(copy.head.stamp);
         self.recovery.merged_at = 0;
         let mut last = self.lineage.transaction();
@@ -232,14 +232,14 @@ impl Controller {
 
     fn note_altered(&mut self) {
         let merged_at = self.recovery.merged_at;
-        let altered = self.topics.values().filter(|held| held.version.0 > merged_at);
+        let altered = self.topics.values().filter(|stored| stored.version.0 > merged_at);
         self.recovery
             .altered
-            .extend(altered.map(|held| held.topic.id.to_string()));
+            .extend(altered.map(|stored| stored.topic.id.to_string()));
     }
 
     /// The transaction after which no controller trusts the records below the floor, and the next has an epoch that all brokers obey.
-    fn announce(&self, followed: ControllerEpoch) -> Transaction {
+    fn floor_transaction(&self, followed: ControllerEpoch) -> Transaction {
         let floor = self.recovery.floor;
         tracing::error!(
             known = self.epoch.0,
@@ -279,10 +279,10 @@ impl Controller {
 
     /// Stops waiting for the brokers that have reported since the restore.
     pub(super) fn count_reconciled(&mut self, out: &mut Outbox) {
-        if self.recovery.pending.is_empty() || !self.settled {
+        if self.recovery.pending.is_empty() || !self.has_taken_over {
             return;
         }
-        let is_missing = |node: &u32| self.brokers.first_heard_at(*node).is_none();
+        let is_missing = |node: &u32| self.brokers.first_heartbeat_at(*node).is_none();
         let missing = self.recovery.pending.iter().copied().filter(is_missing).collect();
         self.await_only(missing, out);
     }
@@ -313,8 +313,8 @@ impl Controller {
     }
 
     /// Removes the floor when every partition has a leader again, or a candidate.
-    pub(super) fn look_whether_restored(&mut self, out: &mut Outbox) {
-        if self.restored.floor == 0 || !self.settled || !self.is_quiet() {
+    pub(super) fn try_complete_recovery(&mut self, out: &mut Outbox) {
+        if self.restored.floor == 0 || !self.has_taken_over || !self.is_quiet() {
             return;
         }
         let is_below = self.has_records_below_floor();

@@ -10,22 +10,22 @@ use crate::config::goal::ReplicaGoal;
 use crate::group::topic::NAME as OFFSETS_TOPIC;
 use crate::metadata::catalog::Topic;
 
-const LOOK_NS: u64 = 1_000 * MS;
+const CHECK_INTERVAL_NS: u64 = 1_000 * MS;
 
 /// Times the check for shortfalls. It waits until the set of live brokers is stable, since brokers tend to start
 /// together.
 #[derive(Debug, Default)]
 pub(super) struct Shortfalls {
-    look_at: u64,
+    next_check_at: u64,
     live: Vec<u32>,
 }
 
 impl Shortfalls {
     fn is_due(&mut self, now: u64, live: impl FnOnce() -> Vec<u32>) -> bool {
-        if now < self.look_at {
+        if now < self.next_check_at {
             return false;
         }
-        self.look_at = now + LOOK_NS;
+        self.next_check_at = now + CHECK_INTERVAL_NS;
         let before = std::mem::replace(&mut self.live, live());
         before == self.live
     }
@@ -48,17 +48,17 @@ pub(super) fn overruled(topic: &Topic) -> Option<ReplicaGoal> {
 impl Controller {
     pub(super) fn make_up_shortfalls(&mut self, now: u64, out: &mut Outbox) {
         let live = || self.brokers.live().map(|broker| broker.info.node.0).collect();
-        if !self.settled || !self.shortfalls.is_due(now, live) {
+        if !self.has_taken_over || !self.shortfalls.is_due(now, live) {
             return;
         }
         let may_be_short = |topic: &&Topic| topic.config.goal.is_some() || topic.name == OFFSETS_TOPIC;
         let topics: Vec<TopicId> = self.topics().filter(may_be_short).map(|topic| topic.id).collect();
         for id in topics {
-            let held = &self.topics[&id];
-            let config = self.config_due(&held.topic);
-            if config != held.topic.config {
+            let stored = &self.topics[&id];
+            let config = self.config_due(&stored.topic);
+            if config != stored.topic.config {
                 self.store_config(None, id, config, out);
-            } else if let Some(goal) = config.goal.filter(|_| !held.busy) {
+            } else if let Some(goal) = config.goal.filter(|_| !stored.busy) {
                 self.add_replicas(id, goal.replicas.into());
             }
         }
@@ -92,7 +92,7 @@ impl Controller {
             let is_changing = !record.adding.is_empty()
                 || !record.removing.is_empty()
                 || self.moves.contains_key(&at)
-                || self.writes.has(chunk_of(at));
+                || self.writes.is_writing(chunk_of(at));
             if is_changing || record.leader.is_none() || record.replicas.len() >= factor {
                 continue;
             }

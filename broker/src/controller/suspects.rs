@@ -19,62 +19,62 @@ use crate::metadata::records::PartitionRecord;
 use crate::native::{PartitionsDropped, SuspectCopy};
 
 /// Resyncs per replica and broker incarnation, so that a failing disk is not refilled for ever.
-const MOST: u32 = 3;
+const MAX_RESYNCS: u32 = 3;
 
 #[derive(Debug, Default)]
-struct Copy {
+struct FailedReplica {
     /// The latest epoch in which the replica may have reported its offset to a leader.
-    spoke: u32,
+    last_reported_epoch: u32,
     /// The replica is being deleted.
-    goes: bool,
+    is_deleting: bool,
 }
 
 /// The failed replicas of one broker, and how often each was resynced.
 #[derive(Debug, Default)]
 pub struct Suspects {
-    copies: BTreeMap<PartitionId, Copy>,
-    renewed: BTreeMap<PartitionId, u32>,
+    failed: BTreeMap<PartitionId, FailedReplica>,
+    resyncs: BTreeMap<PartitionId, u32>,
 }
 
 impl Suspects {
     /// Notes that a replica failed in this leader epoch or an earlier one.
     pub fn found(&mut self, at: PartitionId, epoch: u32) {
-        let copy = self.copies.entry(at).or_default();
-        copy.spoke = copy.spoke.max(epoch);
+        let replica = self.failed.entry(at).or_default();
+        replica.last_reported_epoch = replica.last_reported_epoch.max(epoch);
     }
 
     /// Notes that a replica accepts writes again.
     pub fn sound(&mut self, at: PartitionId) {
-        self.copies.remove(&at);
+        self.failed.remove(&at);
     }
 
     /// Notes that replicas were deleted. An empty partition list means the whole topic.
     pub fn dropped(&mut self, dropped: &PartitionsDropped) {
         let PartitionsDropped { topic, partitions } = dropped;
-        self.copies
+        self.failed
             .retain(|at, _| at.topic != *topic || !(partitions.is_empty() || partitions.contains(&at.index)));
     }
 
     /// Returns the replicas that node `me` must delete for a resync, given the new records of `topics`.
     pub fn begin_anew(&mut self, me: u32, topics: &[Arc<Topic>]) -> Vec<PartitionsDropped> {
-        if self.copies.is_empty() {
+        if self.failed.is_empty() {
             return Vec::new();
         }
         let topics: BTreeMap<TopicId, &Arc<Topic>> = topics.iter().map(|topic| (topic.id, topic)).collect();
         let mut dropped: BTreeMap<TopicId, Vec<u32>> = BTreeMap::new();
-        for (at, copy) in self.copies.iter_mut().filter(|(_, copy)| !copy.goes) {
+        for (at, replica) in self.failed.iter_mut().filter(|(_, replica)| !replica.is_deleting) {
             let topic = topics.get(&at.topic);
             let Some(record) = topic.and_then(|topic| topic.partitions.get(at.index as usize)) else {
                 continue;
             };
-            let times = self.renewed.entry(*at).or_default();
-            let is_new = record.leader_epoch > copy.spoke || canary::has(Canary::AnewWhereItSpoke);
-            if is_replaceable(record, me) && is_new && *times < MOST {
-                copy.goes = true;
+            let times = self.resyncs.entry(*at).or_default();
+            let is_new = record.leader_epoch > replica.last_reported_epoch || canary::has(Canary::AnewWhereItSpoke);
+            if is_replaceable(record, me) && is_new && *times < MAX_RESYNCS {
+                replica.is_deleting = true;
                 *times += 1;
                 dropped.entry(at.topic).or_default().push(at.index);
             } else {
-                copy.spoke = copy.spoke.max(record.leader_epoch);
+                replica.last_reported_epoch = replica.last_reported_epoch.max(record.leader_epoch);
             }
         }
         let dropped = dropped.into_iter();
@@ -86,12 +86,12 @@ impl Suspects {
     /// The failed replicas to report in heartbeats. Epoch 0 means that one needs no new leader epoch.
     #[must_use]
     pub fn told(&self) -> Vec<SuspectCopy> {
-        let waits = |at: &PartitionId, copy: &Copy| {
-            !copy.goes && self.renewed.get(at).is_none_or(|times| *times < MOST)
+        let waits = |at: &PartitionId, replica: &FailedReplica| {
+            !replica.is_deleting && self.resyncs.get(at).is_none_or(|times| *times < MAX_RESYNCS)
         };
-        let told = self.copies.iter().map(|(at, copy)| SuspectCopy {
+        let told = self.failed.iter().map(|(at, replica)| SuspectCopy {
             partition: *at,
-            epoch: LeaderEpoch(if waits(at, copy) { copy.spoke } else { 0 }),
+            epoch: LeaderEpoch(if waits(at, replica) { replica.last_reported_epoch } else { 0 }),
         });
         told.collect()
     }
@@ -168,7 +168,7 @@ mod tests {
             begun += dropped.len();
             dropped.iter().for_each(|dropped| suspects.dropped(dropped));
         }
-        assert_eq!(begun, MOST as usize);
+        assert_eq!(begun, MAX_RESYNCS as usize);
         assert_eq!(suspects.told()[0].epoch, LeaderEpoch(0), "it waits for nothing");
     }
 }

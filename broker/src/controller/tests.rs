@@ -60,7 +60,7 @@ fn a_new_topic_is_led_and_whole_and_everybody_knows() {
     }
     let topic = &rig.controller.topics[&id].topic;
     assert_eq!(topic.settings.min_insync_replicas, 2, "of three, two are enough");
-    rig.check_all_told();
+    rig.check_metadata_propagated();
     assert!(
         matches!(rig.answer(create("t", 1, &[])), Response::Refused(refusal)
         if refusal.error == Some(WireError::TopicAlreadyExists))
@@ -86,7 +86,7 @@ fn a_new_partition_may_lose_its_only_broker_before_it_is_led() {
     rig.start(1, 1);
     rig.run(3);
     assert_eq!(rig.record(id, 0).leader, Some(1));
-    rig.check_all_told();
+    rig.check_metadata_propagated();
 }
 
 #[test]
@@ -104,9 +104,9 @@ fn a_killed_leader_is_replaced_at_once() {
     rig.start(leader, leader as u8);
     rig.run(3);
     let with_all: Vec<(u32, u64)> = after.replicas.iter().map(|node| (*node, 0)).collect();
-    rig.wish(id, &with_all);
+    rig.request_isr(id, &with_all);
     assert_eq!(rig.record(id, 0).isr.len(), 3);
-    rig.check_all_told();
+    rig.check_metadata_propagated();
 }
 
 /// The broker has none of the records that an ISR member must have.
@@ -116,12 +116,12 @@ fn a_broker_on_another_disk_leaves_the_sets_before_it_hears_anything() {
     let id = rig.create("t", 1, &[]);
     rig.kill(2);
     rig.start(2, 77);
-    rig.speak(2);
+    rig.send_heartbeat(2);
     assert!(rig.brokers[&2].topics.is_empty());
     rig.run(3);
     let record = rig.record(id, 0);
     assert!(!record.isr.contains(&2) && !record.eligible.contains(&2));
-    rig.check_all_told();
+    rig.check_metadata_propagated();
 }
 
 #[test]
@@ -134,9 +134,9 @@ fn a_wish_that_speaks_of_an_earlier_life_is_refused() {
     rig.start(other, 77);
     rig.run(3);
     assert_eq!(rig.record(id, 0).isr.len(), 2);
-    rig.wish(id, &[(1, 0), (2, 1), (3, 1)]);
+    rig.request_isr(id, &[(1, 0), (2, 1), (3, 1)]);
     assert_eq!(rig.record(id, 0).isr.len(), 2);
-    rig.wish(id, &[(1, 0), (other, 2), (leader, 0)]);
+    rig.request_isr(id, &[(1, 0), (other, 2), (leader, 0)]);
     assert_eq!(
         rig.record(id, 0).isr.len(),
         if leader == 1 || other == 1 { 2 } else { 3 }
@@ -173,8 +173,8 @@ fn an_old_store_is_noticed_and_the_longest_log_leads() {
     let id = rig.create("t", 1, &[("min.insync.replicas", "2")]);
     let backup = rig.store.clone();
     for node in 1..=3 {
-        let mind = rig.brokers.get_mut(&node).unwrap();
-        (mind.followed, mind.end) = (ControllerEpoch(7), u64::from(node % 3) * 10);
+        let fake = rig.brokers.get_mut(&node).unwrap();
+        (fake.followed, fake.end) = (ControllerEpoch(7), u64::from(node % 3) * 10);
     }
     rig.store = backup;
     rig.take_over();
@@ -219,7 +219,7 @@ fn a_tail_that_is_lost_everywhere_is_waited_for() {
         "node 3 may live on, unheard"
     );
     rig.start(3, 77);
-    rig.speak(3);
+    rig.send_heartbeat(3);
     rig.kill(3);
     rig.run(8);
     assert_eq!(rig.record(id, 0).leader, None);
@@ -236,7 +236,7 @@ fn what_a_life_lost_is_not_forgotten_before_it_is_admitted() {
     let id = rig.create("t", 1, &[("min.insync.replicas", "3")]);
     rig.kill(2);
     rig.start(2, 77);
-    rig.speak(2);
+    rig.send_heartbeat(2);
     rig.kill(2);
     rig.start(2, 77);
     rig.run(3);
@@ -248,7 +248,7 @@ fn what_a_life_lost_is_not_forgotten_before_it_is_admitted() {
     // The same holds when an incarnation returns after a timeout.
     rig.kill(3);
     rig.start(3, 78);
-    rig.speak(3);
+    rig.send_heartbeat(3);
     let generation = rig.brokers[&3].generation;
     rig.step(Event::Refused { node: 3, generation });
     rig.run(3);
@@ -257,7 +257,7 @@ fn what_a_life_lost_is_not_forgotten_before_it_is_admitted() {
         !record.isr.contains(&3) && !record.eligible.contains(&3),
         "{record:?}"
     );
-    rig.check_all_told();
+    rig.check_metadata_propagated();
 }
 
 /// Otherwise its replicas would be on the brokers that reported first.
@@ -265,7 +265,7 @@ fn what_a_life_lost_is_not_forgotten_before_it_is_admitted() {
 fn a_topic_waits_until_it_is_known_who_lives() {
     let mut rig = Rig::new(3);
     rig.take_over();
-    rig.speak(1);
+    rig.send_heartbeat(1);
     let call = rig.ask(create("early", 1, &[]));
     assert!(!rig.answers.contains_key(&call));
     rig.run(4);
@@ -393,7 +393,7 @@ fn a_wish_that_is_refused_is_answered_too() {
     rig.run(2);
     let before = rig.record(id, 0);
     assert!(!before.isr.contains(&other));
-    rig.wish(id, &[(1, 0), (2, 0), (3, 0)]);
+    rig.request_isr(id, &[(1, 0), (2, 0), (3, 0)]);
     let refused = rig.record(id, 0);
     assert_eq!(
         (&refused.isr, refused.leader_epoch),
@@ -402,9 +402,9 @@ fn a_wish_that_is_refused_is_answered_too() {
     assert_eq!(refused.partition_epoch, before.partition_epoch + 1);
     // So is a request that only retracts an earlier one.
     let present: Vec<(u32, u64)> = before.isr.iter().map(|node| (*node, 0)).collect();
-    rig.wish(id, &present);
+    rig.request_isr(id, &present);
     assert_eq!(rig.record(id, 0).partition_epoch, before.partition_epoch + 2);
-    rig.check_all_told();
+    rig.check_metadata_propagated();
 }
 
 #[test]
@@ -427,7 +427,7 @@ fn everybody_down_and_up_again_loses_no_place() {
             "{record:?}"
         );
     }
-    rig.check_all_told();
+    rig.check_metadata_propagated();
 }
 
 #[test]
@@ -477,7 +477,7 @@ fn a_deletion_waits_for_who_is_away_and_the_name_does_not() {
             })
             .is_some()
     );
-    rig.check_all_told();
+    rig.check_metadata_propagated();
 }
 
 #[test]
@@ -491,7 +491,7 @@ fn a_partition_moves_when_the_new_replicas_are_in_sync() {
     assert!(matches!(rig.answer(reassign(0, &target)), Response::Reassign));
     let moving = rig.record(id, 0);
     assert_eq!((moving.replicas.len(), moving.leader), (4, Some(old)));
-    rig.wish(id, &[(1, 0), (2, 0), (3, 0), (4, 0)]);
+    rig.request_isr(id, &[(1, 0), (2, 0), (3, 0), (4, 0)]);
     rig.run(3);
     let after = rig.record(id, 0);
     assert_eq!(after.replicas, target);
@@ -511,7 +511,7 @@ fn a_partition_moves_when_the_new_replicas_are_in_sync() {
         (&back.replicas, back.adding.len() + back.removing.len()),
         (&target, 0)
     );
-    rig.check_all_told();
+    rig.check_metadata_propagated();
 }
 
 #[test]
@@ -519,7 +519,7 @@ fn an_unclean_election_takes_the_longest_log() {
     let mut rig = Rig::new(3);
     let id = rig.create("t", 1, &[("min.insync.replicas", "1")]);
     let leader = rig.record(id, 0).leader.unwrap();
-    rig.wish(id, &[(leader, 0)]);
+    rig.request_isr(id, &[(leader, 0)]);
     rig.kill(leader);
     rig.run(3);
     assert_eq!(rig.record(id, 0).leader, None, "nobody who lives has everything");
@@ -545,7 +545,7 @@ fn where_the_topic_says_so_an_unclean_election_comes_by_itself_but_not_at_once()
     let session = 3000 / 50;
     let id = rig.create("t", 1, &settings);
     let leader = rig.record(id, 0).leader.unwrap();
-    rig.wish(id, &[(leader, 0)]);
+    rig.request_isr(id, &[(leader, 0)]);
     rig.kill(leader);
     rig.run(session - 5);
     assert_eq!(rig.record(id, 0).leader, None, "it may come back");
@@ -561,7 +561,7 @@ fn where_the_topic_says_so_an_unclean_election_comes_by_itself_but_not_at_once()
     rig.run(3);
     let id = rig.create("u", 1, &settings);
     let leader = rig.record(id, 0).leader.unwrap();
-    rig.wish(id, &[(leader, 0)]);
+    rig.request_isr(id, &[(leader, 0)]);
     rig.kill(leader);
     rig.run(session / 2);
     rig.start(leader, leader as u8);
@@ -569,7 +569,7 @@ fn where_the_topic_says_so_an_unclean_election_comes_by_itself_but_not_at_once()
     let record = rig.record(id, 0);
     assert!(!record.unclean && record.leader == Some(leader), "{record:?}");
     // The next loss of the leader starts a new wait.
-    rig.wish(id, &[(leader, 0)]);
+    rig.request_isr(id, &[(leader, 0)]);
     rig.kill(leader);
     rig.run(session / 2);
     rig.start(leader, leader as u8);
@@ -647,7 +647,7 @@ fn a_take_over_at_every_step_of_everything() {
         rig.take_over();
         rig.start(1, 1);
         rig.run(10);
-        rig.check_all_told();
+        rig.check_metadata_propagated();
         assert_eq!(rig.resigned, None);
         assert_eq!(rig.controller.figures().illegal_transitions, 0);
         let made = rig.controller.topics().find(|topic| topic.name == "comes");
@@ -678,7 +678,7 @@ fn a_controller_that_was_replaced_gives_up() {
     let id = rig.create("t", 1, &[]);
     let mut old = rig.take_over();
     rig.run(3);
-    rig.wish(id, &[(rig.record(id, 0).leader.unwrap(), 0)]);
+    rig.request_isr(id, &[(rig.record(id, 0).leader.unwrap(), 0)]);
     let mut out = Vec::new();
     let leader = rig.record(id, 0).leader.unwrap();
     for node in 1..=3 {
@@ -709,7 +709,7 @@ fn two_processes_with_one_number_do_not_depose_each_other() {
     let mut rig = Rig::new(2);
     let twin = rig.brokers[&2].clone();
     rig.start(2, 99);
-    rig.speak(2);
+    rig.send_heartbeat(2);
     let refused = rig.answers.values().any(|answer| {
         matches!(answer, Response::Refused(refusal)
         if refusal.message.contains("choose another node.id"))
@@ -781,11 +781,11 @@ fn a_copy_that_takes_no_records_is_replaced() {
     );
     rig.run(3);
     assert_eq!(rig.record(id, 0), without, "once is enough");
-    rig.wish(id, &[(1, 0), (2, 0), (3, 0)]);
+    rig.request_isr(id, &[(1, 0), (2, 0), (3, 0)]);
     assert!(!rig.record(id, 0).isr.contains(&follower), "it is not whole yet");
     rig.brokers.get_mut(&follower).unwrap().suspect.clear();
     rig.run(1);
-    rig.wish(id, &[(1, 0), (2, 0), (3, 0)]);
+    rig.request_isr(id, &[(1, 0), (2, 0), (3, 0)]);
     assert_eq!(rig.record(id, 0).isr.len(), 3);
     let epoch = LeaderEpoch(rig.record(id, 0).leader_epoch);
     rig.brokers.get_mut(&leader).unwrap().suspect = vec![SuspectCopy { partition, epoch }];
@@ -811,7 +811,7 @@ fn the_last_leader_goes_on_though_its_copy_takes_no_records() {
     assert_eq!(rig.record(id, 0), alone);
     rig.start(others[0], others[0] as u8);
     rig.run(3);
-    rig.wish(id, &[(leader, 0), (others[0], 0)]);
+    rig.request_isr(id, &[(leader, 0), (others[0], 0)]);
     rig.run(1);
     let record = rig.record(id, 0);
     assert_eq!((record.leader, &record.isr[..]), (Some(others[0]), &others[..1]));
@@ -827,8 +827,8 @@ fn after_a_power_cut_everywhere_who_has_most_leads() {
     rig.take_over();
     for node in 1..=3 {
         rig.start(node, node as u8);
-        let mind = rig.brokers.get_mut(&node).unwrap();
-        (mind.rebooted, mind.end) = (true, if node == 1 { 9 } else { 10 });
+        let fake = rig.brokers.get_mut(&node).unwrap();
+        (fake.rebooted, fake.end) = (true, if node == 1 { 9 } else { 10 });
     }
     rig.run(2);
     assert_eq!(rig.record(id, 0).leader, None, "they are being compared");
@@ -844,7 +844,7 @@ fn after_a_power_cut_everywhere_who_has_most_leads() {
         );
         assert!(record.eligible.is_empty());
     }
-    rig.check_all_told();
+    rig.check_metadata_propagated();
 }
 
 #[test]
@@ -858,7 +858,7 @@ fn who_lost_its_power_alone_catches_up_first() {
     rig.run(3);
     let record = rig.record(id, 0);
     assert!(record.leader.is_some_and(|node| node != leader) && !record.isr.contains(&leader));
-    rig.wish(id, &[(1, 0), (2, 0), (3, 0)]);
+    rig.request_isr(id, &[(1, 0), (2, 0), (3, 0)]);
     assert_eq!(rig.record(id, 0).isr.len(), 3);
     // The replicas do not stay unverified for ever.
     (1..=3)
@@ -876,13 +876,13 @@ fn a_disk_put_back_to_an_earlier_state_counts_as_another() {
     rig.kill(2);
     rig.start(2, 2);
     rig.run(3);
-    let mind = &rig.brokers[&2];
-    let (generation, lives) = (mind.generation, mind.lives.clone());
+    let fake = &rig.brokers[&2];
+    let (generation, lives) = (fake.generation, fake.lives.clone());
     rig.kill(2);
     rig.start(2, 2);
-    let mind = rig.brokers.get_mut(&2).unwrap();
+    let fake = rig.brokers.get_mut(&2).unwrap();
     // Its boot generation equals that of the last incarnation.
-    (mind.generation, mind.lives) = (generation, vec![lives[0], 99]);
+    (fake.generation, fake.lives) = (generation, vec![lives[0], 99]);
     rig.run(3);
     let record = rig.record(id, 0);
     assert!(
@@ -926,7 +926,7 @@ fn a_full_store_refuses_people_and_keeps_the_controller() {
     assert!(rig.record(id, 0).leader.is_some_and(|node| node != leader));
     rig.create("u", 300, &[]);
     rig.run(1);
-    rig.check_all_told();
+    rig.check_metadata_propagated();
 }
 
 /// Only the added replica is in the ISR. Cancelling the reassignment must not delete the last complete replica.
@@ -939,7 +939,7 @@ fn a_move_taken_back_keeps_a_copy_that_others_need() {
     let target = [new, before.replicas[1], before.replicas[2]];
     rig.answer(reassign(0, &target));
     let leader = before.leader.unwrap();
-    rig.wish(id, &[(leader, 0), (new, 0)]);
+    rig.request_isr(id, &[(leader, 0), (new, 0)]);
     rig.kill(leader);
     rig.run(2);
     assert_eq!(rig.record(id, 0).isr, [new]);
@@ -954,7 +954,7 @@ fn a_move_taken_back_keeps_a_copy_that_others_need() {
     assert!(record.dropping.is_empty());
     rig.start(leader, leader as u8);
     rig.run(3);
-    rig.wish(id, &[(1, 0), (2, 0), (3, 0), (4, 0)]);
+    rig.request_isr(id, &[(1, 0), (2, 0), (3, 0), (4, 0)]);
     rig.run(3);
     let record = rig.record(id, 0);
     assert!(
@@ -969,7 +969,7 @@ fn a_lower_minimum_ends_what_was_eligible() {
     let mut rig = Rig::new(3);
     let id = rig.create("t", 1, &[]);
     let leader = rig.record(id, 0).leader.unwrap();
-    rig.wish(id, &[(leader, 0)]);
+    rig.request_isr(id, &[(leader, 0)]);
     assert_eq!(rig.record(id, 0).eligible.len(), 2);
     let alter = Request::AlterTopic(crate::native::AlterTopic {
         name: "t".into(),

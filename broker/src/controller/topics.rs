@@ -10,12 +10,12 @@ use ringfence_engine::types::{Now, PartitionId, TopicId};
 
 use super::changes::Item;
 use super::deletion::Deletion;
-use super::election::{Causes, Wanted, settled};
+use super::election::{PartitionInputs, RequestedElection, next_record};
 use super::placement::Placement;
 use super::shortfall;
-use super::unclean::Among;
-use super::writes::{Parcel, Waiter, Write, chunk_bytes};
-use super::{ChunkId, Controller, Held, Outbox, answer, chunk_of};
+use super::unclean::SurveyScope;
+use super::writes::{MetadataBatch, Waiter, Write, chunk_bytes};
+use super::{ChunkId, Controller, StoredTopic, Outbox, respond, chunk_of};
 use crate::config::TopicConfig;
 use crate::config::compaction::Cleanup;
 use crate::config::goal::{Factors, MIN_ISR, warn_of_shortfall};
@@ -34,7 +34,7 @@ use crate::native::{
 };
 
 /// Fewer chunks than this share a transaction with the topic's record.
-const SMALL: usize = 8;
+const INLINE_CHUNK_LIMIT: usize = 8;
 
 /// An admin operation that is being written to the store.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ pub(super) struct Job {
     /// The remaining transactions and the chunks in each. The last one makes the change visible.
     rest: VecDeque<(Transaction, Vec<u32>)>,
     /// Chunks in the transaction in flight.
-    flying: Vec<u32>,
+    in_flight: Vec<u32>,
     /// Versions of the committed chunks.
     written: BTreeMap<u32, Version>,
     finish: Finish,
@@ -52,7 +52,7 @@ pub(super) struct Job {
 
 #[derive(Debug)]
 enum Finish {
-    Create(Box<Held>),
+    Create(Box<StoredTopic>),
     Alter(Box<Topic>),
     Grow(Box<Topic>),
     Delete {
@@ -69,7 +69,7 @@ impl Finish {
     /// The affected topic, if any.
     fn topic(&self) -> Option<TopicId> {
         match self {
-            Finish::Create(held) => Some(held.topic.id),
+            Finish::Create(stored) => Some(stored.topic.id),
             Finish::Alter(topic) | Finish::Grow(topic) => Some(topic.id),
             Finish::Delete { id, .. } => Some(*id),
             Finish::Forget(_) | Finish::Throttle(_) => None,
@@ -80,9 +80,9 @@ impl Finish {
 /// The immediate result of an admin request.
 enum Outcome {
     /// The response follows the commit.
-    Begun,
+    Started,
     /// The response is ready.
-    Answered(Response<BufSlice>),
+    Ready(Response<BufSlice>),
     /// A conflicting write is pending; the request is retried later.
     Busy,
 }
@@ -97,13 +97,13 @@ fn numbers(nodes: &[NodeId]) -> Vec<u32> {
     nodes.iter().map(|node| node.0).collect()
 }
 
-fn nodes(homes: &[(u32, &str)]) -> Vec<u32> {
-    homes.iter().map(|home| home.0).collect()
+fn nodes(usable_brokers: &[(u32, &str)]) -> Vec<u32> {
+    usable_brokers.iter().map(|broker| broker.0).collect()
 }
 
 impl Controller {
     /// Handles an admin request.
-    pub(super) fn administer(
+    pub(super) fn on_admin_request(
         &mut self,
         now: Now,
         call: u64,
@@ -111,7 +111,7 @@ impl Controller {
         fresh: TopicId,
         out: &mut Outbox,
     ) {
-        if !self.settled {
+        if !self.has_taken_over {
             // The live brokers are not known yet. A topic created now would have all replicas on the first to report.
             return self.delayed.push((call, request, fresh));
         }
@@ -124,74 +124,74 @@ impl Controller {
             Request::Reassign(request) => self.reassign(call, request, out),
             Request::ListDeletions => {
                 let left = self.deletions_left();
-                Ok(Outcome::Answered(Response::ListDeletions(left)))
+                Ok(Outcome::Ready(Response::ListDeletions(left)))
             }
             Request::ForgetBroker(request) => self.forget(call, request.node.0, out),
-            Request::Throttle(request) => Ok(self.pace(call, request.bytes_per_second, out)),
+            Request::Throttle(request) => Ok(self.set_throttle(call, request.bytes_per_second, out)),
             other => Err(Refusal::because(
                 WireError::InvalidRequest,
                 format!("{} is not served by the controller", other.api().name()),
             )),
         };
         match outcome {
-            Ok(Outcome::Begun) => {}
-            Ok(Outcome::Answered(response)) => answer(call, response, out),
+            Ok(Outcome::Started) => {}
+            Ok(Outcome::Ready(response)) => respond(call, response, out),
             Ok(Outcome::Busy) => self.delayed.push((call, request, fresh)),
             Err(refusal) => {
                 tracing::info!(error = %refusal.message, "admin request refused");
-                answer(call, Response::Refused(refusal), out);
+                respond(call, Response::Refused(refusal), out);
             }
         }
     }
 
-    fn find(&self, name: &str) -> Result<&Held> {
+    fn find(&self, name: &str) -> Result<&StoredTopic> {
         let id = self.names.get(name);
         let unknown = || refuse(&TopicError::Unknown(name.to_owned()));
         id.and_then(|id| self.topics.get(id)).ok_or_else(unknown)
     }
 
     /// Brokers that can get replicas, with their racks.
-    fn homes(&self) -> Vec<(u32, &str)> {
+    fn usable_brokers(&self) -> Vec<(u32, &str)> {
         let live = self
             .brokers
             .live()
-            .filter(|broker| !self.brokers.is_leaving(broker.info.node.0));
+            .filter(|broker| !self.brokers.is_shutting_down(broker.info.node.0));
         live.map(|broker| (broker.info.node.0, broker.info.rack.as_str()))
             .collect()
     }
 
     /// Brokers that are unavailable but expected back. Without them, a topic created during a restart would lack a
     /// replica for good. A broker without replicas, while others have some, is taken to be decommissioned.
-    pub(super) fn away(&self) -> Vec<u32> {
-        let homes = nodes(&self.homes());
-        let mut away: Vec<u32> = self
+    pub(super) fn absent_brokers(&self) -> Vec<u32> {
+        let usable_brokers = nodes(&self.usable_brokers());
+        let mut absent_brokers: Vec<u32> = self
             .brokers
             .nodes()
-            .filter(|node| !homes.contains(node))
+            .filter(|node| !usable_brokers.contains(node))
             .collect();
-        if !away.is_empty() {
-            let records = self.topics.values().flat_map(|held| &held.topic.partitions);
+        if !absent_brokers.is_empty() {
+            let records = self.topics.values().flat_map(|stored| &stored.topic.partitions);
             let holding: BTreeSet<u32> = records.flat_map(|record| &record.replicas).copied().collect();
-            away.retain(|node| holding.is_empty() || holding.contains(node));
+            absent_brokers.retain(|node| holding.is_empty() || holding.contains(node));
         }
-        away
+        absent_brokers
     }
 
     /// How many brokers can get replicas of new partitions; 0 while none could lead them.
     fn size(&self) -> u16 {
-        match self.homes().len() {
+        match self.usable_brokers().len() {
             0 => 0,
-            live => (live + self.away().len()) as u16,
+            live => (live + self.absent_brokers().len()) as u16,
         }
     }
 
     /// The replica placement for a topic.
     pub(super) fn placement(&self, topic: &Topic) -> Placement<'_> {
         let rack = |node| Some((node, self.brokers.get(node)?.info.rack.as_str()));
-        let offline = self.away().into_iter().filter_map(rack).collect();
+        let offline = self.absent_brokers().into_iter().filter_map(rack).collect();
         let start = usize::from(topic.id.0[0]) + usize::from(topic.id.0[15]);
         Placement::new(
-            &self.homes(),
+            &self.usable_brokers(),
             offline,
             topic.settings.min_insync_replicas as usize,
             start,
@@ -218,9 +218,9 @@ impl Controller {
         if request.name == OFFSETS_TOPIC {
             self.require(FeatureLevel::GROUPS, "consumer groups", WireError::InvalidTopic)?;
         }
-        let homes = self.homes();
-        let chosen = of_new(request, &nodes(&homes)).map_err(refused)?;
-        let (count, factor) = chosen.unwrap_or_else(|| self.usual_shape(request));
+        let usable_brokers = self.usable_brokers();
+        let chosen = of_new(request, &nodes(&usable_brokers)).map_err(refused)?;
+        let (count, factor) = chosen.unwrap_or_else(|| self.resolve_size(request));
         self.settings.limits.check_partitions(count).map_err(refused)?;
         let pairs = request
             .settings
@@ -229,7 +229,7 @@ impl Controller {
         let mut config = TopicConfig::new(pairs).map_err(|error| refused(error.into()))?;
         self.check_cleanup(&config)?;
         config.goal = self.factors().shortfall(request, factor);
-        self.name_minimum(&mut config, factor);
+        self.pin_min_isr(&mut config, factor);
         let settings = config.over(self.defaults.agreed());
         self.settings.limits.check_settings(&config).map_err(refused)?;
         check_replicas(&settings, factor, self.size()).map_err(refused)?;
@@ -239,7 +239,7 @@ impl Controller {
                 partitions: count,
                 replication_factor: factor,
             };
-            return Ok(Outcome::Answered(Response::CreateTopic(checked)));
+            return Ok(Outcome::Ready(Response::CreateTopic(checked)));
         }
         let mut topic = Topic {
             id,
@@ -249,7 +249,7 @@ impl Controller {
             partitions: Vec::new(),
         };
         self.extend(&mut topic, count, factor, &request.assignment);
-        let held = Held {
+        let stored = StoredTopic {
             topic,
             created_ms: now.wall_ms,
             version: Version(0),
@@ -257,9 +257,9 @@ impl Controller {
             busy: false,
         };
         self.names.insert(request.name.clone(), id);
-        let steps = steps_of(&held, 0);
-        self.begin(call, steps, Finish::Create(Box::new(held)), out);
-        Ok(Outcome::Begun)
+        let steps = steps_of(&stored, 0);
+        self.begin(call, steps, Finish::Create(Box::new(stored)), out);
+        Ok(Outcome::Started)
     }
 
     /// Refuses a feature that a registered broker lacks.
@@ -279,7 +279,7 @@ impl Controller {
 
     /// The partition count and replication factor from the request, or else the defaults. A configured factor that
     /// cannot be met is refused later, except for the offsets topic, for which no client could choose another.
-    fn usual_shape(&self, request: &CreateTopic) -> (u32, u16) {
+    fn resolve_size(&self, request: &CreateTopic) -> (u32, u16) {
         let count = match request.partitions {
             0 => self.defaults.partitions(self.settings.partitions),
             count => count,
@@ -301,7 +301,7 @@ impl Controller {
     }
 
     /// Stores `min.insync.replicas` with the topic, so that all brokers use the same value whatever their defaults.
-    fn name_minimum(&self, config: &mut TopicConfig, factor: u16) {
+    fn pin_min_isr(&self, config: &mut TopicConfig, factor: u16) {
         if config.overrides().all(|(key, _)| key != MIN_ISR) {
             config.derive_min_isr(self.derived_min_isr(factor));
         }
@@ -324,15 +324,15 @@ impl Controller {
                 index,
             };
             let unled = PartitionRecord::unled(replicas);
-            let record = settled(&unled, at, &topic.settings, &self.brokers, &Causes::default());
+            let record = next_record(&unled, at, &topic.settings, &self.brokers, &PartitionInputs::default());
             topic.partitions.push(record);
         }
     }
 
     fn grow(&mut self, call: u64, request: &AddPartitions, out: &mut Outbox) -> Result<Outcome> {
-        let held = self.find(&request.name)?;
-        let present = held.topic.partitions.len() as u32;
-        let id = held.topic.id;
+        let stored = self.find(&request.name)?;
+        let present = stored.topic.partitions.len() as u32;
+        let id = stored.topic.id;
         self.settings
             .limits
             .check_partitions(request.total)
@@ -341,33 +341,33 @@ impl Controller {
             let asked = request.total;
             return Err(refuse(&TopicError::FewerPartitions { present, asked }));
         }
-        let (added, factor) = (request.total - present, held.topic.most_copies());
-        let homes = nodes(&self.homes());
-        check_replicas(&held.topic.settings, factor, self.size())
-            .and_then(|()| check_added(&request.assignment, added, factor, &homes))
+        let (added, factor) = (request.total - present, stored.topic.most_copies());
+        let usable_brokers = nodes(&self.usable_brokers());
+        check_replicas(&stored.topic.settings, factor, self.size())
+            .and_then(|()| check_added(&request.assignment, added, factor, &usable_brokers))
             .map_err(|error| refuse(&error))?;
         if request.validate_only {
-            return Ok(Outcome::Answered(Response::AddPartitions));
+            return Ok(Outcome::Ready(Response::AddPartitions));
         }
         // A partial last chunk is rewritten to include new partitions.
         let partial = (!present.is_multiple_of(CHUNK)).then_some((id, present / CHUNK));
-        if held.busy || partial.is_some_and(|chunk| self.writes.has(chunk)) {
+        if stored.busy || partial.is_some_and(|chunk| self.writes.is_writing(chunk)) {
             return Ok(Outcome::Busy);
         }
-        let mut grown = held.clone();
+        let mut grown = stored.clone();
         self.extend(&mut grown.topic, request.total, factor, &request.assignment);
         if let Some(chunk) = partial {
-            self.writes.hold(chunk);
+            self.writes.reserve(chunk);
         }
         let steps = steps_of(&grown, present / CHUNK);
         self.begin(call, steps, Finish::Grow(Box::new(grown.topic)), out);
-        Ok(Outcome::Begun)
+        Ok(Outcome::Started)
     }
 
     fn alter(&mut self, call: u64, request: &AlterTopic, out: &mut Outbox) -> Result<Outcome> {
-        let held = self.find(&request.name)?;
+        let stored = self.find(&request.name)?;
         let refused = |error: TopicError| refuse(&error);
-        let mut changed = held.clone();
+        let mut changed = stored.clone();
         let topic = &mut changed.topic;
         for key in &request.unset {
             topic.config.unset(key).map_err(|error| refused(error.into()))?;
@@ -378,16 +378,16 @@ impl Controller {
         }
         let factor = topic.replication_factor();
         self.check_cleanup(&topic.config)?;
-        self.name_minimum(&mut topic.config, factor);
+        self.pin_min_isr(&mut topic.config, factor);
         topic.settings = topic.config.over(self.defaults.agreed());
         self.settings
             .limits
-            .check_change(&held.topic.config, &topic.config)
+            .check_change(&stored.topic.config, &topic.config)
             .map_err(refused)?;
         check_replicas(&topic.settings, factor, u16::MAX).map_err(refused)?;
         Ok(
             match self.store_config(Some(call), changed.topic.id, changed.topic.config, out) {
-                true => Outcome::Begun,
+                true => Outcome::Started,
                 false => Outcome::Busy,
             },
         )
@@ -401,14 +401,14 @@ impl Controller {
         config: TopicConfig,
         out: &mut Outbox,
     ) -> bool {
-        let held = &self.topics[&id];
+        let stored = &self.topics[&id];
         // The partition records must reflect the previous change first: lowering the minimum ISR clears the eligible
         // set, even if it is raised again.
-        let mut chunks = (0..held.chunks.len() as u32).map(|chunk| (id, chunk));
-        if held.busy || chunks.any(|chunk| self.dirty.contains(&chunk) || self.writes.has(chunk)) {
+        let mut chunks = (0..stored.chunks.len() as u32).map(|chunk| (id, chunk));
+        if stored.busy || chunks.any(|chunk| self.dirty.contains(&chunk) || self.writes.is_writing(chunk)) {
             return false;
         }
-        let (mut changed, mut transaction) = (held.clone(), Transaction::default());
+        let (mut changed, mut transaction) = (stored.clone(), Transaction::default());
         changed.topic.config = config;
         put_topic(&mut transaction, &changed);
         let steps = VecDeque::from([(transaction, Vec::new())]);
@@ -421,8 +421,8 @@ impl Controller {
             .limits
             .check_deletion()
             .map_err(|error| refuse(&error))?;
-        let held = self.find(&request.name)?;
-        let topic = &held.topic;
+        let stored = self.find(&request.name)?;
+        let topic = &stored.topic;
         authorize_deletion(topic).map_err(|error| refuse(&error))?;
         if request.id != TopicId::default() && request.id != topic.id {
             return Err(refuse(&TopicError::OtherId {
@@ -431,23 +431,23 @@ impl Controller {
                 found: topic.id,
             }));
         }
-        let chunks = (0..held.chunks.len() as u32).map(|chunk| (topic.id, chunk));
+        let chunks = (0..stored.chunks.len() as u32).map(|chunk| (topic.id, chunk));
         let chunks: Vec<ChunkId> = chunks.collect();
         // The tombstone must list replicas that are just being added, and none may be added later. Otherwise their
         // files would never be deleted.
-        if held.busy || chunks.iter().any(|chunk| self.writes.has(*chunk)) {
+        if stored.busy || chunks.iter().any(|chunk| self.writes.is_writing(*chunk)) {
             return Ok(Outcome::Busy);
         }
         let tombstone = tombstone_of(topic, now.wall_ms);
         let id = topic.id;
         let mut transaction = Transaction::default();
-        transaction.guard(topic_key(&topic.name), held.version);
+        transaction.guard(topic_key(&topic.name), stored.version);
         transaction.remove(topic_key(&topic.name));
         transaction.put(tombstone_key(id), encode(&tombstone));
-        chunks.into_iter().for_each(|chunk| self.writes.hold(chunk));
+        chunks.into_iter().for_each(|chunk| self.writes.reserve(chunk));
         let steps = VecDeque::from([(transaction, Vec::new())]);
         self.begin(call, steps, Finish::Delete { id, tombstone }, out);
-        Ok(Outcome::Begun)
+        Ok(Outcome::Started)
     }
 
     fn forget(&mut self, call: u64, node: u32, out: &mut Outbox) -> Result<Outcome> {
@@ -455,20 +455,20 @@ impl Controller {
         if !self.is_quiet() {
             return Ok(Outcome::Busy);
         }
-        let steps = VecDeque::from([(self.way_to_forget(node)?, Vec::new())]);
-        self.brokers.begin_to_forget(node, true);
+        let steps = VecDeque::from([(self.forget_transaction(node)?, Vec::new())]);
+        self.brokers.set_removing(node, true);
         self.begin(call, steps, Finish::Forget(node), out);
-        Ok(Outcome::Begun)
+        Ok(Outcome::Started)
     }
 
-    fn pace(&mut self, call: u64, bytes_per_second: u64, out: &mut Outbox) -> Outcome {
+    fn set_throttle(&mut self, call: u64, bytes_per_second: u64, out: &mut Outbox) -> Outcome {
         // Concurrent writes could commit in either order.
         if !self.is_quiet() {
             return Outcome::Busy;
         }
-        let steps = VecDeque::from([(Controller::way_to_throttle(bytes_per_second), Vec::new())]);
+        let steps = VecDeque::from([(Controller::throttle_transaction(bytes_per_second), Vec::new())]);
         self.begin(call, steps, Finish::Throttle(bytes_per_second), out);
-        Outcome::Begun
+        Outcome::Started
     }
 
     fn begin(
@@ -478,13 +478,13 @@ impl Controller {
         finish: Finish,
         out: &mut Outbox,
     ) {
-        if let Some(held) = finish.topic().and_then(|id| self.topics.get_mut(&id)) {
-            held.busy = true;
+        if let Some(stored) = finish.topic().and_then(|id| self.topics.get_mut(&id)) {
+            stored.busy = true;
         }
         let job = Job {
             call: call.into(),
             rest: steps,
-            flying: Vec::new(),
+            in_flight: Vec::new(),
             written: BTreeMap::new(),
             finish,
         };
@@ -494,13 +494,13 @@ impl Controller {
     /// Commits the next transaction of an operation.
     fn next_step(&mut self, mut job: Job, out: &mut Outbox) {
         if let Some((transaction, chunks)) = job.rest.pop_front() {
-            job.flying = chunks;
+            job.in_flight = chunks;
             self.writes.commit(transaction, Write::Step(Box::new(job)), out);
         }
     }
 
     pub(super) fn on_step(&mut self, mut job: Job, version: Version, out: &mut Outbox) {
-        let chunks = std::mem::take(&mut job.flying);
+        let chunks = std::mem::take(&mut job.in_flight);
         job.written
             .extend(chunks.into_iter().map(|chunk| (chunk, version)));
         if !job.rest.is_empty() {
@@ -513,30 +513,30 @@ impl Controller {
             ..
         } = job;
         let response = match finish {
-            Finish::Create(mut held) => {
-                let id = held.topic.id;
-                held.chunks = written.into_values().collect();
-                held.version = version;
-                tracing::info!(topic = %held.topic.name, %id, partitions = held.topic.partitions.len(), "topic created");
-                let made = TopicCreated {
+            Finish::Create(mut stored) => {
+                let id = stored.topic.id;
+                stored.chunks = written.into_values().collect();
+                stored.version = version;
+                tracing::info!(topic = %stored.topic.name, %id, partitions = stored.topic.partitions.len(), "topic created");
+                let created = TopicCreated {
                     id,
-                    partitions: held.topic.partitions.len() as u32,
-                    replication_factor: held.topic.replication_factor(),
+                    partitions: stored.topic.partitions.len() as u32,
+                    replication_factor: stored.topic.replication_factor(),
                 };
-                warn_of_shortfall(&held.topic.name, made.replication_factor, held.topic.config.goal);
-                self.hold(*held);
-                self.look_again(id);
-                Response::CreateTopic(made)
+                warn_of_shortfall(&stored.topic.name, created.replication_factor, stored.topic.config.goal);
+                self.add_topic(*stored);
+                self.mark_topic_dirty(id);
+                Response::CreateTopic(created)
             }
             Finish::Alter(topic) => {
                 let id = topic.id;
-                if let Some(held) = self.topics.get_mut(&id) {
-                    held.topic.config = topic.config;
-                    held.topic.settings = held.topic.config.over(self.defaults.agreed());
-                    (held.version, held.busy) = (version, false);
+                if let Some(stored) = self.topics.get_mut(&id) {
+                    stored.topic.config = topic.config;
+                    stored.topic.settings = stored.topic.config.over(self.defaults.agreed());
+                    (stored.version, stored.busy) = (version, false);
                 }
                 self.changes.note(Item::Topic(id));
-                self.look_again(id);
+                self.mark_topic_dirty(id);
                 Response::AlterTopic
             }
             Finish::Grow(topic) => {
@@ -557,97 +557,97 @@ impl Controller {
             }
         };
         if let Some(call) = call {
-            answer(call, response, out);
+            respond(call, response, out);
         }
     }
 
     /// Fails an operation that a full store rejected, and releases what it had reserved.
-    pub(super) fn give_up(&mut self, job: Job, error: &MetadataError, out: &mut Outbox) {
+    pub(super) fn abort_job(&mut self, job: Job, error: &MetadataError, out: &mut Outbox) {
         let Job { call, finish, .. } = job;
         match &finish {
-            Finish::Create(held) => {
-                self.names.remove(&held.topic.name);
+            Finish::Create(stored) => {
+                self.names.remove(&stored.topic.name);
             }
             Finish::Grow(topic) => {
                 // Its last chunk may have been reserved.
                 self.writes.release((topic.id, self.count_of(topic.id) / CHUNK));
             }
             Finish::Delete { id, .. } => self.writes.release_topic(*id),
-            Finish::Forget(node) => self.brokers.begin_to_forget(*node, false),
+            Finish::Forget(node) => self.brokers.set_removing(*node, false),
             Finish::Alter(_) | Finish::Throttle(_) => {}
         }
-        if let Some(held) = finish.topic().and_then(|id| self.topics.get_mut(&id)) {
-            held.busy = false;
+        if let Some(stored) = finish.topic().and_then(|id| self.topics.get_mut(&id)) {
+            stored.busy = false;
         }
         let refusal = Refusal::because(WireError::StorageError, error.to_string());
         if let Some(call) = call {
-            answer(call, Response::Refused(refusal), out);
+            respond(call, Response::Refused(refusal), out);
         }
     }
 
     fn count_of(&self, id: TopicId) -> u32 {
         self.topics
             .get(&id)
-            .map_or(0, |held| held.topic.partitions.len() as u32)
+            .map_or(0, |stored| stored.topic.partitions.len() as u32)
     }
 
     /// Marks all chunks of a topic as dirty, because the live brokers may have changed during a write.
-    fn look_again(&mut self, id: TopicId) {
-        let chunks = self.topics.get(&id).map_or(0, |held| held.chunks.len() as u32);
+    fn mark_topic_dirty(&mut self, id: TopicId) {
+        let chunks = self.topics.get(&id).map_or(0, |stored| stored.chunks.len() as u32);
         self.dirty.extend((0..chunks).map(|chunk| (id, chunk)));
     }
 
     fn on_grown(&mut self, topic: Topic, written: BTreeMap<u32, Version>, version: Version) {
         let id = topic.id;
-        let Some(held) = self.topics.get_mut(&id) else {
+        let Some(stored) = self.topics.get_mut(&id) else {
             return;
         };
-        let first = held.topic.partitions.len() as u32;
+        let first = stored.topic.partitions.len() as u32;
         for (chunk, version) in written {
             self.writes.release((id, chunk));
-            match held.chunks.get_mut(chunk as usize) {
+            match stored.chunks.get_mut(chunk as usize) {
                 Some(present) => *present = version,
-                None => held.chunks.push(version),
+                None => stored.chunks.push(version),
             }
         }
-        held.topic
+        stored.topic
             .partitions
             .extend(topic.partitions.into_iter().skip(first as usize));
-        (held.version, held.busy) = (version, false);
-        let count = held.topic.partitions.len() as u32;
+        (stored.version, stored.busy) = (version, false);
+        let count = stored.topic.partitions.len() as u32;
         self.changes.note(Item::Topic(id));
         for index in first..count {
             self.changes
                 .note(Item::Partition(PartitionId { topic: id, index }));
         }
-        self.look_again(id);
+        self.mark_topic_dirty(id);
     }
 
     fn on_deleted(&mut self, id: TopicId, tombstone: Tombstone) {
-        let Some(held) = self.topics.remove(&id) else {
+        let Some(stored) = self.topics.remove(&id) else {
             return;
         };
-        tracing::info!(topic = %held.topic.name, %id, "topic deleted");
-        self.names.remove(&held.topic.name);
+        tracing::info!(topic = %stored.topic.name, %id, "topic deleted");
+        self.names.remove(&stored.topic.name);
         self.changes.forget(Item::Topic(id));
-        for index in 0..held.topic.partitions.len() as u32 {
+        for index in 0..stored.topic.partitions.len() as u32 {
             self.changes
                 .forget(Item::Partition(PartitionId { topic: id, index }));
         }
         self.writes.release_topic(id);
-        self.forget_wishes(id);
-        let away = tombstone.replicas.clone().into_iter();
-        let away = away.filter(|node| self.brokers.live().all(|broker| broker.info.node.0 != *node));
+        self.discard_pending(id);
+        let absent_brokers = tombstone.replicas.clone().into_iter();
+        let absent_brokers = absent_brokers.filter(|node| self.brokers.live().all(|broker| broker.info.node.0 != *node));
         let mut deletion = Deletion::of(tombstone);
-        away.for_each(|node| deletion.broker_left(node));
+        absent_brokers.for_each(|node| deletion.on_broker_lost(node));
         self.deletions.insert(id, deletion);
-        self.changes.note(Item::Gone(id));
+        self.changes.note(Item::Deleted(id));
     }
 
     /// Discards the pending requests and elections of a topic's partitions.
-    fn forget_wishes(&mut self, id: TopicId) {
-        self.wishes.retain(|at, _| at.topic != id);
-        self.wanted.retain(|at, _| at.topic != id);
+    fn discard_pending(&mut self, id: TopicId) {
+        self.isr_requests.retain(|at, _| at.topic != id);
+        self.requested_elections.retain(|at, _| at.topic != id);
         self.dropped.retain(|at, _| at.topic != id);
         self.moves.retain(|at, _| at.topic != id);
         self.surveys.retain(|at, _| at.topic != id);
@@ -677,15 +677,15 @@ impl Controller {
         for at in &partitions {
             match request.kind {
                 ElectionKind::Preferred => {
-                    self.wanted.insert(*at, Wanted::Preferred);
+                    self.requested_elections.insert(*at, RequestedElection::Preferred);
                 }
-                ElectionKind::Unclean => self.survey(now.mono, *at, Among::Present),
+                ElectionKind::Unclean => self.survey(now.mono, *at, SurveyScope::Responding),
             }
             self.dirty.insert(chunk_of(*at));
         }
         self.waiters
             .push(Waiter::elections(call, request.kind, partitions));
-        Ok(Outcome::Begun)
+        Ok(Outcome::Started)
     }
 
     fn reassign(&mut self, call: u64, request: &ReassignRequest, out: &mut Outbox) -> Result<Outcome> {
@@ -695,14 +695,14 @@ impl Controller {
             return Err(Refusal::because(WireError::InvalidRequest, message));
         }
         self.named(&request.topic, &indexes)?;
-        let held = self.find(&request.topic)?;
+        let stored = self.find(&request.topic)?;
         // Its minimum ISR may be changing.
-        if held.busy {
+        if stored.busy {
             return Ok(Outcome::Busy);
         }
-        let topic = &held.topic;
+        let topic = &stored.topic;
         let (id, least) = (topic.id, topic.settings.min_insync_replicas as usize);
-        let homes = nodes(&self.homes());
+        let usable_brokers = nodes(&self.usable_brokers());
         let mut moves = Vec::new();
         for wanted in &request.moves {
             let target = numbers(&wanted.replicas);
@@ -717,7 +717,7 @@ impl Controller {
             };
             check_count(copies, least)?;
             // An existing replica may stay even if its broker is down.
-            let able = [&homes[..], &record.replicas].concat();
+            let able = [&usable_brokers[..], &record.replicas].concat();
             check_brokers(&wanted.replicas, &able).map_err(|error| refuse(&error))?;
             let at = PartitionId {
                 topic: id,
@@ -739,7 +739,7 @@ impl Controller {
         self.dirty.extend(partitions.iter().map(|at| chunk_of(*at)));
         self.moves.extend(moves);
         self.waiters.push(Waiter::moves(call, partitions));
-        Ok(Outcome::Begun)
+        Ok(Outcome::Started)
     }
 }
 
@@ -765,14 +765,14 @@ pub(super) fn tombstone_of(topic: &Topic, deleted_ms: i64) -> Tombstone {
 }
 
 /// Transactions that write the chunks of a topic from `first` on, and in the last one the topic's record.
-pub(super) fn steps_of(held: &Held, first: u32) -> VecDeque<(Transaction, Vec<u32>)> {
-    let id = held.topic.id;
-    let (mut parcel, mut chunks) = (Parcel::default(), Vec::new());
-    let all = (0u32..).zip(held.topic.partitions.chunks(CHUNK as usize));
+pub(super) fn steps_of(stored: &StoredTopic, first: u32) -> VecDeque<(Transaction, Vec<u32>)> {
+    let id = stored.topic.id;
+    let (mut batch, mut chunks) = (MetadataBatch::default(), Vec::new());
+    let all = (0u32..).zip(stored.topic.partitions.chunks(CHUNK as usize));
     let (mut named, mut last) = (Vec::new(), Transaction::default());
     for (chunk, records) in all.skip(first as usize) {
         let (key, bytes) = (partitions_key(id, chunk), chunk_bytes(records));
-        match held.chunks.get(chunk as usize) {
+        match stored.chunks.get(chunk as usize) {
             // An existing chunk must change atomically with the partition count.
             Some(version) => {
                 last.guard(key.as_str(), *version);
@@ -780,7 +780,7 @@ pub(super) fn steps_of(held: &Held, first: u32) -> VecDeque<(Transaction, Vec<u3
                 named.push(chunk);
             }
             None => {
-                if parcel.put(key, Version(0), bytes) {
+                if batch.put(key, Version(0), bytes) {
                     chunks.push(Vec::new());
                 }
                 if let Some(part) = chunks.last_mut() {
@@ -789,32 +789,32 @@ pub(super) fn steps_of(held: &Held, first: u32) -> VecDeque<(Transaction, Vec<u3
             }
         }
     }
-    let mut steps: VecDeque<(Transaction, Vec<u32>)> = parcel.finish().into_iter().zip(chunks).collect();
+    let mut steps: VecDeque<(Transaction, Vec<u32>)> = batch.finish().into_iter().zip(chunks).collect();
     // A small topic is one transaction.
     let small = steps
         .back()
-        .is_some_and(|(transaction, _)| transaction.writes.len() < SMALL);
+        .is_some_and(|(transaction, _)| transaction.writes.len() < INLINE_CHUNK_LIMIT);
     if small && let Some((only, part)) = steps.pop_back() {
         last.guards.extend(only.guards);
         last.writes.extend(only.writes);
         named.extend(part);
     }
-    put_topic(&mut last, held);
+    put_topic(&mut last, stored);
     steps.push_back((last, named));
     steps
 }
 
-pub(super) fn put_topic(transaction: &mut Transaction, held: &Held) {
-    let topic = &held.topic;
+pub(super) fn put_topic(transaction: &mut Transaction, stored: &StoredTopic) {
+    let topic = &stored.topic;
     let key = topic_key(&topic.name);
-    transaction.guard(key.as_str(), held.version);
+    transaction.guard(key.as_str(), stored.version);
     transaction.put(
         key,
         encode(TopicRecord {
             id: topic.id.to_string(),
             partitions: topic.partitions.len() as u32,
             settings: topic.config.clone(),
-            created_ms: held.created_ms,
+            created_ms: stored.created_ms,
         }),
     );
 }

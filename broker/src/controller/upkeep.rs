@@ -4,7 +4,7 @@
 //! removes its record in one transaction, and with it its pending deletions. It must hold no replica, so no data is
 //! given up. If it returns, it is a new broker, and its files of unassigned topics are neither served nor deleted.
 
-use super::brokers::Standing;
+use super::brokers::BrokerState;
 use super::changes::Item;
 use super::defaults::Profile;
 use super::{Controller, Outbox};
@@ -24,17 +24,17 @@ impl Controller {
     }
 
     /// The transaction that removes a broker's record.
-    pub(super) fn way_to_forget(&self, node: u32) -> Result<Transaction, Refusal> {
+    pub(super) fn forget_transaction(&self, node: u32) -> Result<Transaction, Refusal> {
         let broker = self.brokers.get(node);
         if broker.is_none() && !self.recovery.pending.contains(&node) {
             return refuse(format!("there is no broker {node} in the cluster metadata"));
         }
-        if broker.is_some_and(|broker| broker.standing != Standing::Gone) {
+        if broker.is_some_and(|broker| broker.state != BrokerState::Gone) {
             return refuse(format!(
                 "broker {node} is running; move its replicas away, stop it, and retry"
             ));
         }
-        if let Some((held, first)) = self.places_of(node) {
+        if let Some((held, first)) = self.replicas_on(node) {
             return refuse(format!(
                 "broker {node} still has replicas of {held} partition(s), starting with {first}: move them \
                  to other brokers (`ringfence reassign`), or delete topics that have no other replica"
@@ -50,7 +50,7 @@ impl Controller {
     }
 
     /// How many partitions have a replica on a broker, and the name of the first.
-    fn places_of(&self, node: u32) -> Option<(usize, String)> {
+    fn replicas_on(&self, node: u32) -> Option<(usize, String)> {
         let has = |record: &PartitionRecord| record.replicas.contains(&node);
         let held = self.topics.values().flat_map(|held| {
             let partitions = (0u32..).zip(&held.topic.partitions);
@@ -66,15 +66,15 @@ impl Controller {
     pub(super) fn on_forgotten(&mut self, node: u32, out: &mut Outbox) {
         tracing::info!(node, "broker forgotten");
         self.brokers.forget(node);
-        self.take_profile(node, Profile::default());
+        self.apply_profile(node, Profile::default());
         self.stop_awaiting(node, out);
         self.exempt_former_members();
         // Partitions may be waiting for it to delete replicas that were reassigned away.
-        self.touch(node);
+        self.mark_broker_dirty(node);
     }
 
     /// The transaction that stores the replication throttle.
-    pub(super) fn way_to_throttle(bytes_per_second: u64) -> Transaction {
+    pub(super) fn throttle_transaction(bytes_per_second: u64) -> Transaction {
         let mut transaction = Transaction::default();
         match bytes_per_second {
             0 => transaction.remove(THROTTLE),

@@ -9,12 +9,12 @@ use std::ops::Range;
 use ringfence_engine::types::{Now, PartitionId, TopicId};
 
 use super::changes::Item;
-use super::election::{Causes, has_lost_tail, is_doubtful, settled};
+use super::election::{PartitionInputs, has_lost_tail, has_unverified_candidate, next_record};
 use super::lineage::LastWrite;
 use super::partition_machine::PartitionStage;
 use super::replica_machine::ReplicaStage;
 use super::topics::Job;
-use super::{ChunkId, Controller, Effect, MS, Occasion, Outbox, answer, chunk_of};
+use super::{ChunkId, Controller, Effect, MS, Occasion, Outbox, respond, chunk_of};
 use crate::config::Durability;
 use crate::error::WireError;
 use crate::metadata::records::{
@@ -25,14 +25,14 @@ use crate::native::{ElectionKind, ElectionResult, NodeId, Refusal, Response};
 use crate::timeline;
 
 /// Operations per transaction; etcd allows 128.
-const MOST_OPS: usize = 100;
+const MAX_OPS: usize = 100;
 /// Bytes per transaction; etcd allows 1.5 MiB.
-const MOST_BYTES: usize = 900 << 10;
+const MAX_BYTES: usize = 900 << 10;
 
 /// Most chunks decided in one step; heartbeats and the lease wait meanwhile.
-pub(super) const CHUNKS_PER_STEP: usize = 50 * MOST_OPS;
+pub(super) const CHUNKS_PER_STEP: usize = 50 * MAX_OPS;
 /// More chunks in flight than this are a burst.
-const BURST_CHUNKS: usize = 10 * MOST_OPS;
+const BURST_CHUNKS: usize = 10 * MAX_OPS;
 
 /// The delay before writes to a full store are retried.
 const PAUSE_NS: u64 = 1_000 * MS;
@@ -61,7 +61,7 @@ pub(super) enum Write {
     /// One transaction of an admin operation.
     Step(Box<Job>),
     /// The tombstone of a completed deletion is removed.
-    Buried(TopicId),
+    TombstoneRemoved(TopicId),
     /// Nothing: the write was only housekeeping.
     Sweep,
     /// This term is in the [lineage](super::lineage). These orphaned chunks are removed next: an earlier write would extend the last term.
@@ -71,9 +71,9 @@ pub(super) enum Write {
 }
 
 /// How long metadata updates are held back for the rest of a decision.
-const TOGETHER_NS: u64 = 50 * MS;
+const GROUP_WAIT_NS: u64 = 50 * MS;
 /// The same for the first decision of a term. Meanwhile brokers keep the previous term's metadata.
-const FIRST_NS: u64 = 300 * MS;
+const FIRST_GROUP_WAIT_NS: u64 = 300 * MS;
 
 /// A decision that spans several transactions. Brokers receive it as a whole, so that its new leader epochs share one
 /// journal write.
@@ -81,7 +81,7 @@ const FIRST_NS: u64 = 300 * MS;
 /// The first decision of a term is held back even if it is one transaction. Otherwise brokers would process a full
 /// update and then the same partitions again, while the leaderless ones wait.
 #[derive(Debug)]
-struct Batch {
+struct WriteGroup {
     writes: Range<u64>,
     /// The monotonic time until which updates are held back; 0 until the first transaction completes.
     until: u64,
@@ -94,11 +94,11 @@ pub(super) struct Writes {
     term: u64,
     next: u64,
     open: BTreeMap<u64, Write>,
-    batches: Vec<Batch>,
+    groups: Vec<WriteGroup>,
     /// Monotonic time of the term's first decision.
     began_at: Option<u64>,
     /// Chunks with a write in flight.
-    flying: BTreeSet<ChunkId>,
+    busy_chunks: BTreeSet<ChunkId>,
 }
 
 impl Writes {
@@ -118,52 +118,52 @@ impl Writes {
         self.open.len()
     }
 
-    /// Groups the writes from `first` on into a [`Batch`], with the given [`Batch::until`].
-    fn belong_together(&mut self, first: u64, until: u64) {
+    /// Groups the writes from `first` on into a [`WriteGroup`], with the given [`WriteGroup::until`].
+    fn group_writes(&mut self, first: u64, until: u64) {
         let writes = first..self.next + 1;
         let least = if until == 0 { 2 } else { 1 };
         if writes.end - writes.start >= least {
-            self.batches.push(Batch { writes, until });
+            self.groups.push(WriteGroup { writes, until });
         }
     }
 
     fn take(&mut self, now: u64, number: u64) -> Option<Write> {
         let write = self.open.remove(&number)?;
-        let mut batches = self.batches.iter_mut();
-        if let Some(batch) = batches.find(|batch| batch.writes.contains(&number) && batch.until == 0) {
-            batch.until = now + TOGETHER_NS;
+        let mut groups = self.groups.iter_mut();
+        if let Some(group) = groups.find(|group| group.writes.contains(&number) && group.until == 0) {
+            group.until = now + GROUP_WAIT_NS;
         }
         let open = &self.open;
-        self.batches
-            .retain(|batch| open.range(batch.writes.clone()).next().is_some());
+        self.groups
+            .retain(|group| open.range(group.writes.clone()).next().is_some());
         Some(write)
     }
 
     /// Whether metadata updates are held back for the rest of a decision.
-    pub(super) fn is_halfway(&self, now: u64) -> bool {
-        self.batches.iter().any(|batch| batch.until > now)
+    pub(super) fn is_group_incomplete(&self, now: u64) -> bool {
+        self.groups.iter().any(|group| group.until > now)
     }
 
     /// Whether many more commits are about to finish.
     pub(super) fn is_burst(&self) -> bool {
-        self.flying.len() > BURST_CHUNKS
+        self.busy_chunks.len() > BURST_CHUNKS
     }
 
-    pub(super) fn has(&self, chunk: ChunkId) -> bool {
-        self.flying.contains(&chunk)
+    pub(super) fn is_writing(&self, chunk: ChunkId) -> bool {
+        self.busy_chunks.contains(&chunk)
     }
 
-    pub(super) fn hold(&mut self, chunk: ChunkId) {
-        self.flying.insert(chunk);
+    pub(super) fn reserve(&mut self, chunk: ChunkId) {
+        self.busy_chunks.insert(chunk);
     }
 
     pub(super) fn release(&mut self, chunk: ChunkId) {
-        self.flying.remove(&chunk);
+        self.busy_chunks.remove(&chunk);
     }
 
     /// Releases all chunks of a topic.
     pub(super) fn release_topic(&mut self, topic: TopicId) {
-        self.flying.retain(|(id, _)| *id != topic);
+        self.busy_chunks.retain(|(id, _)| *id != topic);
     }
 
     /// Commits a transaction, whose revision then marks how far this term got.
@@ -185,11 +185,11 @@ impl Writes {
 
     /// Removes chunks that belong to no topic.
     pub(super) fn sweep(&mut self, chunks: impl Iterator<Item = ChunkId>, out: &mut Outbox) {
-        let mut parcel = Parcel::default();
+        let mut batch = MetadataBatch::default();
         for (id, chunk) in chunks {
-            parcel.remove(partitions_key(id, chunk));
+            batch.remove(partitions_key(id, chunk));
         }
-        for transaction in parcel.finish() {
+        for transaction in batch.finish() {
             self.commit(transaction, Write::Sweep, out);
         }
     }
@@ -197,16 +197,16 @@ impl Writes {
 
 /// Splits writes into transactions within the store's limits.
 #[derive(Debug, Default)]
-pub(super) struct Parcel {
+pub(super) struct MetadataBatch {
     full: Vec<Transaction>,
     open: Transaction,
     bytes: usize,
 }
 
-impl Parcel {
+impl MetadataBatch {
     /// Whether a write of this size needs a new transaction.
     fn is_full(&self, bytes: usize) -> bool {
-        self.open.writes.len() >= MOST_OPS || (self.bytes > 0 && self.bytes + bytes > MOST_BYTES)
+        self.open.writes.len() >= MAX_OPS || (self.bytes > 0 && self.bytes + bytes > MAX_BYTES)
     }
 
     fn make_room(&mut self, bytes: usize) {
@@ -250,11 +250,11 @@ pub(super) fn chunk_bytes(records: &[PartitionRecord]) -> Vec<u8> {
 #[derive(Debug)]
 pub(super) struct Waiter {
     chunks: BTreeSet<ChunkId>,
-    then: Then,
+    then: WaiterAction,
 }
 
 #[derive(Debug)]
-enum Then {
+enum WaiterAction {
     /// Register and admit a new incarnation.
     Admit { node: u32 },
     /// Respond to an election request.
@@ -271,14 +271,14 @@ impl Waiter {
     pub(super) fn admission(node: u32, chunks: BTreeSet<ChunkId>) -> Waiter {
         Waiter {
             chunks,
-            then: Then::Admit { node },
+            then: WaiterAction::Admit { node },
         }
     }
 
     pub(super) fn elections(call: u64, kind: ElectionKind, partitions: Vec<PartitionId>) -> Waiter {
         Waiter {
             chunks: partitions.iter().map(|at| chunk_of(*at)).collect(),
-            then: Then::Elected {
+            then: WaiterAction::Elected {
                 call,
                 kind,
                 partitions,
@@ -289,62 +289,62 @@ impl Waiter {
     pub(super) fn moves(call: u64, partitions: Vec<PartitionId>) -> Waiter {
         Waiter {
             chunks: partitions.iter().map(|at| chunk_of(*at)).collect(),
-            then: Then::Moved { call, partitions },
+            then: WaiterAction::Moved { call, partitions },
         }
     }
 
     pub(super) fn admits(&self, node: u32) -> bool {
-        matches!(self.then, Then::Admit { node: other } if other == node)
+        matches!(self.then, WaiterAction::Admit { node: other } if other == node)
     }
 }
 
 impl Controller {
     /// Recomputes the dirty chunks and writes those that changed.
     pub(super) fn write_records(&mut self, out: &mut Outbox) {
-        if !self.settled || self.over || self.stepped_at < self.paused_until {
+        if !self.has_taken_over || self.is_term_over || self.stepped_at < self.paused_until {
             return;
         }
         let ready = self
             .dirty
             .iter()
             .copied()
-            .filter(|chunk| !self.writes.has(*chunk));
-        let mut parcel = Parcel::default();
+            .filter(|chunk| !self.writes.is_writing(*chunk));
+        let mut batch = MetadataBatch::default();
         let mut parts: Vec<Vec<Change>> = Vec::new();
         for chunk in ready.take(CHUNKS_PER_STEP).collect::<Vec<_>>() {
             self.dirty.remove(&chunk);
-            let Some(change) = self.settle_chunk(chunk) else {
+            let Some(change) = self.recompute_chunk(chunk) else {
                 continue;
             };
             let key = partitions_key(chunk.0, chunk.1);
-            if parcel.put(key, change.version, chunk_bytes(&change.records)) {
+            if batch.put(key, change.version, chunk_bytes(&change.records)) {
                 parts.push(Vec::new());
             }
-            self.writes.hold(chunk);
+            self.writes.reserve(chunk);
             if let Some(part) = parts.last_mut() {
                 part.push(change);
             }
         }
         let first = self.writes.next + 1;
-        for (transaction, part) in parcel.finish().into_iter().zip(parts) {
+        for (transaction, part) in batch.finish().into_iter().zip(parts) {
             self.writes.commit(transaction, Write::Chunks(part), out);
         }
         let began_at = *self.writes.began_at.get_or_insert(self.stepped_at);
-        let is_first = self.sessions.has_told_nobody();
+        let is_first = self.sessions.has_sent_no_metadata();
         self.writes
-            .belong_together(first, if is_first { began_at + FIRST_NS } else { 0 });
+            .group_writes(first, if is_first { began_at + FIRST_GROUP_WAIT_NS } else { 0 });
     }
 
     /// Computes the new records of a chunk; `None` if they are unchanged.
-    fn settle_chunk(&mut self, (id, chunk): ChunkId) -> Option<Change> {
-        let held = self.topics.get(&id)?;
-        let topic = &held.topic;
+    fn recompute_chunk(&mut self, (id, chunk): ChunkId) -> Option<Change> {
+        let stored = self.topics.get(&id)?;
+        let topic = &stored.topic;
         let first = chunk * CHUNK;
         let old = topic.partitions.get(first as usize..)?;
         let old = &old[..old.len().min(CHUNK as usize)];
         let mut change = Change {
             chunk: (id, chunk),
-            version: held.chunks[chunk as usize],
+            version: stored.chunks[chunk as usize],
             records: Vec::with_capacity(old.len()),
             elections: Vec::new(),
             decisions: Vec::new(),
@@ -352,28 +352,28 @@ impl Controller {
         };
         for (index, record) in (first..).zip(old) {
             let at = PartitionId { topic: id, index };
-            let wish = self.wishes.remove(&at);
+            let isr_request = self.isr_requests.remove(&at);
             let dropped = self.dropped.remove(&at).unwrap_or_default();
             let target = self.moves.remove(&at);
-            let fullest = self.fullest.remove(&at);
-            let causes = Causes {
+            let verdict = self.verdicts.remove(&at);
+            let inputs = PartitionInputs {
                 floor: self.restored.floor,
-                wish: wish.as_ref(),
-                wanted: self.wanted.remove(&at),
+                isr_request: isr_request.as_ref(),
+                requested: self.requested_elections.remove(&at),
                 dropped: &dropped,
                 awaited: Some(&self.recovery.pending),
                 target: target.as_deref(),
-                fullest: fullest.as_ref(),
+                verdict: verdict.as_ref(),
             };
-            let next = settled(record, at, &topic.settings, &self.brokers, &causes);
+            let next = next_record(record, at, &topic.settings, &self.brokers, &inputs);
             let lost_tail = has_lost_tail(&next, &topic.settings, self.survey_floor());
-            let doubtful = is_doubtful(&next, at, &self.brokers);
-            if next.leader.is_none() && (topic.settings.unclean || lost_tail || doubtful) {
+            let needs_comparison = has_unverified_candidate(&next, at, &self.brokers);
+            if next.leader.is_none() && (topic.settings.unclean || lost_tail || needs_comparison) {
                 // A replica with a more complete log may return before this deadline.
                 let due = match topic.settings.durability {
                     _ if topic.settings.unclean => self.stepped_at + self.settings.session_ms * MS,
                     // The deadline only triggers a warning, unless a comparison comes first.
-                    _ if doubtful => self.stepped_at + self.grace_ns(),
+                    _ if needs_comparison => self.stepped_at + self.grace_ns(),
                     Durability::Memory => self.stepped_at + self.settings.recovery_wait_ms * MS,
                     // Synced records are never given up because a replica is missing.
                     Durability::Sync => u64::MAX,
@@ -383,9 +383,9 @@ impl Controller {
                 // The next loss of the leader starts a new wait.
                 self.leaderless.remove(&at);
             }
-            if let Some(wrong) = forbidden(record, &next) {
+            if let Some(wrong) = illegal_transition(record, &next) {
                 tracing::error!(topic = %topic.name, index, wrong, ?record, ?next, "illegal partition state transition");
-                self.figures.illegal_transitions += 1;
+                self.metrics.illegal_transitions += 1;
                 change.records.push(record.clone());
                 continue;
             }
@@ -398,7 +398,7 @@ impl Controller {
                     &next,
                     at,
                     &self.brokers,
-                    wish.is_some(),
+                    isr_request.is_some(),
                 ));
                 change.decisions.push((at, decision));
             }
@@ -412,12 +412,12 @@ impl Controller {
 
     /// Runs the actions whose chunks are committed.
     pub(super) fn finish_waiters(&mut self, out: &mut Outbox) {
-        if !self.settled || self.stepped_at < self.paused_until {
+        if !self.has_taken_over || self.stepped_at < self.paused_until {
             return;
         }
         let waiters = std::mem::take(&mut self.waiters);
         let busy = |chunk: &ChunkId| {
-            self.dirty.contains(chunk) || self.writes.has(*chunk) || self.is_surveyed(*chunk)
+            self.dirty.contains(chunk) || self.writes.is_writing(*chunk) || self.is_surveyed(*chunk)
         };
         // The record of a broker's previous incarnation may be in flight.
         let written = |waiter: &Waiter| {
@@ -431,20 +431,20 @@ impl Controller {
         self.waiters = waiting;
         for waiter in done {
             match waiter.then {
-                Then::Admit { node } => self.write_broker(node, out),
-                Then::Elected {
+                WaiterAction::Admit { node } => self.write_broker(node, out),
+                WaiterAction::Elected {
                     call,
                     kind,
                     partitions,
                 } => {
                     let results = partitions.iter().map(|at| self.election_result(kind, *at));
-                    answer(call, Response::Elect(results.collect()), out);
+                    respond(call, Response::Elect(results.collect()), out);
                 }
-                Then::Moved { call, partitions } => {
+                WaiterAction::Moved { call, partitions } => {
                     // The topic may have been deleted meanwhile.
-                    let there = partitions.iter().all(|at| self.record(*at).is_some());
+                    let exists = partitions.iter().all(|at| self.record(*at).is_some());
                     let gone = || Response::Refused(Refusal::of(WireError::UnknownTopicOrPartition));
-                    answer(call, if there { Response::Reassign } else { gone() }, out);
+                    respond(call, if exists { Response::Reassign } else { gone() }, out);
                 }
             }
         }
@@ -496,28 +496,28 @@ impl Controller {
         };
         let version = match result {
             Ok(Commit::Applied(version)) => {
-                self.latest = self.latest.max(version);
+                self.latest_revision = self.latest_revision.max(version);
                 version
             }
             Ok(Commit::Conflict { key }) => {
                 return self.resign(format!("conflicting write to metadata record '{key}'"), out);
             }
-            Err(error @ MetadataError::Full) => return self.put_off(now, write, &error, out),
+            Err(error @ MetadataError::Full) => return self.on_store_full(now, write, &error, out),
             Err(error) => return self.resign(error.to_string(), out),
         };
         match write {
             Write::Chunks(changes) => {
                 for change in changes {
                     self.writes.release(change.chunk);
-                    self.take_records(change, version);
+                    self.apply_records(change, version);
                 }
             }
-            Write::Buried(id) => self.on_buried(id),
+            Write::TombstoneRemoved(id) => self.on_tombstone_removed(id),
             Write::Broker { node, generation } => self.admit(node, generation, version),
             Write::Step(job) => self.on_step(*job, version, out),
             Write::Sweep => {}
             Write::Lineage(orphans) => {
-                self.lineage.stored();
+                self.lineage.mark_stored();
                 self.writes.sweep(orphans.into_iter(), out);
             }
             Write::Reconcile => {}
@@ -525,7 +525,7 @@ impl Controller {
     }
 
     /// Handles a write that a full store rejected. Nothing was changed; required writes are retried later.
-    fn put_off(&mut self, now: Now, write: Write, error: &MetadataError, out: &mut Outbox) {
+    fn on_store_full(&mut self, now: Now, write: Write, error: &MetadataError, out: &mut Outbox) {
         tracing::error!(%error, "the controller cannot write its decisions");
         self.paused_until = now.mono + PAUSE_NS;
         match write {
@@ -538,9 +538,9 @@ impl Controller {
                 self.refuse_waiters(&chunks, error, out);
                 self.dirty.extend(chunks);
             }
-            Write::Buried(id) => self.put_off_burial(id),
+            Write::TombstoneRemoved(id) => self.retry_tombstone_removal(id),
             Write::Broker { node, .. } => self.waiters.push(Waiter::admission(node, BTreeSet::new())),
-            Write::Step(job) => self.give_up(*job, error, out),
+            Write::Step(job) => self.abort_job(*job, error, out),
             // The next controller repeats the cleanup.
             Write::Sweep => {}
             Write::Lineage(_) | Write::Reconcile => self.resign(error.to_string(), out),
@@ -552,21 +552,21 @@ impl Controller {
     /// recomputed.
     fn refuse_waiters(&mut self, chunks: &BTreeSet<ChunkId>, error: &MetadataError, out: &mut Outbox) {
         let waits =
-            |waiter: &Waiter| matches!(waiter.then, Then::Admit { .. }) || waiter.chunks.is_disjoint(chunks);
+            |waiter: &Waiter| matches!(waiter.then, WaiterAction::Admit { .. }) || waiter.chunks.is_disjoint(chunks);
         let (waiting, refused) = std::mem::take(&mut self.waiters).into_iter().partition(waits);
         self.waiters = waiting;
         for waiter in refused {
-            let (Then::Elected { call, partitions, .. } | Then::Moved { call, partitions }) = waiter.then
+            let (WaiterAction::Elected { call, partitions, .. } | WaiterAction::Moved { call, partitions }) = waiter.then
             else {
                 continue;
             };
             for at in &partitions {
                 self.moves.remove(at);
-                self.wanted.remove(at);
+                self.requested_elections.remove(at);
                 self.surveys.remove(at);
             }
             let refusal = Refusal::because(WireError::StorageError, error.to_string());
-            answer(call, Response::Refused(refusal), out);
+            respond(call, Response::Refused(refusal), out);
         }
     }
 
@@ -581,26 +581,26 @@ impl Controller {
         {
             self.brokers.admit(node, version);
             self.defaults.warn_of_differences();
-            self.came_back(node);
+            self.on_broker_changed(node);
         } else {
             // A newer incarnation has arrived. Its own record will overwrite this one.
-            self.brokers.recorded(node, version);
+            self.brokers.set_version(node, version);
         }
     }
 
     /// Applies committed partition records.
-    fn take_records(&mut self, change: Change, version: Version) {
+    fn apply_records(&mut self, change: Change, version: Version) {
         let (id, chunk) = change.chunk;
-        let Some(held) = self.topics.get_mut(&id) else {
+        let Some(stored) = self.topics.get_mut(&id) else {
             return;
         };
-        held.chunks[chunk as usize] = version;
+        stored.chunks[chunk as usize] = version;
         self.decisions.extend(change.decisions);
         for occasion in change.elections {
-            self.figures.elections[occasion as usize] += 1;
+            self.metrics.elections[occasion as usize] += 1;
         }
         for (index, record) in (chunk * CHUNK..).zip(change.records) {
-            let Some(old) = held.topic.partitions.get_mut(index as usize) else {
+            let Some(old) = stored.topic.partitions.get_mut(index as usize) else {
                 break;
             };
             if *old == record {
@@ -613,28 +613,28 @@ impl Controller {
                 // A replica that joined the ISR is verified. One that is no candidate needs no mark: it must catch up
                 // first.
                 if joined || !(in_sync || record.eligible.contains(node)) {
-                    self.brokers.trust(*node, at);
+                    self.brokers.mark_verified(*node, at);
                 }
             }
             if old.leader_epoch != record.leader_epoch {
-                self.brokers.led_anew(at);
-                tell_election(&held.topic.name, index, &record);
+                self.brokers.on_new_epoch(at);
+                log_election(&stored.topic.name, index, &record);
             }
-            self.balance.saw(self.stepped_at, at, &record);
+            self.balance.track(self.stepped_at, at, &record);
             *old = record;
             self.changes.note(Item::Partition(at));
         }
     }
 
     /// Removes the tombstones and remaining chunks of deletions that all brokers have completed.
-    pub(super) fn bury(&mut self, out: &mut Outbox) {
+    pub(super) fn remove_tombstones(&mut self, out: &mut Outbox) {
         if self.stepped_at < self.paused_until {
             return;
         }
-        let flying = &self.writes.flying;
+        let busy_chunks = &self.writes.busy_chunks;
         let ready = self.deletions.iter_mut().filter_map(|(id, deletion)| {
-            let idle = flying.range((*id, 0)..=(*id, u32::MAX)).next().is_none();
-            (idle && deletion.is_done() && deletion.begin_burial()).then_some((*id, deletion.partitions))
+            let idle = busy_chunks.range((*id, 0)..=(*id, u32::MAX)).next().is_none();
+            (idle && deletion.is_done() && deletion.begin_tombstone_removal()).then_some((*id, deletion.partitions))
         });
         let ready: Vec<(TopicId, u32)> = ready.collect();
         for (id, partitions) in ready {
@@ -642,13 +642,13 @@ impl Controller {
             self.writes.sweep(chunks, out);
             let mut last = Transaction::default();
             last.remove(tombstone_key(id));
-            self.writes.commit(last, Write::Buried(id), out);
+            self.writes.commit(last, Write::TombstoneRemoved(id), out);
         }
     }
 }
 
 /// Describes a transition that the state machines forbid, which would be a controller bug.
-fn forbidden(record: &PartitionRecord, next: &PartitionRecord) -> Option<String> {
+fn illegal_transition(record: &PartitionRecord, next: &PartitionRecord) -> Option<String> {
     if record == next {
         return None;
     }
@@ -664,7 +664,7 @@ fn forbidden(record: &PartitionRecord, next: &PartitionRecord) -> Option<String>
     })
 }
 
-fn tell_election(topic: &str, index: u32, record: &PartitionRecord) {
+fn log_election(topic: &str, index: u32, record: &PartitionRecord) {
     match record.leader {
         Some(leader) if record.unclean => {
             tracing::warn!(
@@ -695,14 +695,14 @@ mod tests {
         let mut commit = |count: u64| {
             let first = writes.next + 1;
             (0..count).for_each(|_| writes.commit(Transaction::default(), Write::Sweep, &mut Outbox::new()));
-            writes.belong_together(first, 0);
-            assert!(!writes.is_halfway(1), "nothing of it is done");
+            writes.group_writes(first, 0);
+            assert!(!writes.is_group_incomplete(1), "nothing of it is done");
         };
         commit(1);
         commit(3);
         let mut done = |number| {
             writes.take(1, number).expect("it is under way");
-            [1, TOGETHER_NS + 1].map(|now| writes.is_halfway(now))
+            [1, GROUP_WAIT_NS + 1].map(|now| writes.is_group_incomplete(now))
         };
         assert_eq!(done(1), [false, false]);
         assert_eq!(done(3), [true, false]);

@@ -27,7 +27,7 @@ fn a_deletion_that_is_over_is_forgotten() {
     rig.start(2, 2);
     rig.run(3);
     assert_eq!(rig.brokers[&2].deletions, 0);
-    rig.check_all_told();
+    rig.check_metadata_propagated();
 }
 
 /// Node 4 knows the topic but has no replica, so the deletion does not wait for it.
@@ -45,13 +45,13 @@ fn who_could_not_hear_of_a_deletion_lets_go_of_the_topic_later() {
     // The same incarnation returns, before or after its session timed out.
     rig.brokers.get_mut(&4).unwrap().up = true;
     rig.run(2);
-    rig.check_all_told();
+    rig.check_metadata_propagated();
     rig.brokers.get_mut(&4).unwrap().up = false;
     assert!(matches!(rig.answer(delete("t")), Response::DeleteTopic));
     rig.run(70);
     rig.brokers.get_mut(&4).unwrap().up = true;
     rig.run(3);
-    rig.check_all_told();
+    rig.check_metadata_propagated();
     assert_eq!(rig.controller.topics().count(), 0);
 }
 
@@ -126,5 +126,5 @@ fn a_broker_that_lost_the_full_update_after_a_deletion_gets_it_again() {
     rig.brokers.get_mut(&3).unwrap().deaf = false;
     rig.create_on("t", &[&[1, 2]]);
     rig.run(3);
-    rig.check_all_told();
+    rig.check_metadata_propagated();
 }

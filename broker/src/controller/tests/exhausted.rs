@@ -13,8 +13,8 @@ fn cluster() -> (Rig, TopicId) {
 }
 
 fn set_full(rig: &mut Rig, nodes: &[u32]) {
-    for (node, mind) in &mut rig.brokers {
-        mind.exhausted = nodes.contains(node);
+    for (node, fake) in &mut rig.brokers {
+        fake.exhausted = nodes.contains(node);
     }
     rig.run(3);
 }

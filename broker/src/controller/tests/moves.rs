@@ -33,7 +33,7 @@ fn told_factor(rig: &Rig, id: TopicId) -> u16 {
     let mut factors = rig
         .brokers
         .values()
-        .map(|mind| mind.topics[&id].replication_factor());
+        .map(|fake| fake.topics[&id].replication_factor());
     let factor = factors.next().unwrap();
     assert!(factors.all(|other| other == factor));
     factor
@@ -74,7 +74,7 @@ fn a_topic_has_as_many_copies_as_its_partitions() {
     rig.take_over();
     rig.run(4);
     check_refused(&mut rig, set_minimum(3), WireError::InvalidConfig);
-    rig.check_all_told();
+    rig.check_metadata_propagated();
 }
 
 #[test]
@@ -120,17 +120,17 @@ fn a_full_store_does_not_forget_which_copies_were_deleted() {
     let id = rig.create_on("t", &[&[1, 2, 3]]);
     check_done(&mut rig, reassign(0, &[1, 2, 4]));
     rig.brokers.get_mut(&3).unwrap().up = false;
-    rig.wish(id, &[(1, 0), (2, 0), (3, 0), (4, 0)]);
+    rig.request_isr(id, &[(1, 0), (2, 0), (3, 0), (4, 0)]);
     assert_eq!(rig.record(id, 0).dropping, [3]);
     rig.brokers.get_mut(&3).unwrap().up = true;
-    rig.speak(3);
+    rig.send_heartbeat(3);
     rig.full = true;
     rig.run(3);
     assert_eq!(rig.record(id, 0).dropping, [3], "nothing can be written");
     rig.full = false;
     rig.run(50);
     assert!(rig.record(id, 0).dropping.is_empty());
-    rig.check_all_told();
+    rig.check_metadata_propagated();
 }
 
 /// Node 4 has the longest log, but is reassigned away during the comparison and must not lead.
@@ -140,7 +140,7 @@ fn who_is_no_replica_any_more_is_not_elected() {
     let id = rig.create_on("t", &[&[1, 2, 3]]);
     check_done(&mut rig, set_minimum(1));
     check_done(&mut rig, reassign(0, &[4, 2, 3]));
-    rig.wish(id, &[(1, 0)]);
+    rig.request_isr(id, &[(1, 0)]);
     rig.kill(1);
     rig.run(2);
     assert_eq!(rig.record(id, 0).leader, None);

@@ -14,7 +14,7 @@ use crate::native::{
 
 /// A simulated broker: what it has received and what it will report.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Mind {
+pub(super) struct FakeBroker {
     pub(super) generation: u64,
     pub(super) disk: u8,
     pub(super) port: u16,
@@ -58,7 +58,7 @@ pub(super) struct Rig {
     pub(super) now: Now,
     pub(super) controller: Controller,
     pub(super) store: Memory,
-    pub(super) brokers: BTreeMap<u32, Mind>,
+    pub(super) brokers: BTreeMap<u32, FakeBroker>,
     pub(super) keepers: BTreeMap<u32, Keeper>,
     pub(super) answers: BTreeMap<u64, Response<BufSlice>>,
     pub(super) resigned: Option<String>,
@@ -115,40 +115,40 @@ impl Rig {
 
     /// Starts a new incarnation of a broker on this disk.
     pub(super) fn start(&mut self, node: u32, disk: u8) {
-        if let Some(mind) = self.brokers.get(&node).filter(|mind| !mind.mute) {
+        if let Some(fake) = self.brokers.get(&node).filter(|fake| !fake.mute) {
             // The previous process closes its connection; the probe finds the new one listening.
-            let generation = mind.generation;
+            let generation = fake.generation;
             self.step(Event::Hung { node, generation });
         }
-        let mind = self.brokers.entry(node).or_default();
-        let mut lives = std::mem::take(&mut mind.lives);
-        if mind.disk != disk {
+        let fake = self.brokers.entry(node).or_default();
+        let mut lives = std::mem::take(&mut fake.lives);
+        if fake.disk != disk {
             lives.clear();
         }
-        lives.push(mind.generation + 1);
-        *mind = Mind {
+        lives.push(fake.generation + 1);
+        *fake = FakeBroker {
             lives,
-            generation: mind.generation + 1,
+            generation: fake.generation + 1,
             disk,
             up: true,
-            end: mind.end,
-            followed: mind.followed,
-            ..Mind::default()
+            end: fake.end,
+            followed: fake.followed,
+            ..FakeBroker::default()
         };
     }
 
     /// A broker's process ends, and its connections with it.
     pub(super) fn kill(&mut self, node: u32) {
-        let mind = self.brokers.get_mut(&node).unwrap();
-        mind.up = false;
-        let generation = mind.generation;
+        let fake = self.brokers.get_mut(&node).unwrap();
+        fake.up = false;
+        let generation = fake.generation;
         self.step(Event::Hung { node, generation });
     }
 
     /// A broker's host fails silently.
     pub(super) fn vanish(&mut self, node: u32) {
-        let mind = self.brokers.get_mut(&node).unwrap();
-        (mind.up, mind.mute) = (false, true);
+        let fake = self.brokers.get_mut(&node).unwrap();
+        (fake.up, fake.mute) = (false, true);
     }
 
     /// Another controller takes over; returns the previous one.
@@ -232,8 +232,8 @@ impl Rig {
                 Effect::Commit { write, transaction } => self.commits.push((write, transaction)),
                 Effect::Probe { broker } => {
                     let (node, generation) = (broker.node.0, broker.generation);
-                    let mind = &self.brokers[&node];
-                    if !mind.mute && (!mind.up || mind.generation != generation) {
+                    let fake = &self.brokers[&node];
+                    if !fake.mute && (!fake.up || fake.generation != generation) {
                         self.step(Event::Refused { node, generation });
                     }
                 }
@@ -243,23 +243,23 @@ impl Rig {
     }
 
     fn hear(&mut self, node: u32, mut answer: SessionAnswer) {
-        let mind = self.brokers.get_mut(&node).unwrap();
-        if !mind.up || mind.deaf || answer.controller_epoch == ControllerEpoch(0) {
+        let fake = self.brokers.get_mut(&node).unwrap();
+        if !fake.up || fake.deaf || answer.controller_epoch == ControllerEpoch(0) {
             return;
         }
         if let Some(Keeper { records, copy, .. }) = self.keepers.get_mut(&node) {
             if let Some(update) = records.take(answer.clone(), &TopicSettings::default()) {
                 copy.save(&mut Memory::default(), records, &update).unwrap();
             }
-            mind.followed = answer.controller_epoch;
+            fake.followed = answer.controller_epoch;
             crate::metadata::stamp::Notice::take(&mut answer.gone);
         }
         if answer.anew {
-            mind.topics.clear();
+            fake.topics.clear();
         }
-        (mind.epoch, mind.known) = (answer.controller_epoch, answer.revision);
+        (fake.epoch, fake.known) = (answer.controller_epoch, answer.revision);
         for state in answer.topics {
-            let known = mind.topics.get(&state.id).cloned();
+            let known = fake.topics.get(&state.id).cloned();
             let topic = state.into_topic(known.as_ref(), &TopicSettings::default());
             let moved = (0u32..)
                 .zip(&topic.partitions)
@@ -267,26 +267,26 @@ impl Rig {
             let partitions: Vec<u32> = moved.map(|(index, _)| index).collect();
             if !partitions.is_empty() {
                 let topic = topic.id;
-                mind.dropped.push(PartitionsDropped { topic, partitions });
+                fake.dropped.push(PartitionsDropped { topic, partitions });
             }
-            mind.topics.insert(topic.id, topic);
+            fake.topics.insert(topic.id, topic);
         }
-        mind.deletions += answer.gone.len();
+        fake.deletions += answer.gone.len();
         for gone in answer.gone {
-            mind.topics.remove(&gone.id);
+            fake.topics.remove(&gone.id);
             let (topic, partitions) = (gone.id, Vec::new());
-            mind.dropped.push(PartitionsDropped { topic, partitions });
+            fake.dropped.push(PartitionsDropped { topic, partitions });
         }
         if let Some((_, start)) = history::demanded_starts(&answer.asked).next() {
-            mind.start = Some(start.0);
+            fake.start = Some(start.0);
         }
         for partition in answer.asked {
-            let head = mind
+            let head = fake
                 .start
                 .into_iter()
                 .flat_map(|start| [(None, start), (None, 1)]);
-            let ends = head.chain([(Some(ringfence_engine::types::LeaderEpoch(1)), mind.end)]);
-            mind.ends.extend(ends.map(|(epoch, end)| ReplicaEnd {
+            let ends = head.chain([(Some(ringfence_engine::types::LeaderEpoch(1)), fake.end)]);
+            fake.ends.extend(ends.map(|(epoch, end)| ReplicaEnd {
                 partition,
                 epoch,
                 end: ringfence_engine::types::Offset(end),
@@ -301,52 +301,52 @@ impl Rig {
             let up: Vec<u32> = self
                 .brokers
                 .iter()
-                .filter(|(_, mind)| mind.up)
+                .filter(|(_, fake)| fake.up)
                 .map(|(node, _)| *node)
                 .collect();
             for node in up {
-                self.speak(node);
+                self.send_heartbeat(node);
             }
             self.step(Event::Tick);
             self.commit_all();
         }
     }
 
-    pub(super) fn speak(&mut self, node: u32) {
-        let mind = self.brokers.get_mut(&node).unwrap();
+    pub(super) fn send_heartbeat(&mut self, node: u32) {
+        let fake = self.brokers.get_mut(&node).unwrap();
         let mut request = SessionRequest {
             broker: BrokerInfo {
                 node: NodeId(node),
-                generation: mind.generation,
+                generation: fake.generation,
                 host: "h".into(),
-                port: mind.port,
+                port: fake.port,
                 shards: 1,
                 kafka_host: String::new(),
                 kafka_port: 0,
                 rack: String::new(),
             },
-            disk: DiskId([mind.disk; 16]),
-            followed: mind.followed,
+            disk: DiskId([fake.disk; 16]),
+            followed: fake.followed,
             seen: 0,
-            controller_epoch: mind.epoch,
-            known: mind.known,
+            controller_epoch: fake.epoch,
+            known: fake.known,
             max_wait_ms: 500,
-            leaving: mind.leaving,
-            fenced: mind
+            leaving: fake.leaving,
+            fenced: fake
                 .fenced
                 .then_some(ringfence_engine::types::ShardId(0))
                 .into_iter()
                 .chain(
-                    mind.exhausted
+                    fake.exhausted
                         .then_some(crate::controller::exhaustion::marked(Default::default())),
                 )
                 .collect(),
-            suspect: mind.suspect.clone(),
-            rebooted: mind.rebooted,
-            lives: mind.lives.clone(),
-            wanted: std::mem::take(&mut mind.wanted),
-            dropped: std::mem::take(&mut mind.dropped),
-            ends: std::mem::take(&mut mind.ends),
+            suspect: fake.suspect.clone(),
+            rebooted: fake.rebooted,
+            lives: fake.lives.clone(),
+            wanted: std::mem::take(&mut fake.wanted),
+            dropped: std::mem::take(&mut fake.dropped),
+            ends: std::mem::take(&mut fake.ends),
         };
         if let Some(keeper) = self.keepers.get_mut(&node) {
             keeper
@@ -386,7 +386,7 @@ impl Rig {
     }
 
     /// The leader of a topic's first partition requests an ISR change.
-    pub(super) fn wish(&mut self, topic: TopicId, isr: &[(u32, u64)]) {
+    pub(super) fn request_isr(&mut self, topic: TopicId, isr: &[(u32, u64)]) {
         self.want(topic, 0, isr);
         self.run(2);
     }
@@ -428,9 +428,9 @@ impl Rig {
     }
 
     /// Checks that every live broker has the store's metadata.
-    pub(super) fn check_all_told(&self) {
-        for (node, mind) in self.brokers.iter().filter(|(_, mind)| mind.up) {
-            let told: Vec<Topic> = mind.topics.values().cloned().collect();
+    pub(super) fn check_metadata_propagated(&self) {
+        for (node, fake) in self.brokers.iter().filter(|(_, fake)| fake.up) {
+            let told: Vec<Topic> = fake.topics.values().cloned().collect();
             let mut true_ones: Vec<Topic> = self.controller.topics().cloned().collect();
             // These brokers report no profile, so they are told no goal.
             true_ones.iter_mut().for_each(|topic| topic.config.goal = None);

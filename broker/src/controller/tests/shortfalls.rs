@@ -24,7 +24,7 @@ fn converge(rig: &mut Rig) {
         let topics: Vec<TopicId> = rig.controller.topics().map(|topic| topic.id).collect();
         topics.into_iter().for_each(|id| rig.catch_up(id));
     }
-    rig.check_all_told();
+    rig.check_metadata_propagated();
 }
 
 fn one_broker() -> Rig {

@@ -25,8 +25,8 @@ fn killed_in_turn(min_isr: u32) -> (Rig, TopicId) {
 /// Starts a broker with `end` records and no clean shutdown.
 fn recover(rig: &mut Rig, node: u32, end: u64) {
     rig.start(node, node as u8);
-    let mind = rig.brokers.get_mut(&node).unwrap();
-    (mind.rebooted, mind.end) = (true, end);
+    let fake = rig.brokers.get_mut(&node).unwrap();
+    (fake.rebooted, fake.end) = (true, end);
 }
 
 /// The leader after some rounds, and whether its election was unclean.
@@ -122,7 +122,7 @@ fn an_election_in_flight_does_not_verify_the_next_incarnation() {
     let (mut rig, id) = cluster(2);
     rig.kill(1);
     recover(&mut rig, 2, 0);
-    rig.speak(2);
+    rig.send_heartbeat(2);
     assert_eq!(leader_after(&mut rig, id, 3), Some((3, false)));
 }
 
@@ -137,7 +137,7 @@ fn a_clone_does_not_displace_the_running_original() {
         // A copy from before the original's start reaches the same generation.
         clone.lives.retain(|_| starts > 0);
         clone.lives.push(99);
-        rig.speak(1);
+        rig.send_heartbeat(1);
         let response = rig.answers.pop_last();
         assert!(
             matches!(&response, Some((_, Response::Refused(refusal))) if refusal.error == Some(WireError::DuplicateBrokerRegistration)),
@@ -155,8 +155,8 @@ fn a_reused_boot_generation_gets_a_new_leader_epoch() {
     let before = rig.record(id, 0);
     rig.kill(2);
     rig.start(2, 2);
-    let mind = rig.brokers.get_mut(&2).unwrap();
-    (mind.generation, mind.lives) = (1, vec![99]);
+    let fake = rig.brokers.get_mut(&2).unwrap();
+    (fake.generation, fake.lives) = (1, vec![99]);
     rig.run(5);
     let after = rig.record(id, 0);
     assert_eq!(

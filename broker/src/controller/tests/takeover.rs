@@ -73,7 +73,7 @@ const STORIES: [Story; 9] = [
             rig.ask(reassign(0, &[4, 2, 3]));
             rig.run(2);
             // The added replica is complete, so it is removed only once the others have caught up.
-            rig.wish(id, &[(1, 0), (4, 0)]);
+            rig.request_isr(id, &[(1, 0), (4, 0)]);
             rig.ask(reassign(0, &[]));
             rig.run(2);
             rig.catch_up(id);
@@ -109,7 +109,7 @@ const STORIES: [Story; 9] = [
     Story {
         name: "unclean election",
         begin: |rig, id| {
-            rig.wish(id, &[(1, 0)]);
+            rig.request_isr(id, &[(1, 0)]);
             rig.kill(1);
             rig.run(2);
             rig.ask(elect(ElectionKind::Unclean));
@@ -143,7 +143,7 @@ fn tell(story: &Story, commits: usize, last_is_lost: bool) -> bool {
         "{} after {commits} commits, the last one lost: {last_is_lost}",
         story.name
     );
-    rig.check_all_told();
+    rig.check_metadata_propagated();
     assert_eq!(rig.resigned, None, "{context}");
     assert_eq!(rig.controller.figures().illegal_transitions, 0, "{context}");
     for record in rig.controller.topics().flat_map(|topic| &topic.partitions) {
@@ -200,7 +200,7 @@ fn a_host_that_is_gone_for_good_holds_up_no_controller() {
     rig.run(2);
     rig.catch_up(id);
     assert_eq!(rig.record(id, 0).isr, [2, 4]);
-    rig.check_all_told();
+    rig.check_metadata_propagated();
 }
 
 /// The records name it as a leader or ISR member, and it may only be slow.
@@ -227,10 +227,10 @@ fn a_new_controller_speaks_when_the_dead_are_replaced_or_the_store_is_slow() {
         rig.brokers.get_mut(&1).unwrap().up = false;
         rig.take_over();
         let known = |rig: &Rig| {
-            let mind = &rig.brokers[&2];
-            (mind.epoch == rig.controller.epoch()).then(|| mind.topics[&id].partitions[0].leader)
+            let fake = &rig.brokers[&2];
+            (fake.epoch == rig.controller.epoch()).then(|| fake.topics[&id].partitions[0].leader)
         };
-        [2, 3].into_iter().for_each(|node| rig.speak(node));
+        [2, 3].into_iter().for_each(|node| rig.send_heartbeat(node));
         assert!(rig.controller.is_settled());
         assert_eq!(known(&rig), None);
         if slow {
@@ -251,7 +251,7 @@ fn a_store_that_goes_back_within_a_term_is_not_believed() {
     let backup = rig.store.clone();
     let old = rig.record(id, 0);
     // Since the backup, one replica has led and accepted records alone.
-    rig.wish(id, &[(3, 0)]);
+    rig.request_isr(id, &[(3, 0)]);
     for node in [1, 2] {
         rig.kill(node);
         rig.start(node, node as u8);
@@ -337,9 +337,9 @@ fn a_new_controller_waits_for_all_who_lost_their_power() {
     rig.take_over();
     for node in 1..=4 {
         rig.start(node, node as u8);
-        let mind = rig.brokers.get_mut(&node).unwrap();
-        (mind.rebooted, mind.end) = (true, if node == 3 { 8 } else { 9 });
-        rig.speak(node);
+        let fake = rig.brokers.get_mut(&node).unwrap();
+        (fake.rebooted, fake.end) = (true, if node == 3 { 8 } else { 9 });
+        rig.send_heartbeat(node);
     }
     while rig.record(id, 0).leader.is_some() {
         rig.run(1);
@@ -365,7 +365,7 @@ fn slow_loading_does_not_use_up_the_brokers_time() {
     let before = rig.record(id, 0);
     rig.take_over();
     rig.now.mono += 2 * rig.settings.session_ms * MS;
-    rig.controller.listens_from(rig.now);
+    rig.controller.start_timeouts(rig.now);
     rig.run(3);
     assert!(rig.controller.is_settled());
     assert_eq!(rig.controller.figures().lost_brokers, 0);
@@ -384,5 +384,5 @@ fn a_failover_of_many_topics_is_decided_over_several_steps() {
     assert!(rig.controller.writes.is_burst());
     rig.run(3);
     assert!(leads_nothing(&rig, 1));
-    rig.check_all_told();
+    rig.check_metadata_propagated();
 }

@@ -23,7 +23,7 @@ fn refusal(answer: Response<BufSlice>) -> Refusal {
 #[track_caller]
 fn refused(rig: &mut Rig, node: u32) -> Option<WireError> {
     rig.answers.clear();
-    rig.speak(node);
+    rig.send_heartbeat(node);
     let answers = std::mem::take(&mut rig.answers);
     let (_, answer) = answers.into_iter().next().expect("an answer at once");
     refusal(answer).error
@@ -81,7 +81,7 @@ fn a_broker_that_is_gone_for_good_is_forgotten_with_all_that_it_had_to_do() {
     rig.start(3, 3);
     rig.run(3);
     assert_eq!(rig.controller.live().count(), 3);
-    rig.check_all_told();
+    rig.check_metadata_propagated();
 }
 
 /// The next controller reads the tombstone, which still lists the forgotten broker.

@@ -12,7 +12,7 @@ use ringfence_engine::error::{CommandError, FenceReason};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId, TopicId};
 
-use super::Asker;
+use super::RequestOrigin;
 use crate::config::TopicConfig;
 use crate::config::describe::Describer;
 use crate::config::goal::{Factors, warn_of_shortfall};
@@ -44,23 +44,23 @@ enum Job {
     Records,
     /// Respond to a request.
     Answer {
-        asker: Asker,
+        origin: RequestOrigin,
         response: Box<Response<BufSlice>>,
     },
     /// Remove a deleted topic's tombstone, then respond to the request, if any.
-    Drop { topic: TopicId, asker: Option<Asker> },
+    Drop { topic: TopicId, origin: Option<RequestOrigin> },
     /// Report these deleted replicas to the controller.
     Clear(PartitionsDropped),
     /// Assemble the cluster report.
     Report {
-        asker: Asker,
+        origin: RequestOrigin,
         shards: Vec<ShardStanding>,
         partitions: Vec<PartitionStanding>,
     },
 }
 
 #[derive(Debug)]
-struct Open {
+struct PendingJob {
     /// Shards that have not completed the command.
     left: usize,
     failed: Vec<(PartitionId, CommandError)>,
@@ -69,7 +69,7 @@ struct Open {
 
 /// The admin service's state.
 #[derive(Debug)]
-pub(super) struct Desk<S> {
+pub(super) struct AdminService<S> {
     /// The local metadata. It has the topics on a single node; in a cluster, only this broker's own records.
     catalog: Catalog<S>,
     /// The metadata from the controller; `None` on a single node.
@@ -87,31 +87,31 @@ pub(super) struct Desk<S> {
     dropped: Vec<PartitionsDropped>,
     suspects: Suspects,
     /// All local replicas are verified, and that is stored.
-    is_settled: bool,
+    is_verified: bool,
     /// Chosen when the first block is needed.
     producer_ids: Option<ProducerIds>,
     /// Topic creations whose response waits until the local shards serve the topic.
-    made: Vec<(Asker, TopicCreated)>,
+    created: Vec<(RequestOrigin, TopicCreated)>,
     node: NodeInfo,
     epoch: LeaderEpoch,
     default_partitions: u32,
-    open: HashMap<u64, Open>,
+    open: HashMap<u64, PendingJob>,
     next_token: u64,
     fenced: BTreeSet<ShardId>,
     serving: bool,
 }
 
 /// Control commands for the shards, in order.
-pub(super) type Orders = Vec<(ShardId, Order)>;
+pub(super) type Commands = Vec<(ShardId, Order)>;
 
-impl<S: MetadataStore> Desk<S> {
+impl<S: MetadataStore> AdminService<S> {
     pub(super) fn new(
         catalog: Catalog<S>,
         node: NodeInfo,
         epoch: LeaderEpoch,
         default_partitions: u32,
-    ) -> Desk<S> {
-        Desk {
+    ) -> AdminService<S> {
+        AdminService {
             catalog,
             records: None,
             joined: false,
@@ -121,9 +121,9 @@ impl<S: MetadataStore> Desk<S> {
             blockers: Vec::new(),
             dropped: Vec::new(),
             suspects: Suspects::default(),
-            is_settled: false,
+            is_verified: false,
             producer_ids: None,
-            made: Vec::new(),
+            created: Vec::new(),
             node,
             epoch,
             default_partitions,
@@ -146,7 +146,7 @@ impl<S: MetadataStore> Desk<S> {
     /// Opens a job that every shard takes part in.
     fn open(&mut self, job: Job) -> u64 {
         self.next_token += 1;
-        let open = Open {
+        let open = PendingJob {
             left: usize::from(self.node.shards),
             failed: Vec::new(),
             job,
@@ -159,7 +159,7 @@ impl<S: MetadataStore> Desk<S> {
     ///
     /// # Errors
     /// When the metadata cannot be read.
-    pub(super) fn start(&mut self, orders: &mut Orders) -> Result<(), MetadataError> {
+    pub(super) fn start(&mut self, commands: &mut Commands) -> Result<(), MetadataError> {
         let topics = self.catalog.topics()?;
         let tombstones = self.catalog.tombstones()?;
         tracing::info!(
@@ -167,31 +167,31 @@ impl<S: MetadataStore> Desk<S> {
             deletions = tombstones.len(),
             "metadata read"
         );
-        self.order_topics(Job::Start, topics, orders);
+        self.send_topics(Job::Start, topics, commands);
         for (topic, tombstone) in tombstones {
-            self.order_drop(
-                Job::Drop { topic, asker: None },
+            self.send_drop(
+                Job::Drop { topic, origin: None },
                 topic,
                 (0..tombstone.partitions).collect(),
-                orders,
+                commands,
             );
         }
         Ok(())
     }
 
-    fn order_topics(&mut self, job: Job, topics: Vec<Arc<Topic>>, orders: &mut Orders) {
+    fn send_topics(&mut self, job: Job, topics: Vec<Arc<Topic>>, commands: &mut Commands) {
         let token = self.open(job);
         let epoch = self.epoch;
-        orders.extend(self.shards().map(|shard| {
+        commands.extend(self.shards().map(|shard| {
             let topics = topics.clone();
             (shard, Order::Topics { token, epoch, topics })
         }));
     }
 
-    fn order_drop(&mut self, job: Job, topic: TopicId, partitions: Vec<u32>, orders: &mut Orders) {
+    fn send_drop(&mut self, job: Job, topic: TopicId, partitions: Vec<u32>, commands: &mut Commands) {
         let forget = !matches!(&job, Job::Clear(dropped) if !dropped.partitions.is_empty());
         let token = self.open(job);
-        orders.extend(self.shards().map(|shard| {
+        commands.extend(self.shards().map(|shard| {
             let order = Order::Drop {
                 token,
                 topic,
@@ -228,7 +228,7 @@ impl<S: MetadataStore> Desk<S> {
 
     /// Whether the cluster has verified every replica here since the start.
     pub(super) fn is_verified(&self) -> bool {
-        self.is_settled
+        self.is_verified
     }
 
     /// Records that every shard has stopped.
@@ -248,14 +248,14 @@ impl<S: MetadataStore> Desk<S> {
     pub(super) fn on_records(
         &mut self,
         controller: NodeId,
-        mut answer: SessionAnswer,
-        orders: &mut Orders,
+        mut response: SessionAnswer,
+        commands: &mut Commands,
     ) -> Result<(), MetadataError> {
-        let asked = std::mem::take(&mut answer.asked);
-        self.apply_records(controller, answer, orders)?;
+        let asked = std::mem::take(&mut response.asked);
+        self.apply_records(controller, response, commands)?;
         // After the records: a shard reports only on partitions that it knows.
         if !asked.is_empty() {
-            orders.extend(self.shards().map(|shard| (shard, Order::Ends(asked.clone()))));
+            commands.extend(self.shards().map(|shard| (shard, Order::Ends(asked.clone()))));
         }
         Ok(())
     }
@@ -263,20 +263,20 @@ impl<S: MetadataStore> Desk<S> {
     fn apply_records(
         &mut self,
         controller: NodeId,
-        answer: SessionAnswer,
-        orders: &mut Orders,
+        response: SessionAnswer,
+        commands: &mut Commands,
     ) -> Result<(), MetadataError> {
         let Some(records) = &mut self.records else {
             return Ok(());
         };
         // The epoch is durable before the broker obeys it, so that the broker can reveal a restore that loses this
         // controller's term.
-        if answer.controller_epoch > records.epoch() {
-            let (epoch, seen) = (answer.controller_epoch.0, answer.store);
+        if response.controller_epoch > records.epoch() {
+            let (epoch, seen) = (response.controller_epoch.0, response.store);
             self.followed = FollowedRecord { epoch, seen };
             self.catalog.follow(self.followed)?;
         }
-        let Some(update) = records.take(answer, self.catalog.defaults()) else {
+        let Some(update) = records.take(response, self.catalog.defaults()) else {
             return Ok(());
         };
         // A broker whose disk is full must still hand over its partitions.
@@ -287,9 +287,9 @@ impl<S: MetadataStore> Desk<S> {
         {
             tracing::warn!(%error, "cannot update the local copy of the cluster's metadata; retrying with the next change");
         }
-        if !self.is_settled && records.vouch_for(self.node.node.0) {
+        if !self.is_verified && records.vouch_for(self.node.node.0) {
             self.catalog.settle()?;
-            self.is_settled = true;
+            self.is_verified = true;
         }
         let brokers = records.brokers().to_vec();
         let topics = update.topics.len();
@@ -298,7 +298,7 @@ impl<S: MetadataStore> Desk<S> {
             gone = update.gone.len(),
             "metadata update from the controller"
         );
-        orders.extend(self.shards().map(|shard| {
+        commands.extend(self.shards().map(|shard| {
             (
                 shard,
                 Order::Brokers {
@@ -309,38 +309,38 @@ impl<S: MetadataStore> Desk<S> {
         }));
         self.controller = Some(controller);
         if let Some(granted) = update.throttle {
-            orders.extend(self.shards().map(|shard| (shard, Order::Throttle(granted))));
+            commands.extend(self.shards().map(|shard| (shard, Order::Throttle(granted))));
         }
         let me = self.node.node.0;
-        let renewed = self.suspects.begin_anew(me, &update.topics);
-        for PartitionsDropped { topic, partitions } in &renewed {
+        let resyncs = self.suspects.begin_anew(me, &update.topics);
+        for PartitionsDropped { topic, partitions } in &resyncs {
             tracing::warn!(%topic, ?partitions, "resyncing failed replicas from their leaders");
         }
-        let moved = update.moved_away(me).into_iter().chain(renewed);
+        let moved = update.moved_away(me).into_iter().chain(resyncs);
         // Deletions go first: a replica that is resynced must not report its old offset in the new epoch.
         for dropped in moved {
             let (topic, partitions) = (dropped.topic, dropped.partitions.clone());
-            self.order_drop(Job::Clear(dropped), topic, partitions, orders);
+            self.send_drop(Job::Clear(dropped), topic, partitions, commands);
         }
-        self.order_records(update.topics, orders);
+        self.send_records(update.topics, commands);
         for topic in update.forgotten {
             tracing::warn!(%topic, "topic is no longer in the cluster metadata; keeping its files");
             let partitions = Vec::new();
-            self.order_drop(
+            self.send_drop(
                 Job::Clear(PartitionsDropped { topic, partitions }),
                 topic,
                 Vec::new(),
-                orders,
+                commands,
             );
         }
         for gone in update.gone {
             let (topic, partitions) = (gone.id, Vec::new());
             let all = (0..gone.partitions).collect();
-            self.order_drop(
+            self.send_drop(
                 Job::Clear(PartitionsDropped { topic, partitions }),
                 topic,
                 all,
-                orders,
+                commands,
             );
         }
         Ok(())
@@ -352,15 +352,15 @@ impl<S: MetadataStore> Desk<S> {
     }
 
     /// Notes that the session with the controller has ended.
-    pub(super) fn is_alone(&mut self) {
+    pub(super) fn on_session_ended(&mut self) {
         self.controller = None;
     }
 
-    fn order_records(&mut self, topics: Vec<Arc<Topic>>, orders: &mut Orders) {
+    fn send_records(&mut self, topics: Vec<Arc<Topic>>, commands: &mut Commands) {
         let token = self.open(Job::Records);
         // The epochs are in the records.
         let epoch = LeaderEpoch(0);
-        orders.extend(self.shards().map(|shard| {
+        commands.extend(self.shards().map(|shard| {
             let topics = topics.clone();
             (shard, Order::Topics { token, epoch, topics })
         }));
@@ -372,14 +372,14 @@ impl<S: MetadataStore> Desk<S> {
     }
 
     /// Handles replicas whose files have been deleted.
-    fn on_cleared(&mut self, dropped: PartitionsDropped, orders: &mut Orders) {
+    fn on_cleared(&mut self, dropped: PartitionsDropped, commands: &mut Commands) {
         // A partition may have been assigned again during the deletion, so the shards get the topic again.
         let topic = self
             .records
             .as_ref()
             .and_then(|records| records.topic(dropped.topic));
         if let Some(topic) = topic.cloned() {
-            self.order_records(vec![topic], orders);
+            self.send_records(vec![topic], commands);
         }
         self.suspects.dropped(&dropped);
         self.dropped.push(dropped);
@@ -394,25 +394,25 @@ impl<S: MetadataStore> Desk<S> {
 
     /// Relays the controller's response. A client uses a new topic at once, so that response waits until the topic is
     /// served here.
-    pub(super) fn on_answered(&mut self, asker: Asker, response: Response<BufSlice>, orders: &mut Orders) {
+    pub(super) fn on_controller_response(&mut self, origin: RequestOrigin, response: Response<BufSlice>, commands: &mut Commands) {
         match response {
-            Response::CreateTopic(made) if made.id != TopicId::default() => {
-                self.made.push((asker, made));
-                self.answer_made(orders);
+            Response::CreateTopic(created) if created.id != TopicId::default() => {
+                self.created.push((origin, created));
+                self.respond_to_creations(commands);
             }
-            response => answer(asker, response, orders),
+            response => respond(origin, response, commands),
         }
     }
 
-    fn answer_made(&mut self, orders: &mut Orders) {
+    fn respond_to_creations(&mut self, commands: &mut Commands) {
         let busy = self.open.values().any(|open| matches!(open.job, Job::Records));
         let Some(records) = self.records.as_ref().filter(|_| !busy) else {
             return;
         };
-        self.made.retain(|(asker, made)| {
-            let served = records.topic(made.id).is_some();
+        self.created.retain(|(origin, created)| {
+            let served = records.topic(created.id).is_some();
             if served {
-                answer(*asker, Response::CreateTopic(made.clone()), orders);
+                respond(*origin, Response::CreateTopic(created.clone()), commands);
             }
             !served
         });
@@ -452,7 +452,7 @@ impl<S: MetadataStore> Desk<S> {
     }
 
     /// Whether this node has handed over all that it can for a controlled shutdown.
-    pub(super) fn may_go(&self) -> bool {
+    pub(super) fn is_handover_complete(&self) -> bool {
         let records = self.records.as_ref();
         records.is_none_or(|records| records.may_go(self.node.node.0))
     }
@@ -471,20 +471,20 @@ impl<S: MetadataStore> Desk<S> {
     }
 
     /// Handles a shard event. `fresh_id` is a random id for anything that it creates.
-    pub(super) fn on_news(
+    pub(super) fn on_shard_event(
         &mut self,
         shard: ShardId,
         news: News,
         fresh_id: [u8; 16],
         now_ms: i64,
-        orders: &mut Orders,
+        commands: &mut Commands,
     ) {
         match news {
             News::Admin { call, request } => {
-                self.on_request(Asker { shard, call }, *request, TopicId(fresh_id), now_ms, orders);
+                self.on_request(RequestOrigin { shard, call }, *request, TopicId(fresh_id), now_ms, commands);
             }
-            News::Ordered { token, failed } => self.on_ordered(token, failed, orders),
-            News::ProducerIdsWanted => orders.push((shard, self.producer_block(fresh_id))),
+            News::Ordered { token, failed } => self.on_command_done(token, failed, commands),
+            News::ProducerIdsWanted => commands.push((shard, self.producer_block(fresh_id))),
             // A single node has no replication.
             News::Dial { .. } | News::AlterIsr { .. } | News::Ends(_) => {
                 tracing::error!(?news, "unexpected cluster event on a single node");
@@ -493,7 +493,7 @@ impl<S: MetadataStore> Desk<S> {
                 token,
                 shard,
                 partitions,
-            } => self.on_report(token, shard, partitions, orders),
+            } => self.on_report(token, shard, partitions, commands),
             News::Fenced(reason) => self.on_fenced(shard, reason),
             News::Suspect(partitions) => {
                 for at in partitions {
@@ -523,31 +523,31 @@ impl<S: MetadataStore> Desk<S> {
 
     fn on_request(
         &mut self,
-        asker: Asker,
+        origin: RequestOrigin,
         request: Request<BufSlice>,
         fresh_id: TopicId,
         now_ms: i64,
-        orders: &mut Orders,
+        commands: &mut Commands,
     ) {
         let result = match request {
-            Request::CreateTopic(request) => self.create(asker, &request, fresh_id, now_ms, orders),
-            Request::DeleteTopic(request) => self.delete(asker, &request, now_ms, orders),
-            Request::AlterTopic(request) => self.alter(asker, &request, orders),
+            Request::CreateTopic(request) => self.create(origin, &request, fresh_id, now_ms, commands),
+            Request::DeleteTopic(request) => self.delete(origin, &request, now_ms, commands),
+            Request::AlterTopic(request) => self.alter(origin, &request, commands),
             Request::AddPartitions(request) => {
                 let topic = self.catalog.add_partitions(&request);
                 topic.map(|topic| {
                     // With `validate_only` the topic is unchanged, so the command has no effect.
                     let response = Box::new(Response::AddPartitions);
-                    self.order_topics(Job::Answer { asker, response }, vec![topic], orders);
+                    self.send_topics(Job::Answer { origin, response }, vec![topic], commands);
                 })
             }
-            Request::ListTopics => self.list().map(|response| answer(asker, response, orders)),
-            Request::ListDeletions => self.deletions().map(|response| answer(asker, response, orders)),
+            Request::ListTopics => self.list().map(|response| respond(origin, response, commands)),
+            Request::ListDeletions => self.deletions().map(|response| respond(origin, response, commands)),
             Request::DescribeTopic(request) => self
                 .describe(&request.name)
-                .map(|response| answer(asker, response, orders)),
+                .map(|response| respond(origin, response, commands)),
             Request::ClusterInfo => {
-                self.order_report(asker, orders);
+                self.request_report(origin, commands);
                 Ok(())
             }
             other => {
@@ -555,23 +555,23 @@ impl<S: MetadataStore> Desk<S> {
                     WireError::InvalidRequest,
                     format!("{} is not served by the control thread", other.api().name()),
                 );
-                answer(asker, Response::Refused(refusal), orders);
+                respond(origin, Response::Refused(refusal), commands);
                 Ok(())
             }
         };
         if let Err(error) = result {
             tracing::info!(%error, "admin request refused");
-            answer(asker, refused(&error), orders);
+            respond(origin, refused(&error), commands);
         }
     }
 
     fn create(
         &mut self,
-        asker: Asker,
+        origin: RequestOrigin,
         request: &CreateTopic,
         id: TopicId,
         now_ms: i64,
-        orders: &mut Orders,
+        commands: &mut Commands,
     ) -> Result<(), TopicError> {
         let settings = request
             .settings
@@ -595,7 +595,7 @@ impl<S: MetadataStore> Desk<S> {
             config,
         };
         let topic = self.catalog.create(new, now_ms, request.validate_only)?;
-        let made = TopicCreated {
+        let created = TopicCreated {
             id: if request.validate_only {
                 TopicId::default()
             } else {
@@ -605,45 +605,45 @@ impl<S: MetadataStore> Desk<S> {
             replication_factor,
         };
         if request.validate_only {
-            answer(asker, Response::CreateTopic(made), orders);
+            respond(origin, Response::CreateTopic(created), commands);
             return Ok(());
         }
         tracing::info!(topic = %topic.name, %id, partitions = topic.partitions.len(), "topic created");
         warn_of_shortfall(&topic.name, replication_factor, topic.config.goal);
-        let response = Box::new(Response::CreateTopic(made));
-        self.order_topics(Job::Answer { asker, response }, vec![topic], orders);
+        let response = Box::new(Response::CreateTopic(created));
+        self.send_topics(Job::Answer { origin, response }, vec![topic], commands);
         Ok(())
     }
 
     fn delete(
         &mut self,
-        asker: Asker,
+        origin: RequestOrigin,
         request: &DeleteTopic,
         now_ms: i64,
-        orders: &mut Orders,
+        commands: &mut Commands,
     ) -> Result<(), TopicError> {
         let wanted = Some(request.id).filter(|id| *id != TopicId::default());
         let topic = self.catalog.delete(&request.name, wanted, now_ms)?;
         tracing::info!(topic = %topic.name, id = %topic.id, "topic deleted");
         let job = Job::Drop {
             topic: topic.id,
-            asker: Some(asker),
+            origin: Some(origin),
         };
-        self.order_drop(
+        self.send_drop(
             job,
             topic.id,
             (0..topic.partitions.len() as u32).collect(),
-            orders,
+            commands,
         );
         Ok(())
     }
 
-    fn alter(&mut self, asker: Asker, request: &AlterTopic, orders: &mut Orders) -> Result<(), TopicError> {
+    fn alter(&mut self, origin: RequestOrigin, request: &AlterTopic, commands: &mut Commands) -> Result<(), TopicError> {
         let set = request.set.iter().map(|s| (s.key.as_str(), s.value.as_str()));
         let unset = request.unset.iter().map(String::as_str);
         let topic = self.catalog.alter(&request.name, set, unset)?;
         let response = Box::new(Response::AlterTopic);
-        self.order_topics(Job::Answer { asker, response }, vec![topic], orders);
+        self.send_topics(Job::Answer { origin, response }, vec![topic], commands);
         Ok(())
     }
 
@@ -692,13 +692,13 @@ impl<S: MetadataStore> Desk<S> {
         }))
     }
 
-    fn order_report(&mut self, asker: Asker, orders: &mut Orders) {
+    fn request_report(&mut self, origin: RequestOrigin, commands: &mut Commands) {
         let token = self.open(Job::Report {
-            asker,
+            origin,
             shards: Vec::new(),
             partitions: Vec::new(),
         });
-        orders.extend(self.shards().map(|shard| (shard, Order::Report { token })));
+        commands.extend(self.shards().map(|shard| (shard, Order::Report { token })));
     }
 
     fn on_report(
@@ -706,7 +706,7 @@ impl<S: MetadataStore> Desk<S> {
         token: u64,
         standing: ShardStanding,
         standings: Vec<PartitionStanding>,
-        orders: &mut Orders,
+        commands: &mut Commands,
     ) {
         let Some(open) = self.open.get_mut(&token) else {
             return;
@@ -718,18 +718,18 @@ impl<S: MetadataStore> Desk<S> {
             shards.push(standing);
             partitions.extend(standings);
         }
-        self.one_less(token, orders);
+        self.on_shard_done(token, commands);
     }
 
-    fn on_ordered(&mut self, token: u64, failed: Vec<(PartitionId, CommandError)>, orders: &mut Orders) {
+    fn on_command_done(&mut self, token: u64, failed: Vec<(PartitionId, CommandError)>, commands: &mut Commands) {
         if let Some(open) = self.open.get_mut(&token) {
             open.failed.extend(failed);
-            self.one_less(token, orders);
+            self.on_shard_done(token, commands);
         }
     }
 
     /// Counts one shard's completion. The last one closes the job.
-    fn one_less(&mut self, token: u64, orders: &mut Orders) {
+    fn on_shard_done(&mut self, token: u64, commands: &mut Commands) {
         let Some(open) = self.open.get_mut(&token) else {
             return;
         };
@@ -743,21 +743,21 @@ impl<S: MetadataStore> Desk<S> {
         for (partition, error) in &open.failed {
             tracing::error!(%partition, %error, "a control command failed for a partition");
         }
-        self.close(open, orders);
+        self.close(open, commands);
     }
 
-    fn close(&mut self, open: Open, orders: &mut Orders) {
+    fn close(&mut self, open: PendingJob, commands: &mut Commands) {
         match open.job {
             Job::Start => self.serving = true,
             Job::Records => {
                 self.joined = true;
-                self.answer_made(orders);
+                self.respond_to_creations(commands);
             }
-            Job::Answer { asker, response } => answer(asker, *response, orders),
-            Job::Clear(dropped) if open.failed.is_empty() => self.on_cleared(dropped, orders),
+            Job::Answer { origin, response } => respond(origin, *response, commands),
+            Job::Clear(dropped) if open.failed.is_empty() => self.on_cleared(dropped, commands),
             // The deletion stays in the controller's records, and is sent again when this node restarts.
             Job::Clear(dropped) => tracing::error!(topic = %dropped.topic, "files could not be deleted"),
-            Job::Drop { topic, asker } => {
+            Job::Drop { topic, origin } => {
                 if open.failed.is_empty() {
                     // If this fails, the next start repeats the deletion, which is harmless.
                     if let Err(error) = self.catalog.deletion_finished(topic) {
@@ -771,17 +771,17 @@ impl<S: MetadataStore> Desk<S> {
                         "the name is free; some partitions' files stay until the broker restarts",
                     )),
                 };
-                if let Some(asker) = asker {
-                    answer(asker, response, orders);
+                if let Some(origin) = origin {
+                    respond(origin, response, commands);
                 }
             }
             Job::Report {
-                asker,
+                origin,
                 shards,
                 partitions,
             } => {
                 let response = self.cluster_info(shards, partitions);
-                answer(asker, response, orders);
+                respond(origin, response, commands);
             }
         }
     }
@@ -876,12 +876,12 @@ impl<S: MetadataStore> Desk<S> {
     }
 }
 
-fn answer(asker: Asker, response: Response<BufSlice>, orders: &mut Orders) {
+fn respond(origin: RequestOrigin, response: Response<BufSlice>, commands: &mut Commands) {
     let order = Order::Answer {
-        call: asker.call,
+        call: origin.call,
         response: Box::new(response),
     };
-    orders.push((asker.shard, order));
+    commands.push((origin.shard, order));
 }
 
 fn refused(error: &TopicError) -> Response<BufSlice> {

@@ -10,9 +10,9 @@ use crate::metadata::{Commit, MetadataError, Transaction, Version};
 use crate::native::ClusterId;
 
 /// How long a node that joins for the first time waits for etcd.
-const PATIENCE: Duration = Duration::from_secs(30);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The delay between two attempts.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Connects to etcd, retrying until `deadline` if there is one. Each failed attempt goes to `report`.
 async fn connect(
@@ -20,16 +20,16 @@ async fn connect(
     deadline: Option<Instant>,
     report: impl Fn(&MetadataError),
 ) -> Result<Etcd, MetadataError> {
-    let mut told = false;
+    let mut has_warned = false;
     loop {
         match Etcd::connect(config).await.inspect_err(&report) {
             Ok(store) => return Ok(store),
             Err(error) if deadline.is_some_and(|deadline| Instant::now() > deadline) => return Err(error),
-            Err(error) if !told => tracing::warn!(%error, "waiting for the cluster's metadata"),
+            Err(error) if !has_warned => tracing::warn!(%error, "waiting for the cluster's metadata"),
             Err(_) => {}
         }
-        told = true;
-        tokio::time::sleep(PAUSE).await;
+        has_warned = true;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
@@ -66,7 +66,7 @@ pub(in crate::shell) fn found_or_join(
 ) -> Result<ClusterId, MetadataError> {
     let failed = |error: std::io::Error| MetadataError::Storage(error.to_string());
     let found = executor::run(async {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + JOIN_TIMEOUT;
         let store = connect(config, Some(deadline), |_| {}).await?;
         loop {
             match (cluster(&store).await?, founding) {
@@ -75,7 +75,7 @@ pub(in crate::shell) fn found_or_join(
                     found(&store, ClusterId(random_id().map_err(failed)?), now_ms).await?;
                 }
                 (None, Founding::Recover(own)) => found(&store, own, now_ms).await?,
-                (None, Founding::Wait) if Instant::now() < deadline => tokio::time::sleep(PAUSE).await,
+                (None, Founding::Wait) if Instant::now() < deadline => tokio::time::sleep(RETRY_DELAY).await,
                 (None, Founding::Wait) => {
                     let reason = "etcd and this data directory are both empty; first start a broker that has data with --recover-metadata";
                     return Err(MetadataError::Storage(reason.to_owned()));
@@ -135,6 +135,6 @@ pub(super) async fn enter(
             }
             Err(error) => tracing::warn!(%error, "waiting for the cluster's metadata"),
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }

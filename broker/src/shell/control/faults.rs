@@ -11,7 +11,7 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::uring::Injector;
 use ringfence_engine::types::ShardId;
 
-use super::Asker;
+use super::RequestOrigin;
 use crate::error::WireError;
 use crate::fault::{self, MAX_RULES, Plan, PlannedFault};
 use crate::native::{
@@ -33,7 +33,7 @@ pub(in crate::shell) enum FaultOrder {
     /// Removes rules.
     Clear(Arc<[u32]>),
     /// Only reports the counts.
-    Tell,
+    Report,
 }
 
 /// How many operations a rule has matched, and how many faults it has injected, on one shard.
@@ -62,7 +62,7 @@ pub(in crate::shell) fn carry_out(
             }
         }
         FaultOrder::Clear(ids) => ids.iter().for_each(|id| injector.remove(*id)),
-        FaultOrder::Tell => {}
+        FaultOrder::Report => {}
     }
     let count = |rule: &ringfence_engine::io::fault::Rule| RuleCount {
         id: rule.id,
@@ -74,12 +74,12 @@ pub(in crate::shell) fn carry_out(
 
 /// An effect for the control thread to execute.
 #[derive(Debug)]
-pub(super) enum Act {
+pub(super) enum FaultEffect {
     /// Sends the command to every shard.
     Order { token: u64, order: FaultOrder },
     /// Responds to a request.
     Answer {
-        asker: Asker,
+        origin: RequestOrigin,
         response: Box<Response<BufSlice>>,
     },
 }
@@ -92,8 +92,8 @@ enum Job {
 }
 
 #[derive(Debug)]
-struct Open {
-    asker: Asker,
+struct PendingJob {
+    origin: RequestOrigin,
     left: u16,
     job: Job,
     counts: BTreeMap<u32, Vec<FaultCount>>,
@@ -101,16 +101,16 @@ struct Open {
 
 /// Rules and open requests.
 #[derive(Debug)]
-pub(super) struct FaultDesk {
+pub(super) struct FaultService {
     /// `None` when the broker was started without fault injection.
-    plan: Option<Known>,
+    plan: Option<ActivePlan>,
     shards: u16,
-    open: HashMap<u64, Open>,
+    open: HashMap<u64, PendingJob>,
     next_token: u64,
 }
 
 #[derive(Debug)]
-struct Known {
+struct ActivePlan {
     seed: u64,
     rules: BTreeMap<u32, FaultRule>,
     next_id: u32,
@@ -121,10 +121,10 @@ pub(in crate::shell) fn numbered(faults: &[PlannedFault]) -> Arc<[Numbered]> {
     (1..).zip(faults.iter().cloned()).collect()
 }
 
-impl FaultDesk {
+impl FaultService {
     /// The shards have already applied `plan`.
-    pub(super) fn new(plan: Option<&Plan>, shards: u16) -> FaultDesk {
-        let known = |plan: &Plan| Known {
+    pub(super) fn new(plan: Option<&Plan>, shards: u16) -> FaultService {
+        let known = |plan: &Plan| ActivePlan {
             seed: plan.seed,
             rules: numbered(&plan.faults)
                 .iter()
@@ -132,7 +132,7 @@ impl FaultDesk {
                 .collect(),
             next_id: plan.faults.len() as u32 + 1,
         };
-        FaultDesk {
+        FaultService {
             plan: plan.map(known),
             shards,
             open: HashMap::new(),
@@ -148,13 +148,13 @@ impl FaultDesk {
         )
     }
 
-    /// Handles a request that [`FaultDesk::takes`] accepts.
-    pub(super) fn on_request(&mut self, asker: Asker, request: Request<BufSlice>) -> Act {
+    /// Handles a request that [`FaultService::takes`] accepts.
+    pub(super) fn on_request(&mut self, origin: RequestOrigin, request: Request<BufSlice>) -> FaultEffect {
         let result = match (&mut self.plan, request) {
             (None, _) => Err(Refusal::of(WireError::FaultInjectionOff)),
             (Some(known), Request::FaultAdd(request)) => known.add(request),
             (Some(known), Request::FaultClear(request)) => known.clear(&request),
-            (Some(_), Request::FaultList) => Ok((Job::List, FaultOrder::Tell)),
+            (Some(_), Request::FaultList) => Ok((Job::List, FaultOrder::Report)),
             (Some(_), other) => Err(Refusal::because(
                 WireError::InvalidRequest,
                 format!("{} is not a fault injection request", other.api().name()),
@@ -163,22 +163,22 @@ impl FaultDesk {
         match result {
             Ok((job, order)) => {
                 self.next_token += 1;
-                let open = Open {
-                    asker,
+                let open = PendingJob {
+                    origin,
                     left: self.shards,
                     job,
                     counts: BTreeMap::new(),
                 };
                 self.open.insert(self.next_token, open);
-                Act::Order {
+                FaultEffect::Order {
                     token: self.next_token,
                     order,
                 }
             }
             Err(refusal) => {
                 tracing::info!(why = %refusal.message, "fault request refused");
-                Act::Answer {
-                    asker,
+                FaultEffect::Answer {
+                    origin,
                     response: Box::new(Response::Refused(refusal)),
                 }
             }
@@ -186,7 +186,7 @@ impl FaultDesk {
     }
 
     /// Handles a shard's counts. Returns the response after the last shard.
-    pub(super) fn on_counts(&mut self, shard: ShardId, token: u64, counts: &[RuleCount]) -> Option<Act> {
+    pub(super) fn on_counts(&mut self, shard: ShardId, token: u64, counts: &[RuleCount]) -> Option<FaultEffect> {
         let open = self.open.get_mut(&token)?;
         for RuleCount { id, seen, fired } in counts.iter().copied() {
             let count = FaultCount { shard, seen, fired };
@@ -196,18 +196,18 @@ impl FaultDesk {
         if open.left > 0 {
             return None;
         }
-        let Open {
-            asker, job, counts, ..
+        let PendingJob {
+            origin, job, counts, ..
         } = self.open.remove(&token)?;
         let response = match job {
             Job::Answer(response) => response,
             Job::List => Box::new(Response::FaultList(self.plan.as_ref()?.info(counts))),
         };
-        Some(Act::Answer { asker, response })
+        Some(FaultEffect::Answer { origin, response })
     }
 }
 
-impl Known {
+impl ActivePlan {
     fn add(&mut self, request: FaultAdd) -> Result<(Job, FaultOrder), Refusal> {
         let refuse = |message: String| Refusal::because(WireError::InvalidRequest, message);
         if request.rules.len() + self.rules.len() > MAX_RULES {
@@ -279,7 +279,7 @@ impl Known {
 mod tests {
     use super::*;
 
-    const ASKER: Asker = Asker {
+    const ORIGIN: RequestOrigin = RequestOrigin {
         shard: ShardId(1),
         call: 9,
     };
@@ -315,19 +315,19 @@ mod tests {
         }
 
         /// Executes the command on every shard, and returns the response.
-        fn done(&mut self, desk: &mut FaultDesk, act: Act) -> Response<BufSlice> {
-            let Act::Order { token, order } = act else {
+        fn done(&mut self, service: &mut FaultService, act: FaultEffect) -> Response<BufSlice> {
+            let FaultEffect::Order { token, order } = act else {
                 panic!("{act:?}")
             };
             let mut last = None;
             for (shard, injector) in (0..).map(ShardId).zip(&mut self.0) {
                 assert!(last.is_none(), "answered before every shard was done");
                 let counts = carry_out(injector, shard, &order);
-                last = desk.on_counts(shard, token, &counts);
+                last = service.on_counts(shard, token, &counts);
             }
             match last {
-                Some(Act::Answer {
-                    asker: ASKER,
+                Some(FaultEffect::Answer {
+                    origin: ORIGIN,
                     response,
                 }) => *response,
                 other => panic!("{other:?}"),
@@ -342,10 +342,10 @@ mod tests {
         }
     }
 
-    fn refused(act: Act) -> Refusal {
+    fn refused(act: FaultEffect) -> Refusal {
         match act {
-            Act::Answer {
-                asker: ASKER,
+            FaultEffect::Answer {
+                origin: ORIGIN,
                 response,
             } => match *response {
                 Response::Refused(refusal) => refusal,
@@ -357,10 +357,10 @@ mod tests {
 
     #[test]
     fn without_the_flag_everything_is_refused_and_the_flag_named() {
-        let mut desk = FaultDesk::new(None, 2);
+        let mut service = FaultService::new(None, 2);
         let clear = Request::FaultClear(FaultClear { ids: Vec::new() });
         for request in [add(vec![rule("eio", None)]), Request::FaultList, clear] {
-            let refusal = refused(desk.on_request(ASKER, request));
+            let refusal = refused(service.on_request(ORIGIN, request));
             assert_eq!(refusal.error, Some(WireError::FaultInjectionOff));
             assert!(refusal.message.contains("--enable-fault-injection"));
         }
@@ -368,9 +368,9 @@ mod tests {
 
     #[test]
     fn rules_come_go_and_are_listed_with_their_counts() {
-        let (mut desk, mut drivers) = (FaultDesk::new(Some(&Plan::default()), 2), Drivers::new());
-        let act = desk.on_request(ASKER, add(vec![rule("eio", None), rule("enospc", Some(1))]));
-        let added = drivers.done(&mut desk, act);
+        let (mut service, mut drivers) = (FaultService::new(Some(&Plan::default()), 2), Drivers::new());
+        let act = service.on_request(ORIGIN, add(vec![rule("eio", None), rule("enospc", Some(1))]));
+        let added = drivers.done(&mut service, act);
         assert_eq!(ids(added), [1, 2]);
         assert_eq!(
             drivers.0[0].rules().len(),
@@ -378,36 +378,36 @@ mod tests {
             "a rule of shard 1 is not on shard 0"
         );
         assert_eq!(drivers.0[1].rules().len(), 2);
-        let act = desk.on_request(ASKER, Request::FaultList);
-        let Response::FaultList(info) = drivers.done(&mut desk, act) else {
+        let act = service.on_request(ORIGIN, Request::FaultList);
+        let Response::FaultList(info) = drivers.done(&mut service, act) else {
             panic!("a list")
         };
         assert_eq!((info.seed, info.rules.len()), (5, 2));
         assert_eq!(info.rules[0].counts.len(), 2);
         assert_eq!(info.rules[1].counts.len(), 1);
         assert_eq!(info.rules[1].rule, rule("enospc", Some(1)));
-        let act = desk.on_request(ASKER, Request::FaultClear(FaultClear { ids: vec![1, 1] }));
-        let cleared = drivers.done(&mut desk, act);
+        let act = service.on_request(ORIGIN, Request::FaultClear(FaultClear { ids: vec![1, 1] }));
+        let cleared = drivers.done(&mut service, act);
         assert!(matches!(cleared, Response::FaultClear(FaultCleared { rules: 1 })));
         assert!(drivers.0[0].rules().is_empty());
-        let act = desk.on_request(ASKER, add(vec![rule("eio", None)]));
-        let added = drivers.done(&mut desk, act);
+        let act = service.on_request(ORIGIN, add(vec![rule("eio", None)]));
+        let added = drivers.done(&mut service, act);
         assert_eq!(ids(added), [3], "numbers are not used again");
-        let act = desk.on_request(ASKER, Request::FaultClear(FaultClear { ids: Vec::new() }));
-        drivers.done(&mut desk, act);
+        let act = service.on_request(ORIGIN, Request::FaultClear(FaultClear { ids: Vec::new() }));
+        drivers.done(&mut service, act);
         assert!(drivers.0.iter().all(|injector| injector.rules().is_empty()));
     }
 
     #[test]
     fn one_wrong_rule_refuses_all_of_them() {
-        let mut desk = FaultDesk::new(Some(&Plan::default()), 2);
-        let refusal = refused(desk.on_request(ASKER, add(vec![rule("eio", None), rule("bit-flip", None)])));
+        let mut service = FaultService::new(Some(&Plan::default()), 2);
+        let refusal = refused(service.on_request(ORIGIN, add(vec![rule("eio", None), rule("bit-flip", None)])));
         assert_eq!(refusal.error, Some(WireError::InvalidRequest));
         assert!(refusal.message.contains("write"), "{}", refusal.message);
-        let refusal = refused(desk.on_request(ASKER, add(vec![rule("eio", None); MAX_RULES + 1])));
+        let refusal = refused(service.on_request(ORIGIN, add(vec![rule("eio", None); MAX_RULES + 1])));
         assert!(refusal.message.contains("64"), "{}", refusal.message);
         let clear = Request::FaultClear(FaultClear { ids: vec![1] });
-        let refusal = refused(desk.on_request(ASKER, clear));
+        let refusal = refused(service.on_request(ORIGIN, clear));
         assert!(refusal.message.contains("no rule 1"), "{}", refusal.message);
     }
 }

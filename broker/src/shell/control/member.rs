@@ -19,13 +19,13 @@ use ringfence_engine::types::{PartitionId, ShardId};
 use tokio::sync::Notify;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
-use super::Asker;
-use super::seat::Holder;
-use super::seat::{Seat, Seats, is_refused};
+use super::RequestOrigin;
+use super::seat::ControllerIdentity;
+use super::seat::{ActiveController, ControllerWatch, is_refused};
 use crate::client::client_hello;
 use crate::client::{Bytes, ClientConfig, ClientError, Connection};
 use crate::config::HostPort;
-use crate::controller::HASTE_NS;
+use crate::controller::SHORT_SESSION_NS;
 use crate::error::WireError;
 use crate::event::News;
 use crate::metadata::ControllerEpoch;
@@ -42,28 +42,28 @@ use std::sync::Arc;
 /// How long the controller may park a heartbeat, and so the heartbeat interval.
 const WAIT_MS: u32 = 300;
 /// The session is reconnected after this long without a response.
-const SILENCE: Duration = Duration::from_secs(2);
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout of a forwarded admin request, since the controller's host may fail silently.
-const PATIENCE: Duration = Duration::from_secs(60);
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(60);
 /// The delay before the controller is dialed again.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// A broker that is refused as a duplicate for this many session timeouts exits. A previous incarnation would have
 /// expired by then.
-const SESSIONS_OF_DOUBT: u32 = 3;
+const DUPLICATE_ID_SESSIONS: u32 = 3;
 /// The timeout of a connection to another broker.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An event for the control loop.
-pub(super) enum Happening {
+pub(super) enum SessionEvent {
     /// The connection to the cluster's etcd, or why this node cannot join.
-    Entered(Result<Etcd, String>),
+    EtcdConnected(Result<Etcd, String>),
     /// A metadata update from the controller.
-    Records {
+    Metadata {
         controller: NodeId,
-        answer: SessionAnswer,
+        response: SessionAnswer,
     },
     /// The session ended.
-    Alone,
+    SessionEnded,
     /// The broker has no session, for this reason.
     Waiting(String),
     /// The cluster has rejected this process for good.
@@ -72,27 +72,27 @@ pub(super) enum Happening {
     InSession { until: u64 },
     /// Another broker was dialed for a shard.
     Dialed {
-        asker: ShardId,
+        origin: ShardId,
         node: u32,
         shard: ShardId,
         socket: Option<Socket>,
     },
     /// The controller's response to a forwarded admin request.
-    Answered {
-        asker: Asker,
+    AdminResponse {
+        origin: RequestOrigin,
         response: Box<Response<BufSlice>>,
     },
 }
 
 /// The content of the next heartbeat, and a signal to send it at once.
 #[derive(Debug, Default)]
-struct Voice {
-    news: RefCell<Telling>,
-    more: Notify,
+struct PendingHeartbeat {
+    reports: RefCell<HeartbeatReports>,
+    send_now: Notify,
 }
 
 #[derive(Debug, Default, Clone)]
-struct Telling {
+struct HeartbeatReports {
     wanted: BTreeMap<PartitionId, IsrWanted>,
     dropped: Vec<PartitionsDropped>,
     ends: Vec<ReplicaEnd>,
@@ -103,10 +103,10 @@ struct Telling {
 }
 
 /// What a session starts with.
-pub(super) struct Joining {
+pub(super) struct SessionSetup {
     pub(super) gateway: Arc<Gateway>,
     pub(super) store: Etcd,
-    pub(super) seats: Seats,
+    pub(super) controller_watch: ControllerWatch,
     pub(super) cluster: ClusterId,
     pub(super) broker: BrokerInfo,
     pub(super) disk: DiskId,
@@ -120,49 +120,49 @@ pub(super) struct Joining {
     pub(super) profile: Vec<ReplicaEnd>,
     /// The session timeout.
     pub(super) session_ns: u64,
-    /// See [`Office`](super::office::Office::heard).
-    pub(super) heard: Rc<Cell<Instant>>,
+    /// See [`ControllerCandidate`](super::office::ControllerCandidate::last_response_at).
+    pub(super) last_response_at: Rc<Cell<Instant>>,
 }
 
 /// The control loop's handle to the session.
-pub(super) struct Member {
+pub(super) struct BrokerSession {
     gateway: Arc<Gateway>,
-    happenings: UnboundedSender<Happening>,
-    voice: Rc<Voice>,
-    seats: Seats,
+    session_events: UnboundedSender<SessionEvent>,
+    pending: Rc<PendingHeartbeat>,
+    controller_watch: ControllerWatch,
     /// Addresses of the brokers.
     brokers: BTreeMap<u32, String>,
 }
 
-impl Member {
+impl BrokerSession {
     /// Starts the session. The broker must already be listening.
-    pub(super) fn join(joining: Joining, happenings: UnboundedSender<Happening>) -> Member {
-        let member = Member {
-            gateway: Arc::clone(&joining.gateway),
-            happenings: happenings.clone(),
-            voice: Rc::default(),
-            seats: joining.seats.clone(),
+    pub(super) fn join(setup: SessionSetup, session_events: UnboundedSender<SessionEvent>) -> BrokerSession {
+        let member = BrokerSession {
+            gateway: Arc::clone(&setup.gateway),
+            session_events: session_events.clone(),
+            pending: Rc::default(),
+            controller_watch: setup.controller_watch.clone(),
             brokers: BTreeMap::new(),
         };
-        let session = Session {
-            joining,
-            voice: Rc::clone(&member.voice),
-            happenings,
+        let session = HeartbeatTask {
+            setup,
+            pending: Rc::clone(&member.pending),
+            session_events,
             epoch: ControllerEpoch(0),
             known: 0,
-            is_own: false,
-            asked_at: VecDeque::new(),
-            told_until: 0,
+            is_controller_local: false,
+            sent_at: VecDeque::new(),
+            published_deadline: 0,
             refused_since: None,
             is_copy_wanted: false,
         };
-        tokio::task::spawn_local(session.hold());
+        tokio::task::spawn_local(session.run());
         member
     }
 
     /// Whether a shard's event is handled here in a cluster.
-    pub(super) fn takes(news: &News) -> bool {
-        match news {
+    pub(super) fn takes(event: &News) -> bool {
+        match event {
             News::Dial { .. } | News::AlterIsr { .. } | News::Ends(_) => true,
             News::Admin { request, .. } => is_for_controller(request),
             _ => false,
@@ -170,7 +170,7 @@ impl Member {
     }
 
     /// Updates the brokers' addresses.
-    pub(super) fn know(&mut self, brokers: &[BrokerInfo]) {
+    pub(super) fn set_brokers(&mut self, brokers: &[BrokerInfo]) {
         let address = |broker: &BrokerInfo| HostPort {
             host: broker.host.clone(),
             port: broker.port,
@@ -182,67 +182,67 @@ impl Member {
     }
 
     /// Requests an ISR change.
-    pub(super) fn want(&self, wanted: IsrWanted) {
-        self.tell(|news| {
-            news.wanted.insert(wanted.partition, wanted);
+    pub(super) fn request_isr_change(&self, wanted: IsrWanted) {
+        self.update_reports(|reports| {
+            reports.wanted.insert(wanted.partition, wanted);
         });
     }
 
     /// Reports deleted replicas.
     pub(super) fn dropped(&self, dropped: Vec<PartitionsDropped>) {
         if !dropped.is_empty() {
-            self.tell(|news| news.dropped.extend(dropped));
+            self.update_reports(|reports| reports.dropped.extend(dropped));
         }
     }
 
     /// Sends log reports for a comparison.
     pub(super) fn ends(&self, ends: Vec<ReplicaEnd>) {
-        self.tell(|news| news.ends.extend(ends));
+        self.update_reports(|reports| reports.ends.extend(ends));
     }
 
     /// Requests a controlled shutdown.
     pub(super) fn leave(&self) {
-        self.tell(|news| news.leaving = true);
+        self.update_reports(|reports| reports.leaving = true);
     }
 
     /// Notes that all local replicas are verified, so that heartbeats stop reporting the unclean shutdown to later
     /// controllers.
     pub(super) fn verified(&self) {
-        self.voice.news.borrow_mut().verified = true;
+        self.pending.reports.borrow_mut().verified = true;
     }
 
     /// Reports the shards that accept no writes.
     pub(super) fn fenced(&self, shards: Vec<ShardId>) {
-        if self.voice.news.borrow().fenced != shards {
-            self.tell(|news| news.fenced = shards);
+        if self.pending.reports.borrow().fenced != shards {
+            self.update_reports(|reports| reports.fenced = shards);
         }
     }
 
     /// Reports the failed replicas.
     pub(super) fn suspect(&self, copies: Vec<SuspectCopy>) {
-        if self.voice.news.borrow().suspect != copies {
-            self.tell(|news| news.suspect = copies);
+        if self.pending.reports.borrow().suspect != copies {
+            self.update_reports(|reports| reports.suspect = copies);
         }
     }
 
-    fn tell(&self, change: impl FnOnce(&mut Telling)) {
-        change(&mut self.voice.news.borrow_mut());
-        self.voice.more.notify_one();
+    fn update_reports(&self, change: impl FnOnce(&mut HeartbeatReports)) {
+        change(&mut self.pending.reports.borrow_mut());
+        self.pending.send_now.notify_one();
     }
 
-    /// Connects to another broker; the socket comes as [`Happening::Dialed`].
-    pub(super) fn dial(&self, asker: ShardId, node: u32, shard: ShardId) {
+    /// Connects to another broker; the socket comes as [`SessionEvent::Dialed`].
+    pub(super) fn dial(&self, origin: ShardId, node: u32, shard: ShardId) {
         let address = self.brokers.get(&node).cloned();
         let gateway = Arc::clone(&self.gateway);
-        let happenings = self.happenings.clone();
+        let session_events = self.session_events.clone();
         tokio::task::spawn_local(async move {
             let socket = match address {
                 Some(address) => connect(&gateway, address, node).await,
                 None => None,
             };
             // Fails only while the thread shuts down.
-            let _ = happenings.send(Happening::Dialed {
-                asker,
+            let _ = session_events.send(SessionEvent::Dialed {
+                origin,
                 node,
                 shard,
                 socket,
@@ -252,33 +252,33 @@ impl Member {
 
     /// Forwards an admin request to the controller. Each uses its own connection: responses are ordered, and a slow one
     /// must delay neither other requests nor heartbeats.
-    pub(super) fn forward(&self, asker: Asker, request: Request<BufSlice>) {
-        let mut seats = self.seats.clone();
+    pub(super) fn forward(&self, origin: RequestOrigin, request: Request<BufSlice>) {
+        let mut controller_watch = self.controller_watch.clone();
         let gateway = Arc::clone(&self.gateway);
-        let happenings = self.happenings.clone();
+        let session_events = self.session_events.clone();
         tokio::task::spawn_local(async move {
-            let seat = seats.borrow().clone();
-            let answer = match (seat, without_records(request)) {
-                (Some(seat), Some(request)) => {
+            let active = controller_watch.borrow().clone();
+            let response = match (active, to_client_request(request)) {
+                (Some(active), Some(request)) => {
                     // A frozen controller never responds, and its successor does not know the request.
-                    let replaced = seats.wait_for(|now| now.as_ref() != Some(&seat));
+                    let replaced = controller_watch.wait_for(|now| now.as_ref() != Some(&active));
                     tokio::select! {
                         biased;
-                        answer = ask_controller(&gateway, &seat.holder, &request) => answer,
-                        _ = replaced => Err(not_now("the controller has changed; retry")),
+                        response = send_to_controller(&gateway, &active.identity, &request) => response,
+                        _ = replaced => Err(not_controller("the controller has changed; retry")),
                     }
                 }
-                (_, _) => Err(not_now("there is no controller at the moment; retry")),
+                (_, _) => Err(not_controller("there is no controller at the moment; retry")),
             };
-            let response = Box::new(answer.map_or_else(refused, of_topics));
-            let _ = happenings.send(Happening::Answered { asker, response });
+            let response = Box::new(response.map_or_else(refused, from_client_response));
+            let _ = session_events.send(SessionEvent::AdminResponse { origin, response });
         });
     }
 }
 
-async fn ask_controller(
+async fn send_to_controller(
     gateway: &Gateway,
-    Holder { node, address, .. }: &Holder,
+    ControllerIdentity { node, address, .. }: &ControllerIdentity,
     request: &Request<Bytes>,
 ) -> Result<Response<Bytes>, ClientError> {
     let config = ClientConfig {
@@ -292,11 +292,11 @@ async fn ask_controller(
         &gateway.credentials(Some(*node)),
     )
     .await?;
-    let answer = tokio::time::timeout(PATIENCE, connection.request(request));
-    answer.await.unwrap_or_else(|_| Err(silent(address, PATIENCE)))
+    let response = tokio::time::timeout(FORWARD_TIMEOUT, connection.request(request));
+    response.await.unwrap_or_else(|_| Err(timeout_error(address, FORWARD_TIMEOUT)))
 }
 
-fn not_now(message: &str) -> ClientError {
+fn not_controller(message: &str) -> ClientError {
     ClientError::refused(WireError::NotController, message)
 }
 
@@ -332,7 +332,7 @@ fn is_for_controller(request: &Request<BufSlice>) -> bool {
 }
 
 /// Converts a request for the controller to the client library's buffer type.
-fn without_records(request: Request<BufSlice>) -> Option<Request<Bytes>> {
+fn to_client_request(request: Request<BufSlice>) -> Option<Request<Bytes>> {
     Some(match request {
         Request::Elect(request) => Request::Elect(request),
         Request::Reassign(request) => Request::Reassign(request),
@@ -348,9 +348,9 @@ fn without_records(request: Request<BufSlice>) -> Option<Request<Bytes>> {
 }
 
 /// Converts the controller's response back.
-fn of_topics(response: Response<Bytes>) -> Response<BufSlice> {
+fn from_client_response(response: Response<Bytes>) -> Response<BufSlice> {
     match response {
-        Response::CreateTopic(answer) => Response::CreateTopic(answer),
+        Response::CreateTopic(response) => Response::CreateTopic(response),
         Response::DeleteTopic => Response::DeleteTopic,
         Response::AlterTopic => Response::AlterTopic,
         Response::AddPartitions => Response::AddPartitions,
@@ -378,86 +378,86 @@ fn refused(error: ClientError) -> Response<BufSlice> {
 }
 
 /// The task that sends heartbeats.
-struct Session {
-    joining: Joining,
-    voice: Rc<Voice>,
-    happenings: UnboundedSender<Happening>,
+struct HeartbeatTask {
+    setup: SessionSetup,
+    pending: Rc<PendingHeartbeat>,
+    session_events: UnboundedSender<SessionEvent>,
     /// The controller epoch and revision of the metadata that this broker has.
     epoch: ControllerEpoch,
     known: u64,
     /// The controller is in this process.
-    is_own: bool,
+    is_controller_local: bool,
     /// When each unanswered heartbeat was sent, in monotonic nanoseconds.
-    asked_at: VecDeque<u64>,
+    sent_at: VecDeque<u64>,
     /// The session deadline last sent to the shards.
-    told_until: u64,
+    published_deadline: u64,
     /// Since when the controller has refused this node id as a duplicate.
     refused_since: Option<Instant>,
     is_copy_wanted: bool,
 }
 
-type Answer = Result<Response<Bytes>, ClientError>;
+type HeartbeatResult = Result<Response<Bytes>, ClientError>;
 
-impl Session {
-    async fn hold(mut self) {
-        let mut told = String::new();
+impl HeartbeatTask {
+    async fn run(mut self) {
+        let mut last_error = String::new();
         let mut deposed = None;
-        while !self.happenings.is_closed() {
-            let Ok(seat) = self
-                .joining
-                .seats
+        while !self.session_events.is_closed() {
+            let Ok(active) = self
+                .setup
+                .controller_watch
                 .wait_for(Option::is_some)
                 .await
-                .map(|seat| seat.clone())
+                .map(|active| active.clone())
             else {
                 return;
             };
-            let Some(seat) = seat else { continue };
-            self.is_own = seat.holder.node == self.joining.broker.node.0;
-            let error = self.meet(&seat, &mut told).await;
+            let Some(active) = active else { continue };
+            self.is_controller_local = active.identity.node == self.setup.broker.node.0;
+            let error = self.run_session(&active, &mut last_error).await;
             self.is_copy_wanted = error.wire() == Some(MetadataCopy::WANTED);
             let is_over = self.is_refused_for_good(&error);
             let error = error.to_string();
             if is_over {
                 // Fails only while the thread shuts down.
-                let _ = self.happenings.send(Happening::Expelled(error));
+                let _ = self.session_events.send(SessionEvent::Expelled(error));
                 return;
             }
-            if told != error {
-                tracing::warn!(controller = %seat.holder.address, %error, "no session with the controller; retrying");
-                let _ = self.happenings.send(Happening::Waiting(error.clone()));
-                told = error;
+            if last_error != error {
+                tracing::warn!(controller = %active.identity.address, %error, "no session with the controller; retrying");
+                let _ = self.session_events.send(SessionEvent::Waiting(error.clone()));
+                last_error = error;
             }
-            let in_office = self.joining.seats.borrow().as_ref() == Some(&seat);
-            if in_office && deposed != Some(seat.since) && self.is_gone(&seat).await {
-                deposed = Some(seat.since);
-                self.depose(&seat).await;
+            let is_current = self.setup.controller_watch.borrow().as_ref() == Some(&active);
+            if is_current && deposed != Some(active.term) && self.has_controller_ended(&active).await {
+                deposed = Some(active.term);
+                self.depose(&active).await;
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
     /// Connects to a controller and sends heartbeats until the session fails.
-    async fn meet(&mut self, seat: &Seat, told: &mut String) -> ClientError {
-        let Seat { holder, .. } = seat;
-        if !holder.is_within_reach() {
+    async fn run_session(&mut self, active: &ActiveController, last_error: &mut String) -> ClientError {
+        let ActiveController { identity, .. } = active;
+        if !identity.is_address_usable() {
             let message = format!(
                 "the controller, node {}, advertises the loopback address {}: start it with --control \
                  ADDRESS:PORT",
-                holder.node, holder.address
+                identity.node, identity.address
             );
-            return not_now(&message);
+            return not_controller(&message);
         }
         // A connection to a dead host hangs, while the next controller waits for this broker.
         let greeted = tokio::select! {
-            greeted = self.greet(&holder.address, holder.node) => greeted,
-            () = replaced(self.joining.seats.clone(), seat) => Err(replaced_error()),
+            greeted = self.open_connection(&identity.address, identity.node) => greeted,
+            () = replaced(self.setup.controller_watch.clone(), active) => Err(replaced_error()),
         };
         match greeted {
             Ok(connection) => {
-                let error = self.talk(seat, &connection, told).await;
+                let error = self.heartbeat_loop(active, &connection, last_error).await;
                 // Fails only while the thread shuts down.
-                let _ = self.happenings.send(Happening::Alone);
+                let _ = self.session_events.send(SessionEvent::SessionEnded);
                 error
             }
             Err(error) => error,
@@ -472,24 +472,24 @@ impl Session {
             return false;
         }
         let since = *self.refused_since.get_or_insert_with(Instant::now);
-        let session = Duration::from_nanos(self.joining.session_ns);
-        since.elapsed() > session * SESSIONS_OF_DOUBT
+        let session = Duration::from_nanos(self.setup.session_ns);
+        since.elapsed() > session * DUPLICATE_ID_SESSIONS
     }
 
     /// Whether the controller's process has ended: its port refuses two connections in a row.
-    async fn is_gone(&self, seat: &Seat) -> bool {
-        if !seat.holder.is_within_reach() || !is_refused(seat.holder.address.clone()).await {
+    async fn has_controller_ended(&self, active: &ActiveController) -> bool {
+        if !active.identity.is_address_usable() || !is_refused(active.identity.address.clone()).await {
             return false;
         }
-        tokio::time::sleep(PAUSE).await;
-        is_refused(seat.holder.address.clone()).await
+        tokio::time::sleep(RETRY_DELAY).await;
+        is_refused(active.identity.address.clone()).await
     }
 
     /// Deletes the key of a dead controller, so that the election need not wait for its lease to expire.
-    async fn depose(&self, seat: &Seat) {
-        match self.joining.store.depose(seat.since).await {
+    async fn depose(&self, active: &ActiveController) {
+        match self.setup.store.depose(active.term).await {
             Ok(true) => tracing::info!(
-                node = seat.holder.node,
+                node = active.identity.node,
                 "the controller is down; released its key for a controller election"
             ),
             Ok(false) => {}
@@ -499,20 +499,20 @@ impl Session {
         }
     }
 
-    async fn greet(&self, address: &str, node: u32) -> Result<Connection, ClientError> {
+    async fn open_connection(&self, address: &str, node: u32) -> Result<Connection, ClientError> {
         let config = ClientConfig {
             connect_timeout: DIAL_TIMEOUT,
             ..ClientConfig::new(address)
         };
         let hello = HelloRequest {
             role: Role::Broker,
-            cluster: self.joining.cluster,
-            node: Some(self.joining.broker.node),
-            generation: self.joining.broker.generation,
+            cluster: self.setup.cluster,
+            node: Some(self.setup.broker.node),
+            generation: self.setup.broker.generation,
             shard: None,
             software: config.software.clone(),
         };
-        let gateway = &self.joining.gateway;
+        let gateway = &self.setup.gateway;
         Connection::open_with(address, hello, &config, &gateway.credentials(Some(node)))
             .await
             .inspect_err(|error| {
@@ -528,79 +528,79 @@ impl Session {
 
     /// Sends heartbeats until an error occurs or the controller changes. Only responses extend the timeout. Otherwise a
     /// leader that keeps sending ISR requests would never notice an unreachable controller.
-    async fn talk(&mut self, seat: &Seat, connection: &Connection, told: &mut String) -> ClientError {
-        let (sender, mut answers) = unbounded_channel();
-        let mut replaced = pin!(replaced(self.joining.seats.clone(), seat));
-        let mut patience = Instant::now();
-        self.asked_at.clear();
+    async fn heartbeat_loop(&mut self, active: &ActiveController, connection: &Connection, last_error: &mut String) -> ClientError {
+        let (sender, mut responses) = unbounded_channel();
+        let mut replaced = pin!(replaced(self.setup.controller_watch.clone(), active));
+        let mut deadline = Instant::now();
+        self.sent_at.clear();
         // Deleted replicas are reported again if the session fails.
-        let mut said: Vec<PartitionsDropped> = Vec::new();
+        let mut unconfirmed: Vec<PartitionsDropped> = Vec::new();
         let mut open = 0;
         let error = loop {
             if open == 0 {
-                said = self.ask(connection, &sender);
+                unconfirmed = self.send_heartbeat(connection, &sender);
                 open = 1;
-                patience = Instant::now() + SILENCE;
+                deadline = Instant::now() + HEARTBEAT_TIMEOUT;
             }
-            let answer = tokio::select! {
-                answer = tokio::time::timeout_at(patience.into(), answers.recv()) => answer,
+            let response = tokio::select! {
+                response = tokio::time::timeout_at(deadline.into(), responses.recv()) => response,
                 () = &mut replaced => break replaced_error(),
-                () = self.voice.more.notified() => {
-                    said.extend(self.ask(connection, &sender));
+                () = self.pending.send_now.notified() => {
+                    unconfirmed.extend(self.send_heartbeat(connection, &sender));
                     open += 1;
                     continue;
                 }
             };
             open -= 1;
-            patience = Instant::now() + SILENCE;
-            let result = match answer {
-                Ok(Some(answer)) => self.on_answer(connection, answer),
-                Ok(None) | Err(_) => Err(silent(connection.address(), SILENCE)),
+            deadline = Instant::now() + HEARTBEAT_TIMEOUT;
+            let result = match response {
+                Ok(Some(response)) => self.on_response(connection, response),
+                Ok(None) | Err(_) => Err(timeout_error(connection.address(), HEARTBEAT_TIMEOUT)),
             };
             match result {
-                Ok(()) => told.clear(),
+                Ok(()) => last_error.clear(),
                 Err(error) => break error,
             }
         };
-        self.voice.news.borrow_mut().dropped.extend(said);
+        self.pending.reports.borrow_mut().dropped.extend(unconfirmed);
         error
     }
 
     /// Sends a heartbeat with all pending reports. Returns the deleted replicas among them.
-    fn ask(&mut self, connection: &Connection, answers: &UnboundedSender<Answer>) -> Vec<PartitionsDropped> {
-        self.asked_at.push_back(now().mono);
-        let mut news = self.voice.news.borrow_mut();
-        let dropped = std::mem::take(&mut news.dropped);
+    fn send_heartbeat(&mut self, connection: &Connection, responses: &UnboundedSender<HeartbeatResult>) -> Vec<PartitionsDropped> {
+        self.sent_at.push_back(now().mono);
+        let mut reports = self.pending.reports.borrow_mut();
+        let dropped = std::mem::take(&mut reports.dropped);
         let mut request = Box::new(SessionRequest {
-            broker: self.joining.broker.clone(),
-            disk: self.joining.disk,
-            followed: ControllerEpoch(self.joining.followed.epoch).max(self.epoch),
-            seen: self.joining.followed.seen,
+            broker: self.setup.broker.clone(),
+            disk: self.setup.disk,
+            followed: ControllerEpoch(self.setup.followed.epoch).max(self.epoch),
+            seen: self.setup.followed.seen,
             controller_epoch: self.epoch,
             known: self.known,
-            // The controller's own broker has a shorter session ([`Session::prolong`]), which must not lapse between
-            // two responses.
-            max_wait_ms: if self.is_own { WAIT_MS / 3 } else { WAIT_MS },
-            leaving: news.leaving,
-            fenced: news.fenced.clone(),
-            suspect: news.suspect.clone(),
-            rebooted: self.joining.rebooted && !news.verified,
-            lives: self.joining.lives.clone(),
-            wanted: std::mem::take(&mut news.wanted).into_values().collect(),
+            // The controller's own broker has a shorter session ([`HeartbeatTask::extend_session`]), which must not
+            // lapse between two responses.
+            max_wait_ms: if self.is_controller_local { WAIT_MS / 3 } else { WAIT_MS },
+            leaving: reports.leaving,
+            fenced: reports.fenced.clone(),
+            suspect: reports.suspect.clone(),
+            rebooted: self.setup.rebooted && !reports.verified,
+            lives: self.setup.lives.clone(),
+            wanted: std::mem::take(&mut reports.wanted).into_values().collect(),
             dropped: dropped.clone(),
-            ends: news.ends.drain(..).chain(self.joining.profile.clone()).collect(),
+            ends: reports.ends.drain(..).chain(self.setup.profile.clone()).collect(),
         });
-        self.joining
+        self.setup
             .copy
             .borrow()
             .attach(&mut request, std::mem::take(&mut self.is_copy_wanted));
         let request = Request::Session(request);
-        let answers = answers.clone();
+        let responses = responses.clone();
         connection.send(
             &request,
-            Box::new(move |answer| {
+            Box::new(move |response| {
                 // Fails only after the session has ended.
-                let _ = answers.send(answer);
+                let _ = responses.send(response);
             }),
         );
         dropped
@@ -608,74 +608,74 @@ impl Session {
 
     /// Extends the session after a response. It counts from when the heartbeat was sent, so it expires here no later
     /// than at the controller. The shards are updated only every eighth of a session.
-    fn prolong(&mut self) {
+    fn extend_session(&mut self) {
         // A partitioned controller still responds to its own broker, for which the next controller waits only
-        // `HASTE_NS`.
-        let session_ns = match self.is_own {
-            true => self.joining.session_ns.min(HASTE_NS),
-            false => self.joining.session_ns,
+        // `SHORT_SESSION_NS`.
+        let session_ns = match self.is_controller_local {
+            true => self.setup.session_ns.min(SHORT_SESSION_NS),
+            false => self.setup.session_ns,
         };
-        let until = self.asked_at.pop_front().unwrap_or(0) + session_ns;
-        if until > self.told_until + session_ns / 8 {
-            self.told_until = until;
+        let until = self.sent_at.pop_front().unwrap_or(0) + session_ns;
+        if until > self.published_deadline + session_ns / 8 {
+            self.published_deadline = until;
             // Fails only while the thread shuts down.
-            let _ = self.happenings.send(Happening::InSession { until });
+            let _ = self.session_events.send(SessionEvent::InSession { until });
         }
     }
 
-    fn on_answer(&mut self, connection: &Connection, answer: Answer) -> Result<(), ClientError> {
-        let answer = match answer? {
-            Response::Session(answer) => answer,
+    fn on_response(&mut self, connection: &Connection, response: HeartbeatResult) -> Result<(), ClientError> {
+        let response = match response? {
+            Response::Session(response) => response,
             other => return Err(connection.unexpected(&other)),
         };
         self.refused_since = None;
-        self.joining.heard.set(Instant::now());
-        self.prolong();
-        if answer.controller_epoch > self.epoch || answer.store > self.joining.followed.seen {
+        self.setup.last_response_at.set(Instant::now());
+        self.extend_session();
+        if response.controller_epoch > self.epoch || response.store > self.setup.followed.seen {
             // A new controller may use a restored store, whose revisions are lower.
-            self.joining.followed.seen = answer.store;
+            self.setup.followed.seen = response.store;
         }
         // Epoch 0 only acknowledges the heartbeat.
-        if answer.controller_epoch == ControllerEpoch(0) {
+        if response.controller_epoch == ControllerEpoch(0) {
             return Ok(());
         }
-        if answer.controller_epoch != self.epoch {
-            let (epoch, address) = (answer.controller_epoch.0, connection.address());
+        if response.controller_epoch != self.epoch {
+            let (epoch, address) = (response.controller_epoch.0, connection.address());
             tracing::info!(
                 epoch,
                 controller = address,
                 "session with the controller established"
             );
         }
-        let news = answer.anew
-            || answer.complete
-            || !answer.topics.is_empty()
-            || !answer.gone.is_empty()
-            || !answer.asked.is_empty();
-        (self.epoch, self.known) = (answer.controller_epoch, answer.revision);
+        let has_update = response.anew
+            || response.complete
+            || !response.topics.is_empty()
+            || !response.gone.is_empty()
+            || !response.asked.is_empty();
+        (self.epoch, self.known) = (response.controller_epoch, response.revision);
         let controller = connection.hello().node;
-        let happening = Happening::Records { controller, answer };
-        if news && self.happenings.send(happening).is_err() {
-            return Err(silent(connection.address(), SILENCE));
+        let event = SessionEvent::Metadata { controller, response };
+        if has_update && self.session_events.send(event).is_err() {
+            return Err(timeout_error(connection.address(), HEARTBEAT_TIMEOUT));
         }
         Ok(())
     }
 }
 
-/// Completes when a controller other than `seat` is elected.
-async fn replaced(mut seats: Seats, seat: &Seat) {
-    let other = |now: &Option<Seat>| now.as_ref().is_some_and(|now| now != seat);
-    if seats.wait_for(other).await.is_err() {
+/// Completes when a controller other than `active` is elected.
+async fn replaced(mut controller_watch: ControllerWatch, active: &ActiveController) {
+    let other = |now: &Option<ActiveController>| now.as_ref().is_some_and(|now| now != active);
+    if controller_watch.wait_for(other).await.is_err() {
         // The watch has ended, because the thread is shutting down.
         std::future::pending::<()>().await;
     }
 }
 
 fn replaced_error() -> ClientError {
-    not_now("the controller has changed")
+    not_controller("the controller has changed")
 }
 
-fn silent(address: &str, within: Duration) -> ClientError {
+fn timeout_error(address: &str, within: Duration) -> ClientError {
     ClientError::Disconnected {
         address: address.to_owned(),
         cause: format!("no response within {within:?}"),

@@ -59,24 +59,24 @@ use crate::security::admin::STORE_FAILED;
 use crate::security::state::ListenersRecord;
 use crate::shard::NodeInfo;
 use crate::stats::ShardStats;
-use desk::{Desk, Orders};
-use faults::{Act, FaultDesk};
-use member::{Happening, Joining, Member};
+use desk::{AdminService, Commands};
+use faults::{FaultEffect, FaultService};
+use member::{SessionEvent, SessionSetup, BrokerSession};
 use monitor::Monitor;
-use office::Office;
+use office::ControllerCandidate;
 use port::Port;
-use seat::{Holder, own_loopback};
+use seat::{ControllerIdentity, own_loopback};
 use security::{SecurityService, Task};
 use tokio::sync::mpsc;
 
 /// The retry interval for messages to a full mailbox.
 const RETRY: Duration = Duration::from_millis(1);
 /// The longest wait for a controlled shutdown.
-const LEAVE_PATIENCE: Duration = Duration::from_secs(10);
+const CONTROLLED_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a controlled shutdown checks whether it is complete.
-const LOOK: Duration = Duration::from_millis(10);
+const SHUTDOWN_POLL: Duration = Duration::from_millis(10);
 /// How often the data directory's free space is measured.
-const LOOK_AT_SPACE: Duration = Duration::from_secs(1);
+const SPACE_INTERVAL: Duration = Duration::from_secs(1);
 /// Between attempts to replace a failed metadata file.
 const RECOVER_EVERY: Duration = Duration::from_secs(1);
 
@@ -133,7 +133,7 @@ pub(super) fn run(setup: Setup) -> Result<(), ServeError> {
 
 /// Identifies an admin request that waits for its response at a shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Asker {
+struct RequestOrigin {
     shard: ShardId,
     call: u64,
 }
@@ -161,12 +161,12 @@ async fn watch_space(node: NodeInfo) {
         for (name, usage) in [(LOGS, &node.space.segments), (JOURNAL, &node.space.journal)] {
             let data = node.data_dir.clone();
             // On a network file system this can block for a long time.
-            let look = move || rustix::fs::statvfs(layout::home_of(data.as_ref(), name));
-            if let Ok(Ok(stat)) = tokio::task::spawn_blocking(look).await {
+            let measure = move || rustix::fs::statvfs(layout::home_of(data.as_ref(), name));
+            if let Ok(Ok(stat)) = tokio::task::spawn_blocking(measure).await {
                 usage.update(name, &stat);
             }
         }
-        tokio::time::sleep(LOOK_AT_SPACE).await;
+        tokio::time::sleep(SPACE_INTERVAL).await;
     }
 }
 
@@ -205,11 +205,11 @@ struct Control {
     security_calls: mpsc::Sender<SecurityCall>,
     /// Clients cannot be served before users and ACLs are loaded.
     awaits_security: bool,
-    desk: Desk<Embedded>,
-    faults: FaultDesk,
+    admin_service: AdminService<Embedded>,
+    faults: FaultService,
     membership: Option<Membership>,
-    member: Option<Member>,
-    happenings: (UnboundedSender<Happening>, UnboundedReceiver<Happening>),
+    member: Option<BrokerSession>,
+    session_events: (UnboundedSender<SessionEvent>, UnboundedReceiver<SessionEvent>),
     node: NodeInfo,
     listeners: Vec<SocketAddr>,
     admin: SocketAddr,
@@ -223,8 +223,8 @@ struct Control {
     polite: bool,
     /// Why the cluster rejected this process.
     expelled: Option<String>,
-    /// See [`Office::untold`].
-    untold: Rc<Cell<bool>>,
+    /// See [`ControllerCandidate::has_unacked_decisions`].
+    has_unacked_decisions: Rc<Cell<bool>>,
 }
 
 impl Control {
@@ -283,7 +283,7 @@ impl Control {
             )),
             security_calls,
             awaits_security: needs_state(&setup.node.settings),
-            desk: Desk::new(
+            admin_service: AdminService::new(
                 setup.catalog,
                 setup.node.clone(),
                 setup.epoch,
@@ -291,8 +291,8 @@ impl Control {
             ),
             membership: setup.membership,
             member: None,
-            happenings: unbounded_channel(),
-            faults: FaultDesk::new(setup.faults.as_ref(), shards),
+            session_events: unbounded_channel(),
+            faults: FaultService::new(setup.faults.as_ref(), shards),
             node: setup.node,
             listeners: setup.listeners,
             admin,
@@ -303,11 +303,11 @@ impl Control {
             alive: shards,
             polite: false,
             expelled: None,
-            untold: Rc::default(),
+            has_unacked_decisions: Rc::default(),
         };
-        let mut orders = Orders::new();
-        control.desk.start(&mut orders)?;
-        control.send(orders);
+        let mut commands = Commands::new();
+        control.admin_service.start(&mut commands)?;
+        control.send(commands);
         if !control.is_in_cluster() {
             control.start_security(None);
         }
@@ -319,13 +319,13 @@ impl Control {
                 let retry = control.outgoing.is_waiting();
                 tokio::select! {
                     () = rung.notified() => {}
-                    Some(happening) = control.happenings.1.recv() => control.on_happening(happening)?,
+                    Some(event) = control.session_events.1.recv() => control.on_session_event(event)?,
                     Some(task) = tasks.recv() => control.on_task(task),
                     _ = terminate.recv() => control.stop("SIGTERM"),
                     _ = interrupt.recv() => control.stop("SIGINT"),
-                    _ = recovery.tick(), if store_failed => control.desk.store_mut().recover(),
+                    _ = recovery.tick(), if store_failed => control.admin_service.store_mut().recover(),
                     () = tokio::time::sleep(RETRY), if retry => {}
-                    () = tokio::time::sleep(LOOK), if matches!(control.phase, Phase::Leaving(_)) => {}
+                    () = tokio::time::sleep(SHUTDOWN_POLL), if matches!(control.phase, Phase::Leaving(_)) => {}
                 }
             }
             control.endpoint.end_wait();
@@ -334,7 +334,7 @@ impl Control {
             }
             control.turn()?;
         }
-        control.desk.shut_down();
+        control.admin_service.shut_down();
         match control.expelled {
             Some(why) => Err(ServeError::Expelled(why)),
             None => Ok(()),
@@ -343,7 +343,7 @@ impl Control {
 
     /// Whether the node's own metadata store has failed.
     fn publish_store_health(&mut self) -> bool {
-        let failure = self.desk.store_mut().failure();
+        let failure = self.admin_service.store_mut().failure();
         self.health.metadata.set_local_failure(failure.cloned());
         failure.is_some()
     }
@@ -352,11 +352,11 @@ impl Control {
         let mut posts = Vec::new();
         self.endpoint
             .drain(|from, post| posts.push((ShardId(from as u16), post)));
-        let mut orders = Orders::new();
+        let mut commands = Commands::new();
         for (shard, post) in posts {
             match post {
-                Post::Mail(Mail::News(News::Admin { call, request })) if FaultDesk::takes(&request) => {
-                    let act = self.faults.on_request(Asker { shard, call }, *request);
+                Post::Mail(Mail::News(News::Admin { call, request })) if FaultService::takes(&request) => {
+                    let act = self.faults.on_request(RequestOrigin { shard, call }, *request);
                     self.act(act);
                 }
                 Post::FaultCounts { token, counts } => {
@@ -364,8 +364,8 @@ impl Control {
                         self.act(act);
                     }
                 }
-                Post::Mail(Mail::News(news)) if self.is_in_cluster() && Member::takes(&news) => {
-                    self.on_members_news(shard, news);
+                Post::Mail(Mail::News(news)) if self.is_in_cluster() && BrokerSession::takes(&news) => {
+                    self.on_cluster_event(shard, news);
                 }
                 Post::Mail(Mail::News(news)) => {
                     let id = random_id().map_err(|source| ServeError::Io {
@@ -373,9 +373,9 @@ impl Control {
                         source,
                     })?;
                     if matches!(news, News::Report { .. }) {
-                        self.desk.set_blockers(self.health.metadata.blocker_metrics());
+                        self.admin_service.set_blockers(self.health.metadata.blocker_metrics());
                     }
-                    self.desk.on_news(shard, news, id, now().wall_ms, &mut orders);
+                    self.admin_service.on_shard_event(shard, news, id, now().wall_ms, &mut commands);
                 }
                 Post::Listening { address, result } => self.on_listening(address, result)?,
                 Post::Ended => self.alive -= 1,
@@ -398,15 +398,15 @@ impl Control {
                 | Post::Fault { .. } => {}
             }
         }
-        self.send(orders);
+        self.send(commands);
         if self.phase == Phase::Opening
-            && self.desk.is_serving()
+            && self.admin_service.is_serving()
             && (self.is_in_cluster() || !self.awaits_security)
         {
             self.phase = Phase::Listening(usize::from(self.node.shards) * self.listeners.len());
             if self.membership.is_some() {
-                let word = |shard| (ShardId(shard), Order::InSession { until: 0 });
-                self.send((0..self.node.shards).map(word).collect());
+                let command = |shard| (ShardId(shard), Order::InSession { until: 0 });
+                self.send((0..self.node.shards).map(command).collect());
             }
             for shard in 0..usize::from(self.node.shards) {
                 for address in &self.listeners {
@@ -415,18 +415,18 @@ impl Control {
                 }
             }
         }
-        if self.phase == Phase::Joining && self.desk.has_joined() && !self.awaits_security {
+        if self.phase == Phase::Joining && self.admin_service.has_joined() && !self.awaits_security {
             self.announce();
             self.phase = Phase::Ready;
         }
-        self.tell_controller();
+        self.report_to_controller();
         if let Phase::Leaving(until) = self.phase
-            && (self.may_go() || Instant::now() >= until)
+            && (self.is_handover_complete() || Instant::now() >= until)
         {
             self.stop_shards();
         }
         if self.phase == Phase::Ready
-            && let Some(why) = self.desk.unhealthy()
+            && let Some(why) = self.admin_service.unhealthy()
         {
             self.health.not_ready(why);
         }
@@ -456,29 +456,29 @@ impl Control {
                 self.outgoing
                     .send(&mut self.endpoint, shard.0.into(), Post::Envelope(event.into()));
             }
-            Task::WithStore(work) => work(self.desk.store_mut()),
+            Task::WithStore(work) => work(self.admin_service.store_mut()),
             Task::Connect(socket) => self.outgoing.send(&mut self.endpoint, 0, Post::Local(socket)),
         }
     }
 
-    fn send(&mut self, orders: Orders) {
-        for (shard, order) in orders {
+    fn send(&mut self, commands: Commands) {
+        for (shard, order) in commands {
             let post = Post::Mail(Mail::Order(order));
             self.outgoing.send(&mut self.endpoint, usize::from(shard.0), post);
         }
     }
 
-    fn act(&mut self, act: Act) {
+    fn act(&mut self, act: FaultEffect) {
         match act {
-            Act::Order { token, order } => {
+            FaultEffect::Order { token, order } => {
                 for shard in 0..usize::from(self.node.shards) {
                     let order = order.clone();
                     let post = Post::Fault { token, order };
                     self.outgoing.send(&mut self.endpoint, shard, post);
                 }
             }
-            Act::Answer { asker, response } => {
-                let Asker { shard, call } = asker;
+            FaultEffect::Answer { origin, response } => {
+                let RequestOrigin { shard, call } = origin;
                 let order = Order::Answer { call, response };
                 self.send(vec![(shard, order)]);
             }
@@ -495,17 +495,17 @@ impl Control {
                 }
                 (1, Some(membership)) => {
                     // The listeners are bound, so followers can fetch from this broker.
-                    self.desk.join()?;
+                    self.admin_service.join()?;
                     self.health.not_ready("waiting for the cluster");
                     let (metadata, cluster) = (membership.metadata.clone(), self.node.cluster);
-                    let happenings = self.happenings.0.clone();
+                    let session_events = self.session_events.0.clone();
                     tokio::task::spawn_local(async move {
                         let entered = entry::enter(&metadata, cluster, |error| {
-                            let _ = happenings.send(Happening::Waiting(error.to_string()));
+                            let _ = session_events.send(SessionEvent::Waiting(error.to_string()));
                         });
                         let entered = entered.await;
                         // Fails only while the thread shuts down.
-                        let _ = happenings.send(Happening::Entered(entered));
+                        let _ = session_events.send(SessionEvent::EtcdConnected(entered));
                     });
                     Phase::Joining
                 }
@@ -521,13 +521,13 @@ impl Control {
             return Ok(());
         };
         self.start_security(Some(store.clone()));
-        let seats = seat::follow(&store);
-        let desk = port::Desk::default();
+        let controller_watch = seat::follow(&store);
+        let inbox = port::ControllerInbox::default();
         let port = Port {
             gateway: Arc::clone(&self.gateway),
             node: self.node.clone(),
-            seats: seats.clone(),
-            desk: Rc::clone(&desk),
+            controller_watch: controller_watch.clone(),
+            inbox: Rc::clone(&inbox),
         };
         let listener = listen(membership.port)?;
         tokio::task::spawn_local(port::serve(listener, port));
@@ -536,57 +536,57 @@ impl Control {
         let mut profile =
             crate::controller::defaults::report(&settings.defaults, settings.limits.message_bytes);
         profile.extend(crate::controller::defaults::report_extras(&self.node.settings));
-        let heard = Rc::new(Cell::new(Instant::now()));
+        let last_response_at = Rc::new(Cell::new(Instant::now()));
         self.health.not_ready("waiting for the cluster");
         let session = Duration::from_millis(session_ms);
-        tokio::task::spawn_local(Monitor::new(&store, &self.node, &self.health, &heard, session).run());
-        let office = Office {
+        tokio::task::spawn_local(Monitor::new(&store, &self.node, &self.health, &last_response_at, session).run());
+        let candidate = ControllerCandidate {
             store: store.clone(),
-            seats: seats.clone(),
-            desk,
-            holder: Holder {
+            controller_watch: controller_watch.clone(),
+            inbox,
+            identity: ControllerIdentity {
                 node: self.node.node.0,
                 address: membership.address.to_string(),
                 loopback: own_loopback(),
             },
             settings: membership.settings,
             cluster: self.node.cluster,
-            seated: Arc::clone(&self.health.controller),
-            untold: Rc::clone(&self.untold),
-            stood_back: Rc::default(),
-            heard: Rc::clone(&heard),
+            metrics: Arc::clone(&self.health.controller),
+            has_unacked_decisions: Rc::clone(&self.has_unacked_decisions),
+            yielded_at: Rc::default(),
+            last_response_at: Rc::clone(&last_response_at),
         };
-        tokio::task::spawn_local(office.stand());
-        let joining = Joining {
+        tokio::task::spawn_local(candidate.run());
+        let session_setup = SessionSetup {
             gateway: Arc::clone(&self.gateway),
             store,
-            seats,
+            controller_watch,
             cluster: self.node.cluster,
             broker: broker_info(&self.node),
             disk: membership.disk,
-            followed: self.desk.followed(),
-            copy: self.desk.copy(),
+            followed: self.admin_service.followed(),
+            copy: self.admin_service.copy(),
             rebooted: membership.rebooted,
             lives: membership.lives,
             profile,
             session_ns: session_ms * 1_000_000,
-            heard,
+            last_response_at,
         };
         self.polite = membership.polite;
-        self.member = Some(Member::join(joining, self.happenings.0.clone()));
+        self.member = Some(BrokerSession::join(session_setup, self.session_events.0.clone()));
         Ok(())
     }
 
     /// Passes the shards' state and deleted replicas to the session.
-    fn tell_controller(&mut self) {
-        let dropped = self.desk.take_dropped();
+    fn report_to_controller(&mut self) {
+        let dropped = self.admin_service.take_dropped();
         if let Some(member) = &self.member {
-            if self.desk.is_verified() {
+            if self.admin_service.is_verified() {
                 member.verified();
             }
             member.dropped(dropped);
-            member.suspect(self.desk.suspects());
-            member.fenced(self.desk.fenced().chain(self.health.impaired_shards()).collect());
+            member.suspect(self.admin_service.suspects());
+            member.fenced(self.admin_service.fenced().chain(self.health.impaired_shards()).collect());
         }
     }
 
@@ -597,7 +597,7 @@ impl Control {
     }
 
     /// Handles a shard event that concerns the cluster.
-    fn on_members_news(&mut self, from: ShardId, news: News) {
+    fn on_cluster_event(&mut self, from: ShardId, news: News) {
         let Some(member) = &self.member else {
             if let News::Admin { call, .. } = news {
                 let refusal = Refusal::because(WireError::NotController, "etcd does not respond yet; retry");
@@ -613,7 +613,7 @@ impl Control {
                 leader_epoch,
                 partition_epoch,
                 isr,
-            } => member.want(IsrWanted {
+            } => member.request_isr_change(IsrWanted {
                 partition,
                 leader_epoch,
                 partition_epoch,
@@ -625,50 +625,50 @@ impl Control {
                     })
                     .collect(),
             }),
-            News::Admin { call, request } => member.forward(Asker { shard: from, call }, *request),
+            News::Admin { call, request } => member.forward(RequestOrigin { shard: from, call }, *request),
             News::Ends(ends) => member.ends(ends),
             _ => {}
         }
     }
 
-    fn on_happening(&mut self, happening: Happening) -> Result<(), ServeError> {
-        let mut orders = Orders::new();
-        match happening {
-            Happening::Entered(store) => self.enter(store.map_err(ServeError::Cluster)?)?,
-            Happening::Records { controller, answer } => {
+    fn on_session_event(&mut self, event: SessionEvent) -> Result<(), ServeError> {
+        let mut commands = Commands::new();
+        match event {
+            SessionEvent::EtcdConnected(store) => self.enter(store.map_err(ServeError::Cluster)?)?,
+            SessionEvent::Metadata { controller, response } => {
                 if let Some(member) = &mut self.member {
-                    member.know(&answer.brokers);
+                    member.set_brokers(&response.brokers);
                 }
-                self.desk.on_records(controller, answer, &mut orders)?;
+                self.admin_service.on_records(controller, response, &mut commands)?;
             }
-            Happening::Alone => self.desk.is_alone(),
-            Happening::Waiting(why) if self.phase == Phase::Joining => {
+            SessionEvent::SessionEnded => self.admin_service.on_session_ended(),
+            SessionEvent::Waiting(why) if self.phase == Phase::Joining => {
                 self.health.not_ready(format!("waiting for the cluster: {why}"));
             }
             // A broker that is already serving stays ready.
-            Happening::Waiting(_) => {}
-            Happening::Expelled(why) => {
+            SessionEvent::Waiting(_) => {}
+            SessionEvent::Expelled(why) => {
                 tracing::error!(why, "the cluster rejected this broker; exiting");
                 if self.phase != Phase::Stopping {
                     self.stop_shards();
                 }
                 self.expelled = Some(why);
             }
-            Happening::InSession { until } => {
+            SessionEvent::InSession { until } => {
                 let order = |shard| (ShardId(shard), Order::InSession { until });
-                orders.extend((0..self.node.shards).map(order));
+                commands.extend((0..self.node.shards).map(order));
             }
-            Happening::Dialed {
-                asker,
+            SessionEvent::Dialed {
+                origin,
                 node,
                 shard,
                 socket,
-            } => orders.push((asker, Order::Dialed { node, shard, socket })),
-            Happening::Answered { asker, response } => {
-                self.desk.on_answered(asker, *response, &mut orders);
+            } => commands.push((origin, Order::Dialed { node, shard, socket })),
+            SessionEvent::AdminResponse { origin, response } => {
+                self.admin_service.on_controller_response(origin, *response, &mut commands);
             }
         }
-        self.send(orders);
+        self.send(commands);
         Ok(())
     }
 
@@ -690,20 +690,20 @@ impl Control {
     }
 
     /// Whether a controlled shutdown has nothing left to wait for.
-    fn may_go(&self) -> bool {
-        self.desk.may_go() && !self.untold.get()
+    fn is_handover_complete(&self) -> bool {
+        self.admin_service.is_handover_complete() && !self.has_unacked_decisions.get()
     }
 
     fn stop(&mut self, why: &str) {
         match (self.phase, &self.member) {
             (Phase::Stopping, _) => {}
-            (Phase::Ready, Some(member)) if self.polite && !self.may_go() => {
+            (Phase::Ready, Some(member)) if self.polite && !self.is_handover_complete() => {
                 tracing::info!(why, "controlled shutdown: handing over leadership");
                 self.health.not_ready("stopping");
                 member.leave();
-                let word = |shard| (ShardId(shard), Order::Leave);
-                self.send((0..self.node.shards).map(word).collect());
-                self.phase = Phase::Leaving(Instant::now() + LEAVE_PATIENCE);
+                let command = |shard| (ShardId(shard), Order::Leave);
+                self.send((0..self.node.shards).map(command).collect());
+                self.phase = Phase::Leaving(Instant::now() + CONTROLLED_SHUTDOWN_TIMEOUT);
             }
             // A second signal also cuts a controlled shutdown short.
             _ => {

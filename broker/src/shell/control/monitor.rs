@@ -21,7 +21,7 @@ pub(super) struct Monitor {
     cluster: ClusterId,
     health: Rc<Health>,
     /// When a controller last answered this broker's heartbeat.
-    heard: Rc<Cell<Instant>>,
+    last_response_at: Rc<Cell<Instant>>,
     session: Duration,
     mode: CompactionMode,
     /// While this node is the controller.
@@ -33,14 +33,14 @@ impl Monitor {
         store: &Etcd,
         node: &NodeInfo,
         health: &Rc<Health>,
-        heard: &Rc<Cell<Instant>>,
+        last_response_at: &Rc<Cell<Instant>>,
         session: Duration,
     ) -> Monitor {
         Monitor {
             store: store.clone(),
             cluster: node.cluster,
             health: Rc::clone(health),
-            heard: Rc::clone(heard),
+            last_response_at: Rc::clone(last_response_at),
             session,
             mode: CompactionMode::of(&node.settings),
             compactor: None,
@@ -83,7 +83,7 @@ impl Monitor {
     /// Judges by heartbeat responses, not by the controller key: its holder may be unreachable, or keep failing to load
     /// the records.
     fn check_controller(&self) -> Option<(Blocker, String)> {
-        let silence = self.heard.get().elapsed();
+        let silence = self.last_response_at.get().elapsed();
         let detail = || format!("no controller has responded for {} s", silence.as_secs());
         (silence > self.session).then(|| (Blocker::NoController, detail()))
     }

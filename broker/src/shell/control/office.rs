@@ -16,10 +16,10 @@ use ringfence_engine::types::TopicId;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::entry::cluster;
-use super::port::{Desk, Heard};
+use super::port::{ControllerInbox, PortEvent};
 use super::random_id;
 use super::reachability::{Reporter, outnumbered};
-use super::seat::{Holder, Seats, has_ended};
+use super::seat::{ControllerIdentity, ControllerWatch, has_ended};
 use crate::controller::{Controller, Effect, Event, Outbox, Settings};
 use crate::metadata::etcd::{Campaign, Etcd, Leadership, Renewal};
 use crate::metadata::records::{CLUSTER, LAST_WRITE};
@@ -31,63 +31,63 @@ use crate::shell::http::Seated;
 const TICK: Duration = Duration::from_millis(50);
 
 /// How often the controller's metrics are computed.
-const FIGURES_EVERY: Duration = Duration::from_millis(500);
+const METRICS_INTERVAL: Duration = Duration::from_millis(500);
 /// The delay between two campaigns.
-const PAUSE: Duration = Duration::from_millis(200);
+const CAMPAIGN_DELAY: Duration = Duration::from_millis(200);
 /// The head start that a node which may be partitioned gives the other candidates.
-const OTHERS_FIRST: Duration = Duration::from_secs(1);
+const CAMPAIGN_HEAD_START: Duration = Duration::from_secs(1);
 /// A broker that has heard no controller for this many session timeouts may be partitioned. After an ordinary failure,
 /// all brokers have heard one recently.
-const OUT_OF_TOUCH: u32 = 3;
+const ISOLATION_SESSIONS: u32 = 3;
 
 /// Concurrent etcd transactions. A large failover has hundreds, which would time out if they all queued at etcd.
 const CONCURRENT_COMMITS: usize = 32;
 
 /// This node as a candidate in controller elections.
-pub(super) struct Office {
+pub(super) struct ControllerCandidate {
     pub(super) store: Etcd,
-    pub(super) seats: Seats,
-    pub(super) desk: Desk,
-    pub(super) holder: Holder,
+    pub(super) controller_watch: ControllerWatch,
+    pub(super) inbox: ControllerInbox,
+    pub(super) identity: ControllerIdentity,
     pub(super) cluster: ClusterId,
     pub(super) settings: Settings,
     /// For /metrics.
-    pub(super) seated: Arc<Seated>,
+    pub(super) metrics: Arc<Seated>,
     /// Whether the controller runs here and has decisions that other brokers have not acknowledged.
-    pub(super) untold: Rc<Cell<bool>>,
+    pub(super) has_unacked_decisions: Rc<Cell<bool>>,
     /// When this node last resigned in favor of nodes that may reach more brokers.
-    pub(super) stood_back: Rc<Cell<Option<Instant>>>,
+    pub(super) yielded_at: Rc<Cell<Option<Instant>>>,
     /// When this broker last had a response from a controller, or began to look for one.
-    pub(super) heard: Rc<Cell<Instant>>,
+    pub(super) last_response_at: Rc<Cell<Instant>>,
 }
 
-impl Office {
+impl ControllerCandidate {
     /// Campaigns whenever there is no controller, for as long as the thread lives.
-    pub(super) async fn stand(mut self) {
+    pub(super) async fn run(mut self) {
         tokio::task::spawn_local(self.reporter().run());
-        let value = serde_json::to_vec(&self.holder).expect("numbers and text");
+        let value = serde_json::to_vec(&self.identity).expect("numbers and text");
         // Shorter than the session timeout: the partitions that a dead controller's broker led wait for the lease to
         // expire, and then for the next controller's takeover.
         let lease = Duration::from_millis(self.settings.session_ms * 2 / 3);
-        let (mut told, mut former) = (String::new(), None);
+        let (mut last_error, mut former) = (String::new(), None);
         loop {
             let present = self
-                .seats
+                .controller_watch
                 .borrow_and_update()
                 .as_ref()
-                .map(|seat| seat.holder.node);
+                .map(|active| active.identity.node);
             if present.is_some() {
                 former = present;
-                self.follow_oneself().await;
-                if self.seats.changed().await.is_err() {
+                self.release_stale_key().await;
+                if self.controller_watch.changed().await.is_err() {
                     return;
                 }
                 continue;
             }
             if self.yields()
-                && let Ok(news) = tokio::time::timeout(OTHERS_FIRST, self.seats.changed()).await
+                && let Ok(change) = tokio::time::timeout(CAMPAIGN_HEAD_START, self.controller_watch.changed()).await
             {
-                if news.is_err() {
+                if change.is_err() {
                     return;
                 }
                 continue;
@@ -98,13 +98,13 @@ impl Office {
             };
             match campaign {
                 Ok(Campaign::Won(leadership)) => {
-                    told.clear();
+                    last_error.clear();
                     let epoch = leadership.epoch.0;
                     tracing::info!(epoch, "won the controller election: this node is the controller");
-                    let why = self.hold(&leadership, former).await;
-                    former = Some(self.holder.node);
-                    self.seated.publish(None);
-                    self.untold.set(false);
+                    let why = self.run_term(&leadership, former).await;
+                    former = Some(self.identity.node);
+                    self.metrics.publish(None);
+                    self.has_unacked_decisions.set(false);
                     tracing::warn!(epoch, why, "this node is no longer the controller");
                     if let Err(error) = self.store.resign(leadership).await {
                         tracing::info!(%error, "cannot release the controller key; waiting for its lease to expire");
@@ -114,45 +114,45 @@ impl Office {
                 Ok(Campaign::Lost(_)) => {}
                 Err(error) => {
                     let error = error.to_string();
-                    if told != error {
+                    if last_error != error {
                         tracing::warn!(error, "controller election failed");
-                        told = error;
+                        last_error = error;
                     }
                 }
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(CAMPAIGN_DELAY).await;
         }
     }
 
     fn reporter(&self) -> Reporter {
         Reporter {
             store: self.store.clone(),
-            seats: self.seats.clone(),
-            node: self.holder.node,
+            controller_watch: self.controller_watch.clone(),
+            node: self.identity.node,
             session: Duration::from_millis(self.settings.session_ms),
-            heard: Rc::clone(&self.heard),
-            resigned: Rc::clone(&self.stood_back),
+            last_response_at: Rc::clone(&self.last_response_at),
+            resigned: Rc::clone(&self.yielded_at),
         }
     }
 
     /// Whether to let other nodes campaign first. A host that reaches only etcd could otherwise win the election and
     /// decide alone.
     fn yields(&self) -> bool {
-        let while_ago = Duration::from_millis(self.settings.session_ms) * OUT_OF_TOUCH;
+        let while_ago = Duration::from_millis(self.settings.session_ms) * ISOLATION_SESSIONS;
         let is_recent = |at: Instant| at.elapsed() < while_ago;
-        !is_recent(self.heard.get()) || self.stood_back.get().is_some_and(is_recent)
+        !is_recent(self.last_response_at.get()) || self.yielded_at.get().is_some_and(is_recent)
     }
 
     /// Deletes the controller key if a previous incarnation of this node holds it. That process has ended, since this
     /// one has its port.
-    async fn follow_oneself(&self) {
+    async fn release_stale_key(&self) {
         let own = self
-            .seats
+            .controller_watch
             .borrow()
             .clone()
-            .filter(|seat| seat.holder.was(&self.holder));
-        if let Some(seat) = own
-            && let Err(error) = self.store.depose(seat.since).await
+            .filter(|active| active.identity.is_previous_incarnation_of(&self.identity));
+        if let Some(active) = own
+            && let Err(error) = self.store.depose(active.term).await
         {
             tracing::warn!(%error, "cannot release the previous incarnation's controller key; waiting for its lease to expire");
         }
@@ -178,17 +178,17 @@ impl Office {
     }
 
     /// Runs the controller until its term ends, and returns the reason.
-    async fn hold(&self, leadership: &Leadership, former: Option<u32>) -> String {
+    async fn run_term(&self, leadership: &Leadership, former: Option<u32>) -> String {
         let lease = Lease::default();
         // With a slow etcd, the election may have used up the initial lease.
         if let Some(why) = lease.renew(&self.store, leadership, leadership.ttl).await {
             return why;
         }
         let why = tokio::select! {
-            why = self.govern(leadership, &lease, former) => why,
+            why = self.run_controller(leadership, &lease, former) => why,
             why = lease.keep(&self.store, leadership) => why,
         };
-        *self.desk.borrow_mut() = None;
+        *self.inbox.borrow_mut() = None;
         why
     }
 
@@ -204,21 +204,21 @@ impl Office {
             .map_err(|error| MetadataError::Storage(error.to_string()))?
     }
 
-    async fn govern(&self, leadership: &Leadership, lease: &Lease, former: Option<u32>) -> String {
+    async fn run_controller(&self, leadership: &Leadership, lease: &Lease, former: Option<u32>) -> String {
         let began = now().mono;
         let (mut controller, out) = match self.load(leadership.epoch).await {
             Ok(loaded) => loaded,
             Err(error) => return error.to_string(),
         };
-        controller.listens_from(now());
+        controller.start_timeouts(now());
         controller.begins_at(leadership.create_revision);
-        let horizon = Horizon::default();
-        if let Some(node) = former.filter(|node| *node != self.holder.node) {
+        let restore_detector = RestoreDetector::default();
+        if let Some(node) = former.filter(|node| *node != self.identity.node) {
             controller.doubt(node);
         }
-        let (heard, asks) = mpsc::unbounded_channel();
-        let (events, happened) = mpsc::unbounded_channel();
-        *self.desk.borrow_mut() = Some(heard);
+        let (inbox, port_events) = mpsc::unbounded_channel();
+        let (events, completions) = mpsc::unbounded_channel();
+        *self.inbox.borrow_mut() = Some(inbox);
         let term = Term {
             controller,
             store: self.store.clone(),
@@ -228,22 +228,22 @@ impl Office {
             next_call: 0,
             commit_slots: Rc::new(Semaphore::new(CONCURRENT_COMMITS)),
             events,
-            horizon: horizon.clone(),
-            seated: Arc::clone(&self.seated),
-            untold: Rc::clone(&self.untold),
-            stood_back: Rc::clone(&self.stood_back),
+            restore_detector: restore_detector.clone(),
+            metrics: Arc::clone(&self.metrics),
+            has_unacked_decisions: Rc::clone(&self.has_unacked_decisions),
+            yielded_at: Rc::clone(&self.yielded_at),
             live: Rc::default(),
-            me: self.holder.node,
-            unsettled_since: Some(began),
+            me: self.identity.node,
+            takeover_started_at: Some(began),
         };
         let (events, live) = (term.events.clone(), Rc::clone(&term.live));
         tokio::select! {
-            why = term.run(out, asks, happened) => why,
+            why = term.run(out, port_events, completions) => why,
             why = outnumbered(&self.store, leadership.create_revision, &live, leadership.ttl) => {
-                self.stood_back.set(Some(Instant::now()));
+                self.yielded_at.set(Some(Instant::now()));
                 why
             }
-            why = horizon.watch(&self.store, leadership.ttl / 4, &events) => why,
+            why = restore_detector.watch(&self.store, leadership.ttl / 4, &events) => why,
         }
     }
 }
@@ -270,11 +270,11 @@ impl Lease {
     }
 
     /// Renews the lease. Returns a reason if it must be considered lost.
-    async fn renew(&self, store: &Etcd, leadership: &Leadership, patience: Duration) -> Option<String> {
+    async fn renew(&self, store: &Etcd, leadership: &Leadership, timeout: Duration) -> Option<String> {
         // Counted from before the request, so that it expires here no later than in etcd.
-        let asked = now().mono;
-        match tokio::time::timeout(patience, store.renew(leadership)).await {
-            Ok(Ok(Renewal::Renewed)) => self.0.set(asked + leadership.ttl.as_nanos() as u64),
+        let requested_at = now().mono;
+        match tokio::time::timeout(timeout, store.renew(leadership)).await {
+            Ok(Ok(Renewal::Renewed)) => self.0.set(requested_at + leadership.ttl.as_nanos() as u64),
             Ok(Ok(Renewal::Gone)) => return Some("its lease expired".to_owned()),
             Ok(Err(error)) => tracing::warn!(%error, "the controller's lease was not renewed"),
             Err(_) => return Some("etcd did not renew its lease in time".to_owned()),
@@ -296,13 +296,13 @@ impl Lease {
 /// Detects that etcd has lost writes of the current term, whose lease survives a quick restore from a backup. Further
 /// writes would hide the loss from the next controller.
 #[derive(Debug, Clone, Default)]
-struct Horizon {
+struct RestoreDetector {
     /// The revision of the term's last write.
     latest: Rc<Cell<Version>>,
     is_lost: Rc<Cell<bool>>,
 }
 
-impl Horizon {
+impl RestoreDetector {
     /// Whether etcd has every write that was confirmed before this call.
     async fn is_intact(&self, store: &Etcd) -> Result<bool, MetadataError> {
         let least = self.latest.get();
@@ -358,27 +358,27 @@ struct Term {
     next_call: u64,
     commit_slots: Rc<Semaphore>,
     events: mpsc::UnboundedSender<Event>,
-    horizon: Horizon,
-    seated: Arc<Seated>,
-    untold: Rc<Cell<bool>>,
-    stood_back: Rc<Cell<Option<Instant>>>,
+    restore_detector: RestoreDetector,
+    metrics: Arc<Seated>,
+    has_unacked_decisions: Rc<Cell<bool>>,
+    yielded_at: Rc<Cell<Option<Instant>>>,
     /// Brokers in session.
     live: Rc<RefCell<BTreeSet<u32>>>,
     me: u32,
     /// When the term began, in monotonic nanoseconds; `None` once the takeover is complete.
-    unsettled_since: Option<u64>,
+    takeover_started_at: Option<u64>,
 }
 
 impl Term {
     async fn run(
         mut self,
         mut out: Outbox,
-        mut asks: mpsc::UnboundedReceiver<Heard>,
-        mut happened: mpsc::UnboundedReceiver<Event>,
+        mut port_events: mpsc::UnboundedReceiver<PortEvent>,
+        mut completions: mpsc::UnboundedReceiver<Event>,
     ) -> String {
         let mut clock = tokio::time::interval(TICK);
         clock.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut told = None;
+        let mut metrics_at = None;
         let mut last_step = 0;
         loop {
             for effect in std::mem::take(&mut out) {
@@ -390,49 +390,49 @@ impl Term {
                 self.lease.await_due_renewal(self.leadership.ttl).await;
             }
             let event = tokio::select! {
-                Some(event) = happened.recv() => event,
-                Some(heard) = asks.recv() => match self.event(heard) {
+                Some(event) = completions.recv() => event,
+                Some(port_event) = port_events.recv() => match self.event(port_event) {
                     Ok(event) => event,
                     Err(error) => return error.to_string(),
                 },
                 _ = clock.tick() => {
                     // Computing the metrics scans all partitions.
-                    if told.is_none_or(|at: Instant| at.elapsed() >= FIGURES_EVERY) {
-                        self.seated.publish(Some(self.controller.figures()));
-                        self.seated.unreconciled.set(self.controller.unreconciled().into());
+                    if metrics_at.is_none_or(|at: Instant| at.elapsed() >= METRICS_INTERVAL) {
+                        self.metrics.publish(Some(self.controller.figures()));
+                        self.metrics.unreconciled.set(self.controller.unreconciled().into());
                         self.live.replace(self.controller.live().map(|broker| broker.node.0).collect());
-                        told = Some(Instant::now());
+                        metrics_at = Some(Instant::now());
                     }
                     Event::Tick
                 }
             };
-            self.seated.queue.set((asks.len() + happened.len()) as u64);
+            self.metrics.queue.set((port_events.len() + completions.len()) as u64);
             let began = now();
             if self.lease.left().is_zero() {
                 return "its lease expired before it was renewed".to_owned();
             }
             self.controller.step(began, event, &mut out);
-            self.seated
+            self.metrics
                 .record(began.wall_ms, self.controller.take_decisions());
-            self.untold.set(!self.controller.has_told_all(self.me));
+            self.has_unacked_decisions.set(!self.controller.has_told_all(self.me));
             last_step = now().mono.saturating_sub(began.mono);
-            self.seated.event_time.record(last_step);
+            self.metrics.event_time.record(last_step);
             if self.controller.is_settled()
-                && let Some(since) = self.unsettled_since.take()
+                && let Some(since) = self.takeover_started_at.take()
             {
                 let ms = now().mono.saturating_sub(since) / 1_000_000;
                 tracing::info!(ms, "controller takeover complete");
-                self.seated.take_over_ms.set(ms);
+                self.metrics.take_over_ms.set(ms);
             }
         }
     }
 
-    fn event(&mut self, heard: Heard) -> std::io::Result<Event> {
-        Ok(match heard {
-            Heard::Hung { node, generation } => Event::Hung { node, generation },
-            Heard::Asked { request, answer } => {
+    fn event(&mut self, port_event: PortEvent) -> std::io::Result<Event> {
+        Ok(match port_event {
+            PortEvent::Hung { node, generation } => Event::Hung { node, generation },
+            PortEvent::Request { request, reply } => {
                 self.next_call += 1;
-                self.calls.insert(self.next_call, answer);
+                self.calls.insert(self.next_call, reply);
                 Event::Request {
                     call: self.next_call,
                     request,
@@ -446,14 +446,14 @@ impl Term {
     fn execute(&mut self, effect: Effect) -> Option<String> {
         match effect {
             Effect::Answer { call, response } => {
-                if let Some(answer) = self.calls.remove(&call) {
+                if let Some(reply) = self.calls.remove(&call) {
                     // The requester may have disconnected.
-                    let _ = answer.send(*response);
+                    let _ = reply.send(*response);
                 }
             }
             Effect::Commit { write, transaction } => {
                 let (store, leadership) = (self.store.clone(), self.leadership.clone());
-                let (events, horizon) = (self.events.clone(), self.horizon.clone());
+                let (events, restore_detector) = (self.events.clone(), self.restore_detector.clone());
                 let slots = Rc::clone(&self.commit_slots);
                 tokio::task::spawn_local(async move {
                     let _slot = slots.acquire().await;
@@ -461,7 +461,7 @@ impl Term {
                     if events.is_closed() {
                         return;
                     }
-                    let result = horizon.commit(&store, transaction, &leadership).await;
+                    let result = restore_detector.commit(&store, transaction, &leadership).await;
                     let _ = events
                         .send(result.map_or(Event::Restored, |result| Event::Committed { write, result }));
                 });
@@ -477,7 +477,7 @@ impl Term {
             }
             Effect::Resign { why } => return Some(why),
             Effect::StandBack { why } => {
-                self.stood_back.set(Some(Instant::now()));
+                self.yielded_at.set(Some(Instant::now()));
                 return Some(why);
             }
         }
@@ -491,13 +491,13 @@ mod tests {
 
     #[test]
     fn a_lost_write_is_remembered_after_etcd_has_caught_up() {
-        let horizon = Horizon::default();
-        assert!(horizon.compare(Version(5), Version(5)));
+        let restore_detector = RestoreDetector::default();
+        assert!(restore_detector.compare(Version(5), Version(5)));
         assert!(
-            horizon.compare(Version(5), Version(7)),
+            restore_detector.compare(Version(5), Version(7)),
             "a write in flight was applied"
         );
-        assert!(!horizon.compare(Version(7), Version(5)));
-        assert!(!horizon.compare(Version(7), Version(900)));
+        assert!(!restore_detector.compare(Version(7), Version(5)));
+        assert!(!restore_detector.compare(Version(7), Version(900)));
     }
 }

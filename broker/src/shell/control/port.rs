@@ -14,7 +14,7 @@ use tokio::io::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
 
-use super::seat::Seats;
+use super::seat::ControllerWatch;
 use crate::client::channel::Stream;
 use crate::config::listeners::CONTROLLER;
 use crate::config::security::Policy;
@@ -41,25 +41,25 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An event from the control port for the controller.
 #[derive(Debug)]
-pub(super) enum Heard {
+pub(super) enum PortEvent {
     /// A request, and the channel for its response.
-    Asked {
+    Request {
         request: Box<Request<BufSlice>>,
-        answer: oneshot::Sender<Response<BufSlice>>,
+        reply: oneshot::Sender<Response<BufSlice>>,
     },
     /// The connection of a broker's session ended.
     Hung { node: u32, generation: u64 },
 }
 
 /// The channel to the controller, while this node is the controller.
-pub(super) type Desk = Rc<RefCell<Option<mpsc::UnboundedSender<Heard>>>>;
+pub(super) type ControllerInbox = Rc<RefCell<Option<mpsc::UnboundedSender<PortEvent>>>>;
 
 /// State shared by all connections.
 pub(super) struct Port {
     pub(super) gateway: std::sync::Arc<Gateway>,
     pub(super) node: NodeInfo,
-    pub(super) seats: Seats,
-    pub(super) desk: Desk,
+    pub(super) controller_watch: ControllerWatch,
+    pub(super) inbox: ControllerInbox,
 }
 
 /// Accepts connections for as long as the thread lives.
@@ -74,7 +74,7 @@ pub(super) async fn serve(listener: TcpListener, port: Port) {
                 let port = Rc::clone(&port);
                 tokio::task::spawn_local(async move {
                     let _permit = permit;
-                    if let Err(cause) = port.talk(stream, peer).await {
+                    if let Err(cause) = port.serve_connection(stream, peer).await {
                         tracing::debug!(cause, "a connection of the control port ended");
                     }
                 });
@@ -89,7 +89,7 @@ pub(super) async fn serve(listener: TcpListener, port: Port) {
 }
 
 impl Port {
-    async fn talk(&self, stream: TcpStream, peer: std::net::SocketAddr) -> Result<(), String> {
+    async fn serve_connection(&self, stream: TcpStream, peer: std::net::SocketAddr) -> Result<(), String> {
         let text = |error: std::io::Error| error.to_string();
         stream.set_nodelay(true).map_err(text)?;
         let policy = Policy::of(&self.node.settings, CONTROLLER);
@@ -111,19 +111,19 @@ impl Port {
         let Request::Hello(hello) = decode(&frame)? else {
             return Err("the first request is not Hello".to_owned());
         };
-        let response = self.greet(&hello, &identity);
+        let response = self.on_hello(&hello, &identity);
         let refused = matches!(response, Response::Refused(_));
         write(&mut writer, encode(response, &frame.header)).await?;
         if refused {
             return Ok(());
         }
         incoming.limit = MAX_FRAME;
-        let (answers, pending) = mpsc::channel(MAX_IN_FLIGHT);
-        tokio::task::spawn_local(answer_in_order(writer, pending));
-        let ended = self.ask_all(&hello, &mut incoming, &answers).await;
-        if let (Role::Broker, Some(node), Some(desk)) = (hello.role, hello.node, &*self.desk.borrow()) {
+        let (responses, pending) = mpsc::channel(MAX_IN_FLIGHT);
+        tokio::task::spawn_local(write_responses(writer, pending));
+        let ended = self.forward_requests(&hello, &mut incoming, &responses).await;
+        if let (Role::Broker, Some(node), Some(inbox)) = (hello.role, hello.node, &*self.inbox.borrow()) {
             // Fails if the term has just ended.
-            let _ = desk.send(Heard::Hung {
+            let _ = inbox.send(PortEvent::Hung {
                 node: node.0,
                 generation: hello.generation,
             });
@@ -131,7 +131,7 @@ impl Port {
         ended
     }
 
-    fn greet(&self, hello: &HelloRequest, identity: &Identity) -> Response<BufSlice> {
+    fn on_hello(&self, hello: &HelloRequest, identity: &Identity) -> Response<BufSlice> {
         let is_proven = identity
             .broker
             .is_some_and(|proven| hello.node.is_none_or(|claimed| claimed.0 == proven));
@@ -158,29 +158,29 @@ impl Port {
     }
 
     /// Hands requests to the controller until the connection ends.
-    async fn ask_all(
+    async fn forward_requests(
         &self,
         hello: &HelloRequest,
         incoming: &mut Incoming,
-        answers: &mpsc::Sender<Pending>,
+        responses: &mpsc::Sender<Pending>,
     ) -> Result<(), String> {
         while let Some(frame) = incoming.frame().await? {
-            let (answer, receiver) = oneshot::channel();
+            let (reply, receiver) = oneshot::channel();
             let request = Box::new(decode(&frame)?);
-            if speaks_for_another(hello, &request) {
+            if is_impersonation(hello, &request) {
                 let why = "a heartbeat must come from the broker named in this connection's Hello";
                 let refusal = Refusal::because(WireError::InvalidRequest, why.to_owned());
                 // Cannot fail: the receiver is still in scope.
-                let _ = answer.send(Response::Refused(refusal));
+                let _ = reply.send(Response::Refused(refusal));
             } else {
-                self.hand_over(request, answer);
+                self.hand_over(request, reply);
             }
             let pending = Pending {
                 header: frame.header,
                 receiver,
-                instead: self.not_controller(),
+                fallback: self.not_controller(),
             };
-            if answers.send(pending).await.is_err() {
+            if responses.send(pending).await.is_err() {
                 return Err("cannot write responses".to_owned());
             }
         }
@@ -188,28 +188,28 @@ impl Port {
     }
 
     /// Passes a request to the controller, or refuses it if this node is not the controller.
-    fn hand_over(&self, request: Box<Request<BufSlice>>, answer: oneshot::Sender<Response<BufSlice>>) {
-        let heard = Heard::Asked { request, answer };
-        let desk = self.desk.borrow().clone();
-        let unheard = match desk {
-            Some(desk) => desk.send(heard).err().map(|unheard| unheard.0),
-            None => Some(heard),
+    fn hand_over(&self, request: Box<Request<BufSlice>>, reply: oneshot::Sender<Response<BufSlice>>) {
+        let event = PortEvent::Request { request, reply };
+        let inbox = self.inbox.borrow().clone();
+        let undelivered = match inbox {
+            Some(inbox) => inbox.send(event).err().map(|undelivered| undelivered.0),
+            None => Some(event),
         };
-        if let Some(Heard::Asked { answer, .. }) = unheard {
+        if let Some(PortEvent::Request { reply, .. }) = undelivered {
             // The connection holds the receiver.
-            let _ = answer.send(Response::Refused(self.not_controller()));
+            let _ = reply.send(Response::Refused(self.not_controller()));
         }
     }
 
     fn not_controller(&self) -> Refusal {
-        let message = match &*self.seats.borrow() {
-            Some(seat) if seat.holder.node == self.node.node.0 => format!(
+        let message = match &*self.controller_watch.borrow() {
+            Some(active) if active.identity.node == self.node.node.0 => format!(
                 "node {} is starting or resigning as controller, or cannot reach etcd; retry",
-                seat.holder.node
+                active.identity.node
             ),
-            Some(seat) => format!(
+            Some(active) => format!(
                 "the controller is node {} at {}",
-                seat.holder.node, seat.holder.address
+                active.identity.node, active.identity.address
             ),
             None => "there is no controller at the moment; retry".to_owned(),
         };
@@ -219,13 +219,13 @@ impl Port {
 
 /// Whether a heartbeat names another broker than the connection's `Hello`. An impostor could otherwise shrink an ISR to
 /// replicas that lack records, and have one of them elected.
-fn speaks_for_another(hello: &HelloRequest, request: &Request<BufSlice>) -> bool {
-    let Request::Session(said) = request else {
+fn is_impersonation(hello: &HelloRequest, request: &Request<BufSlice>) -> bool {
+    let Request::Session(heartbeat) = request else {
         return false;
     };
     hello.role != Role::Broker
-        || hello.node != Some(said.broker.node)
-        || hello.generation != said.broker.generation
+        || hello.node != Some(heartbeat.broker.node)
+        || hello.generation != heartbeat.broker.generation
 }
 
 /// A request that awaits its response.
@@ -233,12 +233,12 @@ struct Pending {
     header: Header,
     receiver: oneshot::Receiver<Response<BufSlice>>,
     /// Sent if the term ends without a response.
-    instead: Refusal,
+    fallback: Refusal,
 }
 
-async fn answer_in_order(mut writer: WriteHalf<Box<dyn Stream>>, mut pending: mpsc::Receiver<Pending>) {
+async fn write_responses(mut writer: WriteHalf<Box<dyn Stream>>, mut pending: mpsc::Receiver<Pending>) {
     while let Some(next) = pending.recv().await {
-        let response = next.receiver.await.unwrap_or(Response::Refused(next.instead));
+        let response = next.receiver.await.unwrap_or(Response::Refused(next.fallback));
         if let Err(error) = write(&mut writer, encode(response, &next.header)).await {
             // The reader notices too, from the socket or at its next request.
             tracing::debug!(error, "cannot send a response on the control port");
@@ -258,9 +258,9 @@ fn encode(response: Response<BufSlice>, header: &Header) -> Encoded<BufSlice> {
     response.encode(api, header.correlation)
 }
 
-async fn write(writer: &mut WriteHalf<Box<dyn Stream>>, answer: Encoded<BufSlice>) -> Result<(), String> {
+async fn write(writer: &mut WriteHalf<Box<dyn Stream>>, reply: Encoded<BufSlice>) -> Result<(), String> {
     let written = writer
-        .write_all(&answer.into_vec())
+        .write_all(&reply.into_vec())
         .await
         .and(writer.flush().await);
     written.map_err(|error| error.to_string())
@@ -313,21 +313,21 @@ mod tests {
     use ringfence_engine::types::TopicId;
     use tokio::sync::watch;
 
-    use super::super::seat::{Holder, Seat};
+    use super::super::seat::{ControllerIdentity, ActiveController};
     use super::*;
     use crate::client::{ClientConfig, ClientError, Connection};
     use crate::metadata::{ControllerEpoch, Version};
     use crate::native::{BrokerInfo, ClusterId, DeleteTopic, DiskId, NodeId, SessionRequest};
 
-    fn seat(node: u32, address: &str) -> Option<Seat> {
+    fn active(node: u32, address: &str) -> Option<ActiveController> {
         let address = address.to_owned();
-        Some(Seat {
-            holder: Holder {
+        Some(ActiveController {
+            identity: ControllerIdentity {
                 node,
                 address,
                 loopback: String::new(),
             },
-            since: Version(1),
+            term: Version(1),
         })
     }
 
@@ -378,14 +378,14 @@ mod tests {
             (hello(Role::Broker, None, 7), true),
         ] {
             assert_eq!(
-                speaks_for_another(&hello, &session(2, 7)),
+                is_impersonation(&hello, &session(2, 7)),
                 is_refused,
                 "{hello:?}"
             );
         }
         // Admin requests may come from any client.
         let other = Request::FaultList;
-        assert!(!speaks_for_another(&hello(Role::Client, None, 0), &other));
+        assert!(!is_impersonation(&hello(Role::Client, None, 0), &other));
     }
 
     #[test]
@@ -394,19 +394,19 @@ mod tests {
             let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
             listener.set_nonblocking(true).unwrap();
             let address = listener.local_addr().unwrap().to_string();
-            let (office, seats) = watch::channel(None);
+            let (announcer, controller_watch) = watch::channel(None);
             let node = NodeInfo {
                 node: NodeId(1),
                 ..NodeInfo::default()
             };
-            let desk = Desk::default();
+            let inbox = ControllerInbox::default();
             tokio::task::spawn_local(serve(
                 TcpListener::from_std(listener).unwrap(),
                 Port {
                     gateway: std::sync::Arc::default(),
                     node,
-                    seats,
-                    desk,
+                    controller_watch,
+                    inbox,
                 },
             ));
             let connection = Connection::open(&address, None, &ClientConfig::new(&address))
@@ -420,18 +420,18 @@ mod tests {
             let told = [
                 (None, "no controller at the moment"),
                 (
-                    seat(2, "10.0.0.2:9193"),
+                    active(2, "10.0.0.2:9193"),
                     "the controller is node 2 at 10.0.0.2:9193",
                 ),
                 // Each response names the current controller.
                 (
-                    seat(3, "10.0.0.3:9193"),
+                    active(3, "10.0.0.3:9193"),
                     "the controller is node 3 at 10.0.0.3:9193",
                 ),
-                (seat(1, &address), "cannot reach etcd"),
+                (active(1, &address), "cannot reach etcd"),
             ];
-            for (seat, expected) in told {
-                office.send_replace(seat);
+            for (active, expected) in told {
+                announcer.send_replace(active);
                 let request = Request::DeleteTopic(DeleteTopic {
                     name: "t".into(),
                     id: TopicId::default(),

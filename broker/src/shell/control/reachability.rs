@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use super::seat::Seats;
+use super::seat::ControllerWatch;
 use crate::metadata::etcd::Etcd;
 use crate::metadata::records::{decode, encode};
 use crate::metadata::{Commit, MetadataError, Transaction, Version};
@@ -66,11 +66,11 @@ pub(super) async fn outnumbered(
 /// Keeps a broker's entry in the record up to date.
 pub(super) struct Reporter {
     pub(super) store: Etcd,
-    pub(super) seats: Seats,
+    pub(super) controller_watch: ControllerWatch,
     pub(super) node: u32,
     pub(super) session: Duration,
     /// When a controller last responded to this broker.
-    pub(super) heard: Rc<Cell<Instant>>,
+    pub(super) last_response_at: Rc<Cell<Instant>>,
     /// When this node last resigned for lack of brokers.
     pub(super) resigned: Rc<Cell<Option<Instant>>>,
 }
@@ -88,7 +88,7 @@ impl Reporter {
                 .resigned
                 .get()
                 .is_some_and(|at| at.elapsed() < self.session * QUIET_SESSIONS);
-            let is_cut_off = self.heard.get().elapsed() > self.session && !is_quiet;
+            let is_cut_off = self.last_response_at.get().elapsed() > self.session && !is_quiet;
             if is_cut_off == (listed_in == Some(term)) {
                 continue;
             }
@@ -101,10 +101,10 @@ impl Reporter {
 
     /// The term of the controller, if that is another node.
     fn term(&self) -> Option<Version> {
-        let seat = self.seats.borrow();
-        seat.as_ref()
-            .filter(|seat| seat.holder.node != self.node)
-            .map(|seat| seat.since)
+        let active = self.controller_watch.borrow();
+        active.as_ref()
+            .filter(|active| active.identity.node != self.node)
+            .map(|active| active.term)
     }
 
     async fn write(&self, term: Version, is_cut_off: bool) -> Result<(), MetadataError> {

@@ -14,11 +14,11 @@ use crate::metadata::etcd::{Controller, Etcd};
 /// How long a probe waits for its connection to be accepted or refused.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 /// The delay before each probe, in milliseconds.
-const LOOKS: [u64; 8] = [0, 10, 20, 40, 80, 160, 320, 640];
+const PROBE_DELAYS_MS: [u64; 8] = [0, 10, 20, 40, 80, 160, 320, 640];
 
 /// The value of the controller key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Holder {
+pub(super) struct ControllerIdentity {
     /// The node id.
     pub(super) node: u32,
     /// The address of its control port.
@@ -28,16 +28,16 @@ pub(super) struct Holder {
     pub(super) loopback: String,
 }
 
-impl Holder {
+impl ControllerIdentity {
     /// Whether its address leads to it from here. A loopback address of another host does not: a probe of it would be
     /// refused, and would depose a healthy controller.
-    pub(super) fn is_within_reach(&self) -> bool {
+    pub(super) fn is_address_usable(&self) -> bool {
         !is_loopback(&self.address) || self.loopback == own_loopback()
     }
 
     /// Whether this is a previous incarnation of `other`, with the same node id and address.
-    pub(super) fn was(&self, other: &Holder) -> bool {
-        (self.node, &self.address) == (other.node, &other.address) && self.is_within_reach()
+    pub(super) fn is_previous_incarnation_of(&self, other: &ControllerIdentity) -> bool {
+        (self.node, &self.address) == (other.node, &other.address) && self.is_address_usable()
     }
 }
 
@@ -50,22 +50,22 @@ pub(super) fn own_loopback() -> String {
 
 /// The elected controller.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Seat {
-    pub(super) holder: Holder,
+pub(super) struct ActiveController {
+    pub(super) identity: ControllerIdentity,
     /// The revision that created the controller key, which identifies the term.
-    pub(super) since: Version,
+    pub(super) term: Version,
 }
 
 /// The present controller; `None` while there is none.
-pub(super) type Seats = watch::Receiver<Option<Seat>>;
+pub(super) type ControllerWatch = watch::Receiver<Option<ActiveController>>;
 
 /// Starts to watch the controller key.
-pub(super) fn follow(store: &Etcd) -> Seats {
+pub(super) fn follow(store: &Etcd) -> ControllerWatch {
     let (sender, receiver) = watch::channel(None);
-    let mut news = store.watch_controller();
+    let mut changes = store.watch_controller();
     tokio::task::spawn_local(async move {
-        while let Some(controller) = news.recv().await {
-            if sender.send(controller.and_then(seat)).is_err() {
+        while let Some(controller) = changes.recv().await {
+            if sender.send(controller.and_then(parse_key)).is_err() {
                 return;
             }
         }
@@ -73,11 +73,11 @@ pub(super) fn follow(store: &Etcd) -> Seats {
     receiver
 }
 
-fn seat(controller: Controller) -> Option<Seat> {
+fn parse_key(controller: Controller) -> Option<ActiveController> {
     match serde_json::from_slice(&controller.value) {
-        Ok(holder) => Some(Seat {
-            holder,
-            since: controller.create_revision,
+        Ok(identity) => Some(ActiveController {
+            identity,
+            term: controller.create_revision,
         }),
         Err(error) => {
             tracing::error!(%error, "cannot parse the controller key");
@@ -105,7 +105,7 @@ pub(super) async fn is_refused(address: String) -> bool {
 /// Probes repeatedly: a killed broker's connections close at once, but its listener only when the kernel has torn down
 /// the io_uring. A single probe would still connect, and failover would wait for the session timeout.
 pub(super) async fn has_ended(address: &str) -> bool {
-    for pause in LOOKS {
+    for pause in PROBE_DELAYS_MS {
         tokio::time::sleep(Duration::from_millis(pause)).await;
         if is_refused(address.to_owned()).await {
             return true;
@@ -139,13 +139,13 @@ mod tests {
     #[test]
     fn a_loopback_address_leads_to_a_controller_of_this_host_only() {
         let check = |address: &str, loopback: &str, expected: bool| {
-            let holder = Holder {
+            let identity = ControllerIdentity {
                 node: 1,
                 address: address.to_owned(),
                 loopback: loopback.to_owned(),
             };
-            assert_eq!(holder.is_within_reach(), expected, "{address} of '{loopback}'");
-            assert_eq!(holder.was(&holder), expected, "{address} of '{loopback}'");
+            assert_eq!(identity.is_address_usable(), expected, "{address} of '{loopback}'");
+            assert_eq!(identity.is_previous_incarnation_of(&identity), expected, "{address} of '{loopback}'");
         };
         let here = own_loopback();
         assert!(here.len() > 40, "'{here}' names a boot and a namespace");

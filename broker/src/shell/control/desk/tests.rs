@@ -10,7 +10,7 @@ use crate::native::{ClusterId, DescribeTopic, PartitionState, Setting, TopicStat
 const ID: [u8; 16] = [4; 16];
 
 struct Bench {
-    desk: Desk<Embedded>,
+    service: AdminService<Embedded>,
     _dir: tempfile::TempDir,
 }
 
@@ -29,30 +29,30 @@ fn bench() -> Bench {
     };
     let catalog = Catalog::new(store, 1, epoch, TopicSettings::default(), TopicLimits::default());
     Bench {
-        desk: Desk::new(catalog, node, epoch, 3),
+        service: AdminService::new(catalog, node, epoch, 3),
         _dir: dir,
     }
 }
 
 impl Bench {
-    fn news(&mut self, shard: u16, news: News) -> Orders {
-        let mut orders = Orders::new();
-        self.desk.on_news(ShardId(shard), news, ID, 7, &mut orders);
-        orders
+    fn news(&mut self, shard: u16, news: News) -> Commands {
+        let mut commands = Commands::new();
+        self.service.on_shard_event(ShardId(shard), news, ID, 7, &mut commands);
+        commands
     }
 
-    fn ask(&mut self, request: Request<BufSlice>) -> Orders {
+    fn ask(&mut self, request: Request<BufSlice>) -> Commands {
         let request = Box::new(request);
         self.news(1, News::Admin { call: 9, request })
     }
 
     /// Completes a command on both shards, and returns the commands that follow.
-    fn done(&mut self, orders: &Orders) -> Orders {
-        let token = match &orders[0].1 {
+    fn done(&mut self, commands: &Commands) -> Commands {
+        let token = match &commands[0].1 {
             Order::Topics { token, .. } | Order::Drop { token, .. } => *token,
             other => panic!("{other:?}"),
         };
-        assert_eq!(orders.len(), 2, "one order for each shard");
+        assert_eq!(commands.len(), 2, "one order for each shard");
         let failed = Vec::new();
         assert!(
             self.news(0, News::Ordered { token, failed }).is_empty(),
@@ -62,7 +62,7 @@ impl Bench {
         self.news(1, News::Ordered { token, failed })
     }
 
-    fn create(&mut self) -> Orders {
+    fn create(&mut self) -> Commands {
         self.ask(Request::CreateTopic(CreateTopic {
             name: "a".into(),
             partitions: 0,
@@ -78,8 +78,8 @@ impl Bench {
 }
 
 /// The response among the commands, which must be for the request's call.
-fn answered(orders: Orders) -> Response<BufSlice> {
-    let mut answers = orders.into_iter().filter_map(|(shard, order)| match order {
+fn answered(commands: Commands) -> Response<BufSlice> {
+    let mut answers = commands.into_iter().filter_map(|(shard, order)| match order {
         Order::Answer { call, response } => {
             assert_eq!((shard, call), (ShardId(1), 9));
             Some(*response)
@@ -101,8 +101,8 @@ fn refusal(response: Response<BufSlice>) -> WireError {
 #[test]
 fn a_topic_is_answered_when_every_shard_serves_it() {
     let mut bench = bench();
-    let orders = bench.create();
-    let answer = answered(bench.done(&orders));
+    let commands = bench.create();
+    let answer = answered(bench.done(&commands));
     assert!(
         matches!(
             answer,
@@ -125,19 +125,19 @@ fn a_topic_is_answered_when_every_shard_serves_it() {
 #[test]
 fn a_deletion_is_answered_and_forgotten_when_every_shard_dropped_it() {
     let mut bench = bench();
-    let orders = bench.create();
-    bench.done(&orders);
+    let commands = bench.create();
+    bench.done(&commands);
     let delete = || {
         Request::DeleteTopic(DeleteTopic {
             name: "a".into(),
             id: TopicId::default(),
         })
     };
-    let orders = bench.ask(delete());
-    assert!(matches!(&orders[0].1, Order::Drop { partitions, forget: true, .. } if partitions.len() == 3));
-    assert_eq!(bench.desk.catalog.tombstones().unwrap().len(), 1);
-    assert!(matches!(answered(bench.done(&orders)), Response::DeleteTopic));
-    assert_eq!(bench.desk.catalog.tombstones().unwrap(), []);
+    let commands = bench.ask(delete());
+    assert!(matches!(&commands[0].1, Order::Drop { partitions, forget: true, .. } if partitions.len() == 3));
+    assert_eq!(bench.service.catalog.tombstones().unwrap().len(), 1);
+    assert!(matches!(answered(bench.done(&commands)), Response::DeleteTopic));
+    assert_eq!(bench.service.catalog.tombstones().unwrap(), []);
     assert_eq!(
         refusal(answered(bench.ask(delete()))),
         WireError::UnknownTopicOrPartition
@@ -147,8 +147,8 @@ fn a_deletion_is_answered_and_forgotten_when_every_shard_dropped_it() {
 #[test]
 fn a_drop_that_failed_keeps_its_tombstone_for_the_next_start() {
     let mut bench = bench();
-    let orders = bench.create();
-    bench.done(&orders);
+    let commands = bench.create();
+    bench.done(&commands);
     let name = "a".to_owned();
     let id = TopicId::default();
     bench.ask(Request::DeleteTopic(DeleteTopic { name, id }));
@@ -157,15 +157,15 @@ fn a_drop_that_failed_keeps_its_tombstone_for_the_next_start() {
         index: 0,
     };
     let error = CommandError::Fenced(FenceReason::JournalFailed);
-    let token = bench.desk.next_token;
+    let token = bench.service.next_token;
     let failed = vec![(partition, error)];
     assert!(bench.news(0, News::Ordered { token, failed }).is_empty());
     let failed = Vec::new();
     let answer = answered(bench.news(1, News::Ordered { token, failed }));
     assert_eq!(refusal(answer), WireError::StorageError);
-    let mut orders = Orders::new();
-    bench.desk.start(&mut orders).unwrap();
-    let drops = orders
+    let mut commands = Commands::new();
+    bench.service.start(&mut commands).unwrap();
+    let drops = commands
         .iter()
         .filter(|(_, order)| matches!(order, Order::Drop { .. }));
     assert_eq!(drops.count(), 2);
@@ -174,14 +174,14 @@ fn a_drop_that_failed_keeps_its_tombstone_for_the_next_start() {
 #[test]
 fn the_start_is_over_when_every_shard_took_its_topics() {
     let mut bench = bench();
-    let mut orders = Orders::new();
-    bench.desk.start(&mut orders).unwrap();
-    assert!(!bench.desk.is_serving());
-    assert!(bench.done(&orders).is_empty());
-    assert!(bench.desk.is_serving());
-    assert_eq!(bench.desk.unhealthy(), None);
+    let mut commands = Commands::new();
+    bench.service.start(&mut commands).unwrap();
+    assert!(!bench.service.is_serving());
+    assert!(bench.done(&commands).is_empty());
+    assert!(bench.service.is_serving());
+    assert_eq!(bench.service.unhealthy(), None);
     bench.news(1, News::Fenced(FenceReason::JournalFailed));
-    assert!(bench.desk.unhealthy().unwrap().contains("shard 1"));
+    assert!(bench.service.unhealthy().unwrap().contains("shard 1"));
 }
 
 #[test]
@@ -203,20 +203,20 @@ fn producer_ids_are_never_given_twice() {
 #[test]
 fn a_member_serves_what_its_controller_says_before_it_answers() {
     let mut bench = bench();
-    bench.desk.join().unwrap();
+    bench.service.join().unwrap();
     let id = TopicId([5; 16]);
     let made = Response::CreateTopic(TopicCreated {
         id,
         partitions: 1,
         replication_factor: 1,
     });
-    let asker = Asker {
+    let origin = RequestOrigin {
         shard: ShardId(1),
         call: 9,
     };
-    let mut orders = Orders::new();
-    bench.desk.on_answered(asker, made, &mut orders);
-    assert!(orders.is_empty(), "nobody serves it yet");
+    let mut commands = Commands::new();
+    bench.service.on_controller_response(origin, made, &mut commands);
+    assert!(commands.is_empty(), "nobody serves it yet");
     let partition = PartitionState {
         index: 0,
         leader: Some(NodeId(1)),
@@ -236,7 +236,7 @@ fn a_member_serves_what_its_controller_says_before_it_answers() {
         revision: 3,
         anew: true,
         complete: true,
-        brokers: vec![broker_info(&bench.desk.node)],
+        brokers: vec![broker_info(&bench.service.node)],
         throttle: 7,
         topics: vec![TopicState {
             id,
@@ -248,12 +248,12 @@ fn a_member_serves_what_its_controller_says_before_it_answers() {
         gone: Vec::new(),
         asked: Vec::new(),
     };
-    bench.desk.on_records(NodeId(1), answer, &mut orders).unwrap();
-    let topics: Orders = orders.drain(4..).collect();
-    assert!(matches!(orders[2].1, Order::Throttle(7)), "{orders:?}");
-    assert!(matches!(orders[0].1, Order::Brokers { .. }) && !bench.desk.has_joined());
+    bench.service.on_records(NodeId(1), answer, &mut commands).unwrap();
+    let topics: Commands = commands.drain(4..).collect();
+    assert!(matches!(commands[2].1, Order::Throttle(7)), "{commands:?}");
+    assert!(matches!(commands[0].1, Order::Brokers { .. }) && !bench.service.has_joined());
     let answer = answered(bench.done(&topics));
-    assert!(matches!(answer, Response::CreateTopic(_)) && bench.desk.has_joined());
+    assert!(matches!(answer, Response::CreateTopic(_)) && bench.service.has_joined());
     match answered(bench.ask(Request::ListTopics)) {
         Response::ListTopics(list) => assert_eq!(list[0].name, "theirs"),
         other => panic!("{other:?}"),
@@ -263,9 +263,9 @@ fn a_member_serves_what_its_controller_says_before_it_answers() {
 #[test]
 fn a_report_waits_for_every_shard() {
     let mut bench = bench();
-    let orders = bench.ask(Request::ClusterInfo);
-    let token = bench.desk.next_token;
-    assert_eq!(orders.len(), 2);
+    let commands = bench.ask(Request::ClusterInfo);
+    let token = bench.service.next_token;
+    assert_eq!(commands.len(), 2);
     let report = |shard| News::Report {
         token,
         shard: ShardStanding {
