@@ -54,7 +54,7 @@ pub use plan::{Plan, Summary};
 pub use scenarios::Scenario;
 
 use clients::Clients;
-use control::{HeartbeatId, ControllerOutput, Control, BrokerSession, PersistedState};
+use control::{BrokerSession, Control, ControllerOutput, HeartbeatId, PersistedState};
 use environment::Environment;
 use judge::Judge;
 use network::Network;
@@ -552,7 +552,12 @@ impl Cluster {
                 }
             }
         }
-        if !self.control.is_there() && !self.queue.values().any(|event| matches!(event, SimEvent::TakeOver)) {
+        if !self.control.is_there()
+            && !self
+                .queue
+                .values()
+                .any(|event| matches!(event, SimEvent::TakeOver))
+        {
             let delay = self.rng.between(20, 800) * MS;
             self.schedule(delay, SimEvent::TakeOver);
         }
@@ -574,7 +579,8 @@ impl Cluster {
                 let host = self.hosts.get_mut(&node).filter(|host| host.process.is_some());
                 if let Some(host) = host {
                     let mut session = BrokerSession::default();
-                    session.copy = MetadataCopy::load(&host.persisted.store).expect("it wrote the copy itself");
+                    session.copy =
+                        MetadataCopy::load(&host.persisted.store).expect("it wrote the copy itself");
                     let damaged = host.process.iter().flat_map(Process::suspects);
                     damaged.for_each(|at| session.suspects.found(at, 0));
                     host.session = Some(session);
@@ -618,7 +624,9 @@ impl Cluster {
                 self.control.commit(now, term, write, transaction, loss_rng);
                 self.flush_controller();
             }
-            SimEvent::Hung { node, generation } => self.tell_controller(ControlEvent::Hung { node, generation }),
+            SimEvent::Hung { node, generation } => {
+                self.tell_controller(ControlEvent::Hung { node, generation })
+            }
             SimEvent::Refused { node, generation } => {
                 self.tell_controller(ControlEvent::Refused { node, generation });
             }
@@ -950,7 +958,8 @@ impl Cluster {
                 })?;
                 Some(format!("partition {problem}: {:?}", topic.partitions[problem]))
             });
-            let problem = problem.or_else(|| self.topics().is_empty().then(|| "there is no topic".to_owned()));
+            let problem =
+                problem.or_else(|| self.topics().is_empty().then(|| "there is no topic".to_owned()));
             // The partition records look healthy until the controller learns of a restart.
             let absent = self
                 .hosts

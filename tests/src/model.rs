@@ -33,7 +33,7 @@ use ringfence_engine::types::{LeaderEpoch, Offset};
 use stateright::{Model, Path, Property};
 
 use controller::Controller;
-use replica::{FetchResponse, FetchRequest, Replica, Role};
+use replica::{FetchRequest, FetchResponse, Replica, Role};
 
 /// The time at which leaders review their ISR, in nanoseconds. Everything else happens at 0, so every backoff has
 /// expired.
@@ -296,7 +296,9 @@ impl Replication {
         if record.leader == Some(node) && !leads {
             state.epoch_twice |= state.replicas.iter().any(|replica| replica.log.has(epoch));
         }
-        state.replica_mut(node).apply_record(&record, &self.settings, self.flaw);
+        state
+            .replica_mut(node)
+            .apply_record(&record, &self.settings, self.flaw);
     }
 
     fn apply(&self, state: &mut State, action: &Action) {
@@ -545,7 +547,9 @@ impl State {
             let known =
                 |replica: &Arc<Replica>| replica.leader().is_some_and(|leader| leader.generation(node) > 0);
             let identity = Replica::new(node).identity;
-            if self.replica(node).identity != identity && self.messages.is_empty() && !self.replicas.iter().any(known)
+            if self.replica(node).identity != identity
+                && self.messages.is_empty()
+                && !self.replicas.iter().any(known)
             {
                 self.replica_mut(node).identity = identity;
             }
@@ -570,7 +574,7 @@ impl fmt::Display for State {
 
 /// Formats a path for reading. A log is shown as the epochs of its records; those after `|` are not synced.
 #[must_use]
-pub fn tell(path: Path<State, Action>) -> String {
+pub fn format_path(path: Path<State, Action>) -> String {
     let mut text = String::new();
     for (step, (state, action)) in path.into_vec().into_iter().enumerate() {
         text += &format!("{state}");

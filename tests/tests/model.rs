@@ -6,8 +6,8 @@
 #[path = "model/election.rs"]
 mod election;
 
-use ringfence_tests::model::rules::{CUT, GROWN, NOTHING_LOST, STRONG_ISR, TWO_EPOCHS};
-use ringfence_tests::model::{Action, Bounds, Flaw, Pace, Replication, tell};
+use ringfence_tests::model::rules::{ISR_EXPANDED, NOTHING_LOST, STRONG_ISR, TRUNCATED, TWO_EPOCHS};
+use ringfence_tests::model::{Action, Bounds, Flaw, Pace, Replication, format_path};
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
 
 const THREADS: usize = 2;
@@ -49,7 +49,7 @@ fn searched(bounds: Bounds, seen: &[&str], before: &[Action]) {
         if property.expectation == Expectation::Always
             && let Some(path) = found.remove(property.name)
         {
-            panic!("{} does not hold:\n{}", property.name, tell(path));
+            panic!("{} does not hold:\n{}", property.name, format_path(path));
         }
     }
     for name in seen {
@@ -69,21 +69,21 @@ fn breaks(flaw: Flaw, name: &'static str, bounds: Bounds, before: &[Action]) {
     let path = path.unwrap_or_else(|| panic!("{flaw:?} is not noticed within {bounds:?}"));
     println!("{flaw:?} breaks {name}, {} states", checker.unique_state_count());
     if std::env::var_os("MODEL_TRACE").is_some() {
-        println!("{}", tell(path));
+        println!("{}", format_path(path));
     }
 }
 
 #[test]
 fn the_rules_hold_with_quick_disks() {
     let two_records = Bounds { records: 2, ..SMALL };
-    holds(two_records, &[TWO_EPOCHS, CUT, GROWN]);
-    holds(Bounds { epochs: 3, ..SMALL }, &[CUT, GROWN]);
+    holds(two_records, &[TWO_EPOCHS, TRUNCATED, ISR_EXPANDED]);
+    holds(Bounds { epochs: 3, ..SMALL }, &[TRUNCATED, ISR_EXPANDED]);
     holds(
         Bounds {
             min_insync: 1,
             ..two_records
         },
-        &[TWO_EPOCHS, CUT, GROWN],
+        &[TWO_EPOCHS, TRUNCATED, ISR_EXPANDED],
     );
 }
 
@@ -94,8 +94,8 @@ fn the_rules_hold_when_processes_end_before_a_sync() {
         versions: 3,
         ..SMALL
     };
-    holds(Bounds { restarts: 1, ..slow }, &[CUT]);
-    holds(Bounds { versions: 4, ..slow }, &[CUT, GROWN]);
+    holds(Bounds { restarts: 1, ..slow }, &[TRUNCATED]);
+    holds(Bounds { versions: 4, ..slow }, &[TRUNCATED, ISR_EXPANDED]);
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn the_rules_hold_when_words_are_late() {
             wishes: 0,
             ..late
         },
-        &[CUT],
+        &[TRUNCATED],
     );
     holds(
         Bounds {
@@ -116,7 +116,7 @@ fn the_rules_hold_when_words_are_late() {
             reconnects: 1,
             ..late
         },
-        &[CUT],
+        &[TRUNCATED],
     );
 }
 

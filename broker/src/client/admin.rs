@@ -240,7 +240,8 @@ impl Client {
 
     /// Skips lost offsets, or reports what that would skip. A retry after a lost response is refused as not damaged.
     pub async fn repair(&self, order: RepairOrder) -> Result<Repaired, ClientError> {
-        let mut responses = answer!(self, Request::Repair(vec![order]), Response::Repair(responses) => responses)?;
+        let mut responses =
+            answer!(self, Request::Repair(vec![order]), Response::Repair(responses) => responses)?;
         responses.pop().ok_or_else(|| ClientError::Protocol {
             address: self.config().bootstrap.join(","),
             cause: "no response to a repair request".to_owned(),

@@ -353,7 +353,11 @@ impl Consumer {
             &request,
             Box::new(move |response| {
                 // The consumer may have been dropped.
-                let _ = event_sender.send(Event { group, requested, response });
+                let _ = event_sender.send(Event {
+                    group,
+                    requested,
+                    response,
+                });
             }),
         );
         Ok(())

@@ -113,8 +113,9 @@ impl Client {
     pub async fn look(&self, timeout: Duration) -> Result<Look, ClientError> {
         let mut addresses: BTreeSet<String> = self.config().bootstrap.iter().cloned().collect();
         addresses.extend(self.topology().addresses());
-        let request_cluster_info =
-            |address: String| tokio::task::spawn_local(request_cluster_info(self.open(&address, None), address, timeout));
+        let request_cluster_info = |address: String| {
+            tokio::task::spawn_local(request_cluster_info(self.open(&address, None), address, timeout))
+        };
         let tasks: Vec<_> = addresses.into_iter().map(request_cluster_info).collect();
         let (mut responses, mut connections) = (BTreeMap::new(), HashMap::new());
         let mut failed = ClientError::NoBootstrap;

@@ -365,7 +365,9 @@ impl Client {
         let others = self.inner.config.bootstrap.len() > 1 || self.topology().addresses().len() > 1;
         if others {
             self.inner.any.borrow_mut().take();
-            self.inner.broker_switches.set(self.inner.broker_switches.get() + 1);
+            self.inner
+                .broker_switches
+                .set(self.inner.broker_switches.get() + 1);
         }
     }
 

@@ -70,7 +70,9 @@ impl Client {
                 let connection = self.open(&address, None).await?;
                 connection.request(&request).await
             };
-            if let Ok(Ok(Response::Metadata(response))) = tokio::time::timeout(SILENCE_TIMEOUT, exchange).await {
+            if let Ok(Ok(Response::Metadata(response))) =
+                tokio::time::timeout(SILENCE_TIMEOUT, exchange).await
+            {
                 return Some(response.brokers.iter().map(|broker| broker.node).collect());
             }
         }

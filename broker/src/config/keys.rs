@@ -328,7 +328,10 @@ fn cores(text: &str) -> Result<Cores, String> {
     let mut list = Vec::new();
     for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
-        let (first, last) = (number(first.trim(), 0, MAX_CORE)?, number(last.trim(), 0, MAX_CORE)?);
+        let (first, last) = (
+            number(first.trim(), 0, MAX_CORE)?,
+            number(last.trim(), 0, MAX_CORE)?,
+        );
         if first > last {
             return Err(format!("'{part}' is not a range of cores"));
         }

@@ -9,7 +9,7 @@ use ringfence_engine::types::{Offset, PartitionId, TopicId};
 
 use super::brokers::BrokerState;
 use super::changes::Item;
-use super::{Controller, MS, Outbox, respond, history};
+use super::{Controller, MS, Outbox, history, respond};
 use crate::metadata::ControllerEpoch;
 use crate::native::{Response, SessionAnswer, SessionRequest, TopicGone, TopicState};
 
@@ -104,7 +104,12 @@ impl Controller {
     #[must_use]
     pub fn has_told_all(&self, me: u32) -> bool {
         let last = self.changes.last();
-        let has = |node: u32| self.sessions.acknowledged.get(&node).is_some_and(|acknowledged| *acknowledged >= last);
+        let has = |node: u32| {
+            self.sessions
+                .acknowledged
+                .get(&node)
+                .is_some_and(|acknowledged| *acknowledged >= last)
+        };
         let mut others = self.brokers.live().map(|broker| broker.info.node.0);
         self.stepped_at >= self.changed.1 + QUIET_PERIOD_NS && others.all(|node| node == me || has(node))
     }
@@ -153,9 +158,9 @@ impl Controller {
             };
             let since = self.sessions.full_update_at.get(&node).copied().unwrap_or(0);
             let outdated = self.sessions.outdated.get(&node).copied();
-            let known = heartbeat
-                .known
-                .filter(|known| Some(*known) != outdated && self.changes.allows_incremental_update(*known, since));
+            let known = heartbeat.known.filter(|known| {
+                Some(*known) != outdated && self.changes.allows_incremental_update(*known, since)
+            });
             let (call, until) = (heartbeat.call, heartbeat.until);
             if let (Some(named), None) = (heartbeat.known, known) {
                 self.sessions.outdated.insert(node, named);

@@ -61,7 +61,9 @@ impl Controller {
             return;
         }
         for at in self.balance.due(now, pause) {
-            self.requested_elections.entry(at).or_insert(RequestedElection::Preferred);
+            self.requested_elections
+                .entry(at)
+                .or_insert(RequestedElection::Preferred);
             self.dirty.insert(chunk_of(at));
         }
     }

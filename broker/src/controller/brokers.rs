@@ -191,7 +191,12 @@ impl Brokers {
     }
 
     /// Handles a heartbeat. `now` and the timeout `session` are in monotonic nanoseconds.
-    pub(super) fn on_heartbeat(&mut self, now: u64, session: u64, request: &SessionRequest) -> HeartbeatOutcome {
+    pub(super) fn on_heartbeat(
+        &mut self,
+        now: u64,
+        session: u64,
+        request: &SessionRequest,
+    ) -> HeartbeatOutcome {
         let node = request.broker.node.0;
         if let Some(known) = self.all.get_mut(&node) {
             if known.state == BrokerState::Forgotten {

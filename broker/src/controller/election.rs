@@ -97,7 +97,9 @@ pub(super) fn next_record(
     if next.isr.len() as u32 >= min_isr && !canary::has(Canary::EligibleBelowMinimum) {
         next.eligible.clear();
     }
-    let isr_request = inputs.isr_request.filter(|isr_request| isr_request.is_current(record));
+    let isr_request = inputs
+        .isr_request
+        .filter(|isr_request| isr_request.is_current(record));
     if let Some(isr_request) = isr_request {
         set_isr(&mut next, isr_request.granted(record, brokers, at), min_isr);
     }
@@ -110,14 +112,17 @@ pub(super) fn next_record(
     }
     remove_unavailable_replicas(&mut next, &record.isr, at, settings, brokers);
     // A withdrawal needs a live leader. Without one, a damaged replica is better than none.
-    if let Some(isr_request) = inputs.isr_request.filter(|isr_request| isr_request.is_withdrawal(record))
+    if let Some(isr_request) = inputs
+        .isr_request
+        .filter(|isr_request| isr_request.is_withdrawal(record))
         && next
             .leader
             .is_some_and(|leader| next.isr.contains(&leader) && brokers.may_lead(leader, at))
     {
         next.eligible.retain(|node| *node != isr_request.from);
     }
-    let is_member = |node| brokers.is_registered(node) || inputs.awaited.is_some_and(|nodes| nodes.contains(&node));
+    let is_member =
+        |node| brokers.is_registered(node) || inputs.awaited.is_some_and(|nodes| nodes.contains(&node));
     next.dropping
         .retain(|node| is_member(*node) && !inputs.dropped.contains(node));
     if let Some(target) = inputs.target {
@@ -126,8 +131,16 @@ pub(super) fn next_record(
     let finished = finish_reassignment(&mut next);
     let needs_new_epoch = finished || is_epoch_awaited(&next, at, brokers);
     choose_leader(&mut next, at, brokers, inputs.requested, min_isr, needs_new_epoch);
-    let withdrawal = inputs.isr_request.filter(|isr_request| isr_request.is_withdrawal(record));
-    super::exhaustion::relieve(&mut next, at, brokers, withdrawal.map(|isr_request| isr_request.from), min_isr);
+    let withdrawal = inputs
+        .isr_request
+        .filter(|isr_request| isr_request.is_withdrawal(record));
+    super::exhaustion::relieve(
+        &mut next,
+        at,
+        brokers,
+        withdrawal.map(|isr_request| isr_request.from),
+        min_isr,
+    );
     remove_stopping_followers(&mut next, brokers, min_isr);
     // All changes share one partition epoch. A refused ISR request raises it too, because the leader counts the
     // proposed members until it sees a newer record. If one of them had stopped, no write would be acknowledged any
@@ -161,7 +174,8 @@ fn is_epoch_awaited(record: &PartitionRecord, at: PartitionId, brokers: &Brokers
     record.replicas.iter().any(|node| {
         let reported_epoch = brokers.last_reported_epoch(*node, at);
         brokers.awaits_epoch(*node, at)
-            || (reported_epoch.is_some_and(|epoch| epoch.0 >= record.leader_epoch) && is_replaceable(record, *node))
+            || (reported_epoch.is_some_and(|epoch| epoch.0 >= record.leader_epoch)
+                && is_replaceable(record, *node))
     })
 }
 
@@ -326,11 +340,19 @@ fn choose_leader(
         .filter(|leader| record.isr.contains(leader) && brokers.may_keep_epoch(*leader, at));
     let is_sole_replica = record.replicas.len() == 1;
     let preferred = record.replicas.first().copied().filter(|node| {
-        requested == Some(RequestedElection::Preferred) && record.isr.contains(node) && brokers.may_lead(*node, at)
+        requested == Some(RequestedElection::Preferred)
+            && record.isr.contains(node)
+            && brokers.may_lead(*node, at)
     });
-    match (retained, preferred.filter(|node| !brokers.is_exhausted(*node, at))) {
+    match (
+        retained,
+        preferred.filter(|node| !brokers.is_exhausted(*node, at)),
+    ) {
         (Some(leader), Some(node)) if leader != node => start_epoch(record, Some(node)),
-        (Some(leader), _) if !brokers.is_shutting_down(leader) && (is_sole_replica || brokers.is_replica_online(leader, at)) => {
+        (Some(leader), _)
+            if !brokers.is_shutting_down(leader)
+                && (is_sole_replica || brokers.is_replica_online(leader, at)) =>
+        {
             if needs_new_epoch {
                 start_epoch(record, Some(leader));
             }
@@ -340,10 +362,12 @@ fn choose_leader(
             unverified.retain(|node| brokers.is_unverified(*node, at));
             // A broker that awaits admission is elected only if no ISR member is ready, because it needs longer to
             // start serving.
-            let live = |node: u32| brokers.may_lead(node, at) || (is_sole_replica && brokers.may_serve(node, at));
+            let live =
+                |node: u32| brokers.may_lead(node, at) || (is_sole_replica && brokers.may_serve(node, at));
             let arriving = |node: u32| brokers.is_arriving(node) && !brokers.has_lost_records(node, at);
             let ready = record.isr.iter().any(|node| live(*node));
-            let is_electable = |node: u32| !unverified.contains(&node) && (live(node) || (!ready && arriving(node)));
+            let is_electable =
+                |node: u32| !unverified.contains(&node) && (live(node) || (!ready && arriving(node)));
             // A leader in controlled shutdown stays until an ISR member can take over.
             if retained.is_none() || record.isr.iter().any(|node| is_electable(*node)) {
                 elect(record, is_electable, min_isr);

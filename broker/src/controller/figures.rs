@@ -55,7 +55,9 @@ impl Occasion {
         }
         let moved = (&present.replicas, &present.adding, &present.removing)
             != (&next.replicas, &next.adding, &next.removing);
-        let able = present.leader.filter(|leader| brokers.may_keep_epoch(*leader, at));
+        let able = present
+            .leader
+            .filter(|leader| brokers.may_keep_epoch(*leader, at));
         Some(match able {
             _ if next.unclean => Occasion::Unclean,
             None => Occasion::Offline,

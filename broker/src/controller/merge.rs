@@ -115,8 +115,11 @@ impl<'a> Merge<'a> {
         };
         self.assign(&mut stored.topic, copied, is_partial);
         self.names.insert(name, id);
-        self.steps
-            .extend(steps_of(&stored, 0).into_iter().map(|(transaction, _)| transaction));
+        self.steps.extend(
+            steps_of(&stored, 0)
+                .into_iter()
+                .map(|(transaction, _)| transaction),
+        );
         displaced
     }
 

@@ -60,7 +60,7 @@ use changes::{Changes, Item};
 use comparison::{Verdict, is_candidate};
 use defaults::{ClusterDefaults, Profile};
 use deletion::Deletion;
-use election::{RequestedElection, IsrChangeRequest};
+use election::{IsrChangeRequest, RequestedElection};
 pub use figures::{Figures, Occasion};
 use lineage::Lineage;
 use restored::{RECOVERY, Recovery, Restore};
@@ -345,7 +345,8 @@ impl Controller {
         self.candidate_brokers = candidates.copied().collect();
         self.changes.note(Item::Brokers);
         let gone: Vec<TopicId> = self.deletions.keys().copied().collect();
-        gone.into_iter().for_each(|id| self.changes.note(Item::Deleted(id)));
+        gone.into_iter()
+            .for_each(|id| self.changes.note(Item::Deleted(id)));
         // Chunks left by an interrupted topic creation or tombstone removal.
         let orphans = chunks
             .into_iter()
@@ -789,7 +790,9 @@ impl Controller {
         let could_lead = |node: u32| !has_survivor || self.candidate_brokers.contains(&node);
         let all_heard = {
             let mut unheard = self.brokers.unheard().map(|broker| broker.info.node.0);
-            unheard.all(|node| is_short_wait_over && (Some(node) == self.previous_controller || !could_lead(node)))
+            unheard.all(|node| {
+                is_short_wait_over && (Some(node) == self.previous_controller || !could_lead(node))
+            })
         };
         let late = now >= self.began_at + self.session_ns();
         if !late && !(all_heard && (has_survivor || !self.brokers.has_dead_broker())) {

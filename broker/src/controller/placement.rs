@@ -92,7 +92,12 @@ mod tests {
 
     use super::*;
 
-    fn place(live: &[BrokerRack<'_>], factor: usize, range: std::ops::Range<u32>, start: usize) -> Vec<Vec<u32>> {
+    fn place(
+        live: &[BrokerRack<'_>],
+        factor: usize,
+        range: std::ops::Range<u32>,
+        start: usize,
+    ) -> Vec<Vec<u32>> {
         let placement = Placement::new(live, Vec::new(), 1, start);
         range.map(|index| placement.place(index, factor)).collect()
     }

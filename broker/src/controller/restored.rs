@@ -26,7 +26,7 @@ use crate::native::{Refusal, SessionRequest};
 /// Key of the [`Recovery`].
 pub(super) const RECOVERY: &str = "recovery";
 /// An upper bound on the leader epochs that pass between a backup and its restore.
-pub(crate) const STEP: u32 = 1_000_000;
+pub(crate) const LEADER_EPOCH_STEP: u32 = 1_000_000;
 /// The same for controller epochs that only missing brokers have seen.
 const CONTROLLER_STEP: u32 = 1_000;
 
@@ -76,7 +76,7 @@ pub(super) fn reset_to_floor(record: &PartitionRecord, floor: u32) -> PartitionR
 }
 
 fn floor_above(epoch: u32) -> u32 {
-    (epoch / STEP + 1) * STEP
+    (epoch / LEADER_EPOCH_STEP + 1) * LEADER_EPOCH_STEP
 }
 
 impl Controller {

@@ -68,7 +68,8 @@ impl Suspects {
                 continue;
             };
             let times = self.resyncs.entry(*at).or_default();
-            let is_new = record.leader_epoch > replica.last_reported_epoch || canary::has(Canary::AnewWhereItSpoke);
+            let is_new =
+                record.leader_epoch > replica.last_reported_epoch || canary::has(Canary::AnewWhereItSpoke);
             if is_replaceable(record, me) && is_new && *times < MAX_RESYNCS {
                 replica.is_deleting = true;
                 *times += 1;
@@ -91,7 +92,11 @@ impl Suspects {
         };
         let told = self.failed.iter().map(|(at, replica)| SuspectCopy {
             partition: *at,
-            epoch: LeaderEpoch(if waits(at, replica) { replica.last_reported_epoch } else { 0 }),
+            epoch: LeaderEpoch(if waits(at, replica) {
+                replica.last_reported_epoch
+            } else {
+                0
+            }),
         });
         told.collect()
     }

@@ -15,7 +15,7 @@ use super::placement::Placement;
 use super::shortfall;
 use super::unclean::SurveyScope;
 use super::writes::{MetadataBatch, Waiter, Write, chunk_bytes};
-use super::{ChunkId, Controller, StoredTopic, Outbox, respond, chunk_of};
+use super::{ChunkId, Controller, Outbox, StoredTopic, chunk_of, respond};
 use crate::config::TopicConfig;
 use crate::config::compaction::Cleanup;
 use crate::config::goal::{Factors, MIN_ISR, warn_of_shortfall};
@@ -324,7 +324,13 @@ impl Controller {
                 index,
             };
             let unled = PartitionRecord::unled(replicas);
-            let record = next_record(&unled, at, &topic.settings, &self.brokers, &PartitionInputs::default());
+            let record = next_record(
+                &unled,
+                at,
+                &topic.settings,
+                &self.brokers,
+                &PartitionInputs::default(),
+            );
             topic.partitions.push(record);
         }
     }
@@ -341,7 +347,7 @@ impl Controller {
             let asked = request.total;
             return Err(refuse(&TopicError::FewerPartitions { present, asked }));
         }
-        let (added, factor) = (request.total - present, stored.topic.most_copies());
+        let (added, factor) = (request.total - present, stored.topic.max_replica_count());
         let usable_brokers = nodes(&self.usable_brokers());
         check_replicas(&stored.topic.settings, factor, self.size())
             .and_then(|()| check_added(&request.assignment, added, factor, &usable_brokers))
@@ -523,7 +529,11 @@ impl Controller {
                     partitions: stored.topic.partitions.len() as u32,
                     replication_factor: stored.topic.replication_factor(),
                 };
-                warn_of_shortfall(&stored.topic.name, created.replication_factor, stored.topic.config.goal);
+                warn_of_shortfall(
+                    &stored.topic.name,
+                    created.replication_factor,
+                    stored.topic.config.goal,
+                );
                 self.add_topic(*stored);
                 self.mark_topic_dirty(id);
                 Response::CreateTopic(created)
@@ -593,7 +603,10 @@ impl Controller {
 
     /// Marks all chunks of a topic as dirty, because the live brokers may have changed during a write.
     fn mark_topic_dirty(&mut self, id: TopicId) {
-        let chunks = self.topics.get(&id).map_or(0, |stored| stored.chunks.len() as u32);
+        let chunks = self
+            .topics
+            .get(&id)
+            .map_or(0, |stored| stored.chunks.len() as u32);
         self.dirty.extend((0..chunks).map(|chunk| (id, chunk)));
     }
 
@@ -610,7 +623,8 @@ impl Controller {
                 None => stored.chunks.push(version),
             }
         }
-        stored.topic
+        stored
+            .topic
             .partitions
             .extend(topic.partitions.into_iter().skip(first as usize));
         (stored.version, stored.busy) = (version, false);
@@ -637,7 +651,8 @@ impl Controller {
         self.writes.release_topic(id);
         self.discard_pending(id);
         let absent_brokers = tombstone.replicas.clone().into_iter();
-        let absent_brokers = absent_brokers.filter(|node| self.brokers.live().all(|broker| broker.info.node.0 != *node));
+        let absent_brokers =
+            absent_brokers.filter(|node| self.brokers.live().all(|broker| broker.info.node.0 != *node));
         let mut deletion = Deletion::of(tombstone);
         absent_brokers.for_each(|node| deletion.on_broker_lost(node));
         self.deletions.insert(id, deletion);

@@ -79,7 +79,9 @@ impl Controller {
         });
         let leader_epoch = record.leader_epoch;
         let asked: Vec<u32> = asked.collect();
-        asked.iter().for_each(|node| self.sessions.request_report(*node, at));
+        asked
+            .iter()
+            .for_each(|node| self.sessions.request_report(*node, at));
         let survey = Survey {
             scope,
             asked,
@@ -154,7 +156,8 @@ impl Controller {
         };
         let can_report = |node: &u32| self.brokers.may_serve(*node, at);
         let all_can = self.is_comparison_due(at)
-            || (has_lost_tail(record, settings, self.survey_floor()) && record.replicas.iter().all(can_report));
+            || (has_lost_tail(record, settings, self.survey_floor())
+                && record.replicas.iter().all(can_report));
         all_can
             && record.leader.is_none()
             && !self.surveys.contains_key(&at)
@@ -234,7 +237,8 @@ impl Controller {
             }
         }
         if !self.is_clean(at, survey) {
-            self.requested_elections.insert(at, RequestedElection::Unclean(winner));
+            self.requested_elections
+                .insert(at, RequestedElection::Unclean(winner));
         } else if let Some(verdict) = survey.reports.verdict(&record) {
             self.verdicts.insert(at, verdict);
         } else if now < survey.until {

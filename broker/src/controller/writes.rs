@@ -14,7 +14,7 @@ use super::lineage::LastWrite;
 use super::partition_machine::PartitionStage;
 use super::replica_machine::ReplicaStage;
 use super::topics::Job;
-use super::{ChunkId, Controller, Effect, MS, Occasion, Outbox, respond, chunk_of};
+use super::{ChunkId, Controller, Effect, MS, Occasion, Outbox, chunk_of, respond};
 use crate::config::Durability;
 use crate::error::WireError;
 use crate::metadata::records::{
@@ -331,8 +331,14 @@ impl Controller {
         }
         let began_at = *self.writes.began_at.get_or_insert(self.stepped_at);
         let is_first = self.sessions.has_sent_no_metadata();
-        self.writes
-            .group_writes(first, if is_first { began_at + FIRST_GROUP_WAIT_NS } else { 0 });
+        self.writes.group_writes(
+            first,
+            if is_first {
+                began_at + FIRST_GROUP_WAIT_NS
+            } else {
+                0
+            },
+        );
     }
 
     /// Computes the new records of a chunk; `None` if they are unchanged.
@@ -551,12 +557,14 @@ impl Controller {
     /// could lose records hours after it was refused. The controller's own decisions recur when the chunks are
     /// recomputed.
     fn refuse_waiters(&mut self, chunks: &BTreeSet<ChunkId>, error: &MetadataError, out: &mut Outbox) {
-        let waits =
-            |waiter: &Waiter| matches!(waiter.then, WaiterAction::Admit { .. }) || waiter.chunks.is_disjoint(chunks);
+        let waits = |waiter: &Waiter| {
+            matches!(waiter.then, WaiterAction::Admit { .. }) || waiter.chunks.is_disjoint(chunks)
+        };
         let (waiting, refused) = std::mem::take(&mut self.waiters).into_iter().partition(waits);
         self.waiters = waiting;
         for waiter in refused {
-            let (WaiterAction::Elected { call, partitions, .. } | WaiterAction::Moved { call, partitions }) = waiter.then
+            let (WaiterAction::Elected { call, partitions, .. } | WaiterAction::Moved { call, partitions }) =
+                waiter.then
             else {
                 continue;
             };
@@ -634,7 +642,8 @@ impl Controller {
         let busy_chunks = &self.writes.busy_chunks;
         let ready = self.deletions.iter_mut().filter_map(|(id, deletion)| {
             let idle = busy_chunks.range((*id, 0)..=(*id, u32::MAX)).next().is_none();
-            (idle && deletion.is_done() && deletion.begin_tombstone_removal()).then_some((*id, deletion.partitions))
+            (idle && deletion.is_done() && deletion.begin_tombstone_removal())
+                .then_some((*id, deletion.partitions))
         });
         let ready: Vec<(TopicId, u32)> = ready.collect();
         for (id, partitions) in ready {

@@ -385,7 +385,7 @@ fn supported_versions() -> impl Iterator<Item = (Api, i16)> {
 }
 
 /// The frame of a request.
-pub(crate) fn asked(api: Api, version: i16, from: &mut Source) -> Vec<u8> {
+pub(crate) fn sample_frame(api: Api, version: i16, from: &mut Source) -> Vec<u8> {
     let header = Header {
         api,
         version,
@@ -451,7 +451,7 @@ proptest! {
         changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..6),
         cut in prop::option::of(any::<prop::sample::Index>()),
     ) {
-        let public = supported_versions().map(|(api, version)| asked(api, version, &mut Source::new(seed)));
+        let public = supported_versions().map(|(api, version)| sample_frame(api, version, &mut Source::new(seed)));
         let extended = extended::Api::ALL.iter().flat_map(|api| {
             let (first, last) = api.versions();
             (first..=last).map(|version| extended_request(*api, version, &mut Source::new(seed)))

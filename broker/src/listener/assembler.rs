@@ -111,7 +111,9 @@ impl Assembler {
 
     /// Lends out the buffer of a frame that lacks many bytes. Also returns how many to read into it.
     pub(crate) fn lend(&mut self) -> Option<(AppendBuf, usize)> {
-        let (mut buf, len) = self.frame.take_if(|(buf, len)| *len - buf.len() >= MIN_FILL_BYTES)?;
+        let (mut buf, len) = self
+            .frame
+            .take_if(|(buf, len)| *len - buf.len() >= MIN_FILL_BYTES)?;
         if buf.remaining() < MIN_ROOM_BYTES {
             buf = copy_with_capacity(&buf, buf.len().saturating_mul(GROWTH).min(len));
         }
@@ -170,7 +172,11 @@ impl Assembler {
         if !room(len) {
             return Step::Blocked;
         }
-        let mut buf = AppendBuf::with_capacity(if len <= MAX_PREALLOCATED_BYTES { len } else { FIRST_BYTES });
+        let mut buf = AppendBuf::with_capacity(if len <= MAX_PREALLOCATED_BYTES {
+            len
+        } else {
+            FIRST_BYTES
+        });
         buf.append(&self.start);
         self.start.clear();
         self.frame = Some((buf, len));

@@ -539,8 +539,8 @@ impl Listener {
                     let is_awaited = conn.is_broker && len <= LARGE_FRAME;
                     // One request may be larger than the share.
                     let is_over_share = len.min(limits.max_shard_bytes / 4) > address_room;
-                    let has_room =
-                        is_awaited || (!at_request_limit && !is_over_share && fits(len, free, limits.max_shard_bytes));
+                    let has_room = is_awaited
+                        || (!at_request_limit && !is_over_share && fits(len, free, limits.max_shard_bytes));
                     waits = has_own && !has_room;
                     greeting || (has_own && has_room)
                 })
@@ -613,7 +613,11 @@ impl Listener {
         self.stats.malformed.add(1);
         // Log the reason, because the client sees only a disconnect. The rate limit keeps garbage from flooding the
         // log.
-        if let Some(conn) = self.conns.get(&id).filter(|_| self.malformed_muted_until <= now.mono) {
+        if let Some(conn) = self
+            .conns
+            .get(&id)
+            .filter(|_| self.malformed_muted_until <= now.mono)
+        {
             self.malformed_muted_until = now.after_ms(WARNING_INTERVAL_MS);
             tracing::warn!(
                 peer = %conn.peer, %error,

@@ -54,7 +54,7 @@ impl Topic {
     /// The replica count for added partitions: the largest of any partition. Otherwise a partition added while the
     /// replication factor is being raised would keep the old factor.
     #[must_use]
-    pub(crate) fn most_copies(&self) -> u16 {
+    pub(crate) fn max_replica_count(&self) -> u16 {
         self.copies().max().unwrap_or(0)
     }
 
@@ -537,7 +537,12 @@ impl<S: MetadataStore> Catalog<S> {
         }
         let mut topic = self.assemble(name, record.clone())?;
         let added = total - record.partitions;
-        check_added(&request.assignment, added, topic.most_copies(), &[self.node])?;
+        check_added(
+            &request.assignment,
+            added,
+            topic.max_replica_count(),
+            &[self.node],
+        )?;
         let first_changed = record.partitions / CHUNK;
         if request.validate_only {
             return Ok(Arc::new(topic));

@@ -113,7 +113,8 @@ impl BootRecord {
     pub fn begin(&mut self, life: u64, machine: &str) {
         self.rebooted |= self.starts > 0 && (self.machine != machine || machine.is_empty());
         machine.clone_into(&mut self.machine);
-        self.lives.drain(..self.lives.len().saturating_sub(MAX_INCARNATIONS));
+        self.lives
+            .drain(..self.lives.len().saturating_sub(MAX_INCARNATIONS));
         self.lives.push(life);
         self.starts += 1;
     }

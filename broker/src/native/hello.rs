@@ -82,7 +82,7 @@ impl ApiVersions {
 #[cfg(test)]
 impl HelloAnswer {
     /// A placeholder for tests.
-    pub(crate) fn nobody() -> HelloAnswer {
+    pub(crate) fn placeholder() -> HelloAnswer {
         HelloAnswer {
             cluster: ClusterId::default(),
             node: NodeId::default(),

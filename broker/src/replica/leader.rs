@@ -303,7 +303,8 @@ impl Leader {
             times.push(now);
             if let Some(progress) = self.followers.get(node) {
                 let at = progress.last_caught_up_at(self.accepted_end, self.durability);
-                self.at_removal.insert(*node, (progress.counted(self.durability), at));
+                self.at_removal
+                    .insert(*node, (progress.counted(self.durability), at));
             }
             // The node may have restarted on another disk, so only fetches from now on may bring it back into the ISR.
             self.followers.remove(node);
@@ -375,19 +376,22 @@ impl Leader {
             return false;
         }
         let since = self.since;
-        let progress = self.followers.entry(follower_id.node).or_insert_with(|| Progress {
-            follower_id,
-            matched: Offset(0),
-            position: Offset(0),
-            durable: Offset(0),
-            seen_at: now,
-            caught_up_at: since,
-            log_end_samples: VecDeque::new(),
-            steady_since: None,
-            sent_high_watermark: Offset(0),
-            refused_at: None,
-            acceptance,
-        });
+        let progress = self
+            .followers
+            .entry(follower_id.node)
+            .or_insert_with(|| Progress {
+                follower_id,
+                matched: Offset(0),
+                position: Offset(0),
+                durable: Offset(0),
+                seen_at: now,
+                caught_up_at: since,
+                log_end_samples: VecDeque::new(),
+                steady_since: None,
+                sent_high_watermark: Offset(0),
+                refused_at: None,
+                acceptance,
+            });
         if follower_id.generation < progress.follower_id.generation {
             return false;
         }
@@ -451,7 +455,8 @@ impl Leader {
         match self.followers.get(&follower_id.node) {
             Some(progress) if progress.follower_id != follower_id => false,
             Some(progress) => {
-                progress.sent_high_watermark < self.high_watermark || progress.acceptance == Acceptance::Missing
+                progress.sent_high_watermark < self.high_watermark
+                    || progress.acceptance == Acceptance::Missing
             }
             None => self.has_replica(follower_id),
         }
@@ -460,7 +465,9 @@ impl Leader {
     /// Whether the high watermark has risen since the last response of this session.
     pub(crate) fn owes_high_watermark(&self, follower_id: Asker) -> bool {
         let progress = self.followers.get(&follower_id.node);
-        progress.is_some_and(|progress| progress.follower_id == follower_id && progress.sent_high_watermark < self.high_watermark)
+        progress.is_some_and(|progress| {
+            progress.follower_id == follower_id && progress.sent_high_watermark < self.high_watermark
+        })
     }
 
     fn session(&mut self, follower_id: Asker) -> Option<&mut Progress> {
@@ -475,7 +482,11 @@ impl Leader {
         let (end, durability) = (self.accepted_end, self.durability);
         if let Some(progress) = self.followers.get_mut(&node) {
             progress.seen_at = now;
-            if progress.log_end_samples.back().is_none_or(|(_, sample)| *sample < end) {
+            if progress
+                .log_end_samples
+                .back()
+                .is_none_or(|(_, sample)| *sample < end)
+            {
                 if progress.log_end_samples.len() == MAX_LAG_SAMPLES {
                     // Replace the newest sample. That can overstate the follower's lag, but never understate it.
                     progress.log_end_samples.pop_back();
@@ -483,7 +494,11 @@ impl Leader {
                 progress.log_end_samples.push_back((now, end));
             }
             let counted = progress.counted(durability);
-            while let Some((at, _)) = progress.log_end_samples.front().filter(|(_, sample)| *sample <= counted) {
+            while let Some((at, _)) = progress
+                .log_end_samples
+                .front()
+                .filter(|(_, sample)| *sample <= counted)
+            {
                 progress.caught_up_at = progress.caught_up_at.max(*at);
                 progress.log_end_samples.pop_front();
             }
@@ -504,7 +519,10 @@ impl Leader {
 
     /// The lowest fetch offset among the followers whose session `is_live`.
     pub(crate) fn slowest_fetch(&self, is_live: impl Fn(Asker) -> bool) -> Option<Offset> {
-        let live = self.followers.values().filter(|progress| is_live(progress.follower_id));
+        let live = self
+            .followers
+            .values()
+            .filter(|progress| is_live(progress.follower_id));
         live.map(|progress| progress.position).min()
     }
 
@@ -546,7 +564,8 @@ impl Leader {
             return None;
         }
         let (end, durability) = (self.accepted_end, self.durability);
-        let is_late = |progress: &Progress| now.saturating_sub(progress.last_caught_up_at(end, durability)) > lag;
+        let is_late =
+            |progress: &Progress| now.saturating_sub(progress.last_caught_up_at(end, durability)) > lag;
         // Fast path for a healthy partition: a shard checks thousands of them.
         if self.followers.len() + 1 == self.replicas.len()
             && !self.followers.values().any(is_late)
@@ -586,7 +605,8 @@ impl Leader {
         let mut current_isr = self.isr.clone();
         current_isr.sort_by_key(|node| self.replicas.iter().position(|replica| replica == node));
         let settled = new_isr == current_isr && self.proposals.is_empty();
-        let already_proposed = self.proposals.last() == Some(&new_isr) && now < self.proposed_at + PROPOSAL_RETRY_NS;
+        let already_proposed =
+            self.proposals.last() == Some(&new_isr) && now < self.proposed_at + PROPOSAL_RETRY_NS;
         if settled || already_proposed {
             return None;
         }
@@ -609,7 +629,9 @@ impl Leader {
         };
         let steady = progress.steady_since.map_or(0, |since| now.saturating_sub(since));
         let is_flapping = self.isr_removals.get(&node).is_some_and(|times| {
-            let recent = times.iter().filter(|at| now.saturating_sub(**at) < FLAP_WINDOW_NS);
+            let recent = times
+                .iter()
+                .filter(|at| now.saturating_sub(**at) < FLAP_WINDOW_NS);
             recent.count() >= FLAP_SHRINKS
         });
         let min_end = match canary::has(Canary::JoinsBelowEpochStart) {
@@ -617,7 +639,9 @@ impl Leader {
             false => self.high_watermark.max(self.epoch_start),
         };
         progress.steady_since.is_some()
-            && progress.refused_at.is_none_or(|at| now >= at + REJECTION_BACKOFF_NS)
+            && progress
+                .refused_at
+                .is_none_or(|at| now >= at + REJECTION_BACKOFF_NS)
             && self.counted(node) >= min_end
             && self.log_starts.may_join(node)
             && (!is_flapping || steady >= FLAP_REJOIN_DELAY_NS || !self.has_enough())
@@ -706,7 +730,12 @@ impl Hash for Leader {
         (self.accepted_end, self.durable_end).hash(state);
         (self.high_watermark, self.epoch_start).hash(state);
         for progress in self.followers.values() {
-            (progress.follower_id, progress.matched, progress.reported_end(self.durability)).hash(state);
+            (
+                progress.follower_id,
+                progress.matched,
+                progress.reported_end(self.durability),
+            )
+                .hash(state);
         }
     }
 }

@@ -40,8 +40,7 @@ impl Strangers {
     pub fn refused(&mut self, now: u64, partition: PartitionId, (producer, sequence): (i64, i32)) {
         if now >= self.sweep_at {
             self.sweep_at = now + REJECT_PERIOD_NS;
-            self.refused
-                .retain(|_, state| now <= state.lowest_at + EXPIRY_NS);
+            self.refused.retain(|_, state| now <= state.lowest_at + EXPIRY_NS);
         }
         if self.refused.len() == MAX_PRODUCERS && !self.refused.contains_key(&(partition, producer)) {
             return;

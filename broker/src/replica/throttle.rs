@@ -51,7 +51,9 @@ impl Throttle {
     pub fn portion(&self) -> usize {
         match self.rate {
             0 => usize::MAX,
-            rate => ((u128::from(rate) * u128::from(PORTION_NS) / 1_000_000_000) as usize).max(MIN_PORTION_BYTES),
+            rate => {
+                ((u128::from(rate) * u128::from(PORTION_NS) / 1_000_000_000) as usize).max(MIN_PORTION_BYTES)
+            }
         }
     }
 

@@ -245,7 +245,10 @@ impl FollowerSessions {
 
     /// Monotonic time of the next request deadline or throttle release.
     pub(super) fn next_wake(&self) -> Option<u64> {
-        let requests = self.by_session.values().filter_map(|fetch_session| fetch_session.requests.front());
+        let requests = self
+            .by_session
+            .values()
+            .filter_map(|fetch_session| fetch_session.requests.front());
         let throttled = (!self.throttled.is_empty()).then(|| self.throttle.opens_at());
         requests.map(|pending| pending.deadline).chain(throttled).min()
     }
@@ -283,7 +286,9 @@ impl FollowerSessions {
         let before = std::mem::replace(&mut parked.state, state);
         match state {
             FetchState::Ready if before != FetchState::Ready => fetch_session.ready.push_back(slot),
-            FetchState::Throttled if before != FetchState::Throttled => self.throttled.push_back((session, slot)),
+            FetchState::Throttled if before != FetchState::Throttled => {
+                self.throttled.push_back((session, slot))
+            }
             FetchState::NoRoom if before != FetchState::NoRoom => fetch_session.no_room.push(slot),
             _ => {}
         }
@@ -320,7 +325,9 @@ impl FollowerSessions {
 
     /// The time of the follower's last request, if its session still exists.
     pub(super) fn heard_at(&self, follower_id: Asker) -> Option<u64> {
-        self.by_session.get(&follower_id.session).map(|fetch_session| fetch_session.heard_at)
+        self.by_session
+            .get(&follower_id.session)
+            .map(|fetch_session| fetch_session.heard_at)
     }
 
     /// Records activity on the follower's session.
@@ -527,8 +534,12 @@ impl Shard {
         let Some(fetch_session) = self.follower_sessions.by_session.get(&session) else {
             return;
         };
-        let waits =
-            |parked: &&ParkedFetch| matches!(parked.state, FetchState::Parked | FetchState::Throttled | FetchState::NoRoom);
+        let waits = |parked: &&ParkedFetch| {
+            matches!(
+                parked.state,
+                FetchState::Parked | FetchState::Throttled | FetchState::NoRoom
+            )
+        };
         let Some(parked) = fetch_session.fetches.get(&slot).filter(waits) else {
             return;
         };
@@ -642,7 +653,8 @@ impl Shard {
                 parked.part.records = read.batches;
             }
         }
-        self.follower_sessions.enter(read.session, read.slot, FetchState::Ready);
+        self.follower_sessions
+            .enter(read.session, read.slot, FetchState::Ready);
     }
 
     /// Responds to a session's oldest request if it is due. Returns whether a response was sent.
@@ -660,7 +672,10 @@ impl Shard {
             }
             return false;
         };
-        let (follower_id, parts) = (fetch_session.follower_id, fetch_session.take_ready(pending.max_bytes));
+        let (follower_id, parts) = (
+            fetch_session.follower_id,
+            fetch_session.take_ready(pending.max_bytes),
+        );
         let responses = parts
             .into_iter()
             .map(|part| self.response_part(follower_id, part))
@@ -754,7 +769,10 @@ mod tests {
         let fetch_session = follower_sessions.by_session.get_mut(&9).unwrap();
         assert_eq!(fetch_session.no_room, [3, 1]);
         fetch_session.make_room();
-        assert_eq!((&fetch_session.no_room[..], &fetch_session.moved[..]), (&[][..], &[3, 1][..]));
+        assert_eq!(
+            (&fetch_session.no_room[..], &fetch_session.moved[..]),
+            (&[][..], &[3, 1][..])
+        );
         follower_sessions.enter(9, 3, FetchState::NoRoom);
         assert_eq!(follower_sessions.by_session[&9].no_room, [3]);
     }

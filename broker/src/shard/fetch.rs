@@ -268,8 +268,8 @@ impl Shard {
         let leader = self.partitions.get_mut(&part.partition);
         let leader = leader.and_then(|state| state.leader_mut());
         let synced = part.durable_end.unwrap_or(Offset(0));
-        let moved =
-            leader.is_some_and(|leader| leader.fetched_with(now.mono, follower_id, part.next, synced, acceptance));
+        let moved = leader
+            .is_some_and(|leader| leader.fetched_with(now.mono, follower_id, part.next, synced, acceptance));
         if moved {
             self.advanced(now, part.partition, moved, out);
         }
@@ -346,7 +346,10 @@ impl Shard {
         };
         let Some(part) = task.parts.get(at) else { return };
         let Some(slot) = part.slot else { return };
-        if moved.is_some_and(|moved| moved != slot) || part.reserved > 0 || (part.skip_reads && moved.is_none()) {
+        if moved.is_some_and(|moved| moved != slot)
+            || part.reserved > 0
+            || (part.skip_reads && moved.is_none())
+        {
             return;
         }
         let (id, epoch, next, is_empty) = (part.partition, part.epoch, part.next, part.got == 0);

@@ -201,7 +201,9 @@ impl Links {
     pub(super) fn next_wake(&self) -> Option<u64> {
         let links = self.by_peer.values().filter_map(|link| match link.state {
             LinkState::Down(at) if link.is_wanted() => Some(at),
-            LinkState::Greeting(_) | LinkState::Open(_) => link.in_flight.front().map(|in_flight| in_flight.deadline),
+            LinkState::Greeting(_) | LinkState::Open(_) => {
+                link.in_flight.front().map(|in_flight| in_flight.deadline)
+            }
             _ => None,
         });
         links.chain(self.in_backoff.first().map(|(at, _)| *at)).min()
@@ -360,7 +362,10 @@ impl Shard {
                     .push((Peer::Control, Mail::News(News::Dial { node, shard })));
             }
             LinkState::Greeting(conn) | LinkState::Open(conn)
-                if link.in_flight.front().is_some_and(|in_flight| in_flight.deadline <= now.mono) =>
+                if link
+                    .in_flight
+                    .front()
+                    .is_some_and(|in_flight| in_flight.deadline <= now.mono) =>
             {
                 tracing::warn!(node = link_id.node, shard = %link_id.shard, "the leader does not respond");
                 out.net.push(NetOp::Close { conn, abort: true });
@@ -434,7 +439,8 @@ impl Shard {
         };
         let ids = link.take_ready();
         let mut partitions = Vec::with_capacity(ids.len());
-        let max_bytes = (FETCH_BYTES / ids.len().max(1) as u32).clamp(MIN_PARTITION_BYTES, MAX_PARTITION_BYTES);
+        let max_bytes =
+            (FETCH_BYTES / ids.len().max(1) as u32).clamp(MIN_PARTITION_BYTES, MAX_PARTITION_BYTES);
         for id in ids {
             let Some(view) = self.store.view(id) else { continue };
             // A restart cannot recover these records, so give up eligibility.
@@ -481,7 +487,8 @@ impl Shard {
             });
         }
         if let Some(link) = self.links.by_peer.get_mut(&link_id) {
-            link.registered.extend(partitions.iter().map(|part| part.partition));
+            link.registered
+                .extend(partitions.iter().map(|part| part.partition));
         }
         let report = self.report_starts(conn, &partitions);
         let wait_ms = WAIT_MS.min(self.limits.replica_lag_ms / FETCHES_PER_LAG);

@@ -143,7 +143,8 @@ impl Shard {
     /// Expires timed-out repair reads and starts the attempts that are due. Called periodically.
     pub(super) fn repair_from_replicas(&mut self, now: Now, out: &mut Outbox) {
         let damaged: BTreeSet<PartitionId> = self.store.wounded().into_iter().collect();
-        let in_store = |attempt: &Attempt| matches!(attempt.stage, RepairState::Reading | RepairState::Writing);
+        let in_store =
+            |attempt: &Attempt| matches!(attempt.stage, RepairState::Reading | RepairState::Writing);
         self.replica_repairs
             .attempts
             .retain(|id, attempt| damaged.contains(id) || in_store(attempt));
@@ -154,12 +155,21 @@ impl Shard {
         let late: Vec<PartitionId> = self.replica_repairs.attempts.iter().filter_map(late).collect();
         late.into_iter().for_each(|id| self.on_repair_failed(now, id));
         let in_backoff = |attempt: &Attempt| matches!(attempt.stage, RepairState::Backoff(_));
-        let mut under_way = self.replica_repairs.attempts.values().filter(|own| !in_backoff(own)).count();
+        let mut under_way = self
+            .replica_repairs
+            .attempts
+            .values()
+            .filter(|own| !in_backoff(own))
+            .count();
         for id in damaged {
             if under_way >= MAX_CONCURRENT_REPAIRS {
                 return;
             }
-            let stage = self.replica_repairs.attempts.get(&id).map(|attempt| attempt.stage);
+            let stage = self
+                .replica_repairs
+                .attempts
+                .get(&id)
+                .map(|attempt| attempt.stage);
             if stage.is_none_or(|stage| stage.is_due(now)) {
                 under_way += usize::from(self.request_copy(now, id, out));
             }
@@ -168,7 +178,11 @@ impl Shard {
 
     /// The next damaged range to repair in a partition.
     fn next_damage(&self, id: PartitionId) -> Option<Wound> {
-        let nth = self.replica_repairs.attempts.get(&id).map_or(0, |attempt| attempt.damage_index);
+        let nth = self
+            .replica_repairs
+            .attempts
+            .get(&id)
+            .map_or(0, |attempt| attempt.damage_index);
         // Other replicas need not have records above the high watermark.
         self.store.wound(id, nth, self.committed(id)?)
     }
@@ -305,7 +319,11 @@ impl Shard {
 
     /// Fails a repair read whose connection to `node` has closed, unless the attempt has moved on to another replica.
     pub(super) fn on_repair_link_closed(&mut self, now: Now, node: u32, id: PartitionId) {
-        let stage = self.replica_repairs.attempts.get(&id).map(|attempt| attempt.stage);
+        let stage = self
+            .replica_repairs
+            .attempts
+            .get(&id)
+            .map(|attempt| attempt.stage);
         if matches!(stage, Some(RepairState::Fetching { node: asked, .. }) if asked == node) {
             self.on_repair_failed(now, id);
         }
@@ -365,7 +383,8 @@ impl Shard {
             .filter(|_| self.store.needs_splice(id, attempt.first, source))
         {
             let batches = batch::batches(piece).map_while(Result::ok);
-            let wanted = batches.take_while(|(header, _)| !header.is_given_up() || (follows && is_unavailable));
+            let wanted =
+                batches.take_while(|(header, _)| !header.is_given_up() || (follows && is_unavailable));
             return match wanted.map(|(header, _)| header.size).sum() {
                 0 => self.has_no_copy(now, from, part),
                 len => self.put_copy(now, id, (&piece[..len], source), out),

@@ -55,7 +55,7 @@ use crate::table::{Map, Table};
 use crate::timeline::Report;
 use feed::{FollowerRead, FollowerSessions, PendingRequest};
 use fetch::FetchTask;
-use follow::{Links, LinkId};
+use follow::{LinkId, Links};
 use heal::ReplicaRepairs;
 use offsets::LookupTask;
 use order::PendingCommands;
@@ -200,7 +200,12 @@ pub struct Shard {
 }
 
 /// Wakes every consumer and follower fetch that is parked on a partition.
-fn wake(waiters: &BTreeSet<(u32, u64)>, woken: &mut VecDeque<(u64, u32)>, follower_sessions: &mut FollowerSessions, slot: u32) {
+fn wake(
+    waiters: &BTreeSet<(u32, u64)>,
+    woken: &mut VecDeque<(u64, u32)>,
+    follower_sessions: &mut FollowerSessions,
+    slot: u32,
+) {
     let waiting = waiters.range((slot, 0)..=(slot, u64::MAX));
     woken.extend(waiting.map(|(_, task)| (*task, slot)));
     follower_sessions.moved(slot);

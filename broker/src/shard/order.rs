@@ -10,7 +10,7 @@ use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, TopicId};
 use super::epochs::EpochLookupWaiter;
 use super::partition::{Partition, Role};
 use super::session::SESSION_EXPIRED;
-use super::{RunState, Map, SHUTDOWN_TIMEOUT_MS, Shard, StoreCall};
+use super::{Map, RunState, SHUTDOWN_TIMEOUT_MS, Shard, StoreCall};
 use crate::controller::history;
 use crate::error::WireError;
 use crate::event::{Mail, News, Order, Outbox, Peer};
@@ -122,7 +122,8 @@ impl Shard {
             for id in owned {
                 let at = id.index as usize;
                 let same = |known: &Arc<Topic>| known.partitions.get(at) == topic.partitions.get(at);
-                if !(known.as_ref().is_some_and(same) && self.is_up_to_date(id, epoch, &topic.partitions[at])) {
+                if !(known.as_ref().is_some_and(same) && self.is_up_to_date(id, epoch, &topic.partitions[at]))
+                {
                     self.serve_partition(now, token, epoch, id, &topic, out);
                 }
             }
@@ -166,7 +167,11 @@ impl Shard {
             bytes: self.store.bytes_between(id, to, view.log_end),
             epoch: self.store.epoch_at(id, to).unwrap_or_default().0,
             high_watermark: view.high_watermark.0,
-            leader_epoch: self.partitions.get(&id).map_or(view.epoch, Partition::assigned_epoch).0,
+            leader_epoch: self
+                .partitions
+                .get(&id)
+                .map_or(view.epoch, Partition::assigned_epoch)
+                .0,
             cause,
         };
         self.stats.private().events.truncated(id, truncation);
@@ -212,7 +217,9 @@ impl Shard {
                 self.update_leader(now, id, record, topic, out);
                 return;
             }
-            Some((Role::Following, assigned_epoch)) if assigned_epoch == epoch && record.leader != Some(me) => {
+            Some((Role::Following, assigned_epoch))
+                if assigned_epoch == epoch && record.leader != Some(me) =>
+            {
                 self.configure_log(id, topic);
                 let follower = self
                     .partitions
@@ -243,7 +250,10 @@ impl Shard {
         if let Some(state) = self.partitions.get_mut(&id) {
             state.open(epoch);
         }
-        let call = self.store_calls.insert(StoreCall::Epoch { command: token, epoch });
+        let call = self.store_calls.insert(StoreCall::Epoch {
+            command: token,
+            epoch,
+        });
         if let Some(progress) = self.commands.open.get_mut(&token) {
             progress.left += 1;
         }
@@ -417,7 +427,8 @@ impl Shard {
     /// Retries the epoch starts that conflicted with a truncation or a full journal.
     pub(super) fn retry_epochs(&mut self, now: Now, out: &mut Outbox) {
         for (command, epoch, id) in std::mem::take(&mut self.commands.epochs_to_retry) {
-            let is_wanted = |state: &Partition| state.role() == Role::Opening && state.assigned_epoch() == epoch;
+            let is_wanted =
+                |state: &Partition| state.role() == Role::Opening && state.assigned_epoch() == epoch;
             if !self.partitions.get(&id).is_some_and(is_wanted) {
                 // A later control command has superseded this epoch.
                 self.on_epoch(now, command, epoch, id, Ok(()), out);
@@ -487,7 +498,9 @@ impl Shard {
                     self.unstable_isrs.insert(id);
                 }
                 // The command fails now, but a retry opens the partition when space is available.
-                (Err(CommandError::NoSpace), ..) => self.commands.epochs_to_retry.push((NO_COMMAND, epoch, id)),
+                (Err(CommandError::NoSpace), ..) => {
+                    self.commands.epochs_to_retry.push((NO_COMMAND, epoch, id))
+                }
                 _ => state.enter(Role::Failed),
             }
         }

@@ -134,8 +134,9 @@ impl Shard {
                     partition,
                     epoch,
                     batch: batch.records,
-                    begins_anywhere: producer
-                        .is_some_and(|producer| self.unknown_producers.may_begin(now.mono, partition, producer)),
+                    begins_anywhere: producer.is_some_and(|producer| {
+                        self.unknown_producers.may_begin(now.mono, partition, producer)
+                    }),
                     is_awaited: true,
                 };
                 self.validate(now, request, out);
@@ -350,7 +351,11 @@ impl Shard {
             return;
         };
         if self.is_ack_unsafe(now, partition, acks) {
-            let response = refused(partition, WireError::NotLeaderOrFollower, SESSION_EXPIRED.to_owned());
+            let response = refused(
+                partition,
+                WireError::NotLeaderOrFollower,
+                SESSION_EXPIRED.to_owned(),
+            );
             return self.settle_produce(now, key, part, response, out);
         }
         let response = ProducedPartition {
@@ -404,7 +409,8 @@ impl Shard {
         };
         let producer = task.parts.get(part as usize).and_then(|part| part.producer);
         if let (Some(producer), Some(_)) = (producer, result.error) {
-            self.unknown_producers.refused(now.mono, result.partition, producer);
+            self.unknown_producers
+                .refused(now.mono, result.partition, producer);
         }
         if task.settle(part, result) {
             self.finish_produce(now, key, out);

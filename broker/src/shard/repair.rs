@@ -262,7 +262,9 @@ impl Shard {
             let confirmed = (0u32..).zip(&task.parts);
             let confirmed: Vec<(u32, RepairKind, PartitionId, Vec<Range<u64>>)> = confirmed
                 .filter(|(_, (_, order, response))| order.confirmed && response.error.is_none())
-                .map(|(part, (_, order, response))| (part, order.kind, order.partition, ranges(order, response)))
+                .map(|(part, (_, order, response))| {
+                    (part, order.kind, order.partition, ranges(order, response))
+                })
                 .collect();
             task.left = confirmed.iter().map(|(_, _, _, ranges)| ranges.len()).sum();
             if task.left > 0 {
@@ -344,7 +346,10 @@ impl Shard {
                 ..
             } = &report.loss;
             let records = next.0 - first.0;
-            let (before, behind) = (describe_neighbour(&report.before), describe_neighbour(&report.behind));
+            let (before, behind) = (
+                describe_neighbour(&report.before),
+                describe_neighbour(&report.behind),
+            );
             tracing::warn!(topic, partition, %first, %next, records, bytes, cause, before, behind,
                 "offsets given up by the operator: permanently lost");
         }

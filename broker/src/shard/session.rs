@@ -12,7 +12,8 @@ use crate::replica::leader::Leader;
 const FOLLOWER_CONTACT_NS: u64 = 1_000_000_000;
 
 /// The error message of a leader that may have been replaced.
-pub(super) const SESSION_EXPIRED: &str = "the controller session has expired, so another broker may lead by now";
+pub(super) const SESSION_EXPIRED: &str =
+    "the controller session has expired, so another broker may lead by now";
 
 impl Shard {
     /// The leader state of a partition that this node leads in `epoch`, unless another node may have taken over.

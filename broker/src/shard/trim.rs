@@ -41,12 +41,18 @@ impl Shard {
         deletions: Vec<(u32, RecordsCut)>,
         out: &mut Outbox,
     ) {
-        let targets: Vec<_> = deletions.iter().map(|(_, deletion)| self.trim_target(deletion)).collect();
-        let parts = deletions.iter().zip(&targets).map(|((index, deletion), target)| TrimPart {
-            index: *index,
-            target: target.unwrap_or_default(),
-            result: RecordsDeleted::failed(deletion.partition, WireError::RequestTimedOut),
-        });
+        let targets: Vec<_> = deletions
+            .iter()
+            .map(|(_, deletion)| self.trim_target(deletion))
+            .collect();
+        let parts = deletions
+            .iter()
+            .zip(&targets)
+            .map(|((index, deletion), target)| TrimPart {
+                index: *index,
+                target: target.unwrap_or_default(),
+                result: RecordsDeleted::failed(deletion.partition, WireError::RequestTimedOut),
+            });
         let task = self.tasks.insert(Task::Trim(TrimTask {
             call,
             deadline,

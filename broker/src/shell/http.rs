@@ -48,7 +48,7 @@ const STUCK_AFTER: Duration = Duration::from_secs(10);
 
 /// State and metrics of the controller on this node.
 #[derive(Debug, Default)]
-pub(super) struct Seated {
+pub(super) struct ControllerStatus {
     /// `Some` while this node is the active controller.
     figures: Mutex<Option<controller::Figures>>,
     /// Length of the controller's event queue.
@@ -62,7 +62,7 @@ pub(super) struct Seated {
     shards: Vec<Arc<ShardStats>>,
 }
 
-impl Seated {
+impl ControllerStatus {
     /// Adds each controller decision to the event history of the shard that owns its partition.
     pub(super) fn record(&self, time_ms: i64, decisions: Vec<(PartitionId, Change)>) {
         for (partition, change) in decisions {
@@ -104,7 +104,7 @@ pub(super) struct Health {
     space: Arc<DiskSpace>,
     registry: Registry,
     group_lags: GroupLags,
-    pub(super) controller: Arc<Seated>,
+    pub(super) controller: Arc<ControllerStatus>,
     pub(super) metadata: MetadataHealth,
 }
 
@@ -121,9 +121,9 @@ impl Health {
         registry.register_collector(Box::new(SpaceMetrics(Arc::clone(&space))));
         registry.register_collector(Box::new(isr_changes::IsrChanges(stats.clone())));
         registry.register_collector(Box::new(request_latency::RequestLatencyMetrics(stats.clone())));
-        let controller = Arc::new(Seated {
+        let controller = Arc::new(ControllerStatus {
             shards: stats.clone(),
-            ..Seated::default()
+            ..ControllerStatus::default()
         });
         registry.register_collector(Box::new(ControllerCollector(Arc::clone(&controller))));
         let metadata = MetadataHealth::default();
@@ -394,7 +394,7 @@ pub(super) const UNRECONCILED: &str = "metadata_unreconciled_brokers";
 
 /// Exports the controller's metrics. `controller_active` shows whether this node is the controller.
 #[derive(Debug)]
-struct ControllerCollector(Arc<Seated>);
+struct ControllerCollector(Arc<ControllerStatus>);
 
 impl ControllerCollector {
     /// Name, help text, kind and value of each metric without labels.

@@ -10,15 +10,22 @@ use super::cli::joined;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum State {
     /// There is no leader. The listed replicas have all acknowledged records, and one will lead when it returns.
-    Offline { wait_for: Vec<NodeId> },
+    Offline {
+        wait_for: Vec<NodeId>,
+    },
     /// The leader does not respond, and no other leader has been elected yet.
     LeaderUnresponsive(NodeId),
     /// The leader refuses writes.
     Fenced(String),
     /// These replicas are not in the ISR.
-    UnderReplicated { without: Vec<NodeId> },
+    UnderReplicated {
+        without: Vec<NodeId>,
+    },
     /// A reassignment is in progress.
-    Moving { to: Vec<NodeId>, from: Vec<NodeId> },
+    Moving {
+        to: Vec<NodeId>,
+        from: Vec<NodeId>,
+    },
     /// The leader was elected although other replicas may have had more records.
     Unclean,
     Healthy,

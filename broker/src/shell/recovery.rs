@@ -13,12 +13,12 @@ use ringfence_engine::meta::PartitionMeta;
 use ringfence_engine::names::LOGS;
 use ringfence_engine::types::{LeaderEpoch, PartitionId, TopicId};
 
-use super::control::entry::{Founding, found_or_join, other_cluster};
+use super::control::entry::{OnEmptyEtcd, create_or_join_cluster, other_cluster};
 use super::control::security_copy;
 use super::datadir::io_error;
 use super::runtime::ServeError;
 use crate::config::{TopicConfig, TopicSettings};
-use crate::controller::restored::STEP;
+use crate::controller::restored::LEADER_EPOCH_STEP;
 use crate::group;
 use crate::metadata::catalog::{Boot, Catalog, Topic};
 use crate::metadata::copy::{Head, MetadataCopy};
@@ -52,7 +52,8 @@ pub(super) fn prepare(
     boot: &Boot,
 ) -> Result<(), ServeError> {
     let own = ClusterId(boot.cluster_id);
-    let found = found_or_join(etcd, Founding::Recover(own), now().wall_ms).map_err(ServeError::NoCluster)?;
+    let found = create_or_join_cluster(etcd, OnEmptyEtcd::Recover(own), now().wall_ms)
+        .map_err(ServeError::NoCluster)?;
     if found != own {
         return Err(ServeError::Cluster(other_cluster(found, own)));
     }
@@ -133,7 +134,7 @@ fn import_logs(logs: &Path, node: u32, stamp: Stamp) -> Result<Transaction, Serv
     let head = Head {
         stamp,
         // The epoch files lag behind the journal, perhaps by an earlier recovery.
-        leader_epoch: epochs.max().unwrap_or(0) + STEP,
+        leader_epoch: epochs.max().unwrap_or(0) + LEADER_EPOCH_STEP,
         is_partial: true,
     };
     Ok(MetadataCopy::import(head, topics.values()))

@@ -33,8 +33,8 @@ use ringfence_engine::types::ShardId;
 use thiserror::Error;
 use tokio::sync::oneshot;
 
-use super::control::entry::{Founding, found_or_join};
-use super::control::faults::{FaultOrder, RuleCount, numbered};
+use super::control::entry::{OnEmptyEtcd, create_or_join_cluster};
+use super::control::faults::{FaultCommand, RuleCount, numbered};
 use super::control::{self, Membership, random_id};
 use super::datadir::{DataDir, DataDirError};
 use super::layout::{self, Journals, LayoutError, Ownership};
@@ -166,7 +166,7 @@ pub(super) enum Post {
     /// To a shard: stop accepting connections.
     StopListening,
     /// To a shard's driver: change the injected disk faults.
-    Fault { token: u64, order: FaultOrder },
+    Fault { token: u64, order: FaultCommand },
     /// To control: the fault command was applied; carries the counts per rule.
     FaultCounts { token: u64, counts: Vec<RuleCount> },
     /// To control: the sender's thread is exiting.
@@ -558,10 +558,14 @@ fn open_metadata(
         recovery::refuse_member(data.path(), &store)?;
     }
     store.keep_copy()?;
-    let founding = if recovers { Founding::Wait } else { Founding::New };
+    let founding = if recovers {
+        OnEmptyEtcd::Wait
+    } else {
+        OnEmptyEtcd::New
+    };
     let fresh_id = match (&config.metadata, cluster_id(&store)?) {
         (MetadataChoice::Etcd(etcd), None) => {
-            found_or_join(etcd, founding, now().wall_ms)
+            create_or_join_cluster(etcd, founding, now().wall_ms)
                 .map_err(ServeError::NoCluster)?
                 .0
         }

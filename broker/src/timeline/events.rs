@@ -183,11 +183,7 @@ impl EventLog {
     }
 
     /// Returns (topic, partition, ISR changes within `window_ms`) for the `max` partitions with the most changes.
-    pub(crate) fn isr_changes(
-        &self,
-        window_ms: &RangeInclusive<i64>,
-        max: usize,
-    ) -> Vec<(String, u32, u64)> {
+    pub(crate) fn isr_changes(&self, window_ms: &RangeInclusive<i64>, max: usize) -> Vec<(String, u32, u64)> {
         // The shard waits for the lock, so counting happens outside it.
         let mut changed: Vec<PartitionId> = {
             let events = self.events();

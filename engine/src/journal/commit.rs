@@ -165,7 +165,7 @@ pub struct Commit {
     /// The next frame found no free file; nothing can be issued until one is recycled.
     stalled: bool,
     /// Requests an empty frame as soon as the journal is idle, to probe whether a stalled disk responds.
-    pub(crate) trial: bool,
+    pub(crate) probe_requested: bool,
     /// Records added to the group, and records issued in frames, since startup.
     taken: u64,
     issued: u64,
@@ -206,7 +206,7 @@ impl Commit {
             checkpoint_lsn,
             failed: false,
             stalled: false,
-            trial: false,
+            probe_requested: false,
             taken: 0,
             issued: 0,
             held: 0,
@@ -384,7 +384,7 @@ impl Commit {
 
     fn mark_due(&self, now: Now) -> bool {
         let due = || self.needs_mark() && now.mono >= self.last_change.saturating_add(self.cfg.mark_ns);
-        !self.failed && self.is_idle() && (self.trial || due())
+        !self.failed && self.is_idle() && (self.probe_requested || due())
     }
 
     /// Whether the last frames are durable but no frame records that yet.

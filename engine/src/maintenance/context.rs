@@ -89,7 +89,7 @@ impl<'a> Context<'a> {
 
     /// Clears the damage within `bytes`, and returns the number of ranges cleared.
     pub(super) fn mark_intact(&mut self, no: LogNo, segment: Offset, bytes: Range<u64>) -> u64 {
-        self.log_mut(no).map_or(0, |log| log.heal(segment, bytes))
+        self.log_mut(no).map_or(0, |log| log.clear_damage(segment, bytes))
     }
 
     pub(super) fn forget_damage(&mut self, no: LogNo, damage: &Damage) {
@@ -107,7 +107,7 @@ impl<'a> Context<'a> {
         self.stats.restored_bytes += batch.len() as u64;
         let wall_ms = self.store.time.stamp();
         if let Some(log) = self.log_mut(no) {
-            log.tell_producers(batch, Now { wall_ms, ..now });
+            log.invalidate_producers(batch, Now { wall_ms, ..now });
         }
     }
 

@@ -86,8 +86,8 @@ pub(crate) struct Removal {
 impl Removal {
     /// Whether another deleted partition may release its memory and files now. A thousand at once block the core for 50
     /// ms.
-    pub(crate) fn admits_drop(&self, is_gentle: bool) -> bool {
-        self.directories < if is_gentle { 1 } else { MAX_CONCURRENT_DROPS }
+    pub(crate) fn admits_drop(&self, is_pacing: bool) -> bool {
+        self.directories < if is_pacing { 1 } else { MAX_CONCURRENT_DROPS }
     }
 
     /// Defers a drop until the rename of another directory completes.
@@ -95,8 +95,8 @@ impl Removal {
         self.due_drops.push_back(no);
     }
 
-    pub(crate) fn next_drop(&mut self, is_gentle: bool) -> Option<LogNo> {
-        self.admits_drop(is_gentle).then(|| self.due_drops.pop_front())?
+    pub(crate) fn next_drop(&mut self, is_pacing: bool) -> Option<LogNo> {
+        self.admits_drop(is_pacing).then(|| self.due_drops.pop_front())?
     }
 
     pub(crate) fn has_deferred_drops(&self) -> bool {
@@ -166,7 +166,7 @@ impl Removal {
     }
 
     /// Queues a `-delete` name for removal; `begun` checkpoints have begun so far.
-    pub(crate) fn doom(&mut self, path: String, is_dir: bool, not_before: u64, begun: u64) {
+    pub(crate) fn queue_removal(&mut self, path: String, is_dir: bool, not_before: u64, begun: u64) {
         self.waiting.push_back(PendingRemoval {
             path,
             is_dir,
@@ -242,7 +242,7 @@ impl Removal {
             // Retry, so that the space does not stay in use until the next restart.
             (Step::List, Err(DiskError::TooManyFiles)) => {
                 let (path, is_dir) = self.stack.drain(..).next()?;
-                self.doom(path, is_dir, now.after_ms(RETRY_MS), 0);
+                self.queue_removal(path, is_dir, now.after_ms(RETRY_MS), 0);
                 None
             }
             // The directory is a symbolic link.

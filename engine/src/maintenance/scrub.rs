@@ -74,8 +74,10 @@ pub(crate) struct Scrub {
 impl Scrub {
     /// Returns when the scrub must be polled even without an event.
     pub(crate) fn next_wake(&self) -> Option<u64> {
-        let under_way =
-            self.scan.is_some() || self.suspended.is_some() || self.round.is_some() || !self.requested.is_empty();
+        let under_way = self.scan.is_some()
+            || self.suspended.is_some()
+            || self.round.is_some()
+            || !self.requested.is_empty();
         match (self.busy, under_way) {
             (true, _) => None,
             (false, true) => Some(self.due),
@@ -197,7 +199,10 @@ impl Scrub {
     fn step(&mut self, now: Now, mut scan: Scan, cx: &mut Context<'_>) -> bool {
         let (no, base) = (scan.log, scan.segment);
         let next_action = next_action(cx.log(no), &scan);
-        if matches!(next_action, Action::Wait | Action::List | Action::Load | Action::Open) {
+        if matches!(
+            next_action,
+            Action::Wait | Action::List | Action::Load | Action::Open
+        ) {
             self.due = now.mono.saturating_add(WAIT_NS);
         }
         let goes_on = matches!(next_action, Action::Enter(_) | Action::Pass(_));

@@ -140,7 +140,7 @@ impl Log {
 
     /// Clears the damage within `bytes` of a segment, which are now known to be intact. Returns the number of corrupt
     /// ranges cleared.
-    pub(crate) fn heal(&mut self, segment: Offset, bytes: Range<u64>) -> u64 {
+    pub(crate) fn clear_damage(&mut self, segment: Offset, bytes: Range<u64>) -> u64 {
         let is_in =
             |d: &Damage| d.segment == segment && bytes.start <= d.bytes.start && d.bytes.end <= bytes.end;
         let given_up = &self.given_up;
@@ -173,7 +173,7 @@ impl Log {
     }
 
     /// Applies the give-up command `token`, whose record is now durable.
-    pub(crate) fn order_is_durable(&mut self, token: u64) {
+    pub(crate) fn apply_give_up(&mut self, token: u64) {
         if let Some(at) = self.giving_up.iter().position(|(ordered, _)| *ordered == token) {
             let (_, range) = self.giving_up.swap_remove(at);
             self.give_up(range.offsets, range.since_ms);
@@ -257,7 +257,7 @@ impl Log {
     }
 
     /// The losses that are not given up.
-    pub(crate) fn open_damage(&self) -> Vec<Damage> {
+    pub(crate) fn unresolved_damage(&self) -> Vec<Damage> {
         let mut losses = self.losses();
         losses.retain(|damage| damage.cause != Cause::GivenUp);
         losses
@@ -266,7 +266,7 @@ impl Log {
     /// Whether `offsets` are entirely damaged and do not split a damaged range.
     pub(crate) fn is_damaged_throughout(&self, offsets: &Range<u64>) -> bool {
         let mut reached = offsets.start;
-        for damage in self.open_damage() {
+        for damage in self.unresolved_damage() {
             if damage.offsets.start == reached && damage.offsets.end <= offsets.end {
                 reached = damage.offsets.end;
             }

@@ -13,11 +13,11 @@ pub(crate) struct Held {
     pub(crate) effect: Effect,
     /// Set while the batch is written directly to its segment, as an extent. The journal gets this form once that write
     /// is durable.
-    pub(crate) straight: Option<Straight>,
+    pub(crate) direct: Option<DirectWrite>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Straight {
+pub(crate) struct DirectWrite {
     pub(crate) record: Record,
     /// The batch's header, and the bytes after its last whole block.
     pub(crate) rest: BufSlice,
@@ -30,19 +30,17 @@ pub(crate) struct Straight {
 
 impl Held {
     pub(crate) fn is_ready(&self) -> bool {
-        self.straight.as_ref().is_none_or(|straight| straight.written)
+        self.direct.as_ref().is_none_or(|direct| direct.written)
     }
 
     pub(crate) fn is_oversized(&self) -> bool {
-        self.straight
-            .as_ref()
-            .is_some_and(|straight| straight.is_oversized)
+        self.direct.as_ref().is_some_and(|direct| direct.is_oversized)
     }
 
     /// The journal space reserved for the record, in bytes.
     pub(crate) fn room(&self) -> u64 {
-        let oversized = self.straight.as_ref().filter(|straight| straight.is_oversized);
-        let body = oversized.map_or(self.body.bytes(), |straight| straight.rest.len());
+        let oversized = self.direct.as_ref().filter(|direct| direct.is_oversized);
+        let body = oversized.map_or(self.body.bytes(), |direct| direct.rest.len());
         (self.record.dir_bytes() + body) as u64
     }
 

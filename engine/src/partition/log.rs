@@ -718,7 +718,8 @@ impl Log {
     /// `pos` of `segment`, and `prefix` holds the bytes of that block before `pos`.
     pub fn cut(&mut self, offset: Offset, segment: Offset, pos: Pos, prefix: &[u8]) -> Vec<Segment> {
         let last = self.active();
-        let removes_nothing = (last.base, last.end()) == (segment, pos) && last.state() == SegmentState::Active;
+        let removes_nothing =
+            (last.base, last.end()) == (segment, pos) && last.state() == SegmentState::Active;
         let mut gone = Vec::new();
         while self.segments.back().is_some_and(|s| s.base > segment) {
             gone.extend(self.segments.pop_back());

@@ -28,10 +28,10 @@ pub struct Rebuild {
     /// producer that is not in the table has no batch left in the log.
     pub(crate) complete: bool,
     /// The result of a read that completed while the previous one was still being processed.
-    pub(crate) arrived: Option<Result<ReadBytes, ReadError>>,
-    pub(crate) taking: bool,
+    pub(crate) pending_read: Option<Result<ReadBytes, ReadError>>,
+    pub(crate) is_processing: bool,
     /// Batches that were repaired during the rebuild, which may have skipped them.
-    pub(crate) late: Vec<BatchHeader>,
+    pub(crate) repaired_batches: Vec<BatchHeader>,
 }
 
 impl Rebuild {
@@ -43,12 +43,12 @@ impl Rebuild {
 
     /// Records a repaired batch that the rebuild may already have skipped.
     pub fn missed(&mut self, header: BatchHeader) {
-        self.late.push(header);
+        self.repaired_batches.push(header);
     }
 
     /// Adds the batches of one read to the table. Damaged batches are skipped: no consumer can read them, so a
     /// producer's retry does not create a duplicate.
-    pub(crate) fn take_in(
+    pub(crate) fn apply_read(
         &mut self,
         now: Now,
         result: Result<ReadBytes, ReadError>,

@@ -35,7 +35,7 @@ use crate::partition::append_times::{self, AppendTimes};
 use crate::partition::compaction::Progress;
 use crate::partition::log::Log;
 use crate::partition::snapshot::{Entry, SnapshotHeader, decode_body};
-use crate::store::checkpoint::{Checkpointer, FIRST_PLACE};
+use crate::store::checkpoint::{Checkpointer, INITIAL_SNAPSHOT_BYTES};
 use crate::store::{Ops, Pending, Store};
 use crate::types::{Lsn, Now, PartitionId, Term};
 
@@ -213,16 +213,16 @@ impl Files<'_> {
     /// is unchanged if the disk is already full.
     fn preallocate(&mut self, path: &str, file: FileId, len: u64) -> Result<u64, RecoverError> {
         let pos = len / BLOCK as u64 * BLOCK as u64;
-        if pos >= FIRST_PLACE {
+        if pos >= INITIAL_SNAPSHOT_BYTES {
             return Ok(len);
         }
         let more = DiskOp::Allocate {
             file,
             pos,
-            len: FIRST_PLACE - pos,
+            len: INITIAL_SNAPSHOT_BYTES - pos,
         };
         match self.one(path, more) {
-            Ok(_) => Ok(FIRST_PLACE),
+            Ok(_) => Ok(INITIAL_SNAPSHOT_BYTES),
             Err(RecoverError::Disk {
                 error: DiskError::NoSpace,
                 ..
@@ -379,7 +379,7 @@ impl Store {
         let not_before = now.after_ms(store.cfg.delete_delay_ms);
         to_delete
             .into_iter()
-            .for_each(|path| store.doom(path, true, not_before));
+            .for_each(|path| store.queue_removal(path, true, not_before));
         store.write_start(disk, now)?;
         if report.damaged_frames > 0 {
             // The journal is damaged, so a new snapshot should replace it as soon as possible.
@@ -394,7 +394,7 @@ impl Store {
         let leftovers = log.leftovers;
         let no = self.add_log(log);
         if leftovers {
-            self.unsettled.leftovers.push(no);
+            self.pending_removals.leftovers.push(no);
         }
         self.adopt_written(no);
         self.queue_write_back(no);

@@ -612,7 +612,8 @@ impl Replay<'_> {
             }
         };
         if known.is_none() {
-            self.state.suspect_loss_below(resume_at.lsn, resume_at.lsn.0 - at.0);
+            self.state
+                .suspect_loss_below(resume_at.lsn, resume_at.lsn.0 - at.0);
         }
         let last = last.filter(|(lsn, _)| *lsn > at && *lsn < resume_at.lsn);
         for (lsn, records) in known.map(|records| (at, records)).into_iter().chain(last) {

@@ -135,7 +135,7 @@ impl Store {
                     log.listing = Listing::Unknown;
                     log.leftovers = true;
                     log.stale_indexes.extend(log.segments.iter().map(|s| s.base));
-                    self.unsettled.leftovers.push(no);
+                    self.pending_removals.leftovers.push(no);
                 }
                 let Some(log) = self.log_mut(no) else { return };
                 // A stray partition has no topic name yet, but its bytes must still be written back.
@@ -349,7 +349,9 @@ impl Store {
                 self.abandon_index_load(no, base);
                 self.reads_of_segment_failed(now, no, base, error, out);
                 match error {
-                    DiskError::NoSpace | DiskError::TooManyFiles => self.allocation_failed(now, no, error, out),
+                    DiskError::NoSpace | DiskError::TooManyFiles => {
+                        self.allocation_failed(now, no, error, out)
+                    }
                     _ => self.fence_partition(no, FenceReason::FilesMissing, out),
                 }
             }

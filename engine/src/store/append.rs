@@ -289,8 +289,8 @@ impl Store {
         } = waiting;
         let (token, partition) = (request.token, request.partition);
         let len = request.batch.len() as u64;
-        let is_its_turn =
-            request.is_awaited || (self.io.admits_copy() && (!self.io.is_gentle() || self.runs.is_idle()));
+        let is_its_turn = request.is_awaited
+            || (self.io.admits_catch_up() && (!self.io.is_pacing() || self.runs.is_idle()));
         let in_journal = len.min(self.cfg.max_batch_bytes(self.grain) as u64);
         let room =
             is_its_turn && self.has_room(in_journal) && !self.is_extent_backlog_full(no, request.batch.len());

@@ -34,7 +34,7 @@ const SLICE: usize = 64;
 /// Bytes of one snapshot write.
 const PIECE: usize = 1 << 20;
 /// Space preallocated for each snapshot file at the first start.
-pub(crate) const FIRST_PLACE: u64 = 2 * PIECE as u64;
+pub(crate) const INITIAL_SNAPSHOT_BYTES: u64 = 2 * PIECE as u64;
 /// The journal bytes between two checkpoints should be at least this multiple of the snapshot size.
 const SNAPSHOT_WEIGHT: u64 = 16;
 

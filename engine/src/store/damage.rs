@@ -108,7 +108,7 @@ impl Store {
         if log.is_damaged_throughout(offsets) {
             return Ok(());
         }
-        let damaged = log.open_damage().into_iter();
+        let damaged = log.unresolved_damage().into_iter();
         Err(CommandError::NotDamaged {
             asked: offsets.clone(),
             damaged: damaged.map(|d| d.offsets).collect(),
@@ -169,7 +169,7 @@ impl Store {
             // The bytes of a fenced log were excluded from write-back and from the dirty limit.
             self.write_back.dirty += dirty;
             if leftovers {
-                self.unsettled.leftovers.push(no);
+                self.pending_removals.leftovers.push(no);
             }
             let effect = Effect::Command { log: no, token };
             self.journal(now, no, Record::AcceptLoss { partition }, Body::None, effect);

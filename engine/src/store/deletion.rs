@@ -78,7 +78,7 @@ impl Store {
         }
         self.advance_open_segments(now, no, out);
         if result.is_ok() {
-            self.doom(path, is_dir, now.after_ms(self.cfg.delete_delay_ms));
+            self.queue_removal(path, is_dir, now.after_ms(self.cfg.delete_delay_ms));
         }
         out.events
             .extend(waiters.into_iter().map(|(token, partition)| StoreEvent::Done {
@@ -86,15 +86,15 @@ impl Store {
                 partition,
                 result: Ok(()),
             }));
-        while let Some(no) = self.removal.next_drop(self.io.is_gentle()) {
+        while let Some(no) = self.removal.next_drop(self.io.is_pacing()) {
             self.advance_drop(now, no, out);
         }
     }
 
     /// Queues a `-delete` name for removal.
-    pub(crate) fn doom(&mut self, path: String, is_dir: bool, not_before: u64) {
+    pub(crate) fn queue_removal(&mut self, path: String, is_dir: bool, not_before: u64) {
         self.removal
-            .doom(path, is_dir, not_before, self.checkpoint.begun());
+            .queue_removal(path, is_dir, not_before, self.checkpoint.begun());
     }
 
     pub(crate) fn pump_removal(&mut self, now: Now, out: &mut Outbox) {
@@ -123,7 +123,7 @@ impl Store {
     /// Sets aside the files that recovery discarded. Returns whether the checkpoint must wait for a listing or a
     /// rename. Otherwise a stale file between two live segments would later be mistaken for a live one.
     pub(crate) fn clear_leftovers(&mut self, out: &mut Outbox) -> bool {
-        let mut left = std::mem::take(&mut self.unsettled.leftovers);
+        let mut left = std::mem::take(&mut self.pending_removals.leftovers);
         left.retain(|no| {
             let pending = self
                 .log(*no)
@@ -133,7 +133,7 @@ impl Store {
             }
             pending
         });
-        self.unsettled.leftovers = left;
+        self.pending_removals.leftovers = left;
         if Mutant::CheckpointAheadOfDrops.is_on() && self.removal.has_deferred_drops() {
             return false;
         }
@@ -145,10 +145,10 @@ impl Store {
         };
         // The same holds for the files that a truncation removes.
         let recorded = |(_, seq): &(LogNo, u64)| self.commit.is_issued(*seq);
-        !self.unsettled.leftovers.is_empty()
+        !self.pending_removals.leftovers.is_empty()
             || self.removal.renaming() > 0
-            || self.unsettled.dropping.iter().any(issued)
-            || self.unsettled.truncating.iter().any(recorded)
+            || self.pending_removals.dropping.iter().any(issued)
+            || self.pending_removals.truncating.iter().any(recorded)
     }
 
     /// Sets a segment's files aside. Its producer snapshot stays if another segment takes over its base.
@@ -172,7 +172,7 @@ impl Store {
 
     /// Remembers the segments that a truncation removed. Their files are renamed once it is durable.
     pub(crate) fn defer_set_aside(&mut self, no: LogNo, gone: Vec<Segment>) {
-        self.unsettled.truncated_segments.extend(
+        self.pending_removals.truncated_segments.extend(
             gone.into_iter()
                 .map(|segment| (no, segment.file_name(), segment.file)),
         );
@@ -180,10 +180,10 @@ impl Store {
 
     /// Sets aside the files of the segments that a durable truncation removed.
     pub(crate) fn set_aside_truncated(&mut self, no: LogNo, out: &mut Outbox) {
-        let all = std::mem::take(&mut self.unsettled.truncated_segments);
+        let all = std::mem::take(&mut self.pending_removals.truncated_segments);
         for (owner, name, file) in all {
             if owner != no {
-                self.unsettled.truncated_segments.push((owner, name, file));
+                self.pending_removals.truncated_segments.push((owner, name, file));
                 continue;
             }
             if let FileState::Open(file) = file {
@@ -210,7 +210,7 @@ impl Store {
         if !log.dropped || log.is_busy_on_disk() || self.small.is_writing_any(no) {
             return;
         }
-        if !self.removal.admits_drop(self.io.is_gentle()) {
+        if !self.removal.admits_drop(self.io.is_pacing()) {
             return self.removal.defer_drop(no);
         }
         let (partition, dir) = (log.id, log.dir());
@@ -231,7 +231,7 @@ impl Store {
                 self.close_file(file, out);
             }
         }
-        self.unsettled.dropping.retain(|other| *other != no);
+        self.pending_removals.dropping.retain(|other| *other != no);
         self.set_aside(no, dir, true, Some((token, partition)), out);
     }
 }

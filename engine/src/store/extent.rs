@@ -19,7 +19,7 @@ use crate::io::scheduler::IoClass;
 use crate::io::{DiskError, DiskOp, Done};
 use crate::journal::commit::Effect;
 use crate::journal::{Body, ExtentPlace, PlacedBatch, Record};
-use crate::partition::held::{Held, Straight};
+use crate::partition::held::{DirectWrite, Held};
 use crate::partition::requests::AppendRequest;
 use crate::partition::segment::{Extent, FileState, NameState, Segment};
 use crate::store::{Outbox, Pending, Store};
@@ -41,7 +41,7 @@ impl Store {
             record,
             body,
             effect,
-            straight: None,
+            direct: None,
         };
         self.hold(now, no, held);
     }
@@ -61,10 +61,10 @@ impl Store {
             && let Some(held) = log.held.pop_front()
         {
             self.commit.take_room(held.room());
-            let (record, body) = match held.straight {
-                Some(straight) => {
-                    self.commit.carry(straight.place.to.0 - straight.place.from.0);
-                    (straight.record, Body::Inline(vec![straight.rest]))
+            let (record, body) = match held.direct {
+                Some(direct) => {
+                    self.commit.carry(direct.place.to.0 - direct.place.from.0);
+                    (direct.record, Body::Inline(vec![direct.rest]))
                 }
                 None => (held.record, held.body),
             };
@@ -159,13 +159,13 @@ impl Store {
     ) {
         let Some(log) = self.log(no) else { return };
         let is_oversized = self.is_oversized(batch.len as usize);
-        let straight = Straight::of(log.active(), batch, is_oversized);
+        let direct = DirectWrite::of(log.active(), batch, is_oversized);
         let body = if is_oversized { Body::None } else { body };
         let extent = Run {
             log: no,
             segment: batch.segment,
-            from: straight.place.from,
-            to: straight.place.to,
+            from: direct.place.from,
+            to: direct.place.to,
             batches: 1,
             class,
             is_oversized,
@@ -174,7 +174,7 @@ impl Store {
         if route == Route::Direct {
             self.runs.hurry(no);
         }
-        let straight = Some(straight);
+        let direct = Some(direct);
         self.hold(
             now,
             no,
@@ -182,7 +182,7 @@ impl Store {
                 record: Record::Append { batch },
                 body,
                 effect,
-                straight,
+                direct,
             },
         );
     }
@@ -322,15 +322,15 @@ impl Store {
     fn unblock(&mut self, run: &Run, written: bool) {
         let Some(log) = self.log_mut(run.log) else { return };
         for held in &mut log.held {
-            let Some(straight) = &mut held.straight else {
+            let Some(direct) = &mut held.direct else {
                 continue;
             };
-            if !run.covers(straight.segment, straight.place.from) {
+            if !run.covers(direct.segment, direct.place.from) {
                 continue;
             }
             match written {
-                true => straight.written = true,
-                false => held.straight = None,
+                true => direct.written = true,
+                false => held.direct = None,
             }
         }
     }
@@ -344,7 +344,7 @@ impl Store {
             .iter_mut()
             .filter(|held| !held.is_ready() && !held.is_oversized())
         {
-            held.straight = None;
+            held.direct = None;
         }
         if !log.held.is_empty() {
             self.unblocked.push(no);
@@ -364,16 +364,16 @@ impl Store {
     }
 }
 
-impl Straight {
+impl DirectWrite {
     /// Builds the `Extent` record for the last batch of `segment`.
-    fn of(segment: &Segment, batch: PlacedBatch, is_oversized: bool) -> Straight {
+    fn of(segment: &Segment, batch: PlacedBatch, is_oversized: bool) -> DirectWrite {
         let place = ExtentPlace::of(&batch).expect("the caller looked at the length");
         let slices = |from, to| segment.tail.slices(from, to);
         let mut rest = AppendBuf::with_capacity(HEADER_BYTES + place.rest);
         let header = slices(batch.pos, batch.pos.plus(HEADER_BYTES as u64));
         let behind = slices(place.to, batch.end());
         header.iter().chain(&behind).for_each(|slice| rest.append(slice));
-        Straight {
+        DirectWrite {
             record: Record::Extent { batch },
             rest: rest.freeze(),
             segment: batch.segment,

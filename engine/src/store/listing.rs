@@ -79,7 +79,7 @@ impl Store {
         log.look_after_epochs();
         log.stale_indexes.clear();
         for name in names.iter().filter(|n| deleted_from(&n.name).is_some()) {
-            self.doom(format!("{dir}/{}", name.name), false, now.mono);
+            self.queue_removal(format!("{dir}/{}", name.name), false, now.mono);
         }
         // A fenced shard does not know which of its truncations became durable.
         for name in leftovers

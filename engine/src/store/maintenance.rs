@@ -43,7 +43,7 @@ impl Store {
     pub fn wounded(&self) -> Vec<PartitionId> {
         let served = self.logs.iter().flatten().filter(|log| log.served);
         let hurt = served.filter(|log| !log.damage.is_empty() || !log.unreadable.is_empty());
-        hurt.filter(|log| log.wounds().next().is_some())
+        hurt.filter(|log| log.repairable_ranges().next().is_some())
             .map(|log| log.id)
             .collect()
     }
@@ -52,8 +52,11 @@ impl Store {
     #[must_use]
     pub fn wound(&self, partition: PartitionId, nth: usize, limit: Offset) -> Option<Wound> {
         let log = self.log(self.find_no(partition)?)?;
-        let wounds = || log.wounds().filter(|wound| wound.offsets.start < limit.0);
-        let mut wound = wounds().nth(nth.checked_rem(wounds().count())?)?;
+        let repairable_ranges = || {
+            log.repairable_ranges()
+                .filter(|wound| wound.offsets.start < limit.0)
+        };
+        let mut wound = repairable_ranges().nth(nth.checked_rem(repairable_ranges().count())?)?;
         wound.offsets.end = wound.offsets.end.min(limit.0);
         Some(wound)
     }
@@ -279,7 +282,7 @@ impl Store {
             is_halted: self.fenced.is_some() || self.is_stopping(),
             has_journal_room: self.commit.has_command_room(),
             is_contended: self.io.is_contended(),
-            write_bytes: self.io.piece().min(if self.io.is_gentle() {
+            write_bytes: self.io.piece().min(if self.io.is_pacing() {
                 self.cfg.calm_bytes
             } else {
                 MAX_WRITE_BYTES

@@ -156,7 +156,7 @@ pub struct Store {
     pub(crate) small: SmallFiles,
     pub(crate) reads: Reads,
     pub(crate) removal: Removal,
-    pub(crate) unsettled: PendingRemovals,
+    pub(crate) pending_removals: PendingRemovals,
     pub(crate) retention: Retention,
     pub(crate) scrub: Scrub,
     pub(crate) cleaner: Cleaner,
@@ -205,7 +205,7 @@ impl Store {
             small: SmallFiles::default(),
             reads: Reads::default(),
             removal: Removal::default(),
-            unsettled: PendingRemovals::default(),
+            pending_removals: PendingRemovals::default(),
             scrub: Scrub::default(),
             inventory: Inventory::default(),
             admission: VecDeque::new(),
@@ -453,7 +453,7 @@ impl Store {
                 if let Some(log) = self.log_mut(no) {
                     log.drop_seq = seq;
                 }
-                self.unsettled.dropping.push(no);
+                self.pending_removals.dropping.push(no);
                 self.refuse_waiting(no, &AppendError::UnknownPartition(partition), out);
                 Ok(())
             }
@@ -623,7 +623,7 @@ impl Store {
             }
             Effect::Command { log, token } => {
                 if let Some(log) = self.log_mut(log) {
-                    log.order_is_durable(token);
+                    log.apply_give_up(token);
                     let partition = log.id;
                     out.events.push(StoreEvent::Done {
                         token,
@@ -760,7 +760,7 @@ impl Store {
             self.stall_due(),
             self.shortage_due(),
             self.io.next_wake(),
-            self.io.copies_resume_at(),
+            self.io.catch_up_resumes_at(),
             self.stop.next_wake(),
             self.write_back_due(),
         ];
@@ -852,7 +852,12 @@ impl Store {
     }
 }
 
-pub(crate) fn report_failure(token: u64, partition: PartitionId, result: Result<(), CommandError>, out: &mut Outbox) {
+pub(crate) fn report_failure(
+    token: u64,
+    partition: PartitionId,
+    result: Result<(), CommandError>,
+    out: &mut Outbox,
+) {
     if let Err(error) = result {
         out.events.push(StoreEvent::Done {
             token,

@@ -73,9 +73,9 @@ impl Store {
             first: log.segments[0].base,
             next: log.segments[0].base,
             complete: log.segments[0].base == Offset(0),
-            arrived: None,
-            taking: false,
-            late: Vec::new(),
+            pending_read: None,
+            is_processing: false,
+            repaired_batches: Vec::new(),
         }));
         self.rebuild_from_newest_file(now, no, out);
     }
@@ -195,7 +195,7 @@ impl Store {
                 self.rebuild_done(now, no, out);
                 return;
             }
-            rebuild.taking = true;
+            rebuild.is_processing = true;
             let request = ReadRequest {
                 token: 0,
                 partition,
@@ -207,11 +207,11 @@ impl Store {
             let Some(rebuild) = self.log_mut(no).and_then(|log| log.rebuild.as_mut()) else {
                 return;
             };
-            rebuild.taking = false;
-            let Some(result) = rebuild.arrived.take() else {
+            rebuild.is_processing = false;
+            let Some(result) = rebuild.pending_read.take() else {
                 return;
             };
-            if let Err(error) = rebuild.take_in(now, result) {
+            if let Err(error) = rebuild.apply_read(now, result) {
                 self.rebuild_failed(no, &error, out);
                 return;
             }
@@ -229,11 +229,11 @@ impl Store {
         let Some(rebuild) = self.log_mut(no).and_then(|log| log.rebuild.as_mut()) else {
             return;
         };
-        if rebuild.taking {
-            rebuild.arrived = Some(result);
+        if rebuild.is_processing {
+            rebuild.pending_read = Some(result);
             return;
         }
-        match rebuild.take_in(now, result) {
+        match rebuild.apply_read(now, result) {
             Ok(()) => self.continue_rebuild(now, no, out),
             Err(error) => self.rebuild_failed(no, &error, out),
         }
@@ -251,7 +251,7 @@ impl Store {
             if !rebuild.complete {
                 table.keep_known(&log.producers, rebuild.first);
             }
-            for header in &rebuild.late {
+            for header in &rebuild.repaired_batches {
                 table.missed(header, stamp);
             }
             log.producers = table;

@@ -31,8 +31,8 @@ use crate::types::LogNo;
 use crate::types::{Now, Offset, PartitionId, Pos};
 
 use plan::{
-    copy_range, truncation_point, disk_bytes, in_tail, memory_bytes, next_for_bytes, next_for_epochs,
-    next_for_offset, not_found, refuse, refuse_damaged,
+    copy_range, disk_bytes, in_tail, memory_bytes, next_for_bytes, next_for_epochs, next_for_offset,
+    not_found, refuse, refuse_damaged, truncation_point,
 };
 use search::{Hit, Search};
 use times::{Target, next_for_time};
@@ -477,7 +477,9 @@ impl Store {
         };
         let next = match &job.kind {
             // The log start may pass the cleaner, which reads a segment to its end.
-            JobKind::Cleaner(_, request) if (log.segments[0].base..log.log_start).contains(&request.offset) => {
+            JobKind::Cleaner(_, request)
+                if (log.segments[0].base..log.log_start).contains(&request.offset) =>
+            {
                 next_for_offset(log, request.offset, job.wanted(request.max_bytes))
             }
             JobKind::Bytes(request) | JobKind::Ahead(request) | JobKind::Cleaner(_, request) => {
@@ -765,7 +767,9 @@ impl Store {
         let partition = job.partition;
         match &job.kind {
             JobKind::Bytes(request) => {
-                let Some(result) = outcome.into_bytes() else { return };
+                let Some(result) = outcome.into_bytes() else {
+                    return;
+                };
                 out.events.push(StoreEvent::Read {
                     token: request.token,
                     partition,
@@ -775,11 +779,15 @@ impl Store {
             }
             JobKind::Ahead(_) => self.advance_truncation(now, job.log, out),
             JobKind::Batches(_) => {
-                let Some(result) = outcome.into_bytes() else { return };
+                let Some(result) = outcome.into_bytes() else {
+                    return;
+                };
                 self.rebuild_read_done(now, job.log, result, out);
             }
             JobKind::Cleaner(reader, _) => {
-                let Some(result) = outcome.into_bytes() else { return };
+                let Some(result) = outcome.into_bytes() else {
+                    return;
+                };
                 self.cleaner.read_completed(*reader, result);
                 self.advance_truncation(now, job.log, out);
             }

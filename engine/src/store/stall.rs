@@ -122,7 +122,9 @@ impl StallWatch {
                 self.last_write_was_fast = false;
                 Some(StallChange::Began(wait))
             }
-            (Some(stall), _) if self.last_write_was_fast && lasted < self.limit / 2 => Some(self.end(now, stall)),
+            (Some(stall), _) if self.last_write_was_fast && lasted < self.limit / 2 => {
+                Some(self.end(now, stall))
+            }
             _ => None,
         }
     }
@@ -228,7 +230,7 @@ impl Store {
             Some(StallChange::Ended { lasted }) => out.events.push(StoreEvent::StallEnded { lasted }),
             None => {}
         }
-        self.commit.trial = self.stalls.watch.wants_trial();
+        self.commit.probe_requested = self.stalls.watch.wants_trial();
         self.refuse_overdue(now, out);
     }
 

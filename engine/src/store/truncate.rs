@@ -271,8 +271,12 @@ impl Store {
             }
             // The whole segment is removed, so none of its bytes are needed.
             Err((_, Some((end, true)))) => self.record_truncation(now, no, end, end, Pos(0), &[], out),
-            Err((_, Some((end, false)))) => self.locate(now, no, BatchBoundary::After(Offset(end.0 - 1)), out),
-            Err((error, None)) => self.abandon_truncation(now, no, token, CommandError::Unreadable(error), out),
+            Err((_, Some((end, false)))) => {
+                self.locate(now, no, BatchBoundary::After(Offset(end.0 - 1)), out)
+            }
+            Err((error, None)) => {
+                self.abandon_truncation(now, no, token, CommandError::Unreadable(error), out)
+            }
         }
     }
 
@@ -315,7 +319,7 @@ impl Store {
         let record = Record::StartAt { partition, offset };
         self.commit
             .push(now, record, Body::None, Effect::Truncated { log: no });
-        self.unsettled.truncating.push((no, self.commit.taken()));
+        self.pending_removals.truncating.push((no, self.commit.taken()));
     }
 
     #[expect(clippy::too_many_arguments, reason = "the fields of one record")]
@@ -388,7 +392,7 @@ impl Store {
         };
         self.commit
             .push(now, record, Body::None, Effect::Truncated { log: no });
-        self.unsettled.truncating.push((no, self.commit.taken()));
+        self.pending_removals.truncating.push((no, self.commit.taken()));
         if reach == Reach::Readable && offset < to {
             self.withdraw_accepted_epoch(now, no);
         }
@@ -426,7 +430,7 @@ impl Store {
         log.state = LogState::Open;
         let stale = std::mem::take(&mut log.stale_indexes);
         let stale: Vec<String> = stale.into_iter().map(|base| log.path(base, "index")).collect();
-        self.unsettled.truncating.retain(|(other, _)| *other != no);
+        self.pending_removals.truncating.retain(|(other, _)| *other != no);
         self.set_aside_truncated(no, out);
         for path in stale {
             self.set_aside(no, path, false, None, out);

@@ -370,7 +370,7 @@ impl Store {
         log.leftovers |= unlisted;
         let useless = log.producers.is_empty() || log.producers.is_stale();
         if unlisted {
-            self.unsettled.leftovers.push(no);
+            self.pending_removals.leftovers.push(no);
         }
         if !useless {
             self.write_small(

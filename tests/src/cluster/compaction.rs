@@ -20,7 +20,7 @@ pub(super) use profile::Profile;
 pub(super) use scan::{Reading, Scan};
 pub use scenarios::Compaction;
 
-use super::{Cluster, MS, CONVERGENCE_NS, Plan, Process, SECOND, Summary, TOPIC};
+use super::{CONVERGENCE_NS, Cluster, MS, Plan, Process, SECOND, Summary, TOPIC};
 use crate::sim::Violation;
 
 /// Keys of [`Summary::cleaning`] that must be nonzero over a large sample of runs. Otherwise the sample proves nothing.
@@ -186,7 +186,11 @@ impl Cluster {
     }
 
     /// Waits for a condition; a timeout is a violation.
-    pub(super) fn expect(&mut self, what: &str, condition: impl Fn(&Cluster) -> bool) -> Result<(), Violation> {
+    pub(super) fn expect(
+        &mut self,
+        what: &str,
+        condition: impl Fn(&Cluster) -> bool,
+    ) -> Result<(), Violation> {
         match self.wait(CONVERGENCE_NS, condition)? {
             true => Ok(()),
             false => Err(Violation(format!("timed out waiting until {what}"))),

@@ -90,7 +90,8 @@ impl PersistedState {
     pub(super) fn begin(&mut self, incarnation: u64) {
         let incarnation = ringfence_broker::features::incarnation_id(incarnation);
         let was_clean = std::mem::take(&mut self.stopped_cleanly);
-        self.boot.restart(incarnation, &self.machine.to_string(), was_clean);
+        self.boot
+            .restart(incarnation, &self.machine.to_string(), was_clean);
         self.began = self.boot.clone();
     }
 }
@@ -179,7 +180,10 @@ impl BrokerSession {
 /// A message from the controller that the simulation must deliver.
 pub(super) enum ControllerOutput {
     /// A heartbeat response to a node.
-    Response { to: HeartbeatId, response: Box<SessionAnswer> },
+    Response {
+        to: HeartbeatId,
+        response: Box<SessionAnswer>,
+    },
     /// The controller asks a node for its copy of the metadata.
     CopyWanted { node: u32 },
     /// A transaction for the store.

@@ -11,7 +11,7 @@ use ringfence_broker::native::CreateTopic;
 use ringfence_engine::io::rng::Rng;
 use ringfence_engine::types::PartitionId;
 
-use super::{Cluster, MS, CONVERGENCE_NS, Plan, TOPIC};
+use super::{CONVERGENCE_NS, Cluster, MS, Plan, TOPIC};
 use crate::sim::Violation;
 use clocks::Clocks;
 use limits::Limits;

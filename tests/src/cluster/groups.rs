@@ -9,7 +9,7 @@ use ringfence_engine::io::fault::{Fault, FaultKind, When};
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::{PartitionId, TopicId};
 
-use super::{Cluster, MS, CONVERGENCE_NS, SECOND};
+use super::{CONVERGENCE_NS, Cluster, MS, SECOND};
 use crate::sim::Violation;
 use members::{Member, Next, Owners};
 
@@ -133,7 +133,9 @@ impl GroupRun<'_> {
             }
             (Some(node), 3) => {
                 cluster.count("coordinator isolated");
-                nodes.iter().for_each(|other| cluster.network.fail_link(node, *other));
+                nodes
+                    .iter()
+                    .for_each(|other| cluster.network.fail_link(node, *other));
                 cluster.isolated.insert(node);
             }
             (Some(node), 4) => {

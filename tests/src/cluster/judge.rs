@@ -12,7 +12,7 @@ use ringfence_engine::types::PartitionId;
 use super::clients::number;
 use super::compaction::Keyed;
 use super::recovered::{Log, Recovered};
-use super::{Cluster, RETENTION_BYTES, TICK_NS, SimEvent, SECOND};
+use super::{Cluster, RETENTION_BYTES, SECOND, SimEvent, TICK_NS};
 use crate::batch::{self, Record};
 use crate::sim::Violation;
 use deletions::Deletions;
@@ -95,7 +95,10 @@ impl Judge {
     /// Returns the highest high watermark that any leader has reported.
     pub(super) fn committed(&self, partition: PartitionId) -> u64 {
         let leaderships = self.leaderships.iter().filter(|((id, _), _)| *id == partition);
-        leaderships.map(|(_, (_, watermark))| *watermark).max().unwrap_or(0)
+        leaderships
+            .map(|(_, (_, watermark))| *watermark)
+            .max()
+            .unwrap_or(0)
     }
 
     /// Suspends the checks of epochs and ISRs after a restore of the store.
@@ -215,15 +218,21 @@ impl Cluster {
     fn note_late_joins(&mut self) {
         if !self.judge.may_join_after_loss.is_empty() {
             let in_sync = self.in_any_isr();
-            self.data_lost.extend(self.judge.may_join_after_loss.intersection(&in_sync));
-            self.judge.may_join_after_loss.retain(|node| !in_sync.contains(node));
+            self.data_lost
+                .extend(self.judge.may_join_after_loss.intersection(&in_sync));
+            self.judge
+                .may_join_after_loss
+                .retain(|node| !in_sync.contains(node));
         }
     }
 
     /// Ends the exemption of `data_lost` nodes that are in no ISR. The controller's decisions are checked again once it
     /// knows their new incarnation.
     fn release_data_lost(&mut self) {
-        let (in_sync, mut waiting) = (self.in_any_isr(), std::mem::take(&mut self.judge.may_join_after_loss));
+        let (in_sync, mut waiting) = (
+            self.in_any_isr(),
+            std::mem::take(&mut self.judge.may_join_after_loss),
+        );
         // While there is no controller, the ISRs may be unknown.
         if !in_sync.is_empty() {
             waiting.extend(self.data_lost.difference(&in_sync));
@@ -268,7 +277,10 @@ impl Cluster {
     /// Logs the state of each replica, to help debug a run that gets stuck.
     fn log_replicas(&self, at: PartitionId, record: &PartitionRecord) {
         for node in &record.replicas {
-            let view = self.hosts[node].process.as_ref().and_then(|process| process.view(at));
+            let view = self.hosts[node]
+                .process
+                .as_ref()
+                .and_then(|process| process.view(at));
             tracing::debug!(us = self.now / 1000, at.index, node, record.leader, ?record.isr, ?view, "replica");
         }
     }
@@ -281,8 +293,9 @@ impl Cluster {
     /// Checks the data that a power cut would leave on the ISR members now: their committed prefixes are identical, and
     /// hold every record that was acknowledged or read.
     pub(super) fn inspect(&mut self) -> Result<(), Violation> {
-        let is_fit =
-            |cluster: &Cluster, node: &u32| !cluster.data_lost.contains(node) && cluster.rotting != Some(*node);
+        let is_fit = |cluster: &Cluster, node: &u32| {
+            !cluster.data_lost.contains(node) && cluster.rotting != Some(*node)
+        };
         for index in 0..self.wanted.partitions {
             let id = PartitionId {
                 topic: self.topic,

@@ -171,7 +171,11 @@ impl Network {
         let delay = delay + self.slow.get(&direction).copied().unwrap_or(0);
         let packets = &mut wire.ends[1 - from].packets;
         let last = packets.back().map_or(0, |(at, _)| *at);
-        let at = if is_down { u64::MAX } else { (now + delay).max(last) };
+        let at = if is_down {
+            u64::MAX
+        } else {
+            (now + delay).max(last)
+        };
         packets.push_back((at, packet));
     }
 

@@ -12,7 +12,7 @@ use ringfence_engine::io::sim::{Crash, SimDisk};
 use ringfence_engine::types::{PartitionId, TopicId};
 
 use super::control::{BrokerSession, PersistedState};
-use super::{Cluster, MS, CONVERGENCE_NS};
+use super::{CONVERGENCE_NS, Cluster, MS};
 use crate::sim::Violation;
 
 /// A copy of a data directory: a snapshot if its broker was running.
@@ -84,7 +84,10 @@ impl Operator {
         cluster.put_back(node, backup);
         cluster.isolated.clear();
         cluster.network.heal(cluster.now);
-        let running = cluster.hosts.values_mut().filter_map(|host| host.process.as_mut());
+        let running = cluster
+            .hosts
+            .values_mut()
+            .filter_map(|host| host.process.as_mut());
         running.for_each(|process| process.disk.clear_faults());
         while !nodes.is_empty() {
             cluster.start(nodes.swap_remove(self.rng.index(nodes.len())));

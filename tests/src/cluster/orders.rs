@@ -12,7 +12,7 @@ use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::{LeaderEpoch, ShardId};
 
 use super::control::HeartbeatId;
-use super::{Cluster, SimEvent, Process, SECOND};
+use super::{Cluster, Process, SECOND, SimEvent};
 
 /// How long a controlled shutdown waits for other replicas to take over leadership.
 const SHUTDOWN_TIMEOUT_NS: u64 = 2 * SECOND;
@@ -91,10 +91,15 @@ impl Cluster {
             return;
         }
         let revision = response.store;
-        let Some(update) = session.records.take(response, &host.settings.config.topic_defaults) else {
+        let Some(update) = session
+            .records
+            .take(response, &host.settings.config.topic_defaults)
+        else {
             return;
         };
-        let saved = session.copy.save(&mut host.persisted.store, &session.records, &update);
+        let saved = session
+            .copy
+            .save(&mut host.persisted.store, &session.records, &update);
         saved.expect("memory does not fail");
         session.applied = (revision, self.store_operator.restores());
         if session.records.vouch_for(node) {
@@ -184,7 +189,11 @@ impl Cluster {
 
     /// Cuts the power of a process that has stopped cleanly: everything that it accepted must be durable.
     pub(super) fn reap_if_stopped(&mut self, node: u32) {
-        if self.hosts[&node].process.as_ref().is_some_and(Process::is_stopped) {
+        if self.hosts[&node]
+            .process
+            .as_ref()
+            .is_some_and(Process::is_stopped)
+        {
             self.crash(node, Crash::Power);
             if self.healed || self.rng.odds(1, 2) {
                 self.start(node);

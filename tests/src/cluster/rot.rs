@@ -11,7 +11,7 @@ use ringfence_engine::io::sim::{Crash, SimDisk};
 use ringfence_engine::types::PartitionId;
 
 use super::recovered::Recovered;
-use super::{Cluster, MS, CONVERGENCE_NS, SECOND};
+use super::{CONVERGENCE_NS, Cluster, MS, SECOND};
 use crate::sim::Violation;
 
 /// A batch in a segment file, and its position.
@@ -27,7 +27,9 @@ struct StoredBatch {
 const CLOSED_INTERVAL_BYTES: u64 = 40_000;
 
 fn is_sealed(disk: &SimDisk, id: PartitionId, path: &str) -> bool {
-    batches_on(disk, id, 0).values().any(|stored| *stored.path > *path)
+    batches_on(disk, id, 0)
+        .values()
+        .any(|stored| *stored.path > *path)
 }
 
 /// Whether a file ends with the beginning of a batch, which [`batches_on`] does not see.
@@ -119,9 +121,9 @@ impl Cluster {
                 everything.extend(batches_on(disk, id, 0));
             }
         }
-        let own = self
-            .disk_of(node)
-            .map_or(BTreeMap::new(), |disk| batches_on(disk, id, CLOSED_INTERVAL_BYTES));
+        let own = self.disk_of(node).map_or(BTreeMap::new(), |disk| {
+            batches_on(disk, id, CLOSED_INTERVAL_BYTES)
+        });
         let is_safe = |(offset, stored): &(u64, StoredBatch)| {
             let copy = elsewhere.get(offset);
             *offset < committed && copy.is_some_and(|copy: &StoredBatch| copy.bytes == stored.bytes)
@@ -133,7 +135,9 @@ impl Cluster {
         let from = self.rng.index(safe.len());
         let is_whole = |path: &str| {
             let host = self.hosts.get(&node);
-            let running = host.and_then(|host| host.process.as_ref()).map(|process| &process.disk);
+            let running = host
+                .and_then(|host| host.process.as_ref())
+                .map(|process| &process.disk);
             let disk = running.or(host.and_then(|host| host.disk.as_ref()));
             disk.is_some_and(|disk| {
                 is_elsewhere(disk, id, path, committed, &everything)
@@ -181,14 +185,15 @@ impl Cluster {
             topic: self.topic,
             index: 0,
         };
-        let await_isr =
-            |cluster: &mut Cluster, count| match cluster.wait(CONVERGENCE_NS / 6, |it| it.has_in_sync(count))? {
-                true => Ok(()),
-                false => Err(Violation(format!(
-                    "there are never {count} in sync: {:?}",
-                    cluster.record(at)
-                ))),
-            };
+        let await_isr = |cluster: &mut Cluster, count| match cluster
+            .wait(CONVERGENCE_NS / 6, |it| it.has_in_sync(count))?
+        {
+            true => Ok(()),
+            false => Err(Violation(format!(
+                "there are never {count} in sync: {:?}",
+                cluster.record(at)
+            ))),
+        };
         self.healed = true;
         await_isr(self, 3)?;
         self.crash(3, Crash::Kill);

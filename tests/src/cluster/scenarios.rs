@@ -14,7 +14,7 @@ use super::clients::Clients;
 use super::judge::Judge;
 use super::operator::Operator;
 use super::recovered::Recovered;
-use super::{Cluster, MS, CONVERGENCE_NS, SECOND, SESSION_MS, environment, store};
+use super::{CONVERGENCE_NS, Cluster, MS, SECOND, SESSION_MS, environment, store};
 use crate::sim::Violation;
 
 /// What is told.
@@ -260,11 +260,16 @@ impl Cluster {
         let starved = starved.expect("one of three leads");
         let (mut leaves, mut was) = (0, true);
         for round in 0..80 {
-            if let Some(process) = self.hosts.get_mut(&starved).and_then(|host| host.process.as_mut()) {
+            if let Some(process) = self
+                .hosts
+                .get_mut(&starved)
+                .and_then(|host| host.process.as_mut())
+            {
                 process.disk.clear_faults();
                 if round % 2 == 0 {
                     let stall = Fault::new(FaultKind::Stall(STARVED_NS), When::From(0));
-                    process.disk
+                    process
+                        .disk
                         .add_fault(stall.class(FileClass::Journal).kind(OpKind::Write));
                 }
             }
@@ -483,7 +488,11 @@ impl Cluster {
     }
 
     /// Advances in short steps until the condition holds or `timeout` nanoseconds have passed. Returns whether it holds.
-    pub(super) fn wait(&mut self, timeout: u64, condition: impl Fn(&Cluster) -> bool) -> Result<bool, Violation> {
+    pub(super) fn wait(
+        &mut self,
+        timeout: u64,
+        condition: impl Fn(&Cluster) -> bool,
+    ) -> Result<bool, Violation> {
         let end = self.now + timeout;
         while !condition(self) {
             if self.now > end {

@@ -10,7 +10,7 @@ use ringfence_engine::io::rng::Rng;
 use ringfence_engine::types::ShardId;
 
 use super::compaction::Profile;
-use super::{RETENTION_BYTES, Plan, Scenario};
+use super::{Plan, RETENTION_BYTES, Scenario};
 
 /// Unusual settings, each of which one broker in three has. None may lose a record or keep a replica out of the ISR:
 /// the controllers run with stock defaults, which take precedence.
@@ -72,7 +72,8 @@ impl Variety {
             shards = *self.rng.pick(&[1, 2, 2, 3]);
             journal_blocks = *self.rng.pick(&[65, 129]);
             flags.extend(
-                UNUSUAL.iter()
+                UNUSUAL
+                    .iter()
                     .filter(|_| self.rng.odds(1, 3))
                     .flat_map(|odd| odd.iter().copied()),
             );

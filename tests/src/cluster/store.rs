@@ -132,8 +132,9 @@ impl Cluster {
             topics.iter().all(|topic| known(topic) == Some(recoveries(topic)))
         };
         let witnesses: Vec<bool> = witnesses.map(is_known).collect();
-        let is_settled =
-            self.topic_exists && topics.iter().any(|topic| topic.id == self.topic) && self.control.deletions() == 0;
+        let is_settled = self.topic_exists
+            && topics.iter().any(|topic| topic.id == self.topic)
+            && self.control.deletions() == 0;
         is_settled && self.data_lost.is_empty() && !witnesses.is_empty() && !witnesses.contains(&false)
     }
 

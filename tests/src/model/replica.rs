@@ -189,7 +189,8 @@ impl Replica {
             Some(Flaw::JoinsBelowEpochStart) => known,
             _ => end,
         };
-        let mut leader = Leader::new(epoch, start, start, settings).among(0, self.identity.node, record, known);
+        let mut leader =
+            Leader::new(epoch, start, start, settings).among(0, self.identity.node, record, known);
         leader.durable(end);
         leader
     }
@@ -249,7 +250,12 @@ impl Replica {
     }
 
     /// Handles a follower's fetch. Checks role, epoch, divergence and range, in this order.
-    pub fn handle_fetch(&mut self, identity: Asker, request: &FetchRequest, flaw: Option<Flaw>) -> FetchResponse {
+    pub fn handle_fetch(
+        &mut self,
+        identity: Asker,
+        request: &FetchRequest,
+        flaw: Option<Flaw>,
+    ) -> FetchResponse {
         let id = PartitionId::default();
         let Role::Leading(leader) = &mut self.role else {
             return FetchResponse::failed(id, WireError::NotLeaderOrFollower);
@@ -269,7 +275,11 @@ impl Replica {
         if agrees || flaw == Some(Flaw::UnmatchedAck) {
             leader.fetched(0, identity, request.offset, request.durable);
         }
-        let next = self.log.records().get(request.offset.0 as usize).filter(|_| agrees);
+        let next = self
+            .log
+            .records()
+            .get(request.offset.0 as usize)
+            .filter(|_| agrees);
         if agrees {
             leader.shipped(identity, Offset(request.offset.0 + u64::from(next.is_some())));
         }
@@ -287,7 +297,13 @@ impl Replica {
     }
 
     /// Applies a fetch response as the follower decides. Returns whether it truncated the log.
-    pub fn handle_response(&mut self, from: u32, mut response: FetchResponse, at: Offset, flaw: Option<Flaw>) -> bool {
+    pub fn handle_response(
+        &mut self,
+        from: u32,
+        mut response: FetchResponse,
+        at: Offset,
+        flaw: Option<Flaw>,
+    ) -> bool {
         let view = self.log.view();
         let Role::Following(follower) = &mut self.role else {
             return false;

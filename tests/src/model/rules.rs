@@ -28,9 +28,9 @@ pub const NOBODY_STOPS: &str = "NobodyStops";
 /// Must hold in some state: records of two epochs are committed.
 pub const TWO_EPOCHS: &str = "two epochs are committed";
 /// Must hold in some state: a follower truncated its log where its leader said.
-pub const CUT: &str = "a log is cut";
+pub const TRUNCATED: &str = "a log is cut";
 /// Must hold in some state: an ISR of one replica expanded again.
-pub const GROWN: &str = "a set of one grows";
+pub const ISR_EXPANDED: &str = "a set of one grows";
 
 /// Returns all properties.
 #[must_use]
@@ -80,8 +80,10 @@ pub fn all() -> Vec<Property<Replication>> {
         Property::sometimes(TWO_EPOCHS, |_, state: &State| {
             state.committed.first() != state.committed.last()
         }),
-        Property::sometimes(CUT, |model: &Replication, _| model.truncated.load(Ordering::Relaxed)),
-        Property::sometimes(GROWN, |model: &Replication, _| {
+        Property::sometimes(TRUNCATED, |model: &Replication, _| {
+            model.truncated.load(Ordering::Relaxed)
+        }),
+        Property::sometimes(ISR_EXPANDED, |model: &Replication, _| {
             model.grown.load(Ordering::Relaxed)
         }),
     ]

@@ -403,7 +403,11 @@ impl Image {
         for (incarnation, sight) in (1..).zip(&observations) {
             for id in self.partitions.keys() {
                 // The second start's expected state depends on whether the first appended a record.
-                let wrote = incarnation == 2 && observations[0].partitions.get(id).is_some_and(|seen| seen.writable);
+                let wrote = incarnation == 2
+                    && observations[0]
+                        .partitions
+                        .get(id)
+                        .is_some_and(|seen| seen.writable);
                 let intact = &self.intact[usize::from(wrote)].partitions[id];
                 let mut judge = Judge {
                     id: *id,
@@ -438,7 +442,9 @@ struct Judge {
 impl Judge {
     fn broken(&mut self, what: impl fmt::Display) {
         let Judge { id, incarnation, .. } = self;
-        self.outcome.broken.push(format!("life {incarnation}, {id}: {what}"));
+        self.outcome
+            .broken
+            .push(format!("life {incarnation}, {id}: {what}"));
     }
 
     fn compare(&mut self, intact: &View, seen: &View) {

@@ -619,7 +619,10 @@ mod tests {
         p.durable_to(3).unwrap();
         assert!(p.clone().adopt(&observed(2, 1, &[(0, b'a')]), false, 0).is_err());
         let removed = observed(3, 1, &[(0, b'a'), (2, b'b')]);
-        assert!(p.adopt(&removed, false, 0).is_err(), "the cut batch must not be back");
+        assert!(
+            p.adopt(&removed, false, 0).is_err(),
+            "the cut batch must not be back"
+        );
     }
 
     #[test]

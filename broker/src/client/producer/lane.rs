@@ -588,7 +588,10 @@ mod tests {
         };
         check(None, false);
         check(Some(Outcome::Retriable(refusal(WireError::DiskFull))), false);
-        check(Some(Outcome::Retriable(refusal(WireError::RequestTimedOut))), true);
+        check(
+            Some(Outcome::Retriable(refusal(WireError::RequestTimedOut))),
+            true,
+        );
         let lost = ClientError::Disconnected {
             address: String::new(),
             cause: String::new(),

@@ -315,7 +315,10 @@ async fn send(shared: &Shared, handle: &Rc<LaneHandle>, ticket: Ticket, batch: B
     let (leader, connection) = match shared.client.leader_connection(handle.partition).await {
         Ok(found) => found,
         Err(error) => {
-            handle.lane.borrow_mut().handle_outcome(ticket, Outcome::Retriable(error));
+            handle
+                .lane
+                .borrow_mut()
+                .handle_outcome(ticket, Outcome::Retriable(error));
             return;
         }
     };

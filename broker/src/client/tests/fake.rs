@@ -232,7 +232,7 @@ fn respond(request: Request<BufSlice>, address: SocketAddr, model: &mut Model) -
         Request::Hello(hello) => Response::Hello(HelloAnswer {
             shard: hello.shard.unwrap_or_default(),
             shards: SHARDS,
-            ..HelloAnswer::nobody()
+            ..HelloAnswer::placeholder()
         }),
         Request::Metadata(request) => Response::Metadata(metadata(&request, address, model)),
         Request::InitProducer => {

@@ -7,7 +7,7 @@ fn left(rig: &Rig) -> (usize, bool) {
         .controller
         .changes
         .since(0)
-        .any(|(_, item)| matches!(item, Item::Gone(_)));
+        .any(|(_, item)| matches!(item, Item::Deleted(_)));
     (rig.controller.deletions.len(), told)
 }
 

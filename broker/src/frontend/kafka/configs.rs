@@ -268,7 +268,11 @@ fn check_entries<'a>(entries: impl Iterator<Item = (&'a str, bool)>) -> Result<(
     Ok(())
 }
 
-fn incremental_changes(name: &str, topic: Option<&Topic>, changes: &[SettingChange]) -> Result<AlterTopic, Refusal> {
+fn incremental_changes(
+    name: &str,
+    topic: Option<&Topic>,
+    changes: &[SettingChange],
+) -> Result<AlterTopic, Refusal> {
     check_entries(changes.iter().map(|change| {
         (
             &*change.name,
@@ -311,7 +315,11 @@ fn changed_list(present: &str, append: bool, items: &str) -> String {
     kept.join(",")
 }
 
-fn replacement_changes(name: &str, topic: Option<&Topic>, settings: &[SettingGiven]) -> Result<AlterTopic, Refusal> {
+fn replacement_changes(
+    name: &str,
+    topic: Option<&Topic>,
+    settings: &[SettingGiven],
+) -> Result<AlterTopic, Refusal> {
     check_entries(
         settings
             .iter()

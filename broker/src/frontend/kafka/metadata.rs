@@ -219,7 +219,10 @@ impl Handler<'_> {
             return self.describe_topic(topic);
         }
         let position = |name: &String| refused.binary_search_by(|(other, _)| other.cmp(name)).ok();
-        let why = name.as_ref().and_then(position).map(|position| &refused[position]);
+        let why = name
+            .as_ref()
+            .and_then(position)
+            .map(|position| &refused[position]);
         let error = match &name {
             Some(name) if why.is_none() && check_name(name).is_err() => WireError::InvalidTopic.code(),
             Some(_) => why.map_or(WireError::UnknownTopicOrPartition.code(), |(_, error)| *error),

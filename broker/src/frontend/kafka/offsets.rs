@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::types::{LeaderEpoch, Offset, TopicId};
 
-use super::handler::{PartitionOutcome, Handler, at_least_0, code, epoch_or_minus_1, known, offset_or_minus_1, single_response};
+use super::handler::{
+    Handler, PartitionOutcome, at_least_0, code, epoch_or_minus_1, known, offset_or_minus_1, single_response,
+};
 use super::plan::{Plan, finish};
 use super::topics::check_name;
 use crate::error::WireError;
@@ -247,7 +249,10 @@ impl Handler<'_> {
                 throttle_ms: 0,
             }) as _
         });
-        Plan::submit(Operation::DeleteRecords(deletions, at_least_0(timeout_ms)), respond)
+        Plan::submit(
+            Operation::DeleteRecords(deletions, at_least_0(timeout_ms)),
+            respond,
+        )
     }
 
     pub(super) fn producers(&self, mut request: DescribeProducersRequest) -> Plan {
@@ -263,7 +268,10 @@ impl Handler<'_> {
             |index| *index,
             |partition, _| Ok(partition),
         );
-        for topic in resolved.iter_mut().filter(|topic| check_name(&topic.name).is_err()) {
+        for topic in resolved
+            .iter_mut()
+            .filter(|topic| check_name(&topic.name).is_err())
+        {
             topic
                 .partitions
                 .iter_mut()

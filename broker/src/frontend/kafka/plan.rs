@@ -2,7 +2,7 @@
 
 use ringfence_engine::io::buf::BufSlice;
 
-use super::handler::{Handler, Outcome, AdminItem, outcome, refused};
+use super::handler::{AdminItem, Handler, Outcome, outcome, refused};
 use crate::error::WireError;
 use crate::frontend::operation::{Operation, OperationResult};
 use crate::kafka::records::FetchRequest;

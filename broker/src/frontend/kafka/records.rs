@@ -7,8 +7,8 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
 
 use super::handler::{
-    PartitionOutcome, Handler, ResolvedTopic, at_least_0, code, epoch_or_minus_1, known, offset_or_minus_1, single_response, or_minus_1,
-    refuse_replica,
+    Handler, PartitionOutcome, ResolvedTopic, at_least_0, code, epoch_or_minus_1, known, offset_or_minus_1,
+    or_minus_1, refuse_replica, single_response,
 };
 use super::offsets::dedup_partitions;
 use super::plan::{Plan, finish};

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::TopicId;
 
-use super::handler::{Handler, code, single_response, or_minus_1, code_and_message};
+use super::handler::{Handler, code, code_and_message, or_minus_1, single_response};
 use super::plan::{Plan, finish};
 use crate::error::WireError;
 use crate::kafka::offsets::TopicIndexes;
@@ -169,8 +169,8 @@ impl Handler<'_> {
             let known = self.metadata.named(&topic.name).map(|topic| &**topic);
             let mut moves = Vec::new();
             let checked = topic.partitions.iter().map(|part| {
-                let reassignment =
-                    record(known, part.index).and_then(|record| self.validate_move(record, part, other_factor));
+                let reassignment = record(known, part.index)
+                    .and_then(|record| self.validate_move(record, part, other_factor));
                 let refusal = reassignment.map(|reassignment| moves.extend(reassignment)).err();
                 (part.index, refusal)
             });

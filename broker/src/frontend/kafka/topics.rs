@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringfence_engine::types::TopicId;
 
 use super::configs::parse_settings;
-use super::handler::{Handler, Outcome, AdminItem, refused};
+use super::handler::{AdminItem, Handler, Outcome, refused};
 use super::plan::Plan;
 use crate::config::describe::{Described, Describer};
 use crate::config::{TopicNameError, check_topic_name};

@@ -69,7 +69,10 @@ impl Etcd {
     /// Also returns the revision of the read, which covers everything committed before the call.
     pub(crate) async fn controller_at(&self) -> Result<(Option<Controller>, Version), MetadataError> {
         let response = self.get(CONTROLLER).await?;
-        Ok((response.kvs().first().map(controller), revision(response.header())))
+        Ok((
+            response.kvs().first().map(controller),
+            revision(response.header()),
+        ))
     }
 
     /// Tries to become the controller if there is none. `value` gives the other brokers its identity and address. `ttl`

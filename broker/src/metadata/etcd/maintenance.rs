@@ -38,13 +38,17 @@ impl Etcd {
     /// Returns the database size of the current member; `None` if our user lacks the permission.
     pub(crate) async fn size(&self) -> Result<Option<DatabaseSize>, Failure> {
         let call = |mut client: Client| async move { if_permitted(client.status().await) };
-        Ok(self.members.call_with_retry(call).await?.map(|status| DatabaseSize {
-            allocated: status.db_size().unsigned_abs(),
-            in_use: status.raft_used_db_size().unsigned_abs(),
-            quota: u64::try_from(status.db_size_quota())
-                .ok()
-                .filter(|quota| *quota > 0),
-        }))
+        Ok(self
+            .members
+            .call_with_retry(call)
+            .await?
+            .map(|status| DatabaseSize {
+                allocated: status.db_size().unsigned_abs(),
+                in_use: status.raft_used_db_size().unsigned_abs(),
+                quota: u64::try_from(status.db_size_quota())
+                    .ok()
+                    .filter(|quota| *quota > 0),
+            }))
     }
 
     /// Whether etcd is known to hold no key outside our prefix.

@@ -208,10 +208,13 @@ fn refusal(
     guards: &[(String, Version)],
     leadership: Option<&Leadership>,
 ) -> Result<Commit, MetadataError> {
-    let mut found = response.op_responses().into_iter().map(|response| match response {
-        TxnOpResponse::Get(found) => found.kvs().first().cloned(),
-        _ => None,
-    });
+    let mut found = response
+        .op_responses()
+        .into_iter()
+        .map(|response| match response {
+            TxnOpResponse::Get(found) => found.kvs().first().cloned(),
+            _ => None,
+        });
     if let Some(leadership) = leadership {
         let created = found.next().flatten().map_or(0, |kv| kv.create_revision());
         if created != signed(leadership.create_revision.0) {

@@ -103,7 +103,8 @@ impl Shard {
             .get_mut(&id)
             .and_then(|state| state.follower_mut());
         if let (Some(follower), Some(view)) = (follower, self.store.view(id))
-            && let (None, None, Some(leader_high_watermark)) = (part.error, part.diverging_epoch, part.high_watermark)
+            && let (None, None, Some(leader_high_watermark)) =
+                (part.error, part.diverging_epoch, part.high_watermark)
             && (follower.leader(), part.epoch) == (Some(from), Some(follower.epoch()))
             && matches!(follower.stage(), Stage::Ready | Stage::Resting(_))
         {
@@ -309,7 +310,13 @@ impl Shard {
 
     /// Appends a response's batches. The log start moves first, so that no unverified records remain below the
     /// leader's.
-    fn append_fetched(&mut self, now: Now, id: PartitionId, part: FetchedPartition<BufSlice>, out: &mut Outbox) {
+    fn append_fetched(
+        &mut self,
+        now: Now,
+        id: PartitionId,
+        part: FetchedPartition<BufSlice>,
+        out: &mut Outbox,
+    ) {
         let next = self.follow_log_start(now, &part, out);
         self.accept_epoch(now, &part, out);
         // Acknowledgements wait for in-sync replicas only.

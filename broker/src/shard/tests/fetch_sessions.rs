@@ -2,7 +2,7 @@
 
 use ringfence_engine::types::TopicId;
 
-use super::rig::{SentRequest, Client, MS, Rig, at, batch, produce};
+use super::rig::{Client, MS, Rig, SentRequest, at, batch, produce};
 use crate::error::WireError;
 use crate::event::Order;
 use crate::kafka::Api;

@@ -4,7 +4,7 @@
 use super::rig::{MS, Rig};
 use crate::error::WireError;
 use crate::kafka::Api;
-use crate::kafka::tests::{Source, asked};
+use crate::kafka::tests::{Source, sample_frame};
 use crate::native::{Refusal, Response};
 
 /// Approximate size of a request.
@@ -21,7 +21,7 @@ const WORDS: &[&str] = &["topic-1", LIST, "retention.ms", "1"];
 const LIST: &str = "leader.replication.throttled.replicas";
 
 fn check(rig: &mut Rig, api: Api, version: i16, seed: u64) {
-    let frame = asked(api, version, &mut Source::large(seed, BYTES, WORDS));
+    let frame = sample_frame(api, version, &mut Source::large(seed, BYTES, WORDS));
     let what = format!("{api:?} {version}, seed {seed}, {} bytes", frame.len());
     let before = rig.shard(0).metadata.looked_up.get();
     let is_answered = seed.is_multiple_of(2);

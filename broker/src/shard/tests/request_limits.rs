@@ -2,7 +2,7 @@
 
 use ringfence_engine::types::TopicId;
 
-use super::rig::{SentRequest, MS, Rig, at, batch, produce, produced};
+use super::rig::{MS, Rig, SentRequest, at, batch, produce, produced};
 use super::stall_journal;
 use crate::frontend::fetch_plan::length;
 use crate::kafka::Api;

@@ -194,7 +194,9 @@ impl Replica {
         Replica {
             is_live: look.info.brokers.iter().any(|broker| broker.node == node),
             is_complete: standing.isr.contains(&node) || standing.eligible.contains(&node),
-            end: reported.and_then(|reported| reported.durable_end).map(|end| end.0),
+            end: reported
+                .and_then(|reported| reported.durable_end)
+                .map(|end| end.0),
         }
     }
 }

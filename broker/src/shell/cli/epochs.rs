@@ -35,7 +35,9 @@ pub(super) struct Epochs {
 impl Epochs {
     pub(super) async fn run(self) -> Result<(), CliError> {
         let client = self.remote.connect().await?;
-        let timeline = client.timeline(&self.topic, self.partition, REQUEST_TIMEOUT).await?;
+        let timeline = client
+            .timeline(&self.topic, self.partition, REQUEST_TIMEOUT)
+            .await?;
         if self.remote.json {
             return output::json(&timeline);
         }

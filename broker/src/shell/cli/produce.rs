@@ -263,7 +263,8 @@ impl Job<'_> {
             }
         };
         let [key, value] = [key, Some(value)].map(|field| field.filter(|_| field != self.null_marker));
-        let size = HEADER_BYTES + MIN_RECORD_OVERHEAD + key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len);
+        let size =
+            HEADER_BYTES + MIN_RECORD_OVERHEAD + key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len);
         if size > self.max_batch_bytes {
             return Err(CliError::failed(format!(
                 "line {} makes a batch of {size} bytes, the topic takes {} (max.message.bytes); the lines before it \

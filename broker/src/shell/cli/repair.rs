@@ -111,7 +111,10 @@ impl Repair {
                 describe_tail_loss(response)
             ))?;
         } else {
-            line(&format!("{topic} partition {partition}: {}", sum(&response.losses)))?;
+            line(&format!(
+                "{topic} partition {partition}: {}",
+                sum(&response.losses)
+            ))?;
             response.losses.iter().try_for_each(print_report)?;
             line("Consumers skip these offsets and see a gap.")?;
         }

@@ -55,7 +55,11 @@ impl Scrub {
             };
         }
         // Each shard returns its own start time. Use the earliest, or some shards would scrub twice.
-        let since = found.iter().map(|(_, response)| response.since_ms).min().unwrap_or(0);
+        let since = found
+            .iter()
+            .map(|(_, response)| response.since_ms)
+            .min()
+            .unwrap_or(0);
         let bar = progress();
         let mut pauses = PAUSES.into_iter();
         let mut pause = PAUSES[0];

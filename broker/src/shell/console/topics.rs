@@ -46,7 +46,8 @@ pub(super) fn list(snapshot: &Snapshot, access: &Access, query: &Query) -> Resul
             .max(standing.replicas.len().saturating_sub(standing.adding.len()));
         topic.records += offsets.map_or(0, |(end, start)| end.0.saturating_sub(start.0));
         topic.bytes += bytes(snapshot, standing);
-        topic.unhealthy += u32::from(Severity::of(&observed_state(standing, &snapshot.look.silent)) != Severity::Ok);
+        topic.unhealthy +=
+            u32::from(Severity::of(&observed_state(standing, &snapshot.look.silent)) != Severity::Ok);
     }
     let mut topics: Vec<_> = topics
         .into_values()

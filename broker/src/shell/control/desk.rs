@@ -48,7 +48,10 @@ enum Job {
         response: Box<Response<BufSlice>>,
     },
     /// Remove a deleted topic's tombstone, then respond to the request, if any.
-    Drop { topic: TopicId, origin: Option<RequestOrigin> },
+    Drop {
+        topic: TopicId,
+        origin: Option<RequestOrigin>,
+    },
     /// Report these deleted replicas to the controller.
     Clear(PartitionsDropped),
     /// Assemble the cluster report.
@@ -394,7 +397,12 @@ impl<S: MetadataStore> AdminService<S> {
 
     /// Relays the controller's response. A client uses a new topic at once, so that response waits until the topic is
     /// served here.
-    pub(super) fn on_controller_response(&mut self, origin: RequestOrigin, response: Response<BufSlice>, commands: &mut Commands) {
+    pub(super) fn on_controller_response(
+        &mut self,
+        origin: RequestOrigin,
+        response: Response<BufSlice>,
+        commands: &mut Commands,
+    ) {
         match response {
             Response::CreateTopic(created) if created.id != TopicId::default() => {
                 self.created.push((origin, created));
@@ -481,7 +489,13 @@ impl<S: MetadataStore> AdminService<S> {
     ) {
         match news {
             News::Admin { call, request } => {
-                self.on_request(RequestOrigin { shard, call }, *request, TopicId(fresh_id), now_ms, commands);
+                self.on_request(
+                    RequestOrigin { shard, call },
+                    *request,
+                    TopicId(fresh_id),
+                    now_ms,
+                    commands,
+                );
             }
             News::Ordered { token, failed } => self.on_command_done(token, failed, commands),
             News::ProducerIdsWanted => commands.push((shard, self.producer_block(fresh_id))),
@@ -542,7 +556,9 @@ impl<S: MetadataStore> AdminService<S> {
                 })
             }
             Request::ListTopics => self.list().map(|response| respond(origin, response, commands)),
-            Request::ListDeletions => self.deletions().map(|response| respond(origin, response, commands)),
+            Request::ListDeletions => self
+                .deletions()
+                .map(|response| respond(origin, response, commands)),
             Request::DescribeTopic(request) => self
                 .describe(&request.name)
                 .map(|response| respond(origin, response, commands)),
@@ -638,7 +654,12 @@ impl<S: MetadataStore> AdminService<S> {
         Ok(())
     }
 
-    fn alter(&mut self, origin: RequestOrigin, request: &AlterTopic, commands: &mut Commands) -> Result<(), TopicError> {
+    fn alter(
+        &mut self,
+        origin: RequestOrigin,
+        request: &AlterTopic,
+        commands: &mut Commands,
+    ) -> Result<(), TopicError> {
         let set = request.set.iter().map(|s| (s.key.as_str(), s.value.as_str()));
         let unset = request.unset.iter().map(String::as_str);
         let topic = self.catalog.alter(&request.name, set, unset)?;
@@ -721,7 +742,12 @@ impl<S: MetadataStore> AdminService<S> {
         self.on_shard_done(token, commands);
     }
 
-    fn on_command_done(&mut self, token: u64, failed: Vec<(PartitionId, CommandError)>, commands: &mut Commands) {
+    fn on_command_done(
+        &mut self,
+        token: u64,
+        failed: Vec<(PartitionId, CommandError)>,
+        commands: &mut Commands,
+    ) {
         if let Some(open) = self.open.get_mut(&token) {
             open.failed.extend(failed);
             self.on_shard_done(token, commands);

@@ -47,7 +47,7 @@ pub(super) async fn cluster(store: &Etcd) -> Result<Option<ClusterId>, MetadataE
 
 /// What a broker does about an etcd without a cluster.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::shell) enum Founding {
+pub(in crate::shell) enum OnEmptyEtcd {
     New,
     /// Recreates the cluster that its directory belongs to.
     Recover(ClusterId),
@@ -59,9 +59,9 @@ pub(in crate::shell) enum Founding {
 ///
 /// # Errors
 /// When etcd does not respond in time, or still has no cluster by then.
-pub(in crate::shell) fn found_or_join(
+pub(in crate::shell) fn create_or_join_cluster(
     config: &EtcdConfig,
-    founding: Founding,
+    founding: OnEmptyEtcd,
     now_ms: i64,
 ) -> Result<ClusterId, MetadataError> {
     let failed = |error: std::io::Error| MetadataError::Storage(error.to_string());
@@ -71,12 +71,14 @@ pub(in crate::shell) fn found_or_join(
         loop {
             match (cluster(&store).await?, founding) {
                 (Some(cluster), _) => return Ok(cluster),
-                (None, Founding::New) => {
+                (None, OnEmptyEtcd::New) => {
                     found(&store, ClusterId(random_id().map_err(failed)?), now_ms).await?;
                 }
-                (None, Founding::Recover(own)) => found(&store, own, now_ms).await?,
-                (None, Founding::Wait) if Instant::now() < deadline => tokio::time::sleep(RETRY_DELAY).await,
-                (None, Founding::Wait) => {
+                (None, OnEmptyEtcd::Recover(own)) => found(&store, own, now_ms).await?,
+                (None, OnEmptyEtcd::Wait) if Instant::now() < deadline => {
+                    tokio::time::sleep(RETRY_DELAY).await
+                }
+                (None, OnEmptyEtcd::Wait) => {
                     let reason = "etcd and this data directory are both empty; first start a broker that has data with --recover-metadata";
                     return Err(MetadataError::Storage(reason.to_owned()));
                 }

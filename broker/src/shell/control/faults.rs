@@ -24,7 +24,7 @@ pub(in crate::shell) type Numbered = (u32, PlannedFault);
 
 /// A command for a shard's fault injector.
 #[derive(Debug, Clone)]
-pub(in crate::shell) enum FaultOrder {
+pub(in crate::shell) enum FaultCommand {
     /// Adds rules, after reseeding the injector if there is a seed.
     Add {
         seed: Option<u64>,
@@ -45,13 +45,13 @@ pub(in crate::shell) struct RuleCount {
 }
 
 /// Executes a command, and returns the counts of all rules.
-pub(in crate::shell) fn carry_out(
+pub(in crate::shell) fn execute_fault_command(
     injector: &mut Injector,
     shard: ShardId,
-    order: &FaultOrder,
+    order: &FaultCommand,
 ) -> Vec<RuleCount> {
     match order {
-        FaultOrder::Add { seed, faults } => {
+        FaultCommand::Add { seed, faults } => {
             if let Some(seed) = seed {
                 injector.reseed(*seed);
             }
@@ -61,8 +61,8 @@ pub(in crate::shell) fn carry_out(
                 }
             }
         }
-        FaultOrder::Clear(ids) => ids.iter().for_each(|id| injector.remove(*id)),
-        FaultOrder::Report => {}
+        FaultCommand::Clear(ids) => ids.iter().for_each(|id| injector.remove(*id)),
+        FaultCommand::Report => {}
     }
     let count = |rule: &ringfence_engine::io::fault::Rule| RuleCount {
         id: rule.id,
@@ -76,7 +76,7 @@ pub(in crate::shell) fn carry_out(
 #[derive(Debug)]
 pub(super) enum FaultEffect {
     /// Sends the command to every shard.
-    Order { token: u64, order: FaultOrder },
+    Order { token: u64, order: FaultCommand },
     /// Responds to a request.
     Answer {
         origin: RequestOrigin,
@@ -154,7 +154,7 @@ impl FaultService {
             (None, _) => Err(Refusal::of(WireError::FaultInjectionOff)),
             (Some(known), Request::FaultAdd(request)) => known.add(request),
             (Some(known), Request::FaultClear(request)) => known.clear(&request),
-            (Some(_), Request::FaultList) => Ok((Job::List, FaultOrder::Report)),
+            (Some(_), Request::FaultList) => Ok((Job::List, FaultCommand::Report)),
             (Some(_), other) => Err(Refusal::because(
                 WireError::InvalidRequest,
                 format!("{} is not a fault injection request", other.api().name()),
@@ -186,7 +186,12 @@ impl FaultService {
     }
 
     /// Handles a shard's counts. Returns the response after the last shard.
-    pub(super) fn on_counts(&mut self, shard: ShardId, token: u64, counts: &[RuleCount]) -> Option<FaultEffect> {
+    pub(super) fn on_counts(
+        &mut self,
+        shard: ShardId,
+        token: u64,
+        counts: &[RuleCount],
+    ) -> Option<FaultEffect> {
         let open = self.open.get_mut(&token)?;
         for RuleCount { id, seen, fired } in counts.iter().copied() {
             let count = FaultCount { shard, seen, fired };
@@ -208,7 +213,7 @@ impl FaultService {
 }
 
 impl ActivePlan {
-    fn add(&mut self, request: FaultAdd) -> Result<(Job, FaultOrder), Refusal> {
+    fn add(&mut self, request: FaultAdd) -> Result<(Job, FaultCommand), Refusal> {
         let refuse = |message: String| Refusal::because(WireError::InvalidRequest, message);
         if request.rules.len() + self.rules.len() > MAX_RULES {
             let message = format!(
@@ -235,10 +240,10 @@ impl ActivePlan {
         let ids = faults.iter().map(|(id, _)| *id).collect();
         let answer = Job::Answer(Box::new(Response::FaultAdd(FaultAdded { ids })));
         let seed = request.reseed.then_some(request.seed);
-        Ok((answer, FaultOrder::Add { seed, faults }))
+        Ok((answer, FaultCommand::Add { seed, faults }))
     }
 
-    fn clear(&mut self, request: &FaultClear) -> Result<(Job, FaultOrder), Refusal> {
+    fn clear(&mut self, request: &FaultClear) -> Result<(Job, FaultCommand), Refusal> {
         if let Some(id) = request.ids.iter().find(|id| !self.rules.contains_key(id)) {
             let message = format!("there is no rule {id}; `ringfence fault list` shows the rules");
             return Err(Refusal::because(WireError::InvalidRequest, message));
@@ -255,7 +260,7 @@ impl ActivePlan {
         tracing::warn!(rules = ?ids, "fault rules cleared");
         let rules = ids.len() as u32;
         let answer = Job::Answer(Box::new(Response::FaultClear(FaultCleared { rules })));
-        Ok((answer, FaultOrder::Clear(ids.into())))
+        Ok((answer, FaultCommand::Clear(ids.into())))
     }
 
     fn info(&self, mut counts: BTreeMap<u32, Vec<FaultCount>>) -> FaultPlanInfo {
@@ -322,7 +327,7 @@ mod tests {
             let mut last = None;
             for (shard, injector) in (0..).map(ShardId).zip(&mut self.0) {
                 assert!(last.is_none(), "answered before every shard was done");
-                let counts = carry_out(injector, shard, &order);
+                let counts = execute_fault_command(injector, shard, &order);
                 last = service.on_counts(shard, token, &counts);
             }
             match last {
@@ -401,7 +406,8 @@ mod tests {
     #[test]
     fn one_wrong_rule_refuses_all_of_them() {
         let mut service = FaultService::new(Some(&Plan::default()), 2);
-        let refusal = refused(service.on_request(ORIGIN, add(vec![rule("eio", None), rule("bit-flip", None)])));
+        let refusal =
+            refused(service.on_request(ORIGIN, add(vec![rule("eio", None), rule("bit-flip", None)])));
         assert_eq!(refusal.error, Some(WireError::InvalidRequest));
         assert!(refusal.message.contains("write"), "{}", refusal.message);
         let refusal = refused(service.on_request(ORIGIN, add(vec![rule("eio", None); MAX_RULES + 1])));

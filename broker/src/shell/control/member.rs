@@ -293,7 +293,9 @@ async fn send_to_controller(
     )
     .await?;
     let response = tokio::time::timeout(FORWARD_TIMEOUT, connection.request(request));
-    response.await.unwrap_or_else(|_| Err(timeout_error(address, FORWARD_TIMEOUT)))
+    response
+        .await
+        .unwrap_or_else(|_| Err(timeout_error(address, FORWARD_TIMEOUT)))
 }
 
 fn not_controller(message: &str) -> ClientError {
@@ -528,7 +530,12 @@ impl HeartbeatTask {
 
     /// Sends heartbeats until an error occurs or the controller changes. Only responses extend the timeout. Otherwise a
     /// leader that keeps sending ISR requests would never notice an unreachable controller.
-    async fn heartbeat_loop(&mut self, active: &ActiveController, connection: &Connection, last_error: &mut String) -> ClientError {
+    async fn heartbeat_loop(
+        &mut self,
+        active: &ActiveController,
+        connection: &Connection,
+        last_error: &mut String,
+    ) -> ClientError {
         let (sender, mut responses) = unbounded_channel();
         let mut replaced = pin!(replaced(self.setup.controller_watch.clone(), active));
         let mut deadline = Instant::now();
@@ -567,7 +574,11 @@ impl HeartbeatTask {
     }
 
     /// Sends a heartbeat with all pending reports. Returns the deleted replicas among them.
-    fn send_heartbeat(&mut self, connection: &Connection, responses: &UnboundedSender<HeartbeatResult>) -> Vec<PartitionsDropped> {
+    fn send_heartbeat(
+        &mut self,
+        connection: &Connection,
+        responses: &UnboundedSender<HeartbeatResult>,
+    ) -> Vec<PartitionsDropped> {
         self.sent_at.push_back(now().mono);
         let mut reports = self.pending.reports.borrow_mut();
         let dropped = std::mem::take(&mut reports.dropped);
@@ -580,7 +591,11 @@ impl HeartbeatTask {
             known: self.known,
             // The controller's own broker has a shorter session ([`HeartbeatTask::extend_session`]), which must not
             // lapse between two responses.
-            max_wait_ms: if self.is_controller_local { WAIT_MS / 3 } else { WAIT_MS },
+            max_wait_ms: if self.is_controller_local {
+                WAIT_MS / 3
+            } else {
+                WAIT_MS
+            },
             leaving: reports.leaving,
             fenced: reports.fenced.clone(),
             suspect: reports.suspect.clone(),

@@ -61,7 +61,7 @@ use crate::shard::NodeInfo;
 use crate::stats::ShardStats;
 use desk::{AdminService, Commands};
 use faults::{FaultEffect, FaultService};
-use member::{SessionEvent, SessionSetup, BrokerSession};
+use member::{BrokerSession, SessionEvent, SessionSetup};
 use monitor::Monitor;
 use office::ControllerCandidate;
 use port::Port;
@@ -373,9 +373,11 @@ impl Control {
                         source,
                     })?;
                     if matches!(news, News::Report { .. }) {
-                        self.admin_service.set_blockers(self.health.metadata.blocker_metrics());
+                        self.admin_service
+                            .set_blockers(self.health.metadata.blocker_metrics());
                     }
-                    self.admin_service.on_shard_event(shard, news, id, now().wall_ms, &mut commands);
+                    self.admin_service
+                        .on_shard_event(shard, news, id, now().wall_ms, &mut commands);
                 }
                 Post::Listening { address, result } => self.on_listening(address, result)?,
                 Post::Ended => self.alive -= 1,
@@ -539,7 +541,9 @@ impl Control {
         let last_response_at = Rc::new(Cell::new(Instant::now()));
         self.health.not_ready("waiting for the cluster");
         let session = Duration::from_millis(session_ms);
-        tokio::task::spawn_local(Monitor::new(&store, &self.node, &self.health, &last_response_at, session).run());
+        tokio::task::spawn_local(
+            Monitor::new(&store, &self.node, &self.health, &last_response_at, session).run(),
+        );
         let candidate = ControllerCandidate {
             store: store.clone(),
             controller_watch: controller_watch.clone(),
@@ -586,7 +590,12 @@ impl Control {
             }
             member.dropped(dropped);
             member.suspect(self.admin_service.suspects());
-            member.fenced(self.admin_service.fenced().chain(self.health.impaired_shards()).collect());
+            member.fenced(
+                self.admin_service
+                    .fenced()
+                    .chain(self.health.impaired_shards())
+                    .collect(),
+            );
         }
     }
 
@@ -639,7 +648,8 @@ impl Control {
                 if let Some(member) = &mut self.member {
                     member.set_brokers(&response.brokers);
                 }
-                self.admin_service.on_records(controller, response, &mut commands)?;
+                self.admin_service
+                    .on_records(controller, response, &mut commands)?;
             }
             SessionEvent::SessionEnded => self.admin_service.on_session_ended(),
             SessionEvent::Waiting(why) if self.phase == Phase::Joining => {
@@ -665,7 +675,8 @@ impl Control {
                 socket,
             } => commands.push((origin, Order::Dialed { node, shard, socket })),
             SessionEvent::AdminResponse { origin, response } => {
-                self.admin_service.on_controller_response(origin, *response, &mut commands);
+                self.admin_service
+                    .on_controller_response(origin, *response, &mut commands);
             }
         }
         self.send(commands);

@@ -25,7 +25,7 @@ use crate::metadata::etcd::{Campaign, Etcd, Leadership, Renewal};
 use crate::metadata::records::{CLUSTER, LAST_WRITE};
 use crate::metadata::{Commit, ControllerEpoch, MetadataError, Transaction, Version};
 use crate::native::{ClusterId, Response};
-use crate::shell::http::Seated;
+use crate::shell::http::ControllerStatus;
 
 /// The interval of [`Event::Tick`].
 const TICK: Duration = Duration::from_millis(50);
@@ -52,7 +52,7 @@ pub(super) struct ControllerCandidate {
     pub(super) cluster: ClusterId,
     pub(super) settings: Settings,
     /// For /metrics.
-    pub(super) metrics: Arc<Seated>,
+    pub(super) metrics: Arc<ControllerStatus>,
     /// Whether the controller runs here and has decisions that other brokers have not acknowledged.
     pub(super) has_unacked_decisions: Rc<Cell<bool>>,
     /// When this node last resigned in favor of nodes that may reach more brokers.
@@ -85,7 +85,8 @@ impl ControllerCandidate {
                 continue;
             }
             if self.yields()
-                && let Ok(change) = tokio::time::timeout(CAMPAIGN_HEAD_START, self.controller_watch.changed()).await
+                && let Ok(change) =
+                    tokio::time::timeout(CAMPAIGN_HEAD_START, self.controller_watch.changed()).await
             {
                 if change.is_err() {
                     return;
@@ -359,7 +360,7 @@ struct Term {
     commit_slots: Rc<Semaphore>,
     events: mpsc::UnboundedSender<Event>,
     restore_detector: RestoreDetector,
-    metrics: Arc<Seated>,
+    metrics: Arc<ControllerStatus>,
     has_unacked_decisions: Rc<Cell<bool>>,
     yielded_at: Rc<Cell<Option<Instant>>>,
     /// Brokers in session.
@@ -406,7 +407,9 @@ impl Term {
                     Event::Tick
                 }
             };
-            self.metrics.queue.set((port_events.len() + completions.len()) as u64);
+            self.metrics
+                .queue
+                .set((port_events.len() + completions.len()) as u64);
             let began = now();
             if self.lease.left().is_zero() {
                 return "its lease expired before it was renewed".to_owned();
@@ -414,7 +417,8 @@ impl Term {
             self.controller.step(began, event, &mut out);
             self.metrics
                 .record(began.wall_ms, self.controller.take_decisions());
-            self.has_unacked_decisions.set(!self.controller.has_told_all(self.me));
+            self.has_unacked_decisions
+                .set(!self.controller.has_told_all(self.me));
             last_step = now().mono.saturating_sub(began.mono);
             self.metrics.event_time.record(last_step);
             if self.controller.is_settled()

@@ -313,7 +313,7 @@ mod tests {
     use ringfence_engine::types::TopicId;
     use tokio::sync::watch;
 
-    use super::super::seat::{ControllerIdentity, ActiveController};
+    use super::super::seat::{ActiveController, ControllerIdentity};
     use super::*;
     use crate::client::{ClientConfig, ClientError, Connection};
     use crate::metadata::{ControllerEpoch, Version};
@@ -377,11 +377,7 @@ mod tests {
             (hello(Role::Broker, Some(NodeId(2)), 6), true),
             (hello(Role::Broker, None, 7), true),
         ] {
-            assert_eq!(
-                is_impersonation(&hello, &session(2, 7)),
-                is_refused,
-                "{hello:?}"
-            );
+            assert_eq!(is_impersonation(&hello, &session(2, 7)), is_refused, "{hello:?}");
         }
         // Admin requests may come from any client.
         let other = Request::FaultList;

@@ -102,7 +102,8 @@ impl Reporter {
     /// The term of the controller, if that is another node.
     fn term(&self) -> Option<Version> {
         let active = self.controller_watch.borrow();
-        active.as_ref()
+        active
+            .as_ref()
             .filter(|active| active.identity.node != self.node)
             .map(|active| active.term)
     }

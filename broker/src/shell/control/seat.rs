@@ -144,8 +144,16 @@ mod tests {
                 address: address.to_owned(),
                 loopback: loopback.to_owned(),
             };
-            assert_eq!(identity.is_address_usable(), expected, "{address} of '{loopback}'");
-            assert_eq!(identity.is_previous_incarnation_of(&identity), expected, "{address} of '{loopback}'");
+            assert_eq!(
+                identity.is_address_usable(),
+                expected,
+                "{address} of '{loopback}'"
+            );
+            assert_eq!(
+                identity.is_previous_incarnation_of(&identity),
+                expected,
+                "{address} of '{loopback}'"
+            );
         };
         let here = own_loopback();
         assert!(here.len() > 40, "'{here}' names a boot and a namespace");

@@ -1,12 +1,12 @@
 //! A shard's thread: recovers its store, then drives the core with its ring and mailbox.
 
-use super::{Outgoing, Post, MAILBOX_RETRY_NS, ServeError, ThreadEvent};
+use super::{MAILBOX_RETRY_NS, Outgoing, Post, ServeError, ThreadEvent};
 use crate::event::{Event, Mail, News, Outbox, Peer};
 use crate::fault::Plan;
 use crate::listener::ConnectionQuota;
 use crate::message::{SecurityCall, SecurityEvent};
 use crate::shard::{NodeInfo, Shard};
-use crate::shell::control::faults::{FaultOrder, carry_out, numbered};
+use crate::shell::control::faults::{FaultCommand, execute_fault_command, numbered};
 use crate::shell::tls::{Gateway, Input, TlsLayer};
 use crate::stats::ShardStats;
 use ringfence_engine::config::StoreConfig;
@@ -39,11 +39,11 @@ pub(super) struct ShardSetup {
 /// Creates a shard's fault injector with the startup rules.
 fn injector(shard: ShardId, plan: &Plan) -> Injector {
     let mut injector = Injector::new(shard.0, plan.seed);
-    let order = FaultOrder::Add {
+    let order = FaultCommand::Add {
         seed: None,
         faults: numbered(&plan.faults),
     };
-    carry_out(&mut injector, shard, &order);
+    execute_fault_command(&mut injector, shard, &order);
     injector
 }
 
@@ -133,7 +133,9 @@ impl Driver {
             }
             self.reactor.turn(wake, &mut |event| match event {
                 IoEvent::Disk(completion) => shard.step(now(), Event::Disk(completion), out),
-                IoEvent::Net(event) => self.tls.on_event(event, &mut |input| deliver_input(shard, input, out)),
+                IoEvent::Net(event) => self
+                    .tls
+                    .on_event(event, &mut |input| deliver_input(shard, input, out)),
                 IoEvent::Mail => mail = true,
             })?;
             if mail {
@@ -165,12 +167,12 @@ impl Driver {
     }
 
     /// Applies a command of the fault service, which sends none unless fault injection is enabled.
-    fn change_faults(&mut self, token: u64, order: &FaultOrder) {
+    fn change_faults(&mut self, token: u64, order: &FaultCommand) {
         let id = self.id;
         let counts = self
             .reactor
             .injector()
-            .map_or_else(Vec::new, |injector| carry_out(injector, id, order));
+            .map_or_else(Vec::new, |injector| execute_fault_command(injector, id, order));
         self.publish_faults();
         let post = Post::FaultCounts { token, counts };
         self.outgoing.send(&mut self.endpoint, self.control, post);

@@ -130,9 +130,7 @@ pub(super) fn memory_for_shards(cpus: usize) -> u64 {
 
 /// The default journal size. Recovery holds in memory what is not in segments yet: up to three quarters of the journal.
 pub(super) fn journal_for(memory: Option<u64>) -> u64 {
-    memory.map_or(FULL_JOURNAL, |bytes| {
-        (bytes / 2).clamp(MIN_JOURNAL, FULL_JOURNAL)
-    })
+    memory.map_or(FULL_JOURNAL, |bytes| (bytes / 2).clamp(MIN_JOURNAL, FULL_JOURNAL))
 }
 
 /// Half of the memory; the rest is for requests, indexes, metadata and the kernel.

@@ -84,11 +84,7 @@ fn capacity_of(class: usize) -> usize {
 
 /// How many free chunks of a class one thread may cache: about a slab's worth, and at least 8 for carved sizes.
 fn local_bound(class: usize) -> usize {
-    let min_chunks = if capacity_of(class) <= MAX_CARVED {
-        8
-    } else {
-        1
-    };
+    let min_chunks = if capacity_of(class) <= MAX_CARVED { 8 } else { 1 };
     (SLAB / capacity_of(class)).max(min_chunks)
 }
 
@@ -238,7 +234,8 @@ fn give_shared(class: usize, chunks: impl Iterator<Item = Chunk>) {
     }
     if !released.is_empty() {
         let mut shared = shared();
-        released.into_iter()
+        released
+            .into_iter()
             .for_each(|(class, chunk)| shared.released[class].push(chunk));
     }
 }

@@ -67,7 +67,10 @@ impl Job {
     }
 
     /// Records the result of a piece. After the last piece, returns the result of the whole operation.
-    pub(super) fn complete_piece(&mut self, result: Result<Done, DiskError>) -> Option<Result<Done, DiskError>> {
+    pub(super) fn complete_piece(
+        &mut self,
+        result: Result<Done, DiskError>,
+    ) -> Option<Result<Done, DiskError>> {
         let (Ok(Done::Read(bytes)), Some((mut whole, expected))) = (&result, self.gathered.take()) else {
             return Some(result);
         };

@@ -192,21 +192,21 @@ impl IoScheduler {
     }
 
     /// Whether a replica that is catching up may add another batch to the journal, where it delays producers.
-    pub(crate) fn admits_copy(&self) -> bool {
+    pub(crate) fn admits_catch_up(&self) -> bool {
         match (self.is_contended(), self.is_light) {
             (false, _) => true,
             (true, false) => self.catch_up_bytes < self.piece(),
-            (true, true) => self.catch_up_bytes < self.piece() / 2 && self.copies_resume_at().is_none(),
+            (true, true) => self.catch_up_bytes < self.piece() / 2 && self.catch_up_resumes_at().is_none(),
         }
     }
 
     /// The end of the current catch-up pause, if any.
-    pub(crate) fn copies_resume_at(&self) -> Option<u64> {
+    pub(crate) fn catch_up_resumes_at(&self) -> Option<u64> {
         Some(self.classes[IoClass::CatchUp as usize].resumes_at).filter(|until| *until > self.now)
     }
 
     /// Whether background writes should go one at a time, with pauses between them.
-    pub(crate) fn is_gentle(&self) -> bool {
+    pub(crate) fn is_pacing(&self) -> bool {
         self.is_light && self.is_contended()
     }
 
@@ -214,7 +214,7 @@ impl IoScheduler {
     fn pause_class(&mut self, class: IoClass, took: u64) {
         // Catch-up also costs the network and the CPU of two brokers.
         let factor = if class == IoClass::CatchUp { 8 } else { 3 };
-        if self.is_gentle() {
+        if self.is_pacing() {
             self.classes[class as usize].resumes_at =
                 self.now + self.backoff.stretch(factor * took).min(HUNG_NS);
             self.classes[class as usize].produced = 0;
@@ -322,7 +322,8 @@ impl IoScheduler {
             }
             self.journal.insert(id, (bytes, self.now));
             let catch_up_bytes = self.catch_up_bytes - self.catch_up_in_flight.values().sum::<u64>();
-            self.catch_up_in_flight.extend((catch_up_bytes > 0).then_some((id, catch_up_bytes)));
+            self.catch_up_in_flight
+                .extend((catch_up_bytes > 0).then_some((id, catch_up_bytes)));
         }
     }
 

@@ -152,9 +152,9 @@ fn catch_up_rests_only_while_it_outpaces_producers() {
     io.note_append(0, 1000, true);
     io.pause_class(IoClass::CatchUp, 1_000_000);
     io.note_append(0, MAX_PRODUCED_PER_PAUSE, true);
-    assert!(!io.admits_copy());
+    assert!(!io.admits_catch_up());
     io.note_append(0, 1, true);
-    assert!(io.admits_copy());
+    assert!(io.admits_catch_up());
 }
 
 #[test]

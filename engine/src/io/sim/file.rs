@@ -345,7 +345,11 @@ impl SimFile {
     }
 
     fn commit_size_changes(&mut self, upto: u64) {
-        let count = self.size_changes.iter().take_while(|(seq, _)| *seq <= upto).count();
+        let count = self
+            .size_changes
+            .iter()
+            .take_while(|(seq, _)| *seq <= upto)
+            .count();
         for (seq, size_change) in self.size_changes.drain(..count).collect::<Vec<_>>() {
             match size_change {
                 SizeChange::Resize(len) => {

@@ -182,7 +182,10 @@ fn names_are_promised_by_a_sync_of_their_directory_only() {
         disk
     };
     let there = |disk: &SimDisk| disk.peek("d/f").is_some();
-    assert_eq!(after_power_cuts(|| make(None), there), BTreeSet::from([false, true]));
+    assert_eq!(
+        after_power_cuts(|| make(None), there),
+        BTreeSet::from([false, true])
+    );
     let root = || make(Some(DiskOp::SyncDir { path: path("") }));
     assert_eq!(after_power_cuts(root, there), BTreeSet::from([false, true]));
     let parent = || make(Some(DiskOp::SyncDir { path: path("d") }));
@@ -206,7 +209,10 @@ fn a_sync_of_everything_may_leave_contents_in_the_devices_cache() {
         disk
     };
     let is_there = |disk: &SimDisk| disk.peek("f").unwrap().iter().all(|byte| *byte == b'b');
-    assert_eq!(after_power_cuts(|| make(false), is_there), BTreeSet::from([false, true]));
+    assert_eq!(
+        after_power_cuts(|| make(false), is_there),
+        BTreeSet::from([false, true])
+    );
     assert_eq!(after_power_cuts(|| make(true), is_there), BTreeSet::from([true]));
 }
 
@@ -261,7 +267,10 @@ fn an_unpromised_unlink_brings_the_file_back_with_its_bytes() {
         sync_root(&mut disk);
         disk
     };
-    assert_eq!(after_power_cuts(synced, |disk| disk.peek("f").is_some()), [false].into());
+    assert_eq!(
+        after_power_cuts(synced, |disk| disk.peek("f").is_some()),
+        [false].into()
+    );
 }
 
 #[test]

@@ -132,7 +132,11 @@ impl Tree {
     }
 
     fn lookup(&self, location: &Location) -> Option<Inode> {
-        self.directory(location.dir).ok()?.visible.get(&location.name).copied()
+        self.directory(location.dir)
+            .ok()?
+            .visible
+            .get(&location.name)
+            .copied()
     }
 
     /// Inode and class of the file at `path`, when there is one.

@@ -21,7 +21,7 @@ use rustix::fs::fstat;
 
 use super::RingConfig;
 use super::helper::{Helper, Work, duplicate};
-use super::inject::{self, Injector, Injection};
+use super::inject::{self, Injection, Injector};
 use super::ring::{Kind, Ring, Tag};
 use super::slab::{Key, Slab};
 use super::syncs::SharedSyncs;
@@ -408,7 +408,9 @@ impl DiskDriver {
                 self.complete_early(op, Ok(Done::Ok));
                 Ok(())
             }
-            other => self.first_step(other).map(|step| self.submit_step(ring, op, step)),
+            other => self
+                .first_step(other)
+                .map(|step| self.submit_step(ring, op, step)),
         };
         if let Err(error) = started {
             self.complete_early(op, Err(error));

@@ -122,7 +122,12 @@ impl Injector {
     }
 
     /// Matches an operation on `path` against the rules. Counts, logs and returns the fault that fires, if any.
-    pub(super) fn injection(&mut self, op: &DiskOp, class: Option<FileClass>, path: &str) -> Option<Injection> {
+    pub(super) fn injection(
+        &mut self,
+        op: &DiskOp,
+        class: Option<FileClass>,
+        path: &str,
+    ) -> Option<Injection> {
         let kind = OpKind::of(op);
         let hit = self.plan.draw(kind, class, path, &mut self.rng)?;
         let injection = Injection {

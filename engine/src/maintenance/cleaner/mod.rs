@@ -439,5 +439,5 @@ impl Cleaner {
 }
 
 fn is_damaged(log: &Log) -> bool {
-    log.has_losses() && !log.open_damage().is_empty() && !Mutant::CleanerSkipsDamage.is_on()
+    log.has_losses() && !log.unresolved_damage().is_empty() && !Mutant::CleanerSkipsDamage.is_on()
 }

@@ -113,7 +113,7 @@ impl Splice {
             .filter(|log| is_writable(log))
             .ok_or(CommandError::NoCopy)?;
         let damage = log
-            .open_damage()
+            .unresolved_damage()
             .into_iter()
             .find(|damage| damage.offsets.end > offset.0);
         let damaged = Offset(damage.ok_or(CommandError::NoCopy)?.offsets.start);

@@ -84,12 +84,12 @@ impl Log {
     }
 
     /// The ranges to fetch from another replica.
-    pub(crate) fn wounds(&self) -> impl Iterator<Item = Wound> {
+    pub(crate) fn repairable_ranges(&self) -> impl Iterator<Item = Wound> {
         let spliced = match &self.compaction.wanted {
             Some(wanted) => vec![wanted.clone()],
             None if !self.needs_splice(self.log_start) => Vec::new(),
             None => {
-                let all = self.open_damage().into_iter().map(|damage| damage.offsets);
+                let all = self.unresolved_damage().into_iter().map(|damage| damage.offsets);
                 all.filter(|offsets| self.needs_splice(Offset(offsets.start)))
                     .collect()
             }
@@ -124,7 +124,7 @@ impl Log {
 
     /// Marks the producer state as stale if `restored` has batches that recovery had lost, because it was built without
     /// them.
-    pub(crate) fn tell_producers(&mut self, restored: &[u8], now: Now) {
+    pub(crate) fn invalidate_producers(&mut self, restored: &[u8], now: Now) {
         for (header, _) in batch::batches(restored).map_while(Result::ok) {
             let damage = self.damage_at(header.base_offset);
             if damage.is_some_and(|damage| damage.cause == Cause::Lost) {
@@ -306,7 +306,7 @@ impl Repair<'_> {
         result: Result<(), CommandError>,
     ) {
         if result.is_ok() {
-            self.log.tell_producers(bytes, now);
+            self.log.invalidate_producers(bytes, now);
             self.stats.restored_bytes += copy.to.0 - copy.from.0;
             if self.log.clear_repaired_damage(copy) {
                 self.stats.restored_ranges += 1;

@@ -231,7 +231,8 @@ impl Log {
     fn replace_segment(&mut self, old: Offset, base: Offset, next: Offset, end: Pos) {
         let Some(at) = self.segment_at(old) else { return };
         let range_end = std::mem::replace(&mut self.segments[at].next, base);
-        self.segments.insert(at + 1, Segment::sealed(base, range_end, end.0));
+        self.segments
+            .insert(at + 1, Segment::sealed(base, range_end, end.0));
         self.unreadable.retain(|damage| damage.segment != old);
         self.damage
             .retain(|damage| damage.segment != old || damage.offsets.start >= next.0);
@@ -264,7 +265,8 @@ impl Log {
         if self.segments.get(place).is_some_and(|empty| empty.base == base) {
             self.segments.remove(place);
         }
-        self.segments.insert(place, Segment::sealed(base, range_end, end.0));
+        self.segments
+            .insert(place, Segment::sealed(base, range_end, end.0));
         self.oldest = self.oldest.min(base);
     }
 }
@@ -369,7 +371,7 @@ impl Repair<'_> {
             return Err(CommandError::Busy);
         }
         // The producer table was built without the batches that recovery lost.
-        self.log.tell_producers(batches, now);
+        self.log.invalidate_producers(batches, now);
         let refill = self.log.refill.as_deref_mut().ok_or(CommandError::Busy)?;
         let (file, (blocks, rest)) = (self.files.take(), whole_blocks(&refill.rest, batches, is_last));
         refill.piece = Some(Piece {

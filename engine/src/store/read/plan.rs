@@ -1,6 +1,6 @@
 //! Locates the bytes of a read, and selects the batches that it returns.
 
-use super::{JobResult, B, Blocked, Next, TruncationPoint, ReadSize};
+use super::{B, Blocked, JobResult, Next, ReadSize, TruncationPoint};
 use crate::error::ReadError;
 use crate::formats::batch::{self, HEADER_BYTES};
 use crate::formats::epochs::EpochOf;

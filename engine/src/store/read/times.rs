@@ -1,6 +1,6 @@
 //! Lookups by time: which interval may hold the record.
 
-use super::{JobResult, Blocked, Next, ReadSize, next_for_offset, refuse, refuse_damaged};
+use super::{Blocked, JobResult, Next, ReadSize, next_for_offset, refuse, refuse_damaged};
 use crate::error::ReadError;
 use crate::formats::batch;
 use crate::formats::index::Interval;

@@ -38,7 +38,11 @@ impl Cluster {
     pub(super) fn inspect_node(&mut self, node: u32) -> Result<Scans, Violation> {
         let is_stale = self.keyed().stale.contains(&node);
         let host = &self.hosts[&node];
-        let Some(process) = host.process.as_ref().filter(|_| host.session.is_some() && !is_stale) else {
+        let Some(process) = host
+            .process
+            .as_ref()
+            .filter(|_| host.session.is_some() && !is_stale)
+        else {
             return Ok(Vec::new());
         };
         let disk = process.disk.clone().crash(Crash::Power, self.now);

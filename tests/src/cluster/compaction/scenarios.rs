@@ -11,7 +11,7 @@ use ringfence_engine::types::{PartitionId, TopicId};
 use super::{REPAIRS, files, metric};
 use crate::cluster::clients::Clients;
 use crate::cluster::judge::Judge;
-use crate::cluster::{Cluster, MS, CONVERGENCE_NS, SECOND};
+use crate::cluster::{CONVERGENCE_NS, Cluster, MS, SECOND};
 use crate::sim::Violation;
 
 /// What happens to a cluster with a compacted topic.
@@ -199,7 +199,10 @@ impl Cluster {
 
     /// The offsets of the leader's empty batches.
     fn fillers(&self) -> Vec<Range<u64>> {
-        let Some(process) = self.leader().and_then(|leader| self.hosts[&leader].process.as_ref()) else {
+        let Some(process) = self
+            .leader()
+            .and_then(|leader| self.hosts[&leader].process.as_ref())
+        else {
             return Vec::new();
         };
         let sealed = files::sealed(&process.disk, self.first_partition()).into_iter();

@@ -84,7 +84,10 @@ pub(super) fn drill(workload: &mut impl Workload, at: PartitionId) -> Result<(),
     }
     cluster.start(node);
     let has_copied = |cluster: &Cluster| {
-        let view = cluster.hosts[&node].process.as_ref().and_then(|process| process.view(at));
+        let view = cluster.hosts[&node]
+            .process
+            .as_ref()
+            .and_then(|process| process.view(at));
         let is_in_sync = cluster.has_in_sync(replicas.len()) && cluster.control.is_live(&cluster.info(node));
         is_in_sync && view.is_some_and(|view| view.durable_end.0 >= end)
     };

@@ -10,7 +10,7 @@ use ringfence_engine::types::TopicId;
 
 use super::{GroupRun, OFFSETS, STEP_NS};
 use crate::cluster::environment::{self, Drill, Workload};
-use crate::cluster::{Cluster, CONVERGENCE_NS, SECOND};
+use crate::cluster::{CONVERGENCE_NS, Cluster, SECOND};
 use crate::kafka::{self, text, topic_name};
 use crate::sim::Violation;
 

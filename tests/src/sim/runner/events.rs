@@ -228,7 +228,9 @@ impl Runner {
                 // A truncation or a new log start may have overtaken the read.
                 match offset < log_start.0 || offset > log_end.0 {
                     true => Ok(()),
-                    false => partition.violation(format!("read at {offset} refused by {log_start}..{log_end}")),
+                    false => {
+                        partition.violation(format!("read at {offset} refused by {log_start}..{log_end}"))
+                    }
                 }
             }
             Err(ReadError::UnknownPartition(_)) if partition.is_dropping() => Ok(()),

@@ -8,7 +8,7 @@ use ringfence_engine::store::ReadBytes;
 use ringfence_engine::types::PartitionId;
 
 use super::events::join;
-use super::{TIMEOUT_NS, Runner, Waiting};
+use super::{Runner, TIMEOUT_NS, Waiting};
 use crate::batch::{self, at};
 use crate::sim::Violation;
 use crate::sim::model::Observed;
@@ -114,7 +114,8 @@ impl Runner {
         };
         if view.durable_end != view.log_end && !fenced {
             let (durable, end) = (view.durable_end, view.log_end);
-            return self.partitions[&id].violation(format!("reopened with durable end {durable}, log end {end}"));
+            return self.partitions[&id]
+                .violation(format!("reopened with durable end {durable}, log end {end}"));
         }
         self.read_everything(id, &mut seen)?;
         let lenient = self.plan.profile.may_damage();
@@ -136,7 +137,8 @@ impl Runner {
             self.waiting.remove(&token);
             match self.await_read(token)? {
                 Ok(bytes) if bytes.batches.is_empty() => {
-                    return self.partitions[&id].violation(format!("nothing served at {next} after reopening"));
+                    return self.partitions[&id]
+                        .violation(format!("nothing served at {next} after reopening"));
                 }
                 Ok(bytes) => {
                     for batch in batch::split(&join(&bytes)) {
@@ -162,7 +164,8 @@ impl Runner {
                     next = log_start.0;
                 }
                 Err(error) => {
-                    return self.partitions[&id].violation(format!("read at {next} after reopening: {error}"));
+                    return self.partitions[&id]
+                        .violation(format!("read at {next} after reopening: {error}"));
                 }
             }
         }

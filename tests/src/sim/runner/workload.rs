@@ -7,7 +7,7 @@ use ringfence_engine::io::{Disk, FileClass};
 use ringfence_engine::store::{AppendRequest, LogSettings, ReadRequest};
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 
-use super::{Node, TIMEOUT_NS, Runner, Waiting};
+use super::{Node, Runner, TIMEOUT_NS, Waiting};
 use crate::batch::{self, Producer, at};
 use crate::sim::Violation;
 use crate::sim::model::{Batch, Change, Partition, Sequence};

@@ -11,7 +11,7 @@ use ringfence_engine::limits::BLOCK;
 use ringfence_engine::types::{Lsn, Term};
 use serde_json::{Value, json};
 
-use super::{Report, DumpError};
+use super::{DumpError, Report};
 
 pub(super) fn dump(report: &mut Report, path: &Path) -> Result<(), DumpError> {
     let file = File::open(path)?;

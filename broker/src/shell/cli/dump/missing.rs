@@ -10,7 +10,7 @@ use ringfence_engine::removal::DELETE_SUFFIX;
 use ringfence_engine::snapshot::Entry;
 use ringfence_engine::types::Offset;
 
-use super::{Report, DumpError};
+use super::{DumpError, Report};
 
 /// The segments in a directory, including those renamed for deletion.
 struct Segments(Vec<SegmentName>);

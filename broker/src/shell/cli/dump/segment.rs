@@ -11,7 +11,7 @@ use ringfence_engine::names::SegmentName;
 use ringfence_engine::types::{Offset, PartitionId, Pos};
 use serde_json::json;
 
-use super::{Report, DumpError, bytes_value, missing, partition_of};
+use super::{DumpError, Report, bytes_value, missing, partition_of};
 
 /// Limit on a decompressed batch; no producer builds a larger one.
 const MAX_DECOMPRESSED_BYTES: usize = 1 << 30;
@@ -198,7 +198,12 @@ fn show(report: &mut Report, pos: u64, bytes: &[u8]) -> Result<(), DumpError> {
 }
 
 /// Decides whether invalid bytes are damage or the unwritten end of an active segment.
-fn classify_tail(report: &mut Report, walk: &Walk<'_>, sealed: Option<Seal>, fault: &str) -> Result<(), DumpError> {
+fn classify_tail(
+    report: &mut Report,
+    walk: &Walk<'_>,
+    sealed: Option<Seal>,
+    fault: &str,
+) -> Result<(), DumpError> {
     let end = walk.builder.end();
     match sealed {
         Some(seal) if seal.end > end => {

@@ -13,7 +13,7 @@ use ringfence_engine::snapshot::{Entry, SNAPSHOT_FILES, SnapshotHeader, decode_b
 use ringfence_engine::types::{Offset, ShardId};
 use serde_json::json;
 
-use super::{Report, DumpError, missing, partition_of};
+use super::{DumpError, Report, missing, partition_of};
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()

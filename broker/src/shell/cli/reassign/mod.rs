@@ -244,7 +244,9 @@ impl Reassign {
             .filter(|(_, progress)| *progress != Progress::Complete)
             .count();
         if self.remote.json {
-            let partitions = found.iter().map(|(assignment, progress)| progress.object(assignment));
+            let partitions = found
+                .iter()
+                .map(|(assignment, progress)| progress.object(assignment));
             output::json(&json!({"complete": open == 0, "partitions": partitions.collect::<Vec<_>>()}))?;
         } else {
             let mut table = Table::new(&["TOPIC", "PARTITION", "TO", "STATE"]);
@@ -445,7 +447,10 @@ async fn wait(client: &Client, plan: &Plan) -> Result<(), CliError> {
             bar.finish_and_clear();
             return Ok(());
         };
-        bar.set_message(format!("{} partition {} {first}", assignment.topic, assignment.partition));
+        bar.set_message(format!(
+            "{} partition {} {first}",
+            assignment.topic, assignment.partition
+        ));
         let lost = open
             .iter()
             .find(|(_, progress)| !matches!(progress, Progress::Moving { .. }));

@@ -248,10 +248,14 @@ mod tests {
         let racks: Racks = (1..=6)
             .map(|node| (node, if node <= 3 { "a" } else { "b" }.to_owned()))
             .collect();
-        let current =
-            [vec![1, 2, 3, 4], vec![1], vec![4, 5, 6]].map(|replicas| CurrentAssignment { replicas, factor: 4 });
+        let current = [vec![1, 2, 3, 4], vec![1], vec![4, 5, 6]]
+            .map(|replicas| CurrentAssignment { replicas, factor: 4 });
         for assignment in spread(&current, &racks) {
-            assert_eq!(assignment.iter().filter(|node| **node <= 3).count(), 2, "{assignment:?}");
+            assert_eq!(
+                assignment.iter().filter(|node| **node <= 3).count(),
+                2,
+                "{assignment:?}"
+            );
         }
     }
 

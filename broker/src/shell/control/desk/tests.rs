@@ -37,7 +37,8 @@ fn bench() -> Bench {
 impl Bench {
     fn news(&mut self, shard: u16, news: News) -> Commands {
         let mut commands = Commands::new();
-        self.service.on_shard_event(ShardId(shard), news, ID, 7, &mut commands);
+        self.service
+            .on_shard_event(ShardId(shard), news, ID, 7, &mut commands);
         commands
     }
 
@@ -248,7 +249,10 @@ fn a_member_serves_what_its_controller_says_before_it_answers() {
         gone: Vec::new(),
         asked: Vec::new(),
     };
-    bench.service.on_records(NodeId(1), answer, &mut commands).unwrap();
+    bench
+        .service
+        .on_records(NodeId(1), answer, &mut commands)
+        .unwrap();
     let topics: Commands = commands.drain(4..).collect();
     assert!(matches!(commands[2].1, Order::Throttle(7)), "{commands:?}");
     assert!(matches!(commands[0].1, Order::Brokers { .. }) && !bench.service.has_joined());
