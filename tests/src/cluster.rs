@@ -625,7 +625,7 @@ impl Cluster {
                 self.flush_controller();
             }
             SimEvent::Hung { node, generation } => {
-                self.tell_controller(ControlEvent::Hung { node, generation })
+                self.tell_controller(ControlEvent::Hung { node, generation });
             }
             SimEvent::Refused { node, generation } => {
                 self.tell_controller(ControlEvent::Refused { node, generation });

@@ -76,15 +76,15 @@ impl Shard {
                 self.on_follower_epochs_read(now, token, session, &requested, result, out);
             }
             (EpochLookupWaiter::Consumer { task, parts }, result) => {
-                self.resume_fetch(now, *task, parts, result, out)
+                self.resume_fetch(now, *task, parts, result, out);
             }
             (EpochLookupWaiter::Diverged { from, response }, Ok(())) => {
-                self.on_fetched(now, from, *response, out)
+                self.on_fetched(now, from, *response, out);
             }
             (EpochLookupWaiter::NextFetch, Ok(())) => self.queue_fetch(id),
             // Retry later: the damage may be repaired by then.
             (EpochLookupWaiter::Diverged { .. } | EpochLookupWaiter::NextFetch, Err(_)) => {
-                self.fetch_later(now, id)
+                self.fetch_later(now, id);
             }
             (
                 EpochLookupWaiter::Client {

@@ -287,7 +287,7 @@ impl FollowerSessions {
         match state {
             FetchState::Ready if before != FetchState::Ready => fetch_session.ready.push_back(slot),
             FetchState::Throttled if before != FetchState::Throttled => {
-                self.throttled.push_back((session, slot))
+                self.throttled.push_back((session, slot));
             }
             FetchState::NoRoom if before != FetchState::NoRoom => fetch_session.no_room.push(slot),
             _ => {}

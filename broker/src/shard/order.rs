@@ -499,7 +499,7 @@ impl Shard {
                 }
                 // The command fails now, but a retry opens the partition when space is available.
                 (Err(CommandError::NoSpace), ..) => {
-                    self.commands.epochs_to_retry.push((NO_COMMAND, epoch, id))
+                    self.commands.epochs_to_retry.push((NO_COMMAND, epoch, id));
                 }
                 _ => state.enter(Role::Failed),
             }

@@ -350,7 +350,7 @@ impl Store {
                 self.reads_of_segment_failed(now, no, base, error, out);
                 match error {
                     DiskError::NoSpace | DiskError::TooManyFiles => {
-                        self.allocation_failed(now, no, error, out)
+                        self.allocation_failed(now, no, error, out);
                     }
                     _ => self.fence_partition(no, FenceReason::FilesMissing, out),
                 }

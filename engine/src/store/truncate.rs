@@ -272,10 +272,10 @@ impl Store {
             // The whole segment is removed, so none of its bytes are needed.
             Err((_, Some((end, true)))) => self.record_truncation(now, no, end, end, Pos(0), &[], out),
             Err((_, Some((end, false)))) => {
-                self.locate(now, no, BatchBoundary::After(Offset(end.0 - 1)), out)
+                self.locate(now, no, BatchBoundary::After(Offset(end.0 - 1)), out);
             }
             Err((error, None)) => {
-                self.abandon_truncation(now, no, token, CommandError::Unreadable(error), out)
+                self.abandon_truncation(now, no, token, CommandError::Unreadable(error), out);
             }
         }
     }

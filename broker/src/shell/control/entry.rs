@@ -76,7 +76,7 @@ pub(in crate::shell) fn create_or_join_cluster(
                 }
                 (None, OnEmptyEtcd::Recover(own)) => found(&store, own, now_ms).await?,
                 (None, OnEmptyEtcd::Wait) if Instant::now() < deadline => {
-                    tokio::time::sleep(RETRY_DELAY).await
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
                 (None, OnEmptyEtcd::Wait) => {
                     let reason = "etcd and this data directory are both empty; first start a broker that has data with --recover-metadata";
