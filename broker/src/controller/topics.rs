@@ -666,6 +666,7 @@ impl Controller {
         self.dropped.retain(|at, _| at.topic != id);
         self.moves.retain(|at, _| at.topic != id);
         self.surveys.retain(|at, _| at.topic != id);
+        self.verdicts.retain(|at, _| at.topic != id);
         self.leaderless.retain(|at, _| at.topic != id);
         self.balance.forget(id);
     }

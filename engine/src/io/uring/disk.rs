@@ -295,7 +295,10 @@ impl DiskDriver {
         let Injection { what, bits } = injection;
         match (what, disk_op) {
             (FaultKind::Error(error), disk_op) => {
-                if matches!(disk_op, DiskOp::Sync { .. } | DiskOp::SyncAll) {
+                if matches!(
+                    disk_op,
+                    DiskOp::Sync { .. } | DiskOp::SyncDir { .. } | DiskOp::SyncAll
+                ) {
                     self.syncs.fail();
                 }
                 self.complete_early(op, Err(error));
@@ -623,7 +626,7 @@ impl DiskDriver {
             ring.stats.stale += 1;
             return None;
         };
-        if result.is_err() && matches!(flight.step, Step::Sync(_)) {
+        if result.is_err() && matches!(flight.step, Step::Sync(_) | Step::SyncDir(_)) {
             // The device may have dropped what other files had in its cache too.
             self.syncs.fail();
         }

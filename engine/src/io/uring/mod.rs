@@ -396,17 +396,16 @@ impl Reactor {
 
     /// How long this turn may wait.
     fn wait_timeout(&mut self, wait_until: Option<u64>) -> Option<Duration> {
+        let retry = self.net.next_retry();
+        // Before the early return, or a shard that always has work would never accept again.
+        if retry.is_some() {
+            self.net.retry_accepts(&mut self.ring, now().mono);
+        }
         if self.disk.has_ready() || self.net.has_ready() || !self.cqes.is_empty() {
             return Some(Duration::ZERO);
         }
-        let retry = self.net.next_retry();
-        let until = match (wait_until, retry) {
-            (Some(until), Some(retry)) => until.min(retry),
-            (until, retry) => until.or(retry)?,
-        };
-        let now = now().mono;
-        self.net.retry_accepts(&mut self.ring, now);
-        Some(Duration::from_nanos(until.saturating_sub(now)))
+        let until = wait_until.into_iter().chain(retry).min()?;
+        Some(Duration::from_nanos(until.saturating_sub(now().mono)))
     }
 
     /// Submits the wake-ups for receivers that this shard has sent messages to.
