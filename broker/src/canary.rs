@@ -153,6 +153,8 @@ pub enum Mutant {
     RestoreIgnoresCopies,
     /// Retention and compaction continue while brokers that may have newer settings are absent.
     RetentionBeforeReconciliation,
+    /// A failed replica is deleted although the only other copy, the leader's, may be damaged.
+    ResyncTrustsLoneLeader,
 }
 
 #[cfg(feature = "canary")]

@@ -38,6 +38,7 @@ fn simulated(canary: Canary) -> Option<String> {
         Canary::Replica(Replica::EligibleBelowMinimum) => Some(Scenario::LoweredMinimum),
         Canary::Replica(Replica::DecidesAlone) => Some(Scenario::CutController),
         Canary::Mutant(Mutant::DamagedStaysEligible) => Some(Scenario::DamagedEligible),
+        Canary::Mutant(Mutant::ResyncTrustsLoneLeader) => Some(Scenario::FailedSource),
         _ => None,
     };
     (1..=SEEDS).find_map(|seed| {
@@ -367,6 +368,11 @@ fn random_seeds_find_brokers_that_apply_their_own_defaults() {
 #[test]
 fn a_damaged_replica_that_stays_eligible_is_noticed() {
     assert_caught(Mutant::DamagedStaysEligible);
+}
+
+#[test]
+fn a_resync_that_deletes_the_only_intact_copy_is_noticed() {
+    assert_caught(Mutant::ResyncTrustsLoneLeader);
 }
 
 #[test]

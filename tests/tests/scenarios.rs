@@ -90,6 +90,11 @@ fn an_eligible_replica_damaged_where_it_diverges_rejoins_the_isr() {
 }
 
 #[test]
+fn a_failed_replica_repairs_its_lone_leader_before_it_resyncs() {
+    told(Scenario::FailedSource, 6);
+}
+
+#[test]
 fn a_controller_that_is_cut_off_leaves_the_office_to_others() {
     told(Scenario::CutController, 20);
 }

@@ -1,7 +1,7 @@
 //! A broker's list of its failed replicas: those that recovery found damaged, or whose files could not be written.
 //!
 //! The broker reports them to the controller, which moves their leadership. Once another replica leads, a failed one is
-//! resynced: it is deleted and fetched again from the leader.
+//! resynced: it is deleted and fetched again from the leader. Its shard may [defer](crate::replica::resync) the deletion.
 //!
 //! **A resync needs a leader epoch in which the replica never reported its offset.** A leader remembers its followers'
 //! offsets. On an idle partition it could otherwise add the emptied replica to the ISR and die, and that replica would
@@ -104,7 +104,7 @@ impl Suspects {
 
 /// Whether a node's replica can be discarded: another broker leads, and this replica is neither in the ISR nor
 /// eligible.
-pub(super) fn is_replaceable(record: &PartitionRecord, me: u32) -> bool {
+pub(crate) fn is_replaceable(record: &PartitionRecord, me: u32) -> bool {
     let others = record.leader.is_some_and(|leader| leader != me);
     others && record.replicas.contains(&me) && !record.isr.contains(&me) && !record.eligible.contains(&me)
 }

@@ -5,5 +5,6 @@ pub mod follower;
 pub(crate) mod horizon;
 pub mod leader;
 pub(crate) mod log_start;
+pub(crate) mod resync;
 pub mod strangers;
 pub mod throttle;

@@ -73,8 +73,17 @@ pub(super) struct LinkId {
 }
 
 impl LinkId {
-    /// The lane for repair reads. Lanes for replication have lower numbers.
+    /// The lanes for repair reads, and for the reads that precede a resync. Lanes for replication have lower numbers.
     const REPAIR_LANE: u16 = 0x7fff;
+    const VERIFICATION_LANE: u16 = 0x7ffe;
+
+    /// The link on which a failed replica [reads its leader's log](crate::replica::resync).
+    pub(super) fn for_verification(id: PartitionId, node: u32, shards: u16) -> LinkId {
+        LinkId {
+            lane: LinkId::VERIFICATION_LANE,
+            ..LinkId::for_copies(id, node, shards)
+        }
+    }
 
     /// The link for a partition's repair reads from `node`, which has `shards` shards.
     pub(super) fn for_copies(id: PartitionId, node: u32, shards: u16) -> LinkId {
@@ -187,7 +196,8 @@ impl Links {
 
     /// Cancels a partition's queued repair reads.
     pub(super) fn forget_copy(&mut self, id: PartitionId) {
-        for link in self.by_peer.values_mut() {
+        let links = self.by_peer.iter_mut();
+        for (_, link) in links.filter(|(link_id, _)| link_id.lane == LinkId::REPAIR_LANE) {
             link.copies.remove(&id);
         }
     }
@@ -522,7 +532,7 @@ impl Shard {
                 link.in_flight.push_back(InFlightRequest {
                     correlation,
                     deadline: now.after_ms(REQUEST_TIMEOUT_MS),
-                    copy: Some(id),
+                    copy: (link_id.lane == LinkId::REPAIR_LANE).then_some(id),
                 });
             }
         }
@@ -709,6 +719,13 @@ impl Shard {
                 }
                 true
             }
+            Response::Fetch(fetched) if link_id.lane == LinkId::VERIFICATION_LANE => {
+                for part in &fetched.partitions {
+                    self.resync_guard.on_response(now, link_id.node, part);
+                    self.review_resync(now, part.partition, out);
+                }
+                true
+            }
             Response::Fetch(fetched) => {
                 for part in fetched.partitions {
                     let link = self.links.by_peer.get_mut(&link_id);
@@ -772,6 +789,7 @@ impl Shard {
             self.review_throttle();
         }
         self.repair_from_replicas(now, out);
+        self.review_resyncs(now, out);
     }
 
     fn check_isr(&mut self, now: Now, lag: u64, id: PartitionId, out: &mut Outbox) {

@@ -117,6 +117,13 @@ pub(super) struct Piece {
     bytes: u32,
 }
 
+impl From<Offset> for Piece {
+    fn from(first: Offset) -> Piece {
+        let bytes = PIECE as u32;
+        Piece { first, bytes }
+    }
+}
+
 impl Piece {
     /// Builds the fetch request for the piece.
     pub(super) fn request(self, partition: PartitionId, me: &super::NodeInfo) -> Request<BufSlice> {
@@ -513,6 +520,11 @@ impl Shard {
         out: &mut Outbox,
     ) {
         let response = match result {
+            Err(error @ WireError::OffsetOutOfRange) => FetchedPartition {
+                high_watermark: self.committed(partition),
+                log_start: self.store.view(partition).map(|view| view.log_start),
+                ..FetchedPartition::failed(partition, error)
+            },
             Err(error) => FetchedPartition::failed(partition, error),
             Ok((read, source)) => {
                 let view = self.store.view(partition);

@@ -49,6 +49,7 @@ use crate::message::{Message, Seen};
 use crate::message::{SecurityCall, SecurityEvent};
 use crate::metadata::cache::MetadataCache;
 pub use crate::metadata::cache::NodeInfo;
+use crate::replica::resync::ResyncGuard;
 use crate::replica::strangers::Strangers;
 use crate::stats::{RecentLatency, ShardStats};
 use crate::table::{Map, Table};
@@ -181,6 +182,7 @@ pub struct Shard {
     follower_sessions: FollowerSessions,
     links: Links,
     replica_repairs: ReplicaRepairs,
+    resync_guard: ResyncGuard,
     /// When the next ISR check is due.
     isr_check_at: u64,
     /// When the next check of all partitions and of repairs is due, and the partitions whose ISR is checked sooner.
@@ -262,6 +264,7 @@ impl Shard {
             follower_sessions,
             links: Links::default(),
             replica_repairs: ReplicaRepairs::default(),
+            resync_guard: ResyncGuard::default(),
             isr_check_at: 0,
             full_isr_check_at: 0,
             unstable_isrs: BTreeSet::new(),

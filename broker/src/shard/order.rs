@@ -8,6 +8,8 @@ use ringfence_engine::store::{PartitionView, Unread};
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, TopicId};
 
 use super::epochs::EpochLookupWaiter;
+use super::follow::LinkId;
+use super::heal::Piece;
 use super::partition::{Partition, Role};
 use super::session::SESSION_EXPIRED;
 use super::{Map, RunState, SHUTDOWN_TIMEOUT_MS, Shard, StoreCall};
@@ -18,6 +20,7 @@ use crate::metadata::catalog::Topic;
 use crate::metadata::records::PartitionRecord;
 use crate::native::{self, NodeId, PartitionStanding, ShardStanding};
 use crate::replica::leader::Leader;
+use crate::replica::resync::ResyncStep;
 use crate::stats::{CutCause, METRICS};
 use crate::timeline::{Change, Truncation, TruncationCause};
 
@@ -52,15 +55,14 @@ impl Shard {
                 partitions,
                 forget,
             } => {
-                match forget {
-                    true => {
-                        self.metadata.remove_topic(topic);
-                        self.groups.topic_deleted(topic);
-                        self.stats.private().events.topic_deleted(topic);
-                    }
-                    false => self.count_suspects(now, topic, &partitions),
-                };
-                self.drop_partitions(now, token, topic, &partitions, out);
+                if forget {
+                    self.metadata.remove_topic(topic);
+                    self.groups.topic_deleted(topic);
+                    self.stats.private().events.topic_deleted(topic);
+                    self.resync_guard.on_metadata(topic);
+                    self.review_resyncs(now, out);
+                }
+                self.drop_partitions(now, token, (topic, &partitions), forget, out);
             }
             Order::Ends(partitions) => {
                 for (id, start) in history::demanded_starts(&partitions) {
@@ -118,6 +120,7 @@ impl Shard {
             });
             // Update the metadata first, so that requests rejected by the role change learn the new leader.
             self.metadata.put_topic(Arc::clone(&topic));
+            self.resync_guard.on_metadata(topic.id);
             let owned: Vec<PartitionId> = self.owned(topic.id, 0..topic.partitions.len() as u32).collect();
             for id in owned {
                 let at = id.index as usize;
@@ -128,6 +131,7 @@ impl Shard {
                 }
             }
         }
+        self.review_resyncs(now, out);
         // One line per update: a lost broker changes thousands of partitions at once.
         let shrunk = self.stats.isr_shrinks.get() - before.0;
         let expanded = self.stats.isr_expands.get() - before.1;
@@ -365,51 +369,93 @@ impl Shard {
         }
     }
 
-    /// Counts and logs the fenced replicas among those deleted from a topic that still exists. They are deleted for a
-    /// full resync from their leaders.
-    fn count_suspects(&self, now: Now, topic: TopicId, partitions: &[u32]) {
-        for id in self.owned(topic, partitions.iter().copied()) {
-            let Some(view) = self.store.view(id) else { continue };
-            if let Some(fenced) = view.fenced {
-                let bytes = self.store.bytes_between(id, view.log_start, view.log_end);
-                tracing::info!(
-                    partition = %id, from = view.log_end.0, to = view.log_start.0, bytes, own_epoch = view.epoch.0, ?fenced,
-                    cause = CutCause::Suspect.name(), "deleting a failed replica for a full resync"
-                );
-                self.stats.cut(CutCause::Suspect, bytes);
-                let reason = fenced.to_string();
-                self.record_truncation(now, id, view.log_start, TruncationCause::Failed { reason });
-            }
-        }
+    /// Counts and logs the deletion of a failed replica.
+    fn record_resync(&self, now: Now, id: PartitionId) {
+        let Some(view) = self.store.view(id) else { return };
+        let Some(fenced) = view.fenced else { return };
+        let bytes = self.store.bytes_between(id, view.log_start, view.log_end);
+        tracing::info!(
+            partition = %id, from = view.log_end.0, to = view.log_start.0, bytes, own_epoch = view.epoch.0, ?fenced,
+            cause = CutCause::Suspect.name(), "deleting a failed replica for a full resync"
+        );
+        self.stats.cut(CutCause::Suspect, bytes);
+        let reason = fenced.to_string();
+        self.record_truncation(now, id, view.log_start, TruncationCause::Failed { reason });
     }
 
     fn drop_partitions(
         &mut self,
         now: Now,
         token: u64,
-        topic: TopicId,
-        partitions: &[u32],
+        (topic, partitions): (TopicId, &[u32]),
+        is_topic_gone: bool,
         out: &mut Outbox,
     ) {
-        self.commands.open.insert(token, Progress::default());
         let owned: Vec<PartitionId> = self.owned(topic, partitions.iter().copied()).collect();
+        let (left, failed) = (owned.len(), Vec::new());
+        self.commands.open.insert(token, Progress { left, failed });
         for id in owned {
-            self.fail_parked(now, id, WireError::UnknownTopicId, out);
-            // Register an unknown partition too, so that it is not served while it is being deleted.
-            let slot = match self.partitions.get(&id) {
-                Some(state) => state.slot(),
-                None => self.add_partition(id),
-            };
-            if let Some(state) = self.partitions.get_mut(&id) {
-                state.enter(Role::Dropping);
+            let has_failed = self.store.view(id).is_some_and(|view| view.fenced.is_some());
+            let is_dropping = self
+                .partitions
+                .get(&id)
+                .is_some_and(|state| state.role() == Role::Dropping);
+            match has_failed && !is_dropping && !is_topic_gone {
+                true => self.resync_guard.defer(id, token),
+                false => self.begin_drop(now, token, id, out),
             }
-            self.wake(slot);
-            if let Some(progress) = self.commands.open.get_mut(&token) {
-                progress.left += 1;
-            }
-            self.drop_partition(now, token, id, out);
         }
         self.complete_command(token, out);
+    }
+
+    /// Advances the deferred deletions of failed replicas.
+    pub(super) fn review_resyncs(&mut self, now: Now, out: &mut Outbox) {
+        for id in self.resync_guard.partitions() {
+            self.review_resync(now, id, out);
+        }
+    }
+
+    pub(super) fn review_resync(&mut self, now: Now, id: PartitionId, out: &mut Outbox) {
+        let me = self.metadata.node().node.0;
+        let topic = self.metadata.topic(id.topic);
+        let record = topic.and_then(|topic| topic.partitions.get(id.index as usize));
+        match self.resync_guard.poll(now, (id, me), record, self.store.view(id)) {
+            ResyncStep::Wait => {}
+            ResyncStep::Read { leader, offset } => {
+                if let Some(broker) = self.metadata.brokers().get(&leader) {
+                    let link_id = LinkId::for_verification(id, leader, broker.shards.max(1));
+                    self.links.request_copy(link_id, id, Piece::from(offset));
+                }
+            }
+            ResyncStep::Delete(commands) => {
+                self.record_resync(now, id);
+                for command in commands {
+                    self.begin_drop(now, command, id, out);
+                }
+            }
+            ResyncStep::Cancel(commands) => {
+                for command in commands {
+                    if let Some(progress) = self.commands.open.get_mut(&command) {
+                        progress.left -= 1;
+                    }
+                    self.complete_command(command, out);
+                }
+            }
+        }
+    }
+
+    fn begin_drop(&mut self, now: Now, command: u64, id: PartitionId, out: &mut Outbox) {
+        self.fail_parked(now, id, WireError::UnknownTopicId, out);
+        // Register an unknown partition too, so that it is not served while it is being deleted.
+        let slot = match self.partitions.get(&id) {
+            Some(state) => state.slot(),
+            None => self.add_partition(id),
+        };
+        if let Some(state) = self.partitions.get_mut(&id) {
+            state.enter(Role::Dropping);
+        }
+        self.wake(slot);
+        self.drop_partition(now, command, id, out);
     }
 
     fn drop_partition(&mut self, now: Now, command: u64, id: PartitionId, out: &mut Outbox) {

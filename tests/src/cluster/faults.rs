@@ -134,7 +134,7 @@ impl Cluster {
         self.inject_fault(node, fault.class(FileClass::Journal).kind(OpKind::Write));
     }
 
-    fn inject_fault(&mut self, node: u32, fault: Fault) {
+    pub(super) fn inject_fault(&mut self, node: u32, fault: Fault) {
         if let Some(process) = self.hosts.get_mut(&node).and_then(|host| host.process.as_mut()) {
             process.disk.add_fault(fault);
         }

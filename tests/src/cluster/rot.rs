@@ -7,7 +7,9 @@
 use std::collections::BTreeMap;
 
 use ringfence_engine::batch;
+use ringfence_engine::io::fault::{Fault, FaultKind, OpKind, When};
 use ringfence_engine::io::sim::{Crash, SimDisk};
+use ringfence_engine::io::{DiskError, FileClass};
 use ringfence_engine::types::PartitionId;
 
 use super::recovered::Recovered;
@@ -179,25 +181,42 @@ impl Cluster {
         }
     }
 
+    /// Runs [`super::Scenario::FailedSource`].
+    pub(super) fn fail_source(&mut self) -> Result<(), Violation> {
+        self.healed = true;
+        self.await_isr(3)?;
+        self.crash(3, Crash::Kill);
+        self.set_minimum(1);
+        self.await_isr(2)?;
+        self.run_for(3 * SECOND)?;
+        // Node 2 does not scrub before it restarts.
+        self.rotting = Some(2);
+        (0..4).for_each(|_| self.rot(2));
+        for id in self.partitions() {
+            let fault = Fault::new(FaultKind::Error(DiskError::Io(5)), When::From(0)).at_most(1);
+            let fault = fault.class(FileClass::Segment).kind(OpKind::Write);
+            self.inject_fault(1, fault.path(&id.dir_name()));
+        }
+        if !self.wait(CONVERGENCE_NS, |cluster| cluster.summary.renewed >= 2)? {
+            return Err(Violation("node 1 is never resynced".to_owned()));
+        }
+        // This pauses the producers, which could outrun a throttled resync.
+        self.set_minimum(2);
+        self.await_isr(2)?;
+        self.crash(2, Crash::Kill);
+        Ok(())
+    }
+
     /// Runs [`super::Scenario::DamagedEligible`].
     pub(super) fn damage_eligible(&mut self) -> Result<(), Violation> {
         let at = PartitionId {
             topic: self.topic,
             index: 0,
         };
-        let await_isr = |cluster: &mut Cluster, count| match cluster
-            .wait(CONVERGENCE_NS / 6, |it| it.has_in_sync(count))?
-        {
-            true => Ok(()),
-            false => Err(Violation(format!(
-                "there are never {count} in sync: {:?}",
-                cluster.record(at)
-            ))),
-        };
         self.healed = true;
-        await_isr(self, 3)?;
+        self.await_isr(3)?;
         self.crash(3, Crash::Kill);
-        await_isr(self, 2)?;
+        self.await_isr(2)?;
         let old = self.record(at).and_then(|record| record.leader).unwrap_or(1);
         // After a checkpoint the journal no longer has all of the file that gets lost.
         let checkpoints = |cluster: &Cluster| {
@@ -214,11 +233,11 @@ impl Cluster {
         self.crash(old, Crash::Kill);
         self.rotting = Some(old);
         self.lose_newest_file(old, at);
-        await_isr(self, 1)?;
+        self.await_isr(1)?;
         self.run_for(200 * MS)?;
         self.network.heal(self.now);
         self.start(old);
-        await_isr(self, 2)
+        self.await_isr(2)
     }
 
     /// Waits until the node has repaired all that the judge will read.

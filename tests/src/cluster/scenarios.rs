@@ -51,11 +51,13 @@ pub enum Scenario {
     StaleStart,
     /// The store is restored with a shorter retention, and the only broker that knows the longer one returns last.
     StaleRetention,
+    /// Of two live replicas, one has damage that nobody has noticed, and the other fails a segment write.
+    FailedSource,
 }
 
 impl Scenario {
     /// All of them.
-    pub const ALL: [Scenario; 15] = [
+    pub const ALL: [Scenario; 16] = [
         Scenario::Outage,
         Scenario::LostTail,
         Scenario::LyingDisk,
@@ -71,6 +73,7 @@ impl Scenario {
         Scenario::StaleFork,
         Scenario::StaleStart,
         Scenario::StaleRetention,
+        Scenario::FailedSource,
     ];
 }
 
@@ -99,6 +102,7 @@ impl Cluster {
             Scenario::StaleFork => self.restore_fork(),
             Scenario::StaleStart => self.restore_start(),
             Scenario::StaleRetention => self.restore_retention(),
+            Scenario::FailedSource => self.fail_source(),
         }
     }
 

@@ -67,7 +67,7 @@ impl Cluster {
         self.inspect_tables()
     }
 
-    fn await_isr(&mut self, size: usize) -> Result<(), Violation> {
+    pub(in crate::cluster) fn await_isr(&mut self, size: usize) -> Result<(), Violation> {
         self.expect(&format!("each ISR has {size} members"), |cluster| {
             cluster.has_in_sync(size)
         })
