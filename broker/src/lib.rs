@@ -1,32 +1,22 @@
-//! The Ringfence broker: protocol listeners, shards, metadata, client library and command line.
+//! The Ringfence broker, its client library and its command line.
 //!
-//! Effects live only in [`shell`] and [`client`]; everything else is sans-IO. `broker/README.md` is the code map.
+//! - To produce, consume and administer topics, start with [`client::Client`].
+//! - To run a broker inside a program, pass a [`config::Config`] to [`shell::runtime::serve`].
+//!
+//! The other modules are kept for compatibility, and get no new items. `broker/README.md` is the code map.
 
 #![forbid(unsafe_code)]
 
 pub mod canary;
+mod cli;
 pub mod client;
-pub mod config;
-pub mod controller;
-pub mod error;
-pub mod event;
-pub mod executor;
-pub mod fault;
-pub mod features;
-mod frontend;
-mod group;
-pub mod kafka;
-pub mod listener;
-mod message;
-pub mod metadata;
-pub mod native;
-pub mod replica;
-mod security;
-pub mod shard;
-pub mod shell;
-pub mod space;
-pub mod stats;
-mod table;
-mod timeline;
+mod compat;
+mod core;
+mod protocol;
+mod server;
+mod settings;
 mod tls;
 mod version;
+
+pub use cli::main;
+pub use compat::*;

@@ -8,5 +8,5 @@ const _: () = assert!(
 );
 
 fn main() -> ExitCode {
-    ringfence_broker::shell::cli::main()
+    ringfence_broker::main()
 }

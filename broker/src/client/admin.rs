@@ -5,12 +5,12 @@ use std::time::Instant;
 use ringfence_engine::types::{Offset, PartitionId, TopicId};
 
 use super::{Bytes, Client, ClientError};
-use crate::error::WireError;
-use crate::native::{
+use crate::protocol::error::WireError;
+use crate::protocol::native::{
     AddPartitions, AlterTopic, ClusterInfo, CreateTopic, DeleteTopic, DescribeTopic, ElectRequest,
     ElectionKind, ElectionResult, FaultAdd, FaultClear, FaultPlanInfo, FaultRule, ForgetBroker,
-    InspectRequest, Inspected, Inspection, Move, NodeId, OffsetQuestion, ProducerAssigned, ReassignRequest,
-    RepairOrder, Repaired, Request, Response, Setting, ThrottleRequest, TopicDeletion, TopicDescription,
+    InspectRequest, Inspected, Inspection, Move, NodeId, OffsetLookup, ProducerAssigned, ReassignRequest,
+    RepairCommand, Repaired, Request, Response, Setting, ThrottleRequest, TopicDeletion, TopicDescription,
     TopicListed,
 };
 
@@ -41,14 +41,14 @@ fn nodes(replicas: Vec<u32>) -> Vec<NodeId> {
 
 /// Refuses names and settings that exceed the protocol's string limit, which encoding would truncate.
 fn check_strings<'a>(mut strings: impl Iterator<Item = &'a str>) -> Result<(), ClientError> {
-    match strings.find(|text| text.len() > crate::native::MAX_STRING) {
+    match strings.find(|text| text.len() > crate::protocol::native::MAX_STRING) {
         None => Ok(()),
         Some(text) => Err(ClientError::refused(
             WireError::InvalidRequest,
             &format!(
                 "'{:.40}...' is longer than {} bytes",
                 text,
-                crate::native::MAX_STRING
+                crate::protocol::native::MAX_STRING
             ),
         )),
     }
@@ -239,7 +239,7 @@ impl Client {
     }
 
     /// Skips lost offsets, or reports what that would skip. A retry after a lost response is refused as not damaged.
-    pub async fn repair(&self, order: RepairOrder) -> Result<Repaired, ClientError> {
+    pub async fn repair(&self, order: RepairCommand) -> Result<Repaired, ClientError> {
         let mut responses =
             answer!(self, Request::Repair(vec![order]), Response::Repair(responses) => responses)?;
         responses.pop().ok_or_else(|| ClientError::Protocol {
@@ -253,13 +253,13 @@ impl Client {
         answer!(self, Request::InitProducer, Response::InitProducer(assigned) => assigned)
     }
 
-    /// The offset for a timestamp (see [`OffsetQuestion::timestamp`]); `None` when every record is older.
+    /// The offset for a timestamp (see [`OffsetLookup::timestamp`]); `None` when every record is older.
     pub async fn offset_for(
         &self,
         partition: PartitionId,
         timestamp: i64,
     ) -> Result<Option<Offset>, ClientError> {
-        let query = OffsetQuestion {
+        let query = OffsetLookup {
             partition,
             current: None,
             timestamp,

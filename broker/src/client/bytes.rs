@@ -3,7 +3,7 @@
 use std::ops::{Deref, Range};
 use std::rc::Rc;
 
-use crate::native::Records;
+use crate::protocol::native::Records;
 
 /// A cheaply cloned view of immutable bytes.
 #[derive(Debug, Clone, Default)]

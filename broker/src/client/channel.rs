@@ -13,10 +13,13 @@ use tokio_rustls::client::TlsStream;
 use super::credentials::server_name;
 use super::login::{LoginExchange, rejected};
 use super::{Bytes, ClientError, Credentials};
-use crate::error::WireError;
-use crate::native::{Api, Frame, Header, HelloAnswer, HelloRequest, Request, Response, envelope, report};
-use crate::timeline::Report;
-use crate::{kafka, tls};
+use crate::core::timeline::Report;
+use crate::protocol::error::WireError;
+use crate::protocol::kafka;
+use crate::protocol::native::{
+    Api, Frame, Header, HelloRequest, HelloResponse, Request, Response, envelope, report,
+};
+use crate::tls;
 
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin {}
 
@@ -118,7 +121,7 @@ impl Channel {
         hello: HelloRequest,
         max_frame: usize,
         credentials: &Credentials,
-    ) -> Result<(Channel, HelloAnswer), ClientError> {
+    ) -> Result<(Channel, HelloResponse), ClientError> {
         let failed = |error| failed(address, &error);
         let stream: Box<dyn Stream> = match &credentials.local {
             Some((own, dialer)) if own == address => {

@@ -18,8 +18,8 @@ use tokio::task::AbortHandle;
 
 use super::channel::{Channel, Stream};
 use super::{Bytes, ClientConfig, ClientError, Credentials};
-use crate::native::{
-    Acks, Api, ClusterId, Frame, Header, HelloAnswer, HelloRequest, Request, Response, Role,
+use crate::protocol::native::{
+    Acks, Api, ClusterId, Frame, Header, HelloRequest, HelloResponse, Request, Response, Role,
 };
 
 /// Read size for small responses.
@@ -31,7 +31,7 @@ pub(crate) type OnResponse = Box<dyn FnOnce(Result<Response<Bytes>, ClientError>
 /// A connection; dropping it closes the socket.
 pub struct Connection {
     link: Rc<Link>,
-    hello: HelloAnswer,
+    hello: HelloResponse,
 }
 
 struct PendingRequest {
@@ -134,7 +134,7 @@ impl Connection {
 
     /// The broker's Hello response.
     #[must_use]
-    pub fn hello(&self) -> &HelloAnswer {
+    pub fn hello(&self) -> &HelloResponse {
         &self.hello
     }
 

@@ -14,9 +14,9 @@ use ringfence_engine::types::{Offset, PartitionId, ShardId};
 use tokio::sync::mpsc;
 
 use super::{Bytes, Client, ClientError, Leader, Lookups, backoff};
-use crate::error::WireError;
-use crate::frontend::READS_SPARSE_BATCHES;
-use crate::native::{
+use crate::core::frontend::READS_SPARSE_BATCHES;
+use crate::protocol::error::WireError;
+use crate::protocol::native::{
     FetchPartition, FetchRequest, FetchedPartition, Isolation, NodeId, Records, Request, Response,
     TIMESTAMP_EARLIEST, TIMESTAMP_LATEST,
 };

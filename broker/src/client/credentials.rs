@@ -10,9 +10,9 @@ use rustls::pki_types::ServerName;
 
 use super::login::LoginExchange;
 use super::tls_settings;
-use crate::config::file::properties;
-use crate::config::security::{SecurityProtocol, Settings, pem_only};
-use crate::security::sasl::{Login, Mechanism};
+use crate::core::security::sasl::{Login, Mechanism};
+use crate::settings::file::properties;
+use crate::settings::security::{SecurityProtocol, Settings, pem_only};
 use crate::tls::{BrokerNames, Material};
 
 static PROCESS_DEFAULT: RwLock<Option<Credentials>> = RwLock::new(None);

@@ -6,8 +6,8 @@ use ringfence_engine::batch::BatchError;
 use ringfence_engine::types::{Offset, PartitionId};
 use thiserror::Error;
 
-use crate::error::WireError;
-use crate::native::{DecodeError, FrameError, NodeId, Refusal};
+use crate::protocol::error::WireError;
+use crate::protocol::native::{DecodeError, FrameError, NodeId, Refusal};
 
 /// An error of the client library.
 #[derive(Debug, Clone, PartialEq, Error)]

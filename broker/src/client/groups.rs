@@ -5,24 +5,24 @@ use std::time::{Duration, Instant};
 
 use super::ClientError;
 use super::transport::Transport;
-use crate::config::HostPort;
-use crate::error::WireError;
-use crate::group::GroupError;
-use crate::kafka::extended::Api;
-use crate::kafka::groups::{
+use crate::core::group::GroupError;
+use crate::protocol::error::WireError;
+use crate::protocol::kafka::extended::Api;
+use crate::protocol::kafka::groups::{
     CommitPartition, CommitTopic, CommittedGroup, ConsumerAssignment, ConsumerDescribeRequest,
     ConsumerDescribeResponse, ConsumerHeartbeatRequest, ConsumerHeartbeatResponse, DeleteGroupsRequest,
     DeleteGroupsResponse, DescribeGroupsRequest, DescribeGroupsResponse, ListGroupsRequest,
     ListGroupsResponse, ListedGroup, OffsetCommitRequest, OffsetCommitResponse, OffsetFetchGroup,
     OffsetFetchRequest, OffsetFetchResponse,
 };
-use crate::kafka::metadata::{
+use crate::protocol::kafka::metadata::{
     FindCoordinatorRequest, FindCoordinatorResponse, MetadataRequest, MetadataResponse, TopicNamed,
 };
-use crate::kafka::offsets::{ListOffsetsRequest, ListOffsetsResponse, PartitionTime, TopicTimes};
-use crate::kafka::wire::Field;
-use crate::kafka::{self, RequestHeader};
-use crate::native::TIMESTAMP_LATEST;
+use crate::protocol::kafka::offsets::{ListOffsetsRequest, ListOffsetsResponse, PartitionTime, TopicTimes};
+use crate::protocol::kafka::wire::Field;
+use crate::protocol::kafka::{self, RequestHeader};
+use crate::protocol::native::TIMESTAMP_LATEST;
+use crate::settings::HostPort;
 
 /// How long to retry while a coordinator moves or loads.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);

@@ -4,12 +4,12 @@ use std::io;
 
 use ringfence_engine::io::buf::BufSlice;
 
-use crate::kafka::extended::Api;
-use crate::kafka::security::{
+use crate::core::security::sasl::{Client, Login};
+use crate::protocol::kafka::extended::Api;
+use crate::protocol::kafka::security::{
     SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
 };
-use crate::kafka::wire::{Blob, Field};
-use crate::security::sasl::{Client, Login};
+use crate::protocol::kafka::wire::{Blob, Field};
 
 pub(super) struct LoginExchange<'a> {
     login: &'a Login,

@@ -1,7 +1,7 @@
 //! Client library for the native protocol, on a single-threaded tokio runtime.
 //!
 //! [`Client`] discovers the brokers, keeps one connection per shard in use, and sends admin requests. [`Producer`]
-//! appends and [`Consumer`] reads. Everything is single-threaded (`Rc`): it runs inside [`crate::executor::run`] and
+//! appends and [`Consumer`] reads. Everything is single-threaded (`Rc`): it runs inside [`crate::client::executor::run`] and
 //! its futures are not `Send`.
 //!
 //! Invariants:
@@ -12,13 +12,14 @@
 mod admin;
 mod bytes;
 pub(crate) mod channel;
+mod cluster_view;
 mod connection;
 mod consumer;
 mod credentials;
 mod error;
+pub(crate) mod executor;
 pub(crate) mod groups;
 mod login;
-mod look;
 mod lookups;
 mod partitioner;
 mod producer;
@@ -39,18 +40,18 @@ use std::time::{Duration, Instant};
 use ringfence_engine::types::{PartitionId, ShardId};
 use tokio::sync::mpsc;
 
-use crate::error::WireError;
-use crate::native::{LeaderNow, MetadataRequest, NodeId, Request, Response, Scope};
+use crate::protocol::error::WireError;
+use crate::protocol::native::{CurrentLeader, MetadataRequest, NodeId, Request, Response, Scope};
 
 pub use admin::NewTopic;
 pub use bytes::Bytes;
+pub use cluster_view::{ClusterView, ClusterView as Look};
 pub use connection::Connection;
 pub(crate) use connection::client_hello;
 pub use consumer::{Consumer, ConsumerConfig, Fetched, StartAt};
 pub(crate) use credentials::LocalDialer;
 pub use credentials::{Credentials, CredentialsError};
 pub use error::ClientError;
-pub use look::Look;
 pub(crate) use lookups::Lookups;
 pub use partitioner::Partitioner;
 pub use producer::{Delivered, Delivery, OutgoingRecord, Producer, ProducerConfig, Totals};
@@ -86,7 +87,7 @@ impl ClientConfig {
             software: concat!("ringfence/", env!("CARGO_PKG_VERSION")).to_owned(),
             connect_timeout: Duration::from_secs(5),
             retry_deadline: Duration::from_secs(30),
-            max_frame: crate::native::DEFAULT_MAX_FRAME,
+            max_frame: crate::protocol::native::DEFAULT_MAX_FRAME,
         }
     }
 }
@@ -225,7 +226,7 @@ impl Client {
     }
 
     /// Applies the leader hints from a response.
-    fn learn_leaders(&self, leaders: Vec<LeaderNow>) {
+    fn learn_leaders(&self, leaders: Vec<CurrentLeader>) {
         self.inner.topology.borrow_mut().learn_leaders(leaders);
     }
 

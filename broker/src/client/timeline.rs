@@ -8,9 +8,9 @@ use ringfence_engine::types::PartitionId;
 use super::channel::Channel;
 use super::groups::address;
 use super::{Client, ClientError, client_hello};
-use crate::error::WireError;
-use crate::native::{BrokerInfo, MetadataRequest, Request, Response, Scope};
-use crate::timeline::{Report, Timeline};
+use crate::core::timeline::{Report, Timeline};
+use crate::protocol::error::WireError;
+use crate::protocol::native::{BrokerInfo, MetadataRequest, Request, Response, Scope};
 
 impl Client {
     /// A broker that does not respond within `timeout` appears with that error.

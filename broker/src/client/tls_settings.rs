@@ -1,7 +1,7 @@
 //! Client properties about TLS that cannot be honoured. Ignoring them would leave a connection weaker than they say.
 
-use crate::config::security::Settings;
-use crate::config::{is_typo, suggestion};
+use crate::settings::security::Settings;
+use crate::settings::{is_typo, suggestion};
 
 const HONOURED: &[&str] = &[
     "ssl.ca.location",

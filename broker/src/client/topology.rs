@@ -7,7 +7,9 @@ use std::collections::{BTreeSet, HashMap};
 
 use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId, TopicId};
 
-use crate::native::{BrokerInfo, LeaderNow, MetadataAnswer, NodeId, PartitionInfo, TopicInfo};
+use crate::protocol::native::{
+    BrokerInfo, CurrentLeader, MetadataResponse, NodeId, PartitionInfo, TopicInfo,
+};
 
 /// A topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -103,7 +105,7 @@ impl Topology {
     }
 
     /// Applies a metadata response. Returns whether any partition is new or has a higher partition epoch.
-    pub fn learn(&mut self, response: MetadataAnswer) -> bool {
+    pub fn learn(&mut self, response: MetadataResponse) -> bool {
         self.version += 1;
         if !response.brokers.is_empty() {
             self.brokers = response
@@ -120,7 +122,7 @@ impl Topology {
     }
 
     /// Applies leader hints from a produce or fetch response. Returns whether any was newer than the cache.
-    pub fn learn_leaders(&mut self, leaders: Vec<LeaderNow>) -> bool {
+    pub fn learn_leaders(&mut self, leaders: Vec<CurrentLeader>) -> bool {
         let mut has_changed = false;
         for now in leaders {
             let entries = self.partitions.get_mut(&now.partition.topic);
@@ -187,11 +189,11 @@ fn address(broker: &BrokerInfo) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::error::WireError;
-    use crate::native::ClusterId;
+    use crate::protocol::error::WireError;
+    use crate::protocol::native::ClusterId;
 
-    fn response(error: Option<WireError>) -> MetadataAnswer {
-        MetadataAnswer {
+    fn response(error: Option<WireError>) -> MetadataResponse {
+        MetadataResponse {
             cluster: ClusterId::default(),
             controller: None,
             brokers: Vec::new(),
@@ -238,7 +240,7 @@ mod tests {
             kafka_host: String::new(),
             kafka_port: 0,
         };
-        let leads = |node: u32, partition_epoch: u32| LeaderNow {
+        let leads = |node: u32, partition_epoch: u32| CurrentLeader {
             partition: at,
             epoch: LeaderEpoch(partition_epoch),
             partition_epoch,

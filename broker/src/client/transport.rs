@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::channel::Channel;
 use super::{ClientError, Credentials, client_hello};
-use crate::kafka::RequestHeader;
-use crate::kafka::wire::Field;
+use crate::protocol::kafka::RequestHeader;
+use crate::protocol::kafka::wire::Field;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_RESPONSE_BYTES: usize = 256 << 20;

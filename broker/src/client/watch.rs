@@ -7,7 +7,7 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use super::{Client, Connection, Inner};
-use crate::native::{MetadataRequest, NodeId, Request, Response, Scope};
+use crate::protocol::native::{MetadataRequest, NodeId, Request, Response, Scope};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A connection with a pending request is suspect after this long without a byte.

@@ -9,9 +9,9 @@ use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
 
 use super::{Material, TlsError, parse};
-use crate::config::Config;
-use crate::config::security::CLUSTER_NAME;
-use crate::security::Identity;
+use crate::core::security::Identity;
+use crate::settings::Config;
+use crate::settings::security::CLUSTER_NAME;
 
 /// How certificates name the brokers of this cluster: a URI of this prefix and a node id. A single node has no such names.
 #[derive(Debug, Clone, Default)]

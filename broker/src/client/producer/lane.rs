@@ -382,7 +382,7 @@ impl Lane {
             return;
         };
         let last = self.last_error.clone().unwrap_or_else(|| ClientError::Refused {
-            error: crate::error::WireError::RequestTimedOut,
+            error: crate::protocol::error::WireError::RequestTimedOut,
             message: "the broker did not respond".to_owned(),
         });
         self.fail_from(at, last.gave_up(self.config.delivery_timeout));
@@ -455,7 +455,7 @@ fn earliest(a: Option<Instant>, b: Option<Instant>) -> Option<Instant> {
 mod tests {
     use super::super::receipt::Budget;
     use super::*;
-    use crate::error::WireError;
+    use crate::protocol::error::WireError;
 
     type Fate = Result<Option<Offset>, ClientError>;
 
@@ -517,7 +517,7 @@ mod tests {
 
         fn fate(&self, batch: usize) -> Fate {
             let receipt = Rc::clone(&self.receipts[batch]);
-            crate::executor::run(async move { receipt.wait().await.0 }).unwrap()
+            crate::client::executor::run(async move { receipt.wait().await.0 }).unwrap()
         }
     }
 

@@ -19,8 +19,8 @@ use self::lane::{Identity, Lane, LaneConfig, Outcome, Step, Ticket};
 pub use self::receipt::Totals;
 use self::receipt::{Budget, Receipt};
 use super::{Bytes, Client, ClientError};
-use crate::error::WireError;
-use crate::native::{Acks, LeaderNow, ProduceBatch, ProduceRequest, Request, Response};
+use crate::protocol::error::WireError;
+use crate::protocol::native::{Acks, CurrentLeader, ProduceBatch, ProduceRequest, Request, Response};
 
 /// How a producer batches and retries.
 #[derive(Debug, Clone)]
@@ -126,7 +126,7 @@ struct LaneHandle {
     lane: RefCell<Lane>,
     wake: Notify,
     /// Leader hints from brokers that no longer lead the partition.
-    leaders: RefCell<Vec<LeaderNow>>,
+    leaders: RefCell<Vec<CurrentLeader>>,
 }
 
 impl Producer {

@@ -13,8 +13,8 @@ use ringfence_engine::batch;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, ShardId, TopicId};
 
-use crate::error::WireError;
-use crate::native::*;
+use crate::protocol::error::WireError;
+use crate::protocol::native::*;
 
 pub(super) const TOPIC: TopicId = TopicId(*b"topic-identity-1");
 pub(super) const SHARDS: u16 = 2;
@@ -229,10 +229,10 @@ fn read_frame(stream: &mut TcpStream) -> Option<Vec<u8>> {
 /// Returns the response, or `None` to close the connection.
 fn respond(request: Request<BufSlice>, address: SocketAddr, model: &mut Model) -> Option<Response<BufSlice>> {
     Some(match request {
-        Request::Hello(hello) => Response::Hello(HelloAnswer {
+        Request::Hello(hello) => Response::Hello(HelloResponse {
             shard: hello.shard.unwrap_or_default(),
             shards: SHARDS,
-            ..HelloAnswer::placeholder()
+            ..HelloResponse::placeholder()
         }),
         Request::Metadata(request) => Response::Metadata(metadata(&request, address, model)),
         Request::InitProducer => {
@@ -242,16 +242,16 @@ fn respond(request: Request<BufSlice>, address: SocketAddr, model: &mut Model) -
                 producer_epoch: 0,
             })
         }
-        Request::Produce(produce) => Response::Produce(ProduceAnswer {
+        Request::Produce(produce) => Response::Produce(ProduceResponse {
             partitions: vec![store(&produce.batches[0], model)?],
             leaders: Vec::new(),
         }),
-        Request::Fetch(fetch) => Response::Fetch(FetchAnswer {
+        Request::Fetch(fetch) => Response::Fetch(FetchResponse {
             partitions: fetch.partitions.iter().map(|range| read(range, model)).collect(),
             leaders: Vec::new(),
         }),
         Request::ListOffsets(queries) => {
-            let found = |question: &OffsetQuestion| OffsetFound {
+            let found = |question: &OffsetLookup| OffsetFound {
                 partition: question.partition,
                 error: model.check_leads().err(),
                 timestamp: -1,
@@ -280,7 +280,7 @@ fn broker((node, address): (u32, SocketAddr)) -> BrokerInfo {
     }
 }
 
-fn metadata(request: &MetadataRequest, address: SocketAddr, model: &mut Model) -> MetadataAnswer {
+fn metadata(request: &MetadataRequest, address: SocketAddr, model: &mut Model) -> MetadataResponse {
     model.metadata_requests += u32::from(!request.names.is_empty());
     let leader = match model.late {
         0 => model.leader,
@@ -307,7 +307,7 @@ fn metadata(request: &MetadataRequest, address: SocketAddr, model: &mut Model) -
             partitions: (0..model.partitions).filter(|_| known).map(partition).collect(),
         }
     };
-    MetadataAnswer {
+    MetadataResponse {
         cluster: ClusterId::default(),
         controller: Some(NodeId(0)),
         brokers: [(model.node, address)]

@@ -1,0 +1,205 @@
+//! `ringfence cluster`: the state of brokers and partitions, once or continuously.
+
+mod forget;
+mod text;
+mod value;
+
+use std::collections::HashMap;
+use std::io::{IsTerminal, Write};
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use ringfence_engine::types::TopicId;
+
+use super::Remote;
+use super::damage::{self, Named};
+use super::output::{self, CliError};
+use crate::client::{Client, ClusterView};
+use crate::protocol::native::{ClusterInfo, Inspected, Inspection, PartitionStatus};
+
+/// A broker that takes longer to respond is shown as unresponsive.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Show brokers, partitions, leaders, ISRs and problems
+#[derive(Debug, Args)]
+#[command(
+    args_conflicts_with_subcommands = true,
+    after_help = "Examples:
+  ringfence cluster
+  ringfence cluster --topic events --watch
+  ringfence cluster --figures
+  ringfence cluster --json | jq '.partitions[] | select(.leader == null)'
+  ringfence cluster forget 3
+
+Unhealthy partitions are listed first. Offsets are those of the leader."
+)]
+pub(super) struct Cluster {
+    #[command(subcommand)]
+    action: Option<Action>,
+    /// Only partitions of this topic
+    #[arg(long, value_name = "NAME")]
+    topic: Option<String>,
+    /// Refresh until interrupted
+    #[arg(long)]
+    watch: bool,
+    /// Seconds between refreshes
+    #[arg(long, value_name = "S", default_value_t = 1, requires = "watch", value_parser = |text: &str| crate::settings::units::duration::<u64, 1_000_000>(text).and_then(super::positive))]
+    interval: u64,
+    /// Also show the metrics of every shard
+    #[arg(long)]
+    figures: bool,
+    #[command(flatten)]
+    remote: Remote,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    Forget(forget::Forget),
+}
+
+impl Cluster {
+    pub(super) async fn run(self) -> Result<(), CliError> {
+        if let Some(Action::Forget(forget)) = self.action {
+            return forget.run().await;
+        }
+        let client = self.remote.connect().await?;
+        let mut shown = self.look(&client).await?;
+        if !self.watch {
+            return output::print(&shown);
+        }
+        loop {
+            match !self.remote.json && std::io::stdout().is_terminal() {
+                true => redraw(&shown)?,
+                false => output::print(&shown)?,
+            }
+            tokio::time::sleep(Duration::from_secs(self.interval)).await;
+            shown = match self.look(&client).await {
+                Ok(shown) => shown,
+                // Keep watching: the cluster may come back.
+                Err(CliError::Failed(why)) if !self.remote.json => format!("{why}\n"),
+                Err(error) => return Err(error),
+            };
+        }
+    }
+
+    /// Queries the cluster and renders the output.
+    async fn look(&self, client: &Client) -> Result<String, CliError> {
+        let mut look = client.look(REQUEST_TIMEOUT).await?;
+        self.keep_topic(&mut look.info)?;
+        let found = find_damage(client, &look.info).await?;
+        if self.remote.json {
+            return Ok(format!("{}\n", value::cluster(&look, &found)));
+        }
+        let mut shown = text::cluster(&look, self.figures);
+        shown += &damage::text(&found);
+        Ok(shown)
+    }
+
+    fn keep_topic(&self, info: &mut ClusterInfo) -> Result<(), CliError> {
+        let Some(name) = &self.topic else {
+            return Ok(());
+        };
+        let topic = info.topics.iter().find(|topic| topic.name == *name);
+        let id = topic.map(|topic| topic.id).ok_or_else(|| {
+            CliError::failed(format!(
+                "topic '{name}' does not exist; `ringfence topics list` shows those that do"
+            ))
+        })?;
+        info.partitions.retain(|standing| standing.partition.topic == id);
+        Ok(())
+    }
+}
+
+/// Redraws the screen without flicker, clipped to the terminal's size.
+fn redraw(text: &str) -> Result<(), CliError> {
+    let (rows, columns) = match rustix::termios::tcgetwinsize(std::io::stdout()) {
+        Ok(size) if size.ws_row > 1 && size.ws_col > 0 => (size.ws_row as usize, size.ws_col as usize),
+        _ => (24, 80),
+    };
+    let mut screen = "\x1b[H".to_owned();
+    for line in fit(text, rows - 1) {
+        screen.extend(line.chars().take(columns));
+        // Erase to the end of the line.
+        screen += "\x1b[K\n";
+    }
+    // Erase to the end of the screen.
+    screen += "\x1b[J";
+    let mut out = std::io::stdout().lock();
+    out.write_all(screen.as_bytes())?;
+    out.flush()?;
+    Ok(())
+}
+
+/// The first lines of a text; the last one says how many are missing.
+fn fit(text: &str, rows: usize) -> Vec<String> {
+    let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
+    if lines.len() > rows {
+        let more = lines.len() + 1 - rows;
+        lines.truncate(rows - 1);
+        lines.push(format!("... {more} more lines"));
+    }
+    lines
+}
+
+/// Collects the damaged and skipped ranges. Partitions are inspected only if some shard's metrics show any.
+async fn find_damage(client: &Client, info: &ClusterInfo) -> Result<Vec<(Named, Inspected)>, CliError> {
+    let figures = ["damaged_ranges", "given_up_offsets"].map(|name| metric_total(info, name).unwrap_or(0));
+    if figures == [0, 0] {
+        return Ok(Vec::new());
+    }
+    let names = names(info);
+    let named = |standing: &PartitionStatus| Named {
+        topic: names
+            .get(&standing.partition.topic)
+            .copied()
+            .unwrap_or_default()
+            .to_owned(),
+        id: standing.partition,
+    };
+    let partitions: Vec<Named> = info.partitions.iter().map(named).collect();
+    damage::inspect(client, Inspection::Tell, 0, &partitions).await
+}
+
+fn names(info: &ClusterInfo) -> HashMap<TopicId, &str> {
+    let names = info.topics.iter().map(|topic| (topic.id, topic.name.as_str()));
+    names.collect()
+}
+
+/// A metric summed over the shards; `None` if no shard reports it.
+fn metric_total(info: &ClusterInfo, name: &str) -> Option<u64> {
+    let figures = info.shards.iter().flat_map(|shard| &shard.figures);
+    let values = figures
+        .filter(|metric| metric.name == name)
+        .map(|metric| metric.value);
+    values.reduce(u64::saturating_add)
+}
+
+/// Re-exported for the other commands.
+pub(super) use crate::server::partition_state::{is_moving, state};
+
+/// A single snapshot of the cluster, for other commands.
+pub(super) async fn look(client: &Client) -> Result<ClusterView, CliError> {
+    Ok(client.look(REQUEST_TIMEOUT).await?)
+}
+
+/// As [`look`], but `None` without DESCRIBE on the cluster.
+pub(super) async fn look_if_allowed(client: &Client) -> Result<Option<ClusterView>, CliError> {
+    match client.look(REQUEST_TIMEOUT).await {
+        Err(error) if error.wire() == Some(crate::protocol::error::WireError::TopicAuthorizationFailed) => {
+            eprintln!("Reassignments and damage are not shown: {error}");
+            Ok(None)
+        }
+        look => Ok(Some(look?)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_does_not_fit_is_counted() {
+        assert_eq!(fit("a\nb\nc\n", 3), ["a", "b", "c"]);
+        assert_eq!(fit("a\nb\nc\nd\n", 3), ["a", "b", "... 2 more lines"]);
+    }
+}

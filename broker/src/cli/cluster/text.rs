@@ -1,0 +1,212 @@
+//! The text output of `ringfence cluster`.
+
+use std::collections::BTreeSet;
+
+use super::super::followers;
+use super::super::output::{Table, joined, or_dash};
+use super::{metric_total, names};
+use crate::client::ClusterView;
+use crate::protocol::native::{ClusterInfo, NodeId, PartitionStatus, ShardStatus};
+use crate::server::http::{Blocker, UNRECONCILED};
+use crate::server::partition_state::{State, is_moving, is_under_replicated, observed_state};
+
+pub(super) fn cluster(look: &ClusterView, figures: bool) -> String {
+    let info = &look.info;
+    let count =
+        |is: fn(&PartitionStatus) -> bool| info.partitions.iter().filter(|standing| is(standing)).count();
+    let mut text = format!(
+        "cluster {}  controller {}  partitions {}  offline {}  under-replicated {}  moving {}\n",
+        info.cluster,
+        or_dash(info.controller),
+        info.partitions.len(),
+        count(|standing| standing.leader.is_none()),
+        count(is_under_replicated),
+        count(is_moving),
+    );
+    text += &metadata_problems(info);
+    text += &brokers(look);
+    if info.throttle > 0 {
+        text += &format!(
+            "each broker sends at most {} bytes per second to replicas outside the ISR; `ringfence reassign --verify` removes the throttle\n",
+            info.throttle
+        );
+    }
+    if metric_total(info, "fault_injection").is_some_and(|shards| shards > 0) {
+        text += &format!(
+            "FAULT INJECTION is on, {} fault(s) fired so far; `ringfence fault list` shows the rules\n",
+            metric_total(info, "faults_fired").unwrap_or(0)
+        );
+    }
+    if let Some(short @ 1..) = metric_total(info, "partitions_below_default_factor") {
+        text += &format!(
+            "{short} partition(s) have fewer replicas than the default replication factor; replicas are added as brokers join\n"
+        );
+    }
+    text += &followers::text(&info.shards);
+    if figures {
+        text += &shards(&info.shards);
+    }
+    for shard in info.shards.iter().filter(|shard| !shard.fenced.is_empty()) {
+        text += &format!(
+            "shard {}/{} refuses writes: {}\n",
+            shard.node, shard.shard, shard.fenced
+        );
+    }
+    text + &partitions(look)
+}
+
+/// Lines about failover blockers, an etcd restore and offline partitions.
+fn metadata_problems(info: &ClusterInfo) -> String {
+    let mut text = Blocker::describe(|metric| metric_total(info, metric).is_some());
+    let figures = info.shards.iter().flat_map(|shard| &shard.figures);
+    let counts = figures
+        .filter(|metric| metric.name == UNRECONCILED)
+        .map(|metric| metric.value);
+    if let Some(missing) = counts.max() {
+        text += &format!(
+            "etcd was restored, and retention and compaction are suspended until {missing} more broker(s) start or are forgotten\n"
+        );
+    }
+    if info.partitions.iter().any(|standing| standing.leader.is_none()) {
+        text += "offline partitions wait for missing replicas; `ringfence elect --type unclean` goes on without them, and may lose records\n";
+    }
+    text
+}
+
+/// The table of live brokers, and of offline brokers that have replicas.
+fn brokers(look: &ClusterView) -> String {
+    let info = &look.info;
+    let mut table = Table::new(&[
+        "BROKER", "ADDRESS", "SHARDS", "LEADS", "REPLICAS", "STATE", "VERSION",
+    ]);
+    let mut row = |node: NodeId, address: String, shards: String, state: &str| {
+        let leads = info
+            .partitions
+            .iter()
+            .filter(|standing| standing.leader == Some(node));
+        let has = info
+            .partitions
+            .iter()
+            .filter(|standing| standing.replicas.contains(&node));
+        table.row(vec![
+            node.to_string(),
+            address,
+            shards,
+            leads.count().to_string(),
+            has.count().to_string(),
+            state.to_owned(),
+            or_dash(look.version(node)),
+        ]);
+    };
+    let mut away: BTreeSet<NodeId> = info
+        .partitions
+        .iter()
+        .flat_map(|standing| &standing.replicas)
+        .copied()
+        .collect();
+    for broker in &info.brokers {
+        away.remove(&broker.node);
+        let state = match look.silent.contains(&broker.node) {
+            true => "does not respond",
+            false
+                if info
+                    .shards
+                    .iter()
+                    .any(|shard| shard.node == broker.node && !shard.fenced.is_empty()) =>
+            {
+                "refuses writes"
+            }
+            false if info.controller == Some(broker.node) => "controller",
+            false => "ok",
+        };
+        let address = format!("{}:{}", broker.host, broker.port);
+        row(broker.node, address, broker.shards.to_string(), state);
+    }
+    for node in away {
+        row(node, "-".to_owned(), "-".to_owned(), "away");
+    }
+    table.text()
+}
+
+/// One row per metric and one column per shard, because the metrics would not fit on a line.
+fn shards(shards: &[ShardStatus]) -> String {
+    if shards.is_empty() {
+        return String::new();
+    }
+    let mut heads = vec!["SHARD".to_owned()];
+    heads.extend(
+        shards
+            .iter()
+            .map(|shard| format!("{}/{}", shard.node, shard.shard)),
+    );
+    let heads: Vec<&str> = heads.iter().map(String::as_str).collect();
+    let mut table = Table::new(&heads);
+    let mut names: Vec<&str> = Vec::new();
+    for metric in shards.iter().flat_map(|shard| &shard.figures) {
+        if !followers::is_by_node(&metric.name) && !names.contains(&metric.name.as_str()) {
+            names.push(&metric.name);
+        }
+    }
+    for name in names {
+        let mut row = vec![name.to_owned()];
+        for shard in shards {
+            let metric = shard.figures.iter().find(|metric| metric.name == name);
+            row.push(or_dash(metric.map(|metric| metric.value)));
+        }
+        table.row(row);
+    }
+    table.text()
+}
+
+/// The table of partitions: unhealthy ones first, then by topic and index.
+fn partitions(look: &ClusterView) -> String {
+    let info = &look.info;
+    let names = names(info);
+    let name = |standing: &PartitionStatus| {
+        let topic = standing.partition.topic;
+        names
+            .get(&topic)
+            .map_or_else(|| topic.to_string(), |name| (*name).to_owned())
+    };
+    let mut rows: Vec<(State, String, &PartitionStatus)> = info
+        .partitions
+        .iter()
+        .map(|standing| (observed_state(standing, &look.silent), name(standing), standing))
+        .collect();
+    rows.sort_by(|(state, name, standing), (other, others_name, others)| {
+        let by_state = state.rank().cmp(&other.rank());
+        let by_name = || name.cmp(others_name);
+        by_state
+            .then_with(by_name)
+            .then(standing.partition.index.cmp(&others.partition.index))
+    });
+    let mut table = Table::new(&[
+        "TOPIC",
+        "PARTITION",
+        "LEADER",
+        "EPOCH",
+        "REPLICAS",
+        "IN-SYNC",
+        "START",
+        "HIGH",
+        "DURABLE",
+        "END",
+        "STATE",
+    ]);
+    for (state, name, standing) in rows {
+        table.row(vec![
+            name,
+            standing.partition.index.to_string(),
+            or_dash(standing.leader),
+            standing.leader_epoch.to_string(),
+            joined(&standing.replicas),
+            joined(&standing.isr),
+            or_dash(standing.log_start),
+            or_dash(standing.high_watermark),
+            or_dash(standing.durable_end),
+            or_dash(standing.log_end),
+            state.to_string(),
+        ]);
+    }
+    table.text()
+}

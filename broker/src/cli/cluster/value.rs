@@ -1,0 +1,93 @@
+//! The JSON output of `ringfence cluster`. Fields are only ever added.
+
+use serde_json::{Map, Value, json};
+
+use super::super::damage::{self, Named};
+use super::super::followers;
+use super::{metric_total, names};
+use crate::client::ClusterView;
+use crate::protocol::native::{BrokerInfo, Inspected, NodeId, PartitionStatus, ShardStatus};
+use crate::server::partition_state::{is_moving, is_under_replicated};
+
+pub(super) fn cluster(look: &ClusterView, found: &[(Named, Inspected)]) -> Value {
+    let info = &look.info;
+    let names = names(info);
+    let partitions = &info.partitions;
+    json!({
+        "cluster": info.cluster.to_string(),
+        "controller": info.controller.map(|node| node.0),
+        "offline": partitions.iter().filter(|standing| standing.leader.is_none()).count(),
+        "under_replicated": partitions.iter().filter(|standing| is_under_replicated(standing)).count(),
+        "moving": partitions.iter().filter(|standing| is_moving(standing)).count(),
+        "throttle": (info.throttle > 0).then_some(info.throttle),
+        "followers": followers::objects(&info.shards),
+        "damage": damage::objects(found),
+        "fault_injection": {
+            "enabled": metric_total(info, "fault_injection").is_some_and(|shards| shards > 0),
+            "fired": metric_total(info, "faults_fired"),
+        },
+        "brokers": info.brokers.iter().map(|broker| broker_object(broker, look)).collect::<Vec<_>>(),
+        "shards": info.shards.iter().map(shard_object).collect::<Vec<_>>(),
+        "partitions": partitions
+            .iter()
+            .map(|standing| partition_object(standing, names.get(&standing.partition.topic).copied(), look))
+            .collect::<Vec<_>>(),
+    })
+}
+
+fn broker_object(broker: &BrokerInfo, look: &ClusterView) -> Value {
+    json!({
+        "node": broker.node.0,
+        "host": broker.host,
+        "port": broker.port,
+        "shards": broker.shards,
+        "generation": broker.generation,
+        "answers": !look.silent.contains(&broker.node),
+        "version": look.version(broker.node),
+    })
+}
+
+fn shard_object(shard: &ShardStatus) -> Value {
+    let figures: Map<String, Value> = shard
+        .figures
+        .iter()
+        .filter(|metric| !followers::is_by_node(&metric.name))
+        .map(|metric| (metric.name.clone(), json!(metric.value)))
+        .collect();
+    json!({
+        "node": shard.node.0,
+        "shard": shard.shard.0,
+        "fenced": if shard.fenced.is_empty() { Value::Null } else { json!(shard.fenced) },
+        "figures": figures,
+    })
+}
+
+fn partition_object(standing: &PartitionStatus, topic: Option<&str>, look: &ClusterView) -> Value {
+    let nodes = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect::<Vec<_>>();
+    let ends = standing.replicas.iter().map(|node| {
+        let replica = look.replica(standing.partition, *node);
+        let end = replica.and_then(|replica| replica.durable_end);
+        json!({"node": node.0, "durable_end": end.map(|offset| offset.0)})
+    });
+    json!({
+        "topic": topic,
+        "topic_id": standing.partition.topic.to_string(),
+        "partition": standing.partition.index,
+        "leader": standing.leader.map(|node| node.0),
+        "leader_epoch": standing.leader_epoch.0,
+        "partition_epoch": standing.partition_epoch,
+        "shard": standing.shard.0,
+        "replicas": nodes(&standing.replicas),
+        "isr": nodes(&standing.isr),
+        "eligible": nodes(&standing.eligible),
+        "unclean": standing.unclean,
+        "adding": nodes(&standing.adding),
+        "removing": nodes(&standing.removing),
+        "log_start": standing.log_start.map(|offset| offset.0),
+        "high_watermark": standing.high_watermark.map(|offset| offset.0),
+        "durable_end": standing.durable_end.map(|offset| offset.0),
+        "log_end": standing.log_end.map(|offset| offset.0),
+        "ends": ends.collect::<Vec<_>>(),
+        "fenced": if standing.fenced.is_empty() { Value::Null } else { json!(standing.fenced) },
+    })
+}

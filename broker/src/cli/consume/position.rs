@@ -1,0 +1,53 @@
+//! `--from`: where reading begins in a partition.
+
+use std::str::FromStr;
+
+use ringfence_engine::types::{Offset, PartitionId};
+
+use crate::cli::timestamp;
+use crate::client::{Client, ClientError, StartAt};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Position {
+    At(StartAt),
+    /// This many offsets before the end.
+    Last(u64),
+    /// The first record at or after this time, in milliseconds since 1970.
+    Time(i64),
+}
+
+impl FromStr for Position {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Position, &'static str> {
+        match (text, text.parse::<i64>()) {
+            ("beginning" | "earliest", _) => Ok(Position::At(StartAt::Beginning)),
+            ("end" | "latest", _) => Ok(Position::At(StartAt::End)),
+            (_, Ok(count)) if count < 0 => Ok(Position::Last(count.unsigned_abs())),
+            (_, Ok(offset)) => Ok(Position::At(StartAt::Offset(Offset(offset.unsigned_abs())))),
+            _ => timestamp(text).map(Position::Time).ok_or("expected beginning, end, an offset, -N for the last N, or a time such as 2026-12-01T00:00:00Z"),
+        }
+    }
+}
+
+impl Position {
+    pub(super) async fn resolve(
+        self,
+        client: &Client,
+        partition: PartitionId,
+    ) -> Result<Offset, ClientError> {
+        match self {
+            Position::At(start) => start.resolve(client, partition).await,
+            Position::Last(count) => {
+                let end = StartAt::End.resolve(client, partition).await?;
+                Ok(Offset(end.0.saturating_sub(count))
+                    .max(StartAt::Beginning.resolve(client, partition).await?))
+            }
+            Position::Time(ms) => {
+                // The end first, so that a record that arrives in between is not skipped.
+                let end = StartAt::End.resolve(client, partition).await?;
+                Ok(client.offset_for(partition, ms).await?.unwrap_or(end))
+            }
+        }
+    }
+}

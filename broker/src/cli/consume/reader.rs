@@ -1,0 +1,143 @@
+//! Reads several partitions, each as soon as its start and end offsets are known.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ringfence_engine::types::{Offset, PartitionId};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::position::Position;
+use crate::cli::output::{self, CliError};
+use crate::client::{Client, ClientError, Consumer, ConsumerConfig, Fetched, Lookups, StartAt};
+
+/// Reading starts once no lookup has finished for this long. In a healthy cluster all are done by then, so a wrong
+/// `--from` is refused before anything is printed.
+const GRACE: Duration = Duration::from_millis(250);
+/// After this time, the partitions that are still pending are reported on stderr.
+const NOTICE_AFTER: Duration = Duration::from_secs(3);
+
+/// What to read of a partition.
+struct Span {
+    begin: Offset,
+    /// `None` with `--follow`.
+    end: Option<Offset>,
+}
+
+impl Span {
+    async fn look_up(
+        client: Client,
+        partition: PartitionId,
+        from: Position,
+        follow: bool,
+    ) -> Result<Span, ClientError> {
+        let begin = from.resolve(&client, partition).await?;
+        let end = match follow {
+            true => None,
+            false => Some(StartAt::End.resolve(&client, partition).await?),
+        };
+        Ok(Span { begin, end })
+    }
+}
+
+pub(super) struct Reader {
+    consumer: Consumer,
+    follow: bool,
+    lookups: Lookups<Span>,
+    /// Partitions being read, and where they end.
+    reading: BTreeMap<PartitionId, Option<Offset>>,
+    /// Reported after the other partitions have been read.
+    unavailable: BTreeMap<PartitionId, ClientError>,
+    notice_at: Option<Instant>,
+}
+
+impl Reader {
+    pub(super) async fn open(
+        client: &Client,
+        positions: impl IntoIterator<Item = (PartitionId, Position)>,
+        follow: bool,
+    ) -> Result<Reader, CliError> {
+        let mut reader = Reader {
+            consumer: Consumer::new(client, ConsumerConfig::default()),
+            follow,
+            lookups: Lookups::new(),
+            reading: BTreeMap::new(),
+            unavailable: BTreeMap::new(),
+            notice_at: Some(Instant::now() + NOTICE_AFTER),
+        };
+        for (partition, from) in positions {
+            let lookup = Span::look_up(client.clone(), partition, from, follow);
+            reader.lookups.begin(partition, lookup);
+        }
+        while let Ok(Some((partition, span))) = timeout(GRACE, reader.lookups.next()).await {
+            reader.add(partition, span).await?;
+        }
+        Ok(reader)
+    }
+
+    /// The next batches, and the offset at which their partition ends; `None` when everything has been read.
+    pub(super) async fn next(&mut self) -> Result<Option<(Fetched, Option<Offset>)>, CliError> {
+        while !self.reading.is_empty() || self.lookups.pending().len() > 0 {
+            let notice = sleep_until(self.notice_at.unwrap_or_else(Instant::now));
+            tokio::select! {
+                biased;
+                Some((partition, span)) = self.lookups.next() => self.add(partition, span).await?,
+                () = notice, if self.notice_at.is_some() => self.name_pending(),
+                fetched = self.consumer.next() => return Ok(Some(self.advance(fetched?))),
+            }
+        }
+        let Some(error) = self.unavailable.values().next() else {
+            return Ok(None);
+        };
+        let missing = indexes(self.unavailable.keys().copied());
+        Err(CliError::failed(format!(
+            "partition(s) {missing} could not be read: {error}"
+        )))
+    }
+
+    async fn add(&mut self, partition: PartitionId, span: Result<Span, ClientError>) -> Result<(), CliError> {
+        match span {
+            Err(error) if self.follow => return Err(error.into()),
+            Err(error) => {
+                self.unavailable.insert(partition, error);
+            }
+            Ok(Span {
+                begin,
+                end: Some(end),
+            }) if begin > end => {
+                return Err(CliError::failed(format!(
+                    "offset {begin} is beyond the end {end} of partition {}; choose a lower one",
+                    partition.index
+                )));
+            }
+            Ok(Span { begin, end }) if end == Some(begin) => {}
+            Ok(Span { begin, end }) => {
+                self.consumer.assign(partition, StartAt::Offset(begin)).await?;
+                self.reading.insert(partition, end);
+            }
+        }
+        Ok(())
+    }
+
+    fn advance(&mut self, fetched: Fetched) -> (Fetched, Option<Offset>) {
+        let end = self.reading.get(&fetched.partition).copied().flatten();
+        if end.is_some_and(|end| fetched.next >= end) {
+            self.reading.remove(&fetched.partition);
+            self.consumer.unassign(fetched.partition);
+        }
+        (fetched, end)
+    }
+
+    fn name_pending(&mut self) {
+        self.notice_at = None;
+        let pending = indexes(self.lookups.pending());
+        if !pending.is_empty() {
+            eprintln!(
+                "trying again: no leader responds for partition(s) {pending}; `ringfence cluster` shows why"
+            );
+        }
+    }
+}
+
+fn indexes(partitions: impl Iterator<Item = PartitionId>) -> String {
+    output::joined(&partitions.map(|partition| partition.index).collect::<Vec<_>>())
+}

@@ -1,0 +1,218 @@
+//! `ringfence doctor`: what the host offers, what is missing, how to fix it.
+
+mod advice;
+mod cgroups;
+mod cpus;
+mod devices;
+mod host;
+mod interrupts;
+mod mounts;
+mod queues;
+#[cfg(test)]
+mod tests;
+mod tuning;
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use ringfence_engine::io::probe::{self, Finding, Needs, Verdict};
+use serde_json::{Value, json};
+
+use super::output::{self, CliError, line};
+use crate::server::datadir::layout;
+use crate::server::sizing::{Machine, default_shards};
+use crate::server::tls::Certificates;
+use crate::settings::{Config, Exposure, Layer};
+use host::Host;
+use tuning::Directory;
+
+/// Files and connections that a broker of ordinary size has open.
+const DESCRIPTORS: u64 = 65_536;
+
+/// Check kernel, limits, file system, device and tuning of this host
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  ringfence doctor --data-dir /var/lib/ringfence
+  ringfence doctor --data-dir /var/lib/ringfence --pid 4242
+  ringfence doctor --json
+
+No setting is changed: each tuning warning prints the command that fixes it.
+Exit status 1 means that a broker cannot run like this; warnings leave it at 0.")]
+pub(super) struct Doctor {
+    /// The data directory to check; it must exist
+    #[arg(long, value_name = "DIR", default_value = ".")]
+    data_dir: PathBuf,
+    /// Also check a directory that the journal is to move to; it must exist
+    #[arg(long, value_name = "DIR")]
+    journal_dir: Option<PathBuf>,
+    /// Also check the listeners and certificates of this broker configuration
+    #[arg(long, value_name = "FILE", env = "RINGFENCE_CONFIG")]
+    config: Option<PathBuf>,
+    /// Check the cgroup limits and CPU affinity of this running broker instead of this command's own
+    #[arg(long, value_name = "PID")]
+    pid: Option<u32>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+impl Doctor {
+    pub(super) fn run(&self) -> Result<(), CliError> {
+        let dir = self.data_dir.display();
+        if !self.data_dir.is_dir() {
+            return Err(CliError::failed(format!(
+                "{dir} is not a directory; create it, or name another with --data-dir"
+            )));
+        }
+        let host = Host::new(Path::new("/"), self.pid);
+        if let Some(pid) = self.pid
+            && host.allowed_cpus().is_none()
+        {
+            return Err(CliError::failed(format!(
+                "process {pid} does not exist or is hidden from this user; `pidof ringfence` lists running brokers"
+            )));
+        }
+        let needs = Needs {
+            descriptors: DESCRIPTORS,
+        };
+        let machine = Machine::detect();
+        let mut findings = probe::examine_for_shards(&self.data_dir, needs, default_shards(machine));
+        findings.push(resources(machine));
+        findings.extend(self.examine_layout());
+        findings.extend(tuning::examine(&host, &self.directories()));
+        findings.extend(
+            self.examine_security()
+                .unwrap_or_else(|error| vec![finding("configuration", Verdict::Fail, error.to_string())]),
+        );
+        if self.json {
+            output::json(&findings.iter().map(object).collect::<Vec<_>>())?;
+        } else {
+            findings.iter().try_for_each(print)?;
+        }
+        match probe::worst(&findings) {
+            Verdict::Ok | Verdict::Warn => Ok(()),
+            Verdict::Fail => Err(CliError::failed(
+                "a broker cannot run on this host as it is; the failed checks above say what to change",
+            )),
+        }
+    }
+
+    fn examine_security(&self) -> Result<Vec<Finding>, Box<dyn std::error::Error>> {
+        let mut layers = super::serve::file_and_environment(self.config.as_deref())?;
+        layers.push(Layer::flags(vec![("log.dirs".to_owned(), ".".to_owned())]));
+        let config = Config::from_layers(&layers)?;
+        let certificates = Certificates::load(&config)?;
+        let (verdict, found, fix) = match config.plaintext_warning() {
+            _ if certificates.has_expired() => (
+                Verdict::Fail,
+                "a certificate has expired".to_owned(),
+                "replace it",
+            ),
+            Some(warning) => (
+                Verdict::Warn,
+                warning,
+                "use SSL or SASL_SSL in listener.security.protocol.map",
+            ),
+            None => (
+                Verdict::Ok,
+                "no plaintext listener is open to other hosts".to_owned(),
+                "",
+            ),
+        };
+        let summary = (verdict != Verdict::Ok || self.config.is_some()).then(|| Finding {
+            fix: fix.to_owned(),
+            ..finding("security", verdict, found)
+        });
+        let exposures = config.exposures().into_iter().chain(config.unnamed_cluster());
+        let exposures = exposures.map(|Exposure { found, fix }| Finding {
+            fix,
+            ..finding("exposure", Verdict::Warn, found)
+        });
+        let expired = certificates.warnings().into_iter();
+        let expired = expired.map(|found| finding("certificate", Verdict::Warn, found));
+        Ok(summary.into_iter().chain(exposures).chain(expired).collect())
+    }
+
+    /// The data directory and its parts on other file systems. A broken layout has its own finding.
+    fn directories(&self) -> Vec<Directory> {
+        let external = layout::inspect(&self.data_dir).unwrap_or_default();
+        let others = layout::other_file_systems(&self.data_dir, external);
+        let all = [&self.data_dir]
+            .into_iter()
+            .chain(&others)
+            .chain(&self.journal_dir);
+        all.filter_map(|dir| Directory::at(dir)).collect()
+    }
+
+    /// The links and mounts in the data directory, and each further file system.
+    fn examine_layout(&self) -> Vec<Finding> {
+        let external = match layout::inspect(&self.data_dir) {
+            Ok(external) => external,
+            Err(error) => return vec![finding("layout", Verdict::Fail, error.to_string())],
+        };
+        let found = format!("{} linked or mounted directories", external.len());
+        let others = layout::other_file_systems(&self.data_dir, external);
+        let mut findings = vec![finding("layout", Verdict::Ok, found)];
+        findings.extend(free_space(&self.data_dir));
+        for dir in others.iter().chain(&self.journal_dir) {
+            findings.extend(layout::examine(dir));
+            findings.extend(free_space(dir));
+        }
+        findings
+    }
+}
+
+fn finding(name: &'static str, verdict: Verdict, found: String) -> Finding {
+    Finding {
+        name,
+        verdict,
+        found,
+        fix: String::new(),
+    }
+}
+
+fn resources(machine: Machine) -> Finding {
+    let found = format!(
+        "{} CPUs and {} MiB of memory are usable: {} shards by default",
+        machine.cpus,
+        machine.memory >> 20,
+        default_shards(machine)
+    );
+    finding("resources", Verdict::Ok, found)
+}
+
+fn free_space(dir: &Path) -> Option<Finding> {
+    let (total, free) = layout::space(dir)?;
+    let found = format!("{}: {} of {} MiB", dir.display(), free >> 20, total >> 20);
+    Some(finding("free space", Verdict::Ok, found))
+}
+
+fn word(verdict: Verdict) -> &'static str {
+    match verdict {
+        Verdict::Ok => "ok",
+        Verdict::Warn => "warn",
+        Verdict::Fail => "FAIL",
+    }
+}
+
+fn print(finding: &Finding) -> Result<(), CliError> {
+    line(&format!(
+        "{:<5} {}: {}",
+        word(finding.verdict),
+        finding.name,
+        finding.found
+    ))?;
+    if finding.fix.is_empty() {
+        return Ok(());
+    }
+    line(&format!("      -> {}", finding.fix))
+}
+
+fn object(finding: &Finding) -> Value {
+    json!({
+        "check": finding.name,
+        "verdict": word(finding.verdict).to_ascii_lowercase(),
+        "found": finding.found,
+        "fix": if finding.fix.is_empty() { Value::Null } else { json!(finding.fix) },
+    })
+}

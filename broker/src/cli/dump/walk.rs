@@ -1,0 +1,86 @@
+//! Finds the files below a directory. Links under Ringfence's own names are followed; other people's directories are skipped.
+
+use std::collections::HashSet;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use ringfence_engine::names::{self, SegmentName};
+
+use super::Kind;
+use crate::server::datadir::layout::{self, MARKER};
+
+/// The files that a path stands for, sorted. One that is named by itself is read even if it is superseded.
+pub(super) fn collect(path: &Path) -> io::Result<Vec<(PathBuf, Kind)>> {
+    if !fs::metadata(path)?.is_dir() {
+        return Ok(Vec::from_iter(Kind::of(path).map(|kind| (path.to_owned(), kind))));
+    }
+    let mut walk = Walk::default();
+    walk.enter(path, false)?;
+    walk.found.sort_by(|a, b| a.0.cmp(&b.0));
+    walk.found
+        .chunk_by_mut(|a, b| a.0.parent() == b.0.parent())
+        .for_each(mark_leftovers);
+    Ok(walk.found)
+}
+
+/// Marks the unfinished and superseded files of compaction among the files of one directory.
+fn mark_leftovers(files: &mut [(PathBuf, Kind)]) {
+    let named = |path: &Path, extension| SegmentName::parse(path.file_name()?.to_str()?, extension);
+    let segments = files.iter().filter_map(|(path, _)| named(path, "log"));
+    let cleaned: Vec<SegmentName> = segments.filter(|name| name.generation() > 0).collect();
+    for (path, kind) in files {
+        let Some(name) = named(path, "log").or_else(|| named(path, "index")) else {
+            continue;
+        };
+        if cleaned.iter().any(|newer| newer.supersedes(name)) {
+            *kind = Kind::Superseded;
+        } else if name.generation() > 0 && !cleaned.contains(&name) {
+            *kind = Kind::Unfinished;
+        }
+    }
+}
+
+#[derive(Default)]
+struct Walk {
+    found: Vec<(PathBuf, Kind)>,
+    visited: HashSet<PathBuf>,
+}
+
+impl Walk {
+    /// Outside a data directory every subdirectory is searched. With `is_inside`, only those with Ringfence's names
+    /// are.
+    fn enter(&mut self, dir: &Path, is_inside: bool) -> io::Result<()> {
+        if !self.visited.insert(dir.canonicalize()?) {
+            return Ok(());
+        }
+        let is_data_dir = dir.join("node.meta").exists();
+        if is_data_dir {
+            layout::inspect(dir).map_err(io::Error::other)?;
+        }
+        let is_inside = is_inside
+            || is_data_dir
+            || ["partition.meta", MARKER]
+                .iter()
+                .any(|name| dir.join(name).exists());
+        for entry in fs::read_dir(dir)? {
+            let path = entry?.path();
+            if !path.is_dir() {
+                self.found.extend(Kind::of(&path).map(|kind| (path, kind)));
+            } else if is_searched(&path, is_inside) {
+                match self.enter(&path, is_inside) {
+                    // A running broker has deleted it meanwhile.
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                    result => result?,
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn is_searched(dir: &Path, is_inside: bool) -> bool {
+    let name = dir.file_name().unwrap_or_default().to_string_lossy();
+    let is_system = [".snapshot", ".snapshots", ".zfs", "lost+found"].contains(&&*name);
+    names::is_directory(&name) || !(is_inside || is_system || dir.is_symlink())
+}

@@ -1,0 +1,289 @@
+//! `ringfence elect`: preferred and unclean leader elections.
+
+use clap::{Args, ValueEnum};
+use serde_json::{Value, json};
+
+use super::Remote;
+use super::cluster;
+use super::output::{self, CliError, Table, line, or_dash};
+use crate::client::{Client, ClientError, ClusterView, Topic};
+use crate::protocol::error::WireError;
+use crate::protocol::native::{ElectionKind, ElectionResult, NodeId, PartitionStatus};
+
+/// Elect leaders of partitions
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  ringfence elect --type preferred --topic orders
+  ringfence elect --type unclean --topic orders --partition 3
+  ringfence elect --type unclean --topic orders --partition 3 --confirm
+
+preferred: elects the first assigned replica, if it is in the ISR. Nothing is lost. The cluster also does this periodically.
+unclean: elects the live replica with the longest log for an offline partition. Records that it lacks are lost, so
+without --confirm this only reports. Restart the missing replicas instead, if you can.")]
+pub(super) struct Elect {
+    /// Election type
+    #[arg(long = "type", value_name = "TYPE")]
+    kind: Kind,
+    /// The topic
+    #[arg(long, value_name = "T")]
+    topic: String,
+    /// Only this partition; may be given more than once
+    #[arg(long, value_name = "P")]
+    partition: Vec<u32>,
+    /// Perform the unclean election; this cannot be undone
+    #[arg(long)]
+    confirm: bool,
+    #[command(flatten)]
+    remote: Remote,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Kind {
+    /// The first assigned replica, if it is in sync
+    Preferred,
+    /// For an offline partition: the live replica with the longest log
+    Unclean,
+}
+
+impl Elect {
+    pub(super) async fn run(self) -> Result<(), CliError> {
+        let client = self.remote.connect().await?;
+        let topic = client.topic(&self.topic).await?;
+        if let Some(wrong) = self.partition.iter().find(|index| **index >= topic.partitions) {
+            return Err(ClientError::UnknownPartition {
+                topic: topic.name.clone(),
+                partition: *wrong,
+                count: topic.partitions,
+            }
+            .into());
+        }
+        let look = cluster::look(&client).await?;
+        let before = self.chosen(&look, &topic);
+        if self.kind == Kind::Unclean && !self.confirm {
+            return self.report_unclean_cost(&look, &before);
+        }
+        self.elect(&client, &before).await
+    }
+
+    /// The current state of the selected partitions.
+    fn chosen<'a>(&self, look: &'a ClusterView, topic: &Topic) -> Vec<&'a PartitionStatus> {
+        let all = look.info.partitions.iter();
+        let mut chosen: Vec<&PartitionStatus> = all
+            .filter(|standing| standing.partition.topic == topic.id)
+            .filter(|standing| {
+                self.partition.is_empty() || self.partition.contains(&standing.partition.index)
+            })
+            .collect();
+        chosen.sort_by_key(|standing| standing.partition.index);
+        chosen
+    }
+
+    async fn elect(&self, client: &Client, before: &[&PartitionStatus]) -> Result<(), CliError> {
+        let kind = match self.kind {
+            Kind::Preferred => ElectionKind::Preferred,
+            Kind::Unclean => ElectionKind::Unclean,
+        };
+        let results = client.elect(kind, &self.topic, self.partition.clone()).await?;
+        let outcomes: Vec<(&ElectionResult, Outcome)> = results
+            .iter()
+            .map(|result| {
+                let index = result.partition;
+                let old = before.iter().find(|standing| standing.partition.index == index);
+                (
+                    result,
+                    Outcome::of(result, old.and_then(|standing| standing.leader)),
+                )
+            })
+            .collect();
+        if self.remote.json {
+            let results = outcomes
+                .iter()
+                .map(|(result, outcome)| result_object(result, *outcome));
+            output::json(
+                &json!({"topic": self.topic, "done": true, "results": results.collect::<Vec<_>>()}),
+            )?;
+        } else {
+            let mut table = Table::new(&["PARTITION", "LEADER", "RESULT"]);
+            for (result, outcome) in &outcomes {
+                let cells = [
+                    result.partition.to_string(),
+                    or_dash(result.leader),
+                    outcome.description(),
+                ];
+                table.row(cells.into());
+            }
+            table.print()?;
+        }
+        let failed = outcomes
+            .iter()
+            .filter(|(_, outcome)| matches!(outcome, Outcome::Failed(_)));
+        match failed.count() {
+            0 => Ok(()),
+            failed => Err(CliError::failed(format!(
+                "the election failed for {failed} of {} partition(s); `ringfence cluster --topic {}` shows which replicas are missing",
+                outcomes.len(),
+                self.topic
+            ))),
+        }
+    }
+
+    /// Reports what an unclean election may lose, without changing anything.
+    fn report_unclean_cost(&self, look: &ClusterView, chosen: &[&PartitionStatus]) -> Result<(), CliError> {
+        let offline = || chosen.iter().filter(|standing| standing.leader.is_none());
+        if self.remote.json {
+            let partitions: Vec<Value> = offline().map(|standing| cost_object(look, standing)).collect();
+            return output::json(&json!({"topic": self.topic, "done": false, "partitions": partitions}));
+        }
+        if offline().next().is_none() {
+            return line("Not needed: every partition asked for has a leader. Nothing was changed.");
+        }
+        let mut table = Table::new(&[
+            "PARTITION",
+            "REPLICA",
+            "STATE",
+            "COMPLETE REPLICAS",
+            "DURABLE END",
+        ]);
+        for standing in offline() {
+            for node in &standing.replicas {
+                let replica = Replica::of(look, standing, *node);
+                table.row(vec![
+                    standing.partition.index.to_string(),
+                    node.to_string(),
+                    if replica.is_live { "lives" } else { "away" }.to_owned(),
+                    if replica.is_complete { "yes" } else { "no" }.to_owned(),
+                    or_dash(replica.end),
+                ]);
+            }
+        }
+        table.print()?;
+        let has_complete_replica = |standing: &&&PartitionStatus| {
+            let mut replicas = standing.replicas.iter();
+            replicas.any(|node| Replica::of(look, standing, *node).is_complete)
+        };
+        line("The live replica with the longest log would lead; the others would truncate to match it.")?;
+        if offline().any(|standing| has_complete_replica(&standing)) {
+            line(
+                "Records beyond its end, which only offline replicas hold, are permanently lost, \
+                 acknowledged or not.\nRestarting a complete replica instead loses nothing: it becomes \
+                 leader automatically.",
+            )?;
+        }
+        if !offline().all(|standing| has_complete_replica(&standing)) {
+            line(
+                "If no complete replica is listed, they all returned with a new or older disk, and only an \
+                 unclean election can\nchoose a leader. If the original disk is back, its replica has the \
+                 longest log.",
+            )?;
+        }
+        line("Nothing was changed; --confirm does it.")
+    }
+}
+
+/// A replica of an offline partition.
+struct Replica {
+    is_live: bool,
+    /// Has all acknowledged records: it is in the ISR, or left it when the ISR was too small to acknowledge more.
+    is_complete: bool,
+    end: Option<u64>,
+}
+
+impl Replica {
+    fn of(look: &ClusterView, standing: &PartitionStatus, node: NodeId) -> Replica {
+        let reported = look.replica(standing.partition, node);
+        Replica {
+            is_live: look.info.brokers.iter().any(|broker| broker.node == node),
+            is_complete: standing.isr.contains(&node) || standing.eligible.contains(&node),
+            end: reported
+                .and_then(|reported| reported.durable_end)
+                .map(|end| end.0),
+        }
+    }
+}
+
+fn cost_object(look: &ClusterView, standing: &PartitionStatus) -> Value {
+    let replicas = standing.replicas.iter().map(|node| {
+        let replica = Replica::of(look, standing, *node);
+        json!({
+            "node": node.0,
+            "lives": replica.is_live,
+            "had_everything": replica.is_complete,
+            "durable_end": replica.end,
+        })
+    });
+    json!({
+        "partition": standing.partition.index,
+        "replicas": replicas.collect::<Vec<_>>(),
+    })
+}
+
+/// The result of one election.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Elected,
+    NotNeeded,
+    Failed(WireError),
+}
+
+impl Outcome {
+    fn of(result: &ElectionResult, before: Option<NodeId>) -> Outcome {
+        match result.error {
+            Some(WireError::ElectionNotNeeded) => Outcome::NotNeeded,
+            Some(error) => Outcome::Failed(error),
+            None if result.leader == before => Outcome::NotNeeded,
+            None => Outcome::Elected,
+        }
+    }
+
+    fn description(self) -> String {
+        match self {
+            Outcome::Elected => "elected".to_owned(),
+            Outcome::NotNeeded => "not needed: already the leader".to_owned(),
+            Outcome::Failed(error) => error.to_string(),
+        }
+    }
+}
+
+fn result_object(result: &ElectionResult, outcome: Outcome) -> Value {
+    json!({
+        "partition": result.partition,
+        "leader": result.leader.map(|node| node.0),
+        "elected": outcome == Outcome::Elected,
+        "error": match outcome {
+            Outcome::Failed(error) => Some(error.name()),
+            _ => None,
+        },
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_election_without_a_change_was_not_needed() {
+        let result = |error, leader: Option<u32>| ElectionResult {
+            partition: 0,
+            error,
+            leader: leader.map(NodeId),
+        };
+        let missing = WireError::PreferredLeaderNotAvailable;
+        for (result, before, outcome) in [
+            (result(None, Some(1)), Some(2), Outcome::Elected),
+            (result(None, Some(1)), None, Outcome::Elected),
+            (result(None, Some(1)), Some(1), Outcome::NotNeeded),
+            (
+                result(Some(WireError::ElectionNotNeeded), Some(1)),
+                Some(2),
+                Outcome::NotNeeded,
+            ),
+            (result(Some(missing), Some(1)), Some(1), Outcome::Failed(missing)),
+        ] {
+            assert_eq!(
+                Outcome::of(&result, before.map(NodeId)),
+                outcome,
+                "{result:?} {before:?}"
+            );
+        }
+    }
+}

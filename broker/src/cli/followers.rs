@@ -1,0 +1,117 @@
+//! Follower lag, from the leaders' metrics named `name/node`.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Value, json};
+
+use super::output::Table;
+use crate::protocol::native::ShardStatus;
+
+/// Metrics by follower and name, over all shards.
+type Lags<'a> = BTreeMap<u32, BTreeMap<&'a str, u64>>;
+
+/// Whether a metric is reported per follower.
+pub(super) fn is_by_node(name: &str) -> bool {
+    name.contains('/')
+}
+
+fn lags(shards: &[ShardStatus]) -> Lags<'_> {
+    let mut lags = Lags::new();
+    for figure in shards.iter().flat_map(|shard| &shard.figures) {
+        let Some((name, node)) = figure.name.split_once('/') else {
+            continue;
+        };
+        let Ok(node) = node.parse() else { continue };
+        let value = lags.entry(node).or_default().entry(name).or_default();
+        *value = match name.contains("_max_") {
+            true => figure.value.max(*value),
+            false => figure.value.saturating_add(*value),
+        };
+    }
+    lags
+}
+
+/// A row for each follower, when there are any.
+pub(super) fn text(shards: &[ShardStatus]) -> String {
+    let lags = lags(shards);
+    if lags.is_empty() {
+        return String::new();
+    }
+    let mut table = Table::new(&[
+        "FOLLOWER",
+        "STATE",
+        "PARTITIONS BEHIND",
+        "BYTES BEHIND",
+        "MAX RECORDS",
+        "LONGEST",
+    ]);
+    for (node, figures) in lags {
+        let of = |name| figures.get(name).copied().unwrap_or_default();
+        let partitions = of("follower_lagging_partitions");
+        table.row(vec![
+            node.to_string(),
+            if partitions == 0 { "caught up" } else { "BEHIND" }.to_owned(),
+            partitions.to_string(),
+            of("follower_lag_bytes").to_string(),
+            of("follower_max_lag_records").to_string(),
+            format!("{:.1} s", of("follower_max_lag_ms") as f64 / 1e3),
+        ]);
+    }
+    table.text()
+}
+
+/// The same as JSON.
+pub(super) fn objects(shards: &[ShardStatus]) -> Vec<Value> {
+    let object = |(node, figures): (u32, BTreeMap<&str, u64>)| {
+        let mut object = Map::from_iter([("node".to_owned(), json!(node))]);
+        object.extend(
+            figures
+                .into_iter()
+                .map(|(name, value)| (name.to_owned(), json!(value))),
+        );
+        Value::Object(object)
+    };
+    lags(shards).into_iter().map(object).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::native::{MetricValue, NodeId};
+
+    #[test]
+    fn figures_are_put_together_by_node() {
+        let figure = |name: &str, value| MetricValue {
+            name: name.into(),
+            value,
+        };
+        let shard = |shard, figures| ShardStatus {
+            node: NodeId(1),
+            shard: ringfence_engine::types::ShardId(shard),
+            fenced: String::new(),
+            figures,
+        };
+        let shards = [
+            shard(
+                0,
+                vec![
+                    figure("follower_lag_bytes/2", 10),
+                    figure("follower_max_lag_ms/2", 7),
+                ],
+            ),
+            shard(
+                1,
+                vec![
+                    figure("follower_lag_bytes/2", 5),
+                    figure("follower_max_lag_ms/2", 9),
+                    figure("partitions", 3),
+                ],
+            ),
+        ];
+        let objects = objects(&shards);
+        assert_eq!(
+            objects,
+            [json!({"node": 2, "follower_lag_bytes": 15, "follower_max_lag_ms": 9})]
+        );
+    }
+}

@@ -1,0 +1,246 @@
+//! The command line: one file per subcommand, each a clap struct and a `run`.
+//!
+//! The contract for scripts: results on stdout, everything else on stderr; exit status 0 done, 1 failed with a message that
+//! names the cause and the next step, 2 wrong usage. A reader that goes away (broken pipe) ends a command quietly.
+
+mod acls;
+mod cluster;
+mod completions;
+mod consume;
+mod damage;
+mod deletions;
+mod doctor;
+mod dump;
+mod elect;
+mod epochs;
+mod fault;
+mod followers;
+mod groups;
+mod man;
+mod output;
+mod produce;
+mod reassign;
+mod repair;
+mod scrub;
+mod serve;
+#[cfg(test)]
+mod tests;
+mod topics;
+mod users;
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use clap::{Args, CommandFactory, Parser, Subcommand};
+
+use crate::client::executor;
+use crate::client::{Client, ClientConfig, ClientError, Credentials};
+use crate::core::fault::Plan;
+use crate::protocol::kafka::RequestHeader;
+use crate::protocol::kafka::wire::Field;
+use crate::settings::units;
+use crate::version::VERSION;
+use output::CliError;
+pub(crate) use output::joined;
+
+/// Exit status for wrong usage; clap uses the same.
+const USAGE: u8 = 2;
+
+#[derive(Debug, Parser)]
+#[command(
+    name = "ringfence",
+    version = VERSION,
+    about = "Replicated log broker that syncs before it acknowledges",
+    after_help = "Examples:
+  ringfence topics create events --partitions 8
+  echo hello | ringfence produce events
+  ringfence consume events --from beginning
+  ringfence cluster",
+    propagate_version = true,
+    arg_required_else_help = true
+)]
+struct Cli {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    Serve(Box<serve::Serve>),
+    Topics(topics::Topics),
+    Produce(produce::Produce),
+    Consume(consume::Consume),
+    Groups(groups::Groups),
+    Users(users::Users),
+    Acls(acls::Acls),
+    Cluster(cluster::Cluster),
+    Epochs(epochs::Epochs),
+    Elect(elect::Elect),
+    Reassign(reassign::Reassign),
+    Scrub(scrub::Scrub),
+    Repair(repair::Repair),
+    Dump(dump::Dump),
+    Fault(fault::Fault),
+    Doctor(doctor::Doctor),
+    Completions(completions::Completions),
+    Man(man::Man),
+}
+
+/// How to reach a broker, and how to print.
+#[derive(Debug, Clone, Args)]
+struct Remote {
+    /// Native address of a broker
+    #[arg(
+        long,
+        visible_alias = "bootstrap-server",
+        value_name = "HOST:PORT",
+        default_value = "127.0.0.1:9192",
+        env = "RINGFENCE_BOOTSTRAP"
+    )]
+    bootstrap: String,
+    /// Kafka client properties with the settings for TLS and SASL
+    #[arg(long, value_name = "FILE", env = "RINGFENCE_COMMAND_CONFIG", value_parser = |path: &str| Credentials::from_file(path.as_ref()))]
+    command_config: Option<Credentials>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+impl Remote {
+    async fn connect(&self) -> Result<Client, ClientError> {
+        Client::connect_with(
+            ClientConfig::new(&self.bootstrap),
+            self.command_config.clone().unwrap_or_default(),
+        )
+        .await
+    }
+
+    /// Kafka requests to any broker, on one connection: a request may change the password that it was opened with.
+    async fn call_each<T: Field>(
+        &self,
+        header: RequestHeader,
+        bodies: &[impl Field],
+    ) -> Result<Vec<T>, ClientError> {
+        let client = self.connect().await?;
+        let (connection, mut transport, mut responses) =
+            (client.any_connection().await?, client.transport(), Vec::new());
+        for body in bodies {
+            responses.push(transport.call(connection.address(), header.clone(), body).await?);
+        }
+        Ok(responses)
+    }
+
+    async fn call<T: Field>(&self, header: RequestHeader, body: impl Field) -> Result<T, ClientError> {
+        Ok(self.call_each(header, &[body]).await?.remove(0))
+    }
+}
+
+/// Runs the command line of this process.
+#[must_use]
+pub fn main() -> ExitCode {
+    let cli = match Cli::try_parse() {
+        Ok(cli) => cli,
+        Err(error) => return wrong_usage(&error),
+    };
+    match run(cli.command) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(CliError::Gone) => ExitCode::SUCCESS,
+        Err(CliError::Usage(message)) => {
+            eprintln!("error: {message}");
+            ExitCode::from(USAGE)
+        }
+        Err(CliError::Failed(message)) => {
+            eprintln!("error: {message}");
+            ExitCode::FAILURE
+        }
+        Err(CliError::Broke { status, message }) => {
+            eprintln!("error: {message}");
+            ExitCode::from(status)
+        }
+    }
+}
+
+/// Prints help or the usage error.
+fn wrong_usage(error: &clap::Error) -> ExitCode {
+    // A failure to print cannot be reported.
+    let _ = error.print();
+    match error.exit_code() {
+        0 => ExitCode::SUCCESS,
+        _ => ExitCode::from(USAGE),
+    }
+}
+
+fn run(command: Command) -> Result<(), CliError> {
+    match command {
+        Command::Serve(serve) => serve.run(),
+        Command::Topics(topics) => on_runtime(topics.run()),
+        Command::Produce(produce) => on_runtime(produce.run()),
+        Command::Consume(consume) => on_runtime(consume.run()),
+        Command::Groups(groups) => on_runtime(groups.run()),
+        Command::Users(users) => on_runtime(users.run()),
+        Command::Acls(acls) => on_runtime(acls.run()),
+        Command::Cluster(cluster) => on_runtime(cluster.run()),
+        Command::Epochs(epochs) => on_runtime(epochs.run()),
+        Command::Elect(elect) => on_runtime(elect.run()),
+        Command::Reassign(reassign) => on_runtime(reassign.run()),
+        Command::Scrub(scrub) => on_runtime(scrub.run()),
+        Command::Repair(repair) => on_runtime(repair.run()),
+        Command::Dump(dump) => dump.run(),
+        Command::Fault(fault) => on_runtime(fault.run()),
+        Command::Doctor(doctor) => doctor.run(),
+        Command::Completions(completions) => completions.run(&mut Cli::command()),
+        Command::Man(man) => man.run(Cli::command()),
+    }
+}
+
+/// Runs a client command on this thread.
+fn on_runtime(command: impl Future<Output = Result<(), CliError>>) -> Result<(), CliError> {
+    executor::run(command).map_err(|error| CliError::failed(format!("cannot set up the runtime: {error}")))?
+}
+
+/// Reads a file with a fault plan.
+fn read_plan(path: &Path) -> Result<Plan, CliError> {
+    let name = path.display();
+    let text = std::fs::read_to_string(path)
+        .map_err(|error| CliError::failed(format!("cannot read the fault plan {name}: {error}")))?;
+    Plan::from_toml(&text)
+        .map_err(|error| CliError::failed(format!("{name}: {error}; see `ringfence fault add --help`")))
+}
+
+/// Refuses 0.
+fn positive(number: u64) -> Result<u64, String> {
+    (number > 0)
+        .then_some(number)
+        .ok_or_else(|| "expected at least 1".to_owned())
+}
+
+/// Milliseconds since 1970 of a date, or of a time in RFC 3339; UTC unless it has an offset.
+fn timestamp(text: &str) -> Option<i64> {
+    let (local, east_minutes) = match text.rfind(['+', '-']).filter(|at| *at > "2026-12-01".len()) {
+        Some(at) => {
+            let (hours, minutes) = text[at + 1..].split_once(':')?;
+            let minutes = i64::from(hours.parse::<u8>().ok()?) * 60 + i64::from(minutes.parse::<u8>().ok()?);
+            (
+                &text[..at],
+                if text[at..].starts_with('+') {
+                    minutes
+                } else {
+                    -minutes
+                },
+            )
+        }
+        None => (text, 0),
+    };
+    let time = humantime::parse_rfc3339_weak(local)
+        .or_else(|_| humantime::parse_rfc3339_weak(&format!("{local} 00:00:00")));
+    let since = time.ok()?.duration_since(std::time::UNIX_EPOCH).ok()?;
+    Some((since.as_millis() as i64 - east_minutes * 60_000).max(0))
+}
+
+/// Reads `KEY=VALUE`.
+fn key_value(text: &str) -> Result<(String, String), String> {
+    match text.split_once('=') {
+        Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), units::normalize(key, value)?)),
+        _ => Err("expected KEY=VALUE, for instance retention.ms=3600000".to_owned()),
+    }
+}

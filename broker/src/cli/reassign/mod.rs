@@ -1,0 +1,466 @@
+//! `ringfence reassign`: moves partitions to other brokers, by a plan that Kafka's tool could have written.
+
+mod plan;
+mod progress;
+mod spread;
+
+use std::collections::BTreeSet;
+use std::io::IsTerminal;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use clap::{ArgGroup, Args};
+use indicatif::{ProgressBar, ProgressStyle};
+use serde_json::json;
+
+use super::Remote;
+use super::cluster;
+use super::output::{self, CliError, Table, line};
+use crate::client::{Client, ClusterView};
+use crate::protocol::native::{Move, NodeId, PartitionStatus};
+use plan::{Assignment, Plan};
+use progress::{Progress, progress};
+use spread::{CurrentAssignment, Racks, spread};
+
+/// Poll interval while waiting for reassignments.
+const PAUSE: Duration = Duration::from_millis(500);
+/// A started reassignment is visible on all brokers after this time. Otherwise it was cancelled or replaced.
+const KNOWN_AFTER: Duration = Duration::from_secs(10);
+
+/// Move partitions to other brokers
+#[derive(Debug, Args)]
+#[command(
+    group = ArgGroup::new("action"),
+    group = ArgGroup::new("wish").required(true).multiple(true).args(["generate", "execute", "verify", "cancel", "throttle"]),
+    after_help = "Examples:
+  ringfence reassign --generate --topics orders,events --brokers 1,2,4 > plan.json
+  ringfence reassign --execute --plan plan.json --wait
+  ringfence reassign --execute --plan plan.json --throttle 50000000
+  ringfence reassign --throttle 100000000
+  ringfence reassign --verify --plan plan.json
+  ringfence reassign --cancel --plan plan.json
+
+Plans have the format of Kafka's kafka-reassign-partitions. Old replicas are removed only after the new ones have
+joined the ISR. Replicas of a partition go to different racks, as with new topics."
+)]
+pub(super) struct Reassign {
+    /// Print a plan that spreads topics evenly with minimal copying; changes nothing
+    #[arg(long, group = "action", requires = "topics")]
+    generate: bool,
+    /// Start the moves of a plan
+    #[arg(long, group = "action", requires = "plan")]
+    execute: bool,
+    /// Show the progress of the moves; when all are complete, remove the throttle and exit with 0
+    #[arg(long, group = "action", requires = "plan")]
+    verify: bool,
+    /// Cancel moves that are not complete
+    #[arg(long, group = "action", requires = "plan")]
+    cancel: bool,
+    /// The topics to spread
+    #[arg(
+        long,
+        value_name = "A,B",
+        value_delimiter = ',',
+        conflicts_with = "plan",
+        requires = "generate"
+    )]
+    topics: Vec<String>,
+    /// The brokers to spread them over [default: all live brokers]
+    #[arg(
+        long,
+        value_name = "N,M",
+        value_delimiter = ',',
+        conflicts_with = "plan",
+        requires = "generate"
+    )]
+    brokers: Vec<u32>,
+    /// Replicas of each partition [default: unchanged]
+    #[arg(long, value_name = "R", conflicts_with = "plan", requires = "generate", value_parser = clap::value_parser!(u16).range(1..))]
+    replication_factor: Option<u16>,
+    /// File with a plan; - is standard input
+    #[arg(long, value_name = "FILE", conflicts_with = "generate", requires = "action")]
+    plan: Option<PathBuf>,
+    /// Wait until all moves are complete
+    #[arg(long, conflicts_with_all = ["generate", "verify", "cancel"], requires = "execute")]
+    wait: bool,
+    /// Limit what each broker sends to replicas outside the ISR, until --verify or --cancel finds no move in progress; on its
+    /// own, changes the limit for running moves
+    #[arg(long, value_name = "BYTES_PER_SECOND", conflicts_with_all = ["generate", "verify", "cancel"], value_parser = |text: &str| crate::settings::units::size::<u64, 1>(text).and_then(super::positive))]
+    throttle: Option<u64>,
+    #[command(flatten)]
+    remote: Remote,
+}
+
+impl Reassign {
+    pub(super) async fn run(self) -> Result<(), CliError> {
+        // Validate the plan before connecting.
+        let plan = self.plan.as_deref().map(Plan::read).transpose()?;
+        let client = self.remote.connect().await?;
+        match (plan, self.throttle) {
+            (Some(plan), _) if self.execute => self.execute(&client, &plan).await,
+            (Some(plan), _) if self.verify => self.verify(&client, &plan).await,
+            (Some(plan), _) => self.cancel(&client, &plan).await,
+            (None, Some(throttle)) => self.change_throttle(&client, throttle).await,
+            (None, None) => self.generate(&client).await,
+        }
+    }
+
+    async fn change_throttle(&self, client: &Client, throttle: u64) -> Result<(), CliError> {
+        client.throttle(throttle).await?;
+        match self.remote.json {
+            true => output::json(&json!({"throttle": throttle})),
+            false => line(&throttled(throttle)),
+        }
+    }
+
+    async fn generate(&self, client: &Client) -> Result<(), CliError> {
+        let look = cluster::look(client).await?;
+        let brokers = self.chosen_brokers(&look)?;
+        let (mut assignments, mut current) = (Vec::new(), Vec::new());
+        for topic in self.topics.iter().collect::<BTreeSet<_>>() {
+            let standings = of_topic(&look, topic)?;
+            let usual = standings
+                .iter()
+                .map(|standing| target(standing).len())
+                .max()
+                .unwrap_or(1);
+            let factor = self.replication_factor.map_or(usual, usize::from);
+            if factor > brokers.len() {
+                return Err(CliError::failed(format!(
+                    "{factor} replicas of '{topic}' need as many brokers, these are {}; name more with --brokers, or fewer \
+                     replicas with --replication-factor",
+                    brokers.len()
+                )));
+            }
+            for standing in standings {
+                let replicas = target(standing);
+                current.push(CurrentAssignment {
+                    replicas: replicas.clone(),
+                    factor,
+                });
+                assignments.push(Assignment {
+                    topic: topic.clone(),
+                    partition: standing.partition.index,
+                    replicas,
+                });
+            }
+        }
+        let mut copies = 0;
+        for (assignment, replicas) in assignments.iter_mut().zip(spread(&current, &brokers)) {
+            copies += replicas
+                .iter()
+                .filter(|node| !assignment.replicas.contains(node))
+                .count();
+            assignment.replicas = replicas;
+        }
+        eprintln!(
+            "{} partition(s); {copies} replica(s) would be copied",
+            assignments.len()
+        );
+        output::json(&Plan::new(assignments))
+    }
+
+    fn chosen_brokers(&self, look: &ClusterView) -> Result<Racks, CliError> {
+        let live = look.info.brokers.iter();
+        let mut racks: Racks = live.map(|broker| (broker.node.0, broker.rack.clone())).collect();
+        if let Some(missing) = self.brokers.iter().find(|node| !racks.contains_key(node)) {
+            return Err(CliError::failed(format!(
+                "broker {missing} is not in the cluster, or is offline; `ringfence cluster` lists the live ones"
+            )));
+        }
+        let holders = look
+            .info
+            .partitions
+            .iter()
+            .flat_map(|standing| &standing.replicas);
+        let down: BTreeSet<u32> = holders
+            .map(|node| node.0)
+            .filter(|node| !racks.contains_key(node))
+            .collect();
+        for node in down.iter().filter(|_| self.brokers.is_empty()) {
+            eprintln!(
+                "Broker {node} is down, so this plan moves its replicas away. If it is only restarting, generate the plan again later."
+            );
+        }
+        racks.retain(|node, _| self.brokers.is_empty() || self.brokers.contains(node));
+        Ok(racks)
+    }
+
+    async fn execute(&self, client: &Client, plan: &Plan) -> Result<(), CliError> {
+        let look = cluster::look(client).await?;
+        let before = before(&look, plan)?;
+        let there = |assignment: &&Assignment| progress(&look, assignment) == Progress::Complete;
+        let begun = plan.partitions.len() - plan.partitions.iter().filter(there).count();
+        if let Some(throttle) = self.throttle.filter(|_| begun > 0) {
+            // Set the throttle first, so that no copy starts without it.
+            client.throttle(throttle).await?;
+        }
+        if let Err((begun, error)) = begin(client, plan).await {
+            if begun == 0 && self.throttle.is_some() {
+                client.throttle(look.info.throttle).await?;
+            }
+            return Err(error);
+        }
+        if !self.remote.json {
+            self.report_started(&look, begun, &before)?;
+        }
+        if self.wait {
+            wait(client, plan).await?;
+            end_throttle(client, &cluster::look(client).await?).await?;
+        }
+        match (self.remote.json, self.wait) {
+            (true, _) => output::json(&json!({
+                "begun": begun,
+                "complete": self.wait,
+                "before": before,
+            })),
+            (false, true) => line("All moves are complete."),
+            (false, false) if begun == 0 => Ok(()),
+            (false, false) => line("`ringfence reassign --verify` with the same plan shows their progress."),
+        }
+    }
+
+    fn report_started(&self, look: &ClusterView, begun: usize, before: &Plan) -> Result<(), CliError> {
+        if begun == 0 {
+            return line("Nothing to move: every partition already matches the plan.");
+        }
+        let rollback = serde_json::to_string(before).unwrap_or_default();
+        line(&format!("{begun} move(s) started. Rollback plan:\n{rollback}"))?;
+        match self.throttle.unwrap_or(look.info.throttle) {
+            0 => Ok(()),
+            throttle => line(&throttled(throttle)),
+        }
+    }
+
+    async fn verify(&self, client: &Client, plan: &Plan) -> Result<(), CliError> {
+        let look = cluster::look(client).await?;
+        let found: Vec<(&Assignment, Progress)> = plan
+            .partitions
+            .iter()
+            .map(|assignment| (assignment, progress(&look, assignment)))
+            .collect();
+        let open = found
+            .iter()
+            .filter(|(_, progress)| *progress != Progress::Complete)
+            .count();
+        if self.remote.json {
+            let partitions = found
+                .iter()
+                .map(|(assignment, progress)| progress.object(assignment));
+            output::json(&json!({"complete": open == 0, "partitions": partitions.collect::<Vec<_>>()}))?;
+        } else {
+            let mut table = Table::new(&["TOPIC", "PARTITION", "TO", "STATE"]);
+            for (assignment, progress) in &found {
+                table.row(vec![
+                    assignment.topic.clone(),
+                    assignment.partition.to_string(),
+                    output::joined(&assignment.replicas),
+                    progress.to_string(),
+                ]);
+            }
+            table.print()?;
+        }
+        let moving = found
+            .iter()
+            .any(|(_, progress)| matches!(progress, Progress::Moving { .. }));
+        if !moving {
+            end_throttle(client, &look).await?;
+        }
+        match open {
+            0 => Ok(()),
+            open => Err(CliError::failed(format!(
+                "{open} of {} move(s) are not complete",
+                found.len()
+            ))),
+        }
+    }
+
+    async fn cancel(&self, client: &Client, plan: &Plan) -> Result<(), CliError> {
+        let look = cluster::look(client).await?;
+        let mut cancelled = 0;
+        for (topic, assignments) in plan.by_topic() {
+            let standings = of_topic(&look, topic)?;
+            let moves_now = |assignment: &&&Assignment| {
+                let standing = standings
+                    .iter()
+                    .find(|standing| standing.partition.index == assignment.partition);
+                standing.is_some_and(|standing| cluster::is_moving(standing))
+            };
+            let moves: Vec<Move> = assignments
+                .iter()
+                .filter(moves_now)
+                .map(|assignment| Move {
+                    partition: assignment.partition,
+                    replicas: Vec::new(),
+                })
+                .collect();
+            if !moves.is_empty() {
+                cancelled += moves.len();
+                client.reassign(topic, moves).await?;
+            }
+        }
+        end_throttle(client, &settled(client, plan).await?).await?;
+        let others = plan.partitions.len() - cancelled;
+        if self.remote.json {
+            return output::json(&json!({"taken_back": cancelled, "not_moving": others}));
+        }
+        line(&format!(
+            "{cancelled} move(s) cancelled; {others} partition(s) of the plan were not being moved"
+        ))
+    }
+}
+
+/// Starts the reassignments of a plan. On a refusal, returns how many had started, and the error.
+async fn begin(client: &Client, plan: &Plan) -> Result<(), (usize, CliError)> {
+    let mut begun = 0;
+    for (topic, assignments) in plan.by_topic() {
+        let moves = assignments.iter().map(|assignment| Move {
+            partition: assignment.partition,
+            replicas: assignment.replicas.iter().copied().map(NodeId).collect(),
+        });
+        if let Err(error) = client.reassign(topic, moves.collect()).await {
+            let message = match begun {
+                0 => format!("{topic}: {error}; nothing was moved"),
+                _ => format!(
+                    "{topic}: {error}; {begun} move(s) of other topics have started, --cancel reverts them"
+                ),
+            };
+            return Err((begun, CliError::failed(message)));
+        }
+        begun += assignments.len();
+    }
+    Ok(())
+}
+
+/// Waits until no partition of the plan is being reassigned, for at most [`KNOWN_AFTER`], and returns the cluster's
+/// state.
+async fn settled(client: &Client, plan: &Plan) -> Result<ClusterView, CliError> {
+    let begun = Instant::now();
+    loop {
+        let look = cluster::look(client).await?;
+        let moves = |assignment: &Assignment| match progress(&look, assignment) {
+            Progress::Moving { .. } => true,
+            Progress::Elsewhere { moving, .. } => moving,
+            Progress::Complete | Progress::Unknown => false,
+        };
+        if !plan.partitions.iter().any(moves) || begun.elapsed() > KNOWN_AFTER {
+            return Ok(look);
+        }
+        tokio::time::sleep(PAUSE / 5).await;
+    }
+}
+
+/// The message that describes a throttle.
+fn throttled(bytes_per_second: u64) -> String {
+    format!(
+        "Each broker sends at most {bytes_per_second} bytes per second to replicas outside the ISR, until \
+         --verify finds no move in progress."
+    )
+}
+
+/// Removes the throttle, unless another reassignment is in progress.
+async fn end_throttle(client: &Client, look: &ClusterView) -> Result<(), CliError> {
+    if look.info.throttle == 0 {
+        return Ok(());
+    }
+    if look.info.partitions.iter().any(cluster::is_moving) {
+        eprintln!("The throttle stays: other partitions are still moving.");
+        return Ok(());
+    }
+    client.throttle(0).await?;
+    eprintln!("The throttle was removed.");
+    Ok(())
+}
+
+/// The partitions of a topic, by number.
+fn of_topic<'a>(look: &'a ClusterView, name: &str) -> Result<Vec<&'a PartitionStatus>, CliError> {
+    let topic = look.info.topics.iter().find(|topic| topic.name == name);
+    let id = topic.map(|topic| topic.id).ok_or_else(|| {
+        CliError::failed(format!(
+            "topic '{name}' does not exist; `ringfence topics list` shows those that do"
+        ))
+    })?;
+    let all = look.info.partitions.iter();
+    let mut standings: Vec<_> = all.filter(|standing| standing.partition.topic == id).collect();
+    standings.sort_by_key(|standing| standing.partition.index);
+    Ok(standings)
+}
+
+/// A partition's replicas once any reassignment in progress completes.
+fn target(standing: &PartitionStatus) -> Vec<u32> {
+    let stays = standing
+        .replicas
+        .iter()
+        .filter(|node| !standing.removing.contains(node));
+    stays.map(|node| node.0).collect()
+}
+
+/// The rollback plan for `plan`.
+fn before(look: &ClusterView, plan: &Plan) -> Result<Plan, CliError> {
+    let mut assignments = Vec::new();
+    for (topic, wanted) in plan.by_topic() {
+        let standings = of_topic(look, topic)?;
+        for assignment in wanted {
+            let standing = standings
+                .iter()
+                .find(|standing| standing.partition.index == assignment.partition);
+            let standing = standing.ok_or_else(|| {
+                CliError::failed(format!(
+                    "topic '{topic}' has {} partitions, no partition {}; nothing was moved",
+                    standings.len(),
+                    assignment.partition
+                ))
+            })?;
+            // During a reassignment, use the replicas from before it.
+            let there = standing.replicas.iter();
+            let there = there.filter(|node| !standing.adding.contains(node));
+            assignments.push(Assignment {
+                replicas: there.map(|node| node.0).collect(),
+                ..assignment.clone()
+            });
+        }
+    }
+    Ok(Plan::new(assignments))
+}
+
+/// Waits until every reassignment is complete, with a progress bar on a terminal.
+async fn wait(client: &Client, plan: &Plan) -> Result<(), CliError> {
+    let bar = match std::io::stderr().is_terminal() {
+        true => ProgressBar::new(plan.partitions.len() as u64),
+        false => ProgressBar::hidden(),
+    };
+    if let Ok(style) = ProgressStyle::with_template("{bar:40} {pos} of {len} moves, {elapsed}, {msg}") {
+        bar.set_style(style);
+    }
+    let begun = Instant::now();
+    loop {
+        let look = cluster::look(client).await?;
+        let open = plan
+            .partitions
+            .iter()
+            .map(|assignment| (assignment, progress(&look, assignment)));
+        let open: Vec<_> = open
+            .filter(|(_, progress)| *progress != Progress::Complete)
+            .collect();
+        bar.set_position((plan.partitions.len() - open.len()) as u64);
+        let Some((assignment, first)) = open.first() else {
+            bar.finish_and_clear();
+            return Ok(());
+        };
+        bar.set_message(format!(
+            "{} partition {} {first}",
+            assignment.topic, assignment.partition
+        ));
+        let lost = open
+            .iter()
+            .find(|(_, progress)| !matches!(progress, Progress::Moving { .. }));
+        if let Some((assignment, progress)) = lost.filter(|_| begun.elapsed() > KNOWN_AFTER) {
+            bar.finish_and_clear();
+            return Err(CliError::failed(format!(
+                "{} partition {} {progress}: the move was cancelled or replaced",
+                assignment.topic, assignment.partition
+            )));
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}

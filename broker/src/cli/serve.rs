@@ -1,0 +1,206 @@
+//! `ringfence serve`: reads settings from file, environment and flags, then runs the node.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use tracing_subscriber::EnvFilter;
+
+use super::output::CliError;
+use super::read_plan;
+use crate::core::fault::Plan;
+use crate::server::runtime;
+use crate::settings::{Config, ConfigError, KEYS, Layer, MetadataChoice, Source};
+
+/// Run a broker until SIGTERM or SIGINT
+#[derive(Debug, Args)]
+#[command(after_long_help = long_help())]
+pub(super) struct Serve {
+    /// Data directory; created if missing
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<String>,
+    /// Directory of the journal, usually on a faster device; an existing journal is moved there [default: where it is]
+    #[arg(long, value_name = "DIR")]
+    journal_dir: Option<String>,
+    /// Id of this broker, unique in its cluster
+    #[arg(long, value_name = "N")]
+    node_id: Option<String>,
+    /// Cores that run a shard each: a count, or a list (0,2-5)
+    #[arg(long, value_name = "LIST|N")]
+    cores: Option<String>,
+    /// Address of the native listener
+    #[arg(long, value_name = "ADDR:PORT")]
+    native: Option<String>,
+    /// Address of the Kafka listener, or off
+    #[arg(long, value_name = "ADDR:PORT")]
+    kafka: Option<String>,
+    /// Address of admin HTTP: /metrics, /livez, /readyz
+    #[arg(long, value_name = "ADDR:PORT")]
+    admin: Option<String>,
+    /// Address of the controller listener, for other brokers
+    #[arg(long, value_name = "ADDR:PORT")]
+    control: Option<String>,
+    /// Native address given to clients and followers
+    #[arg(long, value_name = "HOST:PORT")]
+    advertised_native: Option<String>,
+    /// Address given to Kafka clients
+    #[arg(long, value_name = "HOST:PORT")]
+    advertised_kafka: Option<String>,
+    /// Controller address given to other brokers
+    #[arg(long, value_name = "HOST:PORT")]
+    advertised_control: Option<String>,
+    /// Bytes of journal per shard [default: 1 GiB, or half of --memory-bytes if that is less; less on a small disk]
+    #[arg(long, value_name = "BYTES")]
+    journal_bytes: Option<String>,
+    /// Bytes of memory per shard for records not yet in segments and for recent ones [default: 1 GiB, a quarter more in bursts; less on a small machine]
+    #[arg(long, value_name = "BYTES")]
+    memory_bytes: Option<String>,
+    /// Metadata store: embedded, or etcd://HOST:PORT for a cluster; more endpoints after commas, a key prefix after /
+    #[arg(long, value_name = "STORE")]
+    metadata: Option<String>,
+    /// Rebuild lost metadata in an empty etcd from the brokers' disks, or move a single node into a new cluster
+    #[arg(long)]
+    recover_metadata: bool,
+    /// Configuration file (TOML, or Kafka's server.properties)
+    #[arg(long, value_name = "FILE", env = "RINGFENCE_CONFIG")]
+    config: Option<PathBuf>,
+    /// Accept fault plans, which can destroy data: for tests only
+    #[arg(long)]
+    enable_fault_injection: bool,
+    /// Fault plan (TOML) to apply from startup
+    #[arg(long, value_name = "FILE")]
+    fault_plan: Option<PathBuf>,
+    /// Override a setting; may be repeated
+    #[arg(long = "set", value_name = "KEY=VALUE", value_parser = super::key_value)]
+    settings: Vec<(String, String)>,
+}
+
+/// Every setting of the file, with its variable of the environment.
+fn long_help() -> String {
+    let width = KEYS.iter().map(|key| key.name.len()).max().unwrap_or(0);
+    let lines: String = KEYS
+        .iter()
+        .map(|key| format!("  {:width$}  {}\n", key.name, key.doc))
+        .collect();
+    format!(
+        "Examples:\n  ringfence serve --data-dir ./data\n  \
+         ringfence serve --data-dir /var/lib/ringfence --cores 0,2-5 --native 0.0.0.0:9192 --advertised-native db1:9192\n  \
+         ringfence serve --config ringfence.toml --set log.retention.hours=24\n  \
+         ringfence serve --data-dir ./node2 --node-id 2 --metadata etcd://10.0.0.1:2379 --native 10.0.0.12:9192 --control 10.0.0.12:9193\n  \
+         ringfence serve --data-dir ./scratch --enable-fault-injection --fault-plan bad-day.toml\n\n\
+         Settings of the file and of --set; in the environment log.dirs is RINGFENCE_LOG_DIRS. Flags win over the\n\
+         environment, the environment over the file:\n{lines}\n\
+         RINGFENCE_LOG sets the log filter, for instance debug or ringfence_engine=trace."
+    )
+}
+
+impl Serve {
+    pub(super) fn run(self) -> Result<(), CliError> {
+        start_log();
+        let (faults, recovers) = (self.faults()?, self.recover_metadata);
+        let config = self.settings().map_err(|error| match error {
+            ConfigError::BadValue {
+                from: Source::Flag, ..
+            }
+            | ConfigError::UnknownKey {
+                from: Source::Flag, ..
+            }
+            | ConfigError::Missing { .. } => CliError::Usage(error.to_string()),
+            _ => CliError::failed(error.to_string()),
+        })?;
+        if recovers && matches!(config.metadata, MetadataChoice::Embedded) {
+            let message =
+                "--recover-metadata needs the etcd to recover into; add --metadata etcd://HOST:PORT";
+            return Err(CliError::Usage(message.to_owned()));
+        }
+        runtime::serve_with(&config, faults, recovers).map_err(|error| CliError::Broke {
+            status: error.exit_status(),
+            message: error.to_string(),
+        })
+    }
+
+    /// The startup fault plan; `None` if fault injection is off. Only a flag enables it, so that a file or variable
+    /// left over from a test cannot.
+    fn faults(&self) -> Result<Option<Plan>, CliError> {
+        match (self.enable_fault_injection, &self.fault_plan) {
+            (true, Some(path)) => read_plan(path).map(Some),
+            (true, None) => Ok(Some(Plan::default())),
+            (false, None) => Ok(None),
+            (false, Some(_)) => Err(CliError::Usage(
+                "a fault plan requires --enable-fault-injection; add that flag on a broker whose data may \
+                 be damaged, or omit --fault-plan"
+                    .to_owned(),
+            )),
+        }
+    }
+
+    fn settings(self) -> Result<Config, ConfigError> {
+        let mut layers = file_and_environment(self.config.as_deref())?;
+        layers.push(self.flags());
+        Config::from_layers(&layers)
+    }
+
+    fn flags(self) -> Layer {
+        let native = self.native.map(|address| format!("NATIVE://{address}"));
+        let kafka = self.kafka.map(|address| format!("KAFKA://{address}"));
+        let admin = self.admin.map(|address| format!("ADMIN://{address}"));
+        let control = self.control.map(|address| format!("CONTROLLER://{address}"));
+        let listeners = joined([native, kafka, admin, control]);
+        let native = self
+            .advertised_native
+            .map(|address| format!("NATIVE://{address}"));
+        let control = self
+            .advertised_control
+            .map(|address| format!("CONTROLLER://{address}"));
+        let kafka = self.advertised_kafka.map(|address| format!("KAFKA://{address}"));
+        let advertised = joined([native, kafka, control]);
+        let pairs = [
+            ("log.dirs", self.data_dir),
+            ("log.journal.dir", self.journal_dir),
+            ("node.id", self.node_id),
+            ("shard.cores", self.cores),
+            ("listeners", listeners),
+            ("advertised.listeners", advertised),
+            ("metadata.store", self.metadata),
+            ("log.journal.bytes", self.journal_bytes),
+            ("log.memory.bytes", self.memory_bytes),
+        ];
+        let named = pairs
+            .into_iter()
+            .filter_map(|(key, value)| Some((key.to_owned(), value?)));
+        Layer::flags(self.settings.into_iter().chain(named).collect())
+    }
+}
+
+/// Addresses as one setting; `None` when there are none.
+fn joined<const N: usize>(addresses: [Option<String>; N]) -> Option<String> {
+    let named: Vec<String> = addresses.into_iter().flatten().collect();
+    (!named.is_empty()).then(|| named.join(","))
+}
+
+pub(super) fn file_and_environment(file: Option<&Path>) -> Result<Vec<Layer>, ConfigError> {
+    let mut layers = Vec::new();
+    if let Some(path) = file {
+        layers.push(read_file(path)?);
+    }
+    layers.push(Layer::from_os_env(std::env::vars_os())?);
+    Ok(layers)
+}
+
+fn read_file(path: &Path) -> Result<Layer, ConfigError> {
+    let bytes = std::fs::read(path).map_err(|error| ConfigError::Unreadable {
+        path: path.display().to_string(),
+        reason: error.to_string(),
+    })?;
+    Layer::from_file(path, bytes).inspect(|layer| crate::server::secrets::check_configuration(path, layer))
+}
+
+/// Log lines on standard error; set by RINGFENCE_LOG.
+fn start_log() {
+    let filter = EnvFilter::try_from_env("RINGFENCE_LOG").unwrap_or_else(|_| EnvFilter::new("info"));
+    // Fails only when a log is set up already, by a test.
+    let _ = tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_writer(std::io::stderr)
+        .with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()))
+        .try_init();
+}

@@ -1,0 +1,453 @@
+//! `ringfence topics`: create, list, describe, alter, add-partitions, delete.
+
+use std::collections::BTreeMap;
+
+use clap::{Args, Subcommand};
+use ringfence_engine::types::TopicId;
+use serde_json::{Value, json};
+
+use super::cluster::{self, state};
+use super::damage::{self, Named};
+use super::output::{CliError, Table, joined, line, or_dash};
+use super::{Remote, deletions, key_value, output};
+use crate::client::{Client, ClientError, ClusterView, NewTopic};
+use crate::protocol::error::WireError;
+use crate::protocol::native::{
+    Inspected, Inspection, NodeId, PartitionInfo, PartitionStatus, TopicDescription, TopicListed,
+};
+
+/// Create, list, describe, change and delete topics
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  ringfence topics create events --partitions 8 --config retention.ms=3600000
+  ringfence topics alter events --config segment.bytes=1073741824 --delete-config retention.ms
+  ringfence topics add-partitions events --partitions 16
+  ringfence topics describe events --json
+
+Offline brokers delete their replicas when they return. Until then `list` and `describe` show the deletion; the name is free at once.")]
+pub(super) struct Topics {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    Create(Create),
+    List(List),
+    Describe(Describe),
+    Alter(Alter),
+    AddPartitions(AddPartitions),
+    Delete(Delete),
+}
+
+/// Brokers of one partition.
+#[derive(Debug, Clone)]
+struct Replicas(Vec<u32>);
+
+fn replicas(text: &str) -> Result<Replicas, String> {
+    let node = |node: &str| node.parse().map_err(|_| format!("'{node}' is not a broker id"));
+    text.split(':').map(node).collect::<Result<_, _>>().map(Replicas)
+}
+
+/// Create a topic
+#[derive(Debug, Args)]
+struct Create {
+    /// Its name: 1 to 249 of the characters a-z A-Z 0-9 . _ -
+    name: String,
+    /// Number of partitions [default: the broker's num.partitions]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    partitions: Option<u32>,
+    /// Replicas of each partition [default: the broker's default.replication.factor; else three, or as many as there are brokers]
+    #[arg(long, value_name = "R", value_parser = clap::value_parser!(u16).range(1..))]
+    replication_factor: Option<u16>,
+    /// Brokers of each partition, preferred leader first: 1:2,2:3 makes two partitions of two replicas [default: the cluster
+    /// spreads them]
+    #[arg(long, value_name = "A:B,C:D", value_delimiter = ',', value_parser = replicas, conflicts_with_all = ["partitions", "replication_factor"])]
+    replica_assignment: Vec<Replicas>,
+    /// A setting that differs from the default, for instance retention.ms=3600000
+    #[arg(long, value_name = "KEY=VALUE", value_parser = key_value)]
+    config: Vec<(String, String)>,
+    /// Succeed when the topic exists already, whatever its settings
+    #[arg(long)]
+    if_not_exists: bool,
+    #[command(flatten)]
+    remote: Remote,
+}
+
+/// List all topics
+#[derive(Debug, Args)]
+struct List {
+    #[command(flatten)]
+    remote: Remote,
+}
+
+/// Show settings and partitions of a topic, or of all
+#[derive(Debug, Args)]
+struct Describe {
+    /// The topic, by name or id [default: all]
+    #[arg(value_name = "NAME|ID")]
+    name: Option<String>,
+    #[command(flatten)]
+    remote: Remote,
+}
+
+/// Change settings of a topic
+#[derive(Debug, Args)]
+struct Alter {
+    /// The topic
+    name: String,
+    /// A new value
+    #[arg(long, value_name = "KEY=VALUE", value_parser = key_value, required_unless_present = "delete_config")]
+    config: Vec<(String, String)>,
+    /// A setting to reset to its default
+    #[arg(long, value_name = "KEY")]
+    delete_config: Vec<String>,
+    #[command(flatten)]
+    remote: Remote,
+}
+
+/// Raise the number of partitions; keys may move to other partitions
+#[derive(Debug, Args)]
+struct AddPartitions {
+    /// The topic
+    name: String,
+    /// The new total
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    partitions: u32,
+    #[command(flatten)]
+    remote: Remote,
+}
+
+/// Delete a topic and its records
+#[derive(Debug, Args)]
+struct Delete {
+    /// The topic
+    name: String,
+    /// Succeed when there is no such topic
+    #[arg(long)]
+    if_exists: bool,
+    #[command(flatten)]
+    remote: Remote,
+}
+
+impl Topics {
+    pub(super) async fn run(self) -> Result<(), CliError> {
+        match self.action {
+            Action::Create(create) => create.run().await,
+            Action::List(list) => list.run().await,
+            Action::Describe(describe) => describe.run().await,
+            Action::Alter(alter) => alter.run().await,
+            Action::AddPartitions(add) => add.run().await,
+            Action::Delete(delete) => delete.run().await,
+        }
+    }
+}
+
+/// Prints what was done: a sentence, or an object.
+fn done(remote: &Remote, sentence: &str, object: &Value) -> Result<(), CliError> {
+    if remote.json {
+        output::json(object)
+    } else {
+        line(sentence)
+    }
+}
+
+impl Create {
+    async fn run(self) -> Result<(), CliError> {
+        let client = self.remote.connect().await?;
+        let name = self.name;
+        let created = client
+            .create_topic(NewTopic {
+                name: name.clone(),
+                partitions: self.partitions.unwrap_or(0),
+                replication_factor: self.replication_factor.unwrap_or(0),
+                assignment: self
+                    .replica_assignment
+                    .into_iter()
+                    .map(|chosen| chosen.0)
+                    .collect(),
+                settings: self.config,
+            })
+            .await;
+        match created {
+            Ok(id) => {
+                let object = json!({"name": name, "id": id.to_string(), "created": true});
+                done(&self.remote, &format!("created topic {name} ({id})"), &object)
+            }
+            Err(error) if self.if_not_exists && error.wire() == Some(WireError::TopicAlreadyExists) => {
+                let object = json!({"name": name, "created": false});
+                done(&self.remote, &format!("topic {name} exists"), &object)
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+impl List {
+    async fn run(self) -> Result<(), CliError> {
+        let client = self.remote.connect().await?;
+        let (topics, deletions) = (client.list_topics().await?, deletions::all(&client).await);
+        if self.remote.json {
+            let topic = |topic: &TopicListed| {
+                json!({
+                    "name": topic.name,
+                    "id": topic.id.to_string(),
+                    "partitions": topic.partitions,
+                    "replication_factor": topic.replication_factor,
+                    "deleting": null,
+                })
+            };
+            let all = topics.iter().map(topic);
+            return output::json(
+                &all.chain(deletions.iter().map(deletions::object))
+                    .collect::<Vec<_>>(),
+            );
+        }
+        let mut table = Table::new(&["TOPIC", "PARTITIONS", "REPLICAS", "ID"]);
+        for topic in topics {
+            table.row(vec![
+                topic.name,
+                topic.partitions.to_string(),
+                topic.replication_factor.to_string(),
+                topic.id.to_string(),
+            ]);
+        }
+        match table.is_empty() {
+            true => line("no topics; `ringfence topics create NAME` creates one")?,
+            false => table.print()?,
+        }
+        output::print(&deletions::table(&deletions))
+    }
+}
+
+impl Describe {
+    async fn run(self) -> Result<(), CliError> {
+        let client = self.remote.connect().await?;
+        let mut deletions = deletions::all(&client).await;
+        let topics = match &self.name {
+            Some(wanted) => {
+                let found = describe_one(&client, wanted).await?;
+                deletions.retain(|deletion| deletion.name == *wanted || deletion.id.to_string() == *wanted);
+                if found.is_none() && deletions.is_empty() {
+                    return Err(ClientError::UnknownTopic(wanted.clone()).into());
+                }
+                found.into_iter().collect()
+            }
+            None => describe_all(&client).await?,
+        };
+        // A topic description lacks offline brokers and reassignments.
+        let look = cluster::look_if_allowed(&client).await?;
+        let mut described = Vec::with_capacity(topics.len());
+        for topic in topics {
+            let count = topic.partitions.len() as u32;
+            let partitions: Vec<Named> = damage::partitions(&topic.name, topic.id, count).collect();
+            let (found, standings) = match &look {
+                Some(look) => (
+                    damage::inspect(&client, Inspection::Tell, 0, &partitions).await?,
+                    standings(look, &topic),
+                ),
+                None => Default::default(),
+            };
+            described.push(Described {
+                topic,
+                found,
+                standings,
+            });
+        }
+        if self.remote.json {
+            let mut objects: Vec<Value> = described.iter().map(topic_object).collect();
+            // A named topic yields one object, even if earlier topics of that name are being deleted.
+            if self.name.is_some() && !objects.is_empty() {
+                return output::json(&objects[0]);
+            }
+            objects.extend(deletions.iter().map(deletions::object));
+            return match (self.name, objects.as_slice()) {
+                (Some(_), [object]) => output::json(object),
+                _ => output::json(&objects),
+            };
+        }
+        described.iter().try_for_each(print_topic)?;
+        output::print(&deletions::table(&deletions))
+    }
+}
+
+/// A topic by its name, or else by its id.
+async fn describe_one(client: &Client, wanted: &str) -> Result<Option<TopicDescription>, CliError> {
+    match client.describe_topic(wanted).await {
+        Err(error) if error.wire() == Some(WireError::UnknownTopicOrPartition) => {}
+        described => return Ok(Some(described?)),
+    }
+    let Some(id) = TopicId::parse(wanted) else {
+        return Ok(None);
+    };
+    let topics = client.list_topics().await?;
+    match topics.iter().find(|topic| topic.id == id) {
+        Some(topic) => Ok(Some(client.describe_topic(&topic.name).await?)),
+        None => Ok(None),
+    }
+}
+
+/// The data shown for one topic.
+struct Described {
+    topic: TopicDescription,
+    found: Vec<(Named, Inspected)>,
+    /// The state of its partitions, by index.
+    standings: BTreeMap<u32, PartitionStatus>,
+}
+
+fn standings(look: &ClusterView, topic: &TopicDescription) -> BTreeMap<u32, PartitionStatus> {
+    let all = look.info.partitions.iter();
+    let own = all.filter(|standing| standing.partition.topic == topic.id);
+    own.map(|standing| (standing.partition.index, standing.clone()))
+        .collect()
+}
+
+async fn describe_all(client: &Client) -> Result<Vec<TopicDescription>, CliError> {
+    let mut topics = Vec::new();
+    for topic in client.list_topics().await? {
+        match client.describe_topic(&topic.name).await {
+            Ok(description) => topics.push(description),
+            // Deleted between the two requests.
+            Err(ClientError::UnknownTopic(_)) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(topics)
+}
+
+fn topic_object(described: &Described) -> Value {
+    let Described {
+        topic,
+        found,
+        standings,
+    } = described;
+    let settings: serde_json::Map<String, Value> = topic
+        .settings
+        .iter()
+        .map(|setting| {
+            let value = json!({"value": setting.value, "default": !setting.own});
+            (setting.key.clone(), value)
+        })
+        .collect();
+    json!({
+        "name": topic.name,
+        "id": topic.id.to_string(),
+        "replication_factor": topic.replication_factor,
+        "settings": settings,
+        "deleting": null,
+        "partitions": topic
+            .partitions
+            .iter()
+            .map(|partition| partition_object(partition, standings.get(&partition.index)))
+            .collect::<Vec<_>>(),
+        "damage": damage::objects(found),
+    })
+}
+
+fn partition_object(partition: &PartitionInfo, standing: Option<&PartitionStatus>) -> Value {
+    let nodes = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect::<Vec<_>>();
+    json!({
+        "partition": partition.index,
+        "error": partition.error.map(WireError::name),
+        "leader": partition.leader.map(|node| node.0),
+        "leader_epoch": partition.leader_epoch.0,
+        "partition_epoch": partition.partition_epoch,
+        "shard": partition.shard.0,
+        "replicas": nodes(&partition.replicas),
+        "isr": nodes(&partition.isr),
+        "unclean": standing.map(|standing| standing.unclean),
+        "adding": standing.map(|standing| nodes(&standing.adding)),
+        "removing": standing.map(|standing| nodes(&standing.removing)),
+    })
+}
+
+fn print_topic(described: &Described) -> Result<(), CliError> {
+    let Described {
+        topic,
+        found,
+        standings,
+    } = described;
+    line(&format!(
+        "topic {}  id {}  partitions {}  replication factor {}",
+        topic.name,
+        topic.id,
+        topic.partitions.len(),
+        topic.replication_factor
+    ))?;
+    let mut settings = Table::new(&["SETTING", "VALUE", "FROM"]);
+    for setting in &topic.settings {
+        let from = if setting.own { "topic" } else { "default" };
+        settings.row(vec![setting.key.clone(), setting.value.clone(), from.to_owned()]);
+    }
+    settings.print()?;
+    let mut partitions = Table::new(&[
+        "PARTITION",
+        "LEADER",
+        "EPOCH",
+        "SHARD",
+        "REPLICAS",
+        "ISR",
+        "STATE",
+    ]);
+    for partition in &topic.partitions {
+        partitions.row(vec![
+            partition.index.to_string(),
+            or_dash(partition.leader),
+            partition.leader_epoch.to_string(),
+            partition.shard.to_string(),
+            joined(&partition.replicas),
+            joined(&partition.isr),
+            match standings.get(&partition.index) {
+                Some(standing) => state(standing).to_string(),
+                None => partition.error.map_or("ok", WireError::name).to_owned(),
+            },
+        ]);
+    }
+    partitions.print()?;
+    output::print(&damage::text(found))?;
+    line("")
+}
+
+impl Alter {
+    async fn run(self) -> Result<(), CliError> {
+        let client = self.remote.connect().await?;
+        client
+            .alter_topic(&self.name, self.config, self.delete_config)
+            .await?;
+        let object = json!({"name": self.name, "altered": true});
+        done(&self.remote, &format!("altered topic {}", self.name), &object)
+    }
+}
+
+impl AddPartitions {
+    async fn run(self) -> Result<(), CliError> {
+        let client = self.remote.connect().await?;
+        client.add_partitions(&self.name, self.partitions).await?;
+        let object = json!({"name": self.name, "partitions": self.partitions});
+        let sentence = format!("topic {} has {} partitions now", self.name, self.partitions);
+        done(&self.remote, &sentence, &object)
+    }
+}
+
+impl Delete {
+    async fn run(self) -> Result<(), CliError> {
+        let client = self.remote.connect().await?;
+        let name = &self.name;
+        match client.delete_topic(name).await {
+            Ok(()) => {
+                let object = json!({"name": name, "deleted": true});
+                done(&self.remote, &format!("deleted topic {name}"), &object)
+            }
+            Err(error) if error.wire() == Some(WireError::UnknownTopicOrPartition) => {
+                if !self.if_exists {
+                    return Err(CliError::failed(format!(
+                        "topic '{name}' does not exist; `ringfence topics list` shows those that do"
+                    )));
+                }
+                let object = json!({"name": name, "deleted": false});
+                done(&self.remote, &format!("there is no topic {name}"), &object)
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! `ringfence users`: SASL users. Passwords are hashed here and never sent.
+
+use std::io::IsTerminal;
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+use zeroize::Zeroizing;
+
+use super::Remote;
+use super::groups::printable;
+use super::output::{self, CliError, Table};
+use crate::core::security::sasl::Mechanism;
+use crate::core::security::scram::{self, Hash, ITERATIONS};
+use crate::protocol::kafka::extended::Api;
+use crate::protocol::kafka::security::{
+    AlterUsersRequest, AlterUsersResponse, CredentialDeletion, CredentialUpsertion, DescribeUsersRequest,
+    DescribeUsersResponse, DescribedUser,
+};
+use crate::protocol::kafka::wire::Blob;
+
+const NOT_FOUND: i16 = 91;
+
+/// Create, list and delete SASL users
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  ringfence users set alice < password.txt
+  ringfence users list --command-config admin.properties")]
+pub(super) struct Users {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Create a user or change its password, which is read from stdin
+    #[command(
+        visible_alias = "create",
+        after_help = "Example:\n  ringfence users set alice < password.txt"
+    )]
+    Set(Named),
+    /// List the users and their mechanisms
+    #[command(after_help = "Example:\n  ringfence users list --json")]
+    List(Remote),
+    /// Delete a user; its ACLs and open connections stay
+    #[command(after_help = "Example:\n  ringfence users delete alice")]
+    Delete(Named),
+}
+
+#[derive(Debug, Args)]
+struct Named {
+    /// The user name, without "User:"
+    name: String,
+    #[command(flatten)]
+    remote: Remote,
+}
+
+impl Users {
+    pub(super) async fn run(self) -> Result<(), CliError> {
+        match self.action {
+            Action::List(remote) => list(&remote).await,
+            Action::Set(user) => {
+                let password = read_password()?;
+                user.alter("set", |hash| AlterUsersRequest {
+                    deletions: Vec::new(),
+                    upsertions: vec![credential(&user.name, hash, &password)],
+                })
+                .await
+            }
+            Action::Delete(user) => {
+                user.alter("deleted", |hash| AlterUsersRequest {
+                    deletions: vec![CredentialDeletion {
+                        name: user.name.clone(),
+                        mechanism: hash as i8,
+                    }],
+                    upsertions: Vec::new(),
+                })
+                .await
+            }
+        }
+    }
+}
+
+impl Named {
+    /// A request changes one mechanism of a user.
+    async fn alter(
+        &self,
+        outcome: &str,
+        request: impl Fn(Hash) -> AlterUsersRequest,
+    ) -> Result<(), CliError> {
+        // PLAIN and HTTP Basic check the credential that was set last, and SHA-256 is the cheaper one.
+        let requests = [Hash::Sha512, Hash::Sha256].map(request);
+        let responses: Vec<AlterUsersResponse> = self
+            .remote
+            .call_each(Api::AlterUserScramCredentials.header(0), &requests)
+            .await?;
+        let results: Vec<_> = responses
+            .iter()
+            .flat_map(|response| &response.users)
+            .filter(|user| user.error != NOT_FOUND)
+            .collect();
+        results
+            .iter()
+            .try_for_each(|user| CliError::check(user.error, user.message.as_ref()))?;
+        match (results.is_empty(), self.remote.json) {
+            (true, _) => Err(CliError::failed(format!(
+                "user '{}' does not exist; `ringfence users list` shows those that do",
+                self.name
+            ))),
+            (_, true) => output::json(&json!({ "user": self.name, "result": outcome })),
+            (_, false) => output::line(&format!("user {} {outcome}", self.name)),
+        }
+    }
+}
+
+fn read_password() -> Result<Zeroizing<String>, CliError> {
+    let read = match std::io::stdin().is_terminal() {
+        true => rpassword::prompt_password("Password: "),
+        false => std::io::stdin()
+            .lines()
+            .next()
+            .transpose()
+            .map(Option::unwrap_or_default),
+    };
+    let password =
+        Zeroizing::new(read.map_err(|error| CliError::failed(format!("cannot read the password: {error}")))?);
+    match password.is_empty() {
+        true => Err(CliError::failed(
+            "the password is empty; type it, or pass it as the first line of stdin",
+        )),
+        false => Ok(password),
+    }
+}
+
+fn credential(name: &str, hash: Hash, password: &str) -> CredentialUpsertion {
+    let (salt, iterations) = (scram::random(), *ITERATIONS.start());
+    CredentialUpsertion {
+        name: name.to_owned(),
+        mechanism: hash as i8,
+        iterations: iterations.cast_signed(),
+        salt: Blob(salt.into()),
+        salted_password: Blob(hash.salted(password, &salt, iterations).to_vec()),
+    }
+}
+
+fn mechanisms(user: &DescribedUser) -> Vec<&'static str> {
+    user.credentials
+        .iter()
+        .filter_map(|credential| Hash::from_code(credential.mechanism))
+        .map(|hash| Mechanism::Scram(hash).name())
+        .collect()
+}
+
+async fn list(remote: &Remote) -> Result<(), CliError> {
+    let response: DescribeUsersResponse = remote
+        .call(
+            Api::DescribeUserScramCredentials.header(0),
+            DescribeUsersRequest { users: None },
+        )
+        .await?;
+    CliError::check(response.error, response.message.as_ref())?;
+    if remote.json {
+        return output::json(
+            &response
+                .users
+                .iter()
+                .map(|user| json!({ "user": user.name, "mechanisms": mechanisms(user) }))
+                .collect::<Vec<_>>(),
+        );
+    }
+    let mut table = Table::new(&["USER", "MECHANISMS"]);
+    response
+        .users
+        .iter()
+        .for_each(|user| table.row(vec![printable(&user.name), mechanisms(user).join(",")]));
+    table.print()
+}

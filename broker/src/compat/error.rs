@@ -1,0 +1,3 @@
+//! The released items of `error`.
+
+pub use crate::protocol::error::WireError;

@@ -1,0 +1,3 @@
+//! The released items of `executor`.
+
+pub use crate::client::executor::run;

@@ -1,0 +1,3 @@
+//! The released items of `features`.
+
+pub use crate::core::features::incarnation_id;

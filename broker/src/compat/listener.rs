@@ -1,0 +1,3 @@
+//! The released items of `listener`.
+
+pub use crate::core::listener::{Incoming, Left, Listener, Protocol, Seq};

@@ -1,0 +1,44 @@
+//! The released items of `metadata`.
+
+pub use crate::core::metadata::{
+    Commit, ControllerEpoch, MetadataError, MetadataStore, Transaction, Version, Versioned,
+};
+
+pub mod catalog {
+    pub use crate::core::metadata::catalog::{
+        Boot, Catalog, NewTopic, PRODUCER_BLOCK, Start, Topic, TopicError, TopicLimits, boot, cluster_id,
+    };
+}
+
+pub mod copy {
+    pub use crate::core::metadata::copy::MetadataCopy;
+}
+
+pub mod embedded {
+    pub use crate::server::store::embedded::Embedded;
+}
+
+pub mod etcd {
+    pub use crate::server::store::etcd::{
+        Campaign, Controller, Etcd, Leadership, MAX_BYTES, MAX_OPERATIONS, Renewal, Snapshot,
+    };
+    pub use crate::settings::etcd::{EtcdAddressError, EtcdConfig, EtcdTls, EtcdUser};
+}
+
+pub mod memory {
+    pub use crate::core::metadata::memory::Memory;
+}
+
+pub mod producer_ids {
+    pub use crate::core::metadata::producer_ids::ProducerIds;
+}
+
+pub mod records {
+    pub use crate::core::metadata::records::{
+        BOOT, BROKERS, BootRecord, BrokerRecord, CHUNK, CLUSTER, CONTROLLER, CONTROLLER_EPOCH, ClusterRecord,
+        ControllerEpochRecord, FOLLOWED, FollowedRecord, LAST_WRITE, PARTITIONS, PRODUCER_IDS,
+        PartitionChunk, PartitionRecord, ProducerIdRecord, RESTORED, RestoredRecord, THROTTLE, TOMBSTONES,
+        TOPICS, ThrottleRecord, Tombstone, TopicRecord, broker_key, decode, encode, fetch, partitions_key,
+        partitions_prefix, tombstone_key, topic_id, topic_key,
+    };
+}

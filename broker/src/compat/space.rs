@@ -1,0 +1,3 @@
+//! The released items of `space`.
+
+pub use crate::core::space::DiskSpace;

@@ -1,0 +1,932 @@
+//! The admin service: topic administration, metadata updates for the shards, producer ids, reports and readiness.
+//!
+//! It is sans-IO: it takes shard events and emits control commands. A change is durable in the metadata before a shard
+//! learns of it, and its response waits until every shard has made its part durable.
+
+use std::cell::RefCell;
+use std::collections::{BTreeSet, HashMap};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use ringfence_engine::error::{CommandError, FenceReason};
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId, TopicId};
+
+use crate::core::event::{ControlCommand, ShardEvent};
+use crate::core::frontend::native::{broker_info, partition_infos};
+use crate::core::metadata::assignment::of_new;
+use crate::core::metadata::catalog::{Catalog, NewTopic, Topic, TopicError};
+use crate::core::metadata::copy::MetadataCopy;
+use crate::core::metadata::producer_ids::ProducerIds;
+use crate::core::metadata::records::{FollowedRecord, PartitionRecord};
+use crate::core::metadata::view::Records;
+use crate::core::metadata::{ControllerEpoch, MetadataError, MetadataStore};
+use crate::core::replica::failed::FailedReplicas;
+use crate::core::shard::NodeInfo;
+use crate::protocol::error::WireError;
+use crate::protocol::native::{
+    AlterTopic, ClusterInfo, CreateTopic, DeleteTopic, FailedReplica, MetricValue, NodeId, PartitionInfo,
+    PartitionStatus, PartitionsDropped, Refusal, Request, Response, SessionResponse, ShardStatus,
+    TopicCreated, TopicDeletion, TopicDescription, TopicListed, TopicName, TopicSetting,
+};
+use crate::server::http::UNRECONCILED;
+use crate::settings::TopicConfig;
+use crate::settings::describe::Describer;
+use crate::settings::goal::{Factors, warn_of_shortfall};
+
+/// Identifies an admin request that waits for its response at a shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct RequestOrigin {
+    pub(crate) shard: ShardId,
+    pub(crate) call: u64,
+}
+
+/// What to do when every shard has completed a command.
+#[derive(Debug)]
+enum Job {
+    /// Startup: the stored topics are served.
+    Start,
+    /// The shards have applied a metadata update from the controller.
+    Records,
+    /// Respond to a request.
+    Answer {
+        origin: RequestOrigin,
+        response: Box<Response<BufSlice>>,
+    },
+    /// Remove a deleted topic's tombstone, then respond to the request, if any.
+    Drop {
+        topic: TopicId,
+        origin: Option<RequestOrigin>,
+    },
+    /// Report these deleted replicas to the controller.
+    Clear(PartitionsDropped),
+    /// Assemble the cluster report.
+    Report {
+        origin: RequestOrigin,
+        shards: Vec<ShardStatus>,
+        partitions: Vec<PartitionStatus>,
+    },
+}
+
+#[derive(Debug)]
+struct PendingJob {
+    /// Shards that have not completed the command.
+    left: usize,
+    failed: Vec<(PartitionId, CommandError)>,
+    job: Job,
+}
+
+/// The admin service's state.
+#[derive(Debug)]
+pub(crate) struct AdminService<S> {
+    /// The local metadata. It has the topics on a single node; in a cluster, only this broker's own records.
+    catalog: Catalog<S>,
+    /// The metadata from the controller; `None` on a single node.
+    records: Option<Records>,
+    joined: bool,
+    /// The controller with which this broker has a session.
+    controller: Option<NodeId>,
+    /// The stored controller epoch and store revision that this data directory last followed.
+    followed: FollowedRecord,
+    /// Shared with the session, which sends it.
+    copy: Rc<RefCell<MetadataCopy>>,
+    /// Metrics that name why the cluster cannot fail over.
+    blockers: Vec<String>,
+    /// Deleted replicas that the controller must be told of.
+    dropped: Vec<PartitionsDropped>,
+    suspects: FailedReplicas,
+    /// All local replicas are verified, and that is stored.
+    is_verified: bool,
+    /// Chosen when the first block is needed.
+    producer_ids: Option<ProducerIds>,
+    /// Topic creations whose response waits until the local shards serve the topic.
+    created: Vec<(RequestOrigin, TopicCreated)>,
+    node: NodeInfo,
+    epoch: LeaderEpoch,
+    default_partitions: u32,
+    open: HashMap<u64, PendingJob>,
+    next_token: u64,
+    fenced: BTreeSet<ShardId>,
+    serving: bool,
+}
+
+/// Control commands for the shards, in order.
+pub(crate) type Commands = Vec<(ShardId, ControlCommand)>;
+
+impl<S: MetadataStore> AdminService<S> {
+    pub(crate) fn new(
+        catalog: Catalog<S>,
+        node: NodeInfo,
+        epoch: LeaderEpoch,
+        default_partitions: u32,
+    ) -> AdminService<S> {
+        AdminService {
+            catalog,
+            records: None,
+            joined: false,
+            controller: None,
+            followed: FollowedRecord::default(),
+            copy: Rc::default(),
+            blockers: Vec::new(),
+            dropped: Vec::new(),
+            suspects: FailedReplicas::default(),
+            is_verified: false,
+            producer_ids: None,
+            created: Vec::new(),
+            node,
+            epoch,
+            default_partitions,
+            open: HashMap::new(),
+            next_token: 0,
+            fenced: BTreeSet::new(),
+            serving: false,
+        }
+    }
+
+    /// The node's own metadata store.
+    pub(crate) fn store_mut(&mut self) -> &mut S {
+        self.catalog.store_mut()
+    }
+
+    fn shards(&self) -> impl Iterator<Item = ShardId> + use<S> {
+        (0..self.node.shards).map(ShardId)
+    }
+
+    /// Opens a job that every shard takes part in.
+    fn open(&mut self, job: Job) -> u64 {
+        self.next_token += 1;
+        let open = PendingJob {
+            left: usize::from(self.node.shards),
+            failed: Vec::new(),
+            job,
+        };
+        self.open.insert(self.next_token, open);
+        self.next_token
+    }
+
+    /// Emits the startup commands: serve every topic, and finish every pending deletion.
+    ///
+    /// # Errors
+    /// When the metadata cannot be read.
+    pub(crate) fn start(&mut self, commands: &mut Commands) -> Result<(), MetadataError> {
+        let topics = self.catalog.topics()?;
+        let tombstones = self.catalog.tombstones()?;
+        tracing::info!(
+            topics = topics.len(),
+            deletions = tombstones.len(),
+            "metadata read"
+        );
+        self.send_topics(Job::Start, topics, commands);
+        for (topic, tombstone) in tombstones {
+            self.send_drop(
+                Job::Drop { topic, origin: None },
+                topic,
+                (0..tombstone.partitions).collect(),
+                commands,
+            );
+        }
+        Ok(())
+    }
+
+    fn send_topics(&mut self, job: Job, topics: Vec<Arc<Topic>>, commands: &mut Commands) {
+        let token = self.open(job);
+        let epoch = self.epoch;
+        commands.extend(self.shards().map(|shard| {
+            let topics = topics.clone();
+            (shard, ControlCommand::Topics { token, epoch, topics })
+        }));
+    }
+
+    fn send_drop(&mut self, job: Job, topic: TopicId, partitions: Vec<u32>, commands: &mut Commands) {
+        let forget = !matches!(&job, Job::Clear(dropped) if !dropped.partitions.is_empty());
+        let token = self.open(job);
+        commands.extend(self.shards().map(|shard| {
+            let order = ControlCommand::Drop {
+                token,
+                topic,
+                partitions: partitions.clone(),
+                forget,
+            };
+            (shard, order)
+        }));
+    }
+
+    /// The controller epoch and store revision that this data directory last followed.
+    pub(crate) fn followed(&self) -> FollowedRecord {
+        self.followed
+    }
+
+    pub(crate) fn copy(&self) -> Rc<RefCell<MetadataCopy>> {
+        Rc::clone(&self.copy)
+    }
+
+    pub(crate) fn set_blockers(&mut self, metrics: Vec<String>) {
+        self.blockers = metrics;
+    }
+
+    /// Switches to cluster mode.
+    ///
+    /// # Errors
+    /// When its metadata cannot be read.
+    pub(crate) fn join(&mut self) -> Result<(), MetadataError> {
+        self.followed = self.catalog.followed()?;
+        self.copy.replace(MetadataCopy::load(self.catalog.store_mut())?);
+        self.records = Some(Records::after(ControllerEpoch(self.followed.epoch)));
+        Ok(())
+    }
+
+    /// Whether the cluster has verified every replica here since the start.
+    pub(crate) fn is_verified(&self) -> bool {
+        self.is_verified
+    }
+
+    /// Records that every shard has stopped.
+    pub(crate) fn shut_down(&mut self) {
+        if self.records.is_some()
+            && let Err(error) = self.catalog.record_clean_shutdown()
+        {
+            tracing::warn!(%error, "cannot record the clean shutdown; the next start treats it as a crash");
+        }
+    }
+
+    /// Applies a metadata update from the controller and passes it to the shards.
+    ///
+    /// # Errors
+    /// When the controller epoch or the replicas' verification cannot be stored. The node must then stop: its
+    /// heartbeats would get it elected leader of partitions that it never learns of.
+    pub(crate) fn on_records(
+        &mut self,
+        controller: NodeId,
+        mut response: SessionResponse,
+        commands: &mut Commands,
+    ) -> Result<(), MetadataError> {
+        let asked = std::mem::take(&mut response.asked);
+        self.apply_records(controller, response, commands)?;
+        // After the records: a shard reports only on partitions that it knows.
+        if !asked.is_empty() {
+            commands.extend(
+                self.shards()
+                    .map(|shard| (shard, ControlCommand::Ends(asked.clone()))),
+            );
+        }
+        Ok(())
+    }
+
+    fn apply_records(
+        &mut self,
+        controller: NodeId,
+        response: SessionResponse,
+        commands: &mut Commands,
+    ) -> Result<(), MetadataError> {
+        let Some(records) = &mut self.records else {
+            return Ok(());
+        };
+        // The epoch is durable before the broker obeys it, so that the broker can reveal a restore that loses this
+        // controller's term.
+        if response.controller_epoch > records.epoch() {
+            let (epoch, seen) = (response.controller_epoch.0, response.store);
+            self.followed = FollowedRecord { epoch, seen };
+            self.catalog.follow(self.followed)?;
+        }
+        let Some(update) = records.take(response, self.catalog.defaults()) else {
+            return Ok(());
+        };
+        // A broker whose disk is full must still hand over its partitions.
+        if let Err(error) = self
+            .copy
+            .borrow_mut()
+            .save(self.catalog.store_mut(), records, &update)
+        {
+            tracing::warn!(%error, "cannot update the local copy of the cluster's metadata; retrying with the next change");
+        }
+        if !self.is_verified && records.vouch_for(self.node.node.0) {
+            self.catalog.settle()?;
+            self.is_verified = true;
+        }
+        let brokers = records.brokers().to_vec();
+        let topics = update.topics.len();
+        tracing::debug!(
+            topics,
+            gone = update.gone.len(),
+            "metadata update from the controller"
+        );
+        commands.extend(self.shards().map(|shard| {
+            (
+                shard,
+                ControlCommand::Brokers {
+                    brokers: brokers.clone(),
+                    controller,
+                },
+            )
+        }));
+        self.controller = Some(controller);
+        if let Some(granted) = update.throttle {
+            commands.extend(
+                self.shards()
+                    .map(|shard| (shard, ControlCommand::Throttle(granted))),
+            );
+        }
+        let me = self.node.node.0;
+        let resyncs = self.suspects.begin_anew(me, &update.topics);
+        for PartitionsDropped { topic, partitions } in &resyncs {
+            tracing::warn!(%topic, ?partitions, "resyncing failed replicas from their leaders");
+        }
+        let moved = update.moved_away(me).into_iter().chain(resyncs);
+        // Deletions go first: a replica that is resynced must not report its old offset in the new epoch.
+        for dropped in moved {
+            let (topic, partitions) = (dropped.topic, dropped.partitions.clone());
+            self.send_drop(Job::Clear(dropped), topic, partitions, commands);
+        }
+        self.send_records(update.topics, commands);
+        for topic in update.forgotten {
+            tracing::warn!(%topic, "topic is no longer in the cluster metadata; keeping its files");
+            let partitions = Vec::new();
+            self.send_drop(
+                Job::Clear(PartitionsDropped { topic, partitions }),
+                topic,
+                Vec::new(),
+                commands,
+            );
+        }
+        for gone in update.gone {
+            let (topic, partitions) = (gone.id, Vec::new());
+            let all = (0..gone.partitions).collect();
+            self.send_drop(
+                Job::Clear(PartitionsDropped { topic, partitions }),
+                topic,
+                all,
+                commands,
+            );
+        }
+        Ok(())
+    }
+
+    /// The failed replicas to report to the controller.
+    pub(crate) fn suspects(&self) -> Vec<FailedReplica> {
+        self.suspects.told()
+    }
+
+    /// Notes that the session with the controller has ended.
+    pub(crate) fn on_session_ended(&mut self) {
+        self.controller = None;
+    }
+
+    fn send_records(&mut self, topics: Vec<Arc<Topic>>, commands: &mut Commands) {
+        let token = self.open(Job::Records);
+        // The epochs are in the records.
+        let epoch = LeaderEpoch(0);
+        commands.extend(self.shards().map(|shard| {
+            let topics = topics.clone();
+            (shard, ControlCommand::Topics { token, epoch, topics })
+        }));
+    }
+
+    /// The replicas deleted since the last call.
+    pub(crate) fn take_dropped(&mut self) -> Vec<PartitionsDropped> {
+        std::mem::take(&mut self.dropped)
+    }
+
+    /// Handles replicas whose files have been deleted.
+    fn on_cleared(&mut self, dropped: PartitionsDropped, commands: &mut Commands) {
+        // A partition may have been assigned again during the deletion, so the shards get the topic again.
+        let topic = self
+            .records
+            .as_ref()
+            .and_then(|records| records.topic(dropped.topic));
+        if let Some(topic) = topic.cloned() {
+            self.send_records(vec![topic], commands);
+        }
+        self.suspects.dropped(&dropped);
+        self.dropped.push(dropped);
+    }
+
+    /// A partition's leader epoch in the latest metadata; 0 if it is unknown.
+    fn epoch_of(&self, at: PartitionId) -> u32 {
+        let topic = self.records.as_ref().and_then(|records| records.topic(at.topic));
+        let record = topic.and_then(|topic| topic.partitions.get(at.index as usize));
+        record.map_or(0, |record| record.leader_epoch)
+    }
+
+    /// Relays the controller's response. A client uses a new topic at once, so that response waits until the topic is
+    /// served here.
+    pub(crate) fn on_controller_response(
+        &mut self,
+        origin: RequestOrigin,
+        response: Response<BufSlice>,
+        commands: &mut Commands,
+    ) {
+        match response {
+            Response::CreateTopic(created) if created.id != TopicId::default() => {
+                self.created.push((origin, created));
+                self.respond_to_creations(commands);
+            }
+            response => respond(origin, response, commands),
+        }
+    }
+
+    fn respond_to_creations(&mut self, commands: &mut Commands) {
+        let busy = self.open.values().any(|open| matches!(open.job, Job::Records));
+        let Some(records) = self.records.as_ref().filter(|_| !busy) else {
+            return;
+        };
+        self.created.retain(|(origin, created)| {
+            let served = records.topic(created.id).is_some();
+            if served {
+                respond(*origin, Response::CreateTopic(created.clone()), commands);
+            }
+            !served
+        });
+    }
+
+    /// Whether the shards have applied the first metadata from the controller.
+    pub(crate) fn has_joined(&self) -> bool {
+        self.joined
+    }
+
+    /// All topics: the controller's, or the node's own.
+    fn topics(&self) -> Result<Vec<Arc<Topic>>, TopicError> {
+        match &self.records {
+            Some(records) => Ok(records.topics().cloned().collect()),
+            None => Ok(self.catalog.topics()?),
+        }
+    }
+
+    fn topic(&self, name: &str) -> Result<Arc<Topic>, TopicError> {
+        match &self.records {
+            Some(records) => {
+                let found = records.topics().find(|topic| topic.name == name);
+                found.cloned().ok_or_else(|| TopicError::Unknown(name.to_owned()))
+            }
+            None => self.catalog.topic(name),
+        }
+    }
+
+    fn shards_of(&self, leader: Option<u32>) -> u16 {
+        let leader = self.records.as_ref().and_then(|records| records.broker(leader));
+        leader.map_or(self.node.shards, |broker| broker.shards)
+    }
+
+    /// Whether the shards have opened all topics stored at startup.
+    pub(crate) fn is_serving(&self) -> bool {
+        self.serving
+    }
+
+    /// Whether this node has handed over all that it can for a controlled shutdown.
+    pub(crate) fn is_handover_complete(&self) -> bool {
+        let records = self.records.as_ref();
+        records.is_none_or(|records| records.may_go(self.node.node.0))
+    }
+
+    /// Shards that take no writes until the process restarts.
+    pub(crate) fn fenced(&self) -> impl Iterator<Item = ShardId> {
+        self.fenced.iter().copied()
+    }
+
+    /// Why the node should not get traffic, if so.
+    pub(crate) fn unhealthy(&self) -> Option<String> {
+        let first = self.fenced.first()?;
+        Some(format!(
+            "shard {first} is fenced: it refuses writes until the process restarts"
+        ))
+    }
+
+    /// Handles a shard event. `fresh_id` is a random id for anything that it creates.
+    pub(crate) fn on_shard_event(
+        &mut self,
+        shard: ShardId,
+        news: ShardEvent,
+        fresh_id: [u8; 16],
+        now_ms: i64,
+        commands: &mut Commands,
+    ) {
+        match news {
+            ShardEvent::Admin { call, request } => {
+                self.on_request(
+                    RequestOrigin { shard, call },
+                    *request,
+                    TopicId(fresh_id),
+                    now_ms,
+                    commands,
+                );
+            }
+            ShardEvent::Ordered { token, failed } => self.on_command_done(token, failed, commands),
+            ShardEvent::ProducerIdsWanted => commands.push((shard, self.producer_block(fresh_id))),
+            // A single node has no replication.
+            ShardEvent::Dial { .. } | ShardEvent::AlterIsr { .. } | ShardEvent::Ends(_) => {
+                tracing::error!(?news, "unexpected cluster event on a single node");
+            }
+            ShardEvent::Report {
+                token,
+                shard,
+                partitions,
+            } => self.on_report(token, shard, partitions, commands),
+            ShardEvent::Fenced(reason) => self.on_fenced(shard, reason),
+            ShardEvent::Suspect(partitions) => {
+                for at in partitions {
+                    self.suspects.found(at, self.epoch_of(at));
+                }
+            }
+            ShardEvent::Sound(partition) => self.suspects.sound(partition),
+        }
+    }
+
+    fn on_fenced(&mut self, shard: ShardId, reason: FenceReason) {
+        tracing::error!(shard = shard.0, %reason, "not ready: a shard is fenced");
+        self.fenced.insert(shard);
+    }
+
+    fn producer_block(&mut self, random: [u8; 16]) -> ControlCommand {
+        let random = u128::from_be_bytes(random) as u64;
+        let ids = *self.producer_ids.get_or_insert(ProducerIds::new(random));
+        match self.catalog.producer_block() {
+            Ok(counter) => ControlCommand::ProducerIds(ids.block(counter.start)),
+            Err(error) => {
+                tracing::error!(%error, "cannot allocate producer ids");
+                ControlCommand::NoProducerIds
+            }
+        }
+    }
+
+    fn on_request(
+        &mut self,
+        origin: RequestOrigin,
+        request: Request<BufSlice>,
+        fresh_id: TopicId,
+        now_ms: i64,
+        commands: &mut Commands,
+    ) {
+        let result = match request {
+            Request::CreateTopic(request) => self.create(origin, &request, fresh_id, now_ms, commands),
+            Request::DeleteTopic(request) => self.delete(origin, &request, now_ms, commands),
+            Request::AlterTopic(request) => self.alter(origin, &request, commands),
+            Request::AddPartitions(request) => {
+                let topic = self.catalog.add_partitions(&request);
+                topic.map(|topic| {
+                    // With `validate_only` the topic is unchanged, so the command has no effect.
+                    let response = Box::new(Response::AddPartitions);
+                    self.send_topics(Job::Answer { origin, response }, vec![topic], commands);
+                })
+            }
+            Request::ListTopics => self.list().map(|response| respond(origin, response, commands)),
+            Request::ListDeletions => self
+                .deletions()
+                .map(|response| respond(origin, response, commands)),
+            Request::DescribeTopic(request) => self
+                .describe(&request.name)
+                .map(|response| respond(origin, response, commands)),
+            Request::ClusterInfo => {
+                self.request_report(origin, commands);
+                Ok(())
+            }
+            other => {
+                let refusal = Refusal::because(
+                    WireError::InvalidRequest,
+                    format!("{} is not served by the control thread", other.api().name()),
+                );
+                respond(origin, Response::Refused(refusal), commands);
+                Ok(())
+            }
+        };
+        if let Err(error) = result {
+            tracing::info!(%error, "admin request refused");
+            respond(origin, refused(&error), commands);
+        }
+    }
+
+    fn create(
+        &mut self,
+        origin: RequestOrigin,
+        request: &CreateTopic,
+        id: TopicId,
+        now_ms: i64,
+        commands: &mut Commands,
+    ) -> Result<(), TopicError> {
+        let settings = request
+            .settings
+            .iter()
+            .map(|s| (s.key.as_str(), s.value.as_str()));
+        let counted = (
+            match request.partitions {
+                0 => self.default_partitions,
+                count => count,
+            },
+            request.replication_factor.max(1),
+        );
+        let (partitions, replication_factor) = of_new(request, &[self.node.node.0])?.unwrap_or(counted);
+        let mut config = TopicConfig::new(settings)?;
+        config.goal = Factors::new(&self.node.settings).shortfall(request, replication_factor);
+        let new = NewTopic {
+            name: &request.name,
+            id,
+            partitions,
+            replication_factor,
+            config,
+        };
+        let topic = self.catalog.create(new, now_ms, request.validate_only)?;
+        let created = TopicCreated {
+            id: if request.validate_only {
+                TopicId::default()
+            } else {
+                id
+            },
+            partitions,
+            replication_factor,
+        };
+        if request.validate_only {
+            respond(origin, Response::CreateTopic(created), commands);
+            return Ok(());
+        }
+        tracing::info!(topic = %topic.name, %id, partitions = topic.partitions.len(), "topic created");
+        warn_of_shortfall(&topic.name, replication_factor, topic.config.goal);
+        let response = Box::new(Response::CreateTopic(created));
+        self.send_topics(Job::Answer { origin, response }, vec![topic], commands);
+        Ok(())
+    }
+
+    fn delete(
+        &mut self,
+        origin: RequestOrigin,
+        request: &DeleteTopic,
+        now_ms: i64,
+        commands: &mut Commands,
+    ) -> Result<(), TopicError> {
+        let wanted = Some(request.id).filter(|id| *id != TopicId::default());
+        let topic = self.catalog.delete(&request.name, wanted, now_ms)?;
+        tracing::info!(topic = %topic.name, id = %topic.id, "topic deleted");
+        let job = Job::Drop {
+            topic: topic.id,
+            origin: Some(origin),
+        };
+        self.send_drop(
+            job,
+            topic.id,
+            (0..topic.partitions.len() as u32).collect(),
+            commands,
+        );
+        Ok(())
+    }
+
+    fn alter(
+        &mut self,
+        origin: RequestOrigin,
+        request: &AlterTopic,
+        commands: &mut Commands,
+    ) -> Result<(), TopicError> {
+        let set = request.set.iter().map(|s| (s.key.as_str(), s.value.as_str()));
+        let unset = request.unset.iter().map(String::as_str);
+        let topic = self.catalog.alter(&request.name, set, unset)?;
+        let response = Box::new(Response::AlterTopic);
+        self.send_topics(Job::Answer { origin, response }, vec![topic], commands);
+        Ok(())
+    }
+
+    fn list(&self) -> Result<Response<BufSlice>, TopicError> {
+        let topics = self.topics()?;
+        let listed = |topic: &Arc<Topic>| TopicListed {
+            name: topic.name.clone(),
+            id: topic.id,
+            partitions: topic.partitions.len() as u32,
+            replication_factor: topic.replication_factor(),
+        };
+        Ok(Response::ListTopics(topics.iter().map(listed).collect()))
+    }
+
+    /// Deletions that have files left. The next start retries them.
+    fn deletions(&self) -> Result<Response<BufSlice>, TopicError> {
+        let tombstones = self.catalog.tombstones()?.into_iter();
+        let left = tombstones.map(|(id, tombstone)| TopicDeletion {
+            name: tombstone.name,
+            id,
+            partitions: tombstone.partitions,
+            deleted_ms: tombstone.deleted_ms,
+            deleting: vec![self.node.node],
+            away: Vec::new(),
+        });
+        Ok(Response::ListDeletions(left.collect()))
+    }
+
+    fn describe(&self, name: &str) -> Result<Response<BufSlice>, TopicError> {
+        let topic = self.topic(name)?;
+        let own: BTreeSet<&str> = topic.config.overrides().map(|(key, _)| key).collect();
+        let settings = Describer::new(&self.node.settings).values(&topic.config, &topic.settings);
+        Ok(Response::DescribeTopic(TopicDescription {
+            name: topic.name.clone(),
+            id: topic.id,
+            replication_factor: topic.replication_factor(),
+            settings: settings
+                .into_iter()
+                .map(|(key, value)| TopicSetting {
+                    key: key.to_owned(),
+                    value,
+                    own: own.contains(key),
+                })
+                .collect(),
+            partitions: partition_infos(&topic, |leader| self.shards_of(leader)),
+        }))
+    }
+
+    fn request_report(&mut self, origin: RequestOrigin, commands: &mut Commands) {
+        let token = self.open(Job::Report {
+            origin,
+            shards: Vec::new(),
+            partitions: Vec::new(),
+        });
+        commands.extend(
+            self.shards()
+                .map(|shard| (shard, ControlCommand::Report { token })),
+        );
+    }
+
+    fn on_report(
+        &mut self,
+        token: u64,
+        standing: ShardStatus,
+        standings: Vec<PartitionStatus>,
+        commands: &mut Commands,
+    ) {
+        let Some(open) = self.open.get_mut(&token) else {
+            return;
+        };
+        if let Job::Report {
+            shards, partitions, ..
+        } = &mut open.job
+        {
+            shards.push(standing);
+            partitions.extend(standings);
+        }
+        self.on_shard_done(token, commands);
+    }
+
+    fn on_command_done(
+        &mut self,
+        token: u64,
+        failed: Vec<(PartitionId, CommandError)>,
+        commands: &mut Commands,
+    ) {
+        if let Some(open) = self.open.get_mut(&token) {
+            open.failed.extend(failed);
+            self.on_shard_done(token, commands);
+        }
+    }
+
+    /// Counts one shard's completion. The last one closes the job.
+    fn on_shard_done(&mut self, token: u64, commands: &mut Commands) {
+        let Some(open) = self.open.get_mut(&token) else {
+            return;
+        };
+        open.left -= 1;
+        if open.left > 0 {
+            return;
+        }
+        let Some(open) = self.open.remove(&token) else {
+            return;
+        };
+        for (partition, error) in &open.failed {
+            tracing::error!(%partition, %error, "a control command failed for a partition");
+        }
+        self.close(open, commands);
+    }
+
+    fn close(&mut self, open: PendingJob, commands: &mut Commands) {
+        match open.job {
+            Job::Start => self.serving = true,
+            Job::Records => {
+                self.joined = true;
+                self.respond_to_creations(commands);
+            }
+            Job::Answer { origin, response } => respond(origin, *response, commands),
+            Job::Clear(dropped) if open.failed.is_empty() => self.on_cleared(dropped, commands),
+            // The deletion stays in the controller's records, and is sent again when this node restarts.
+            Job::Clear(dropped) => tracing::error!(topic = %dropped.topic, "files could not be deleted"),
+            Job::Drop { topic, origin } => {
+                if open.failed.is_empty() {
+                    // If this fails, the next start repeats the deletion, which is harmless.
+                    if let Err(error) = self.catalog.deletion_finished(topic) {
+                        tracing::error!(%topic, %error, "cannot remove the tombstone of a completed deletion");
+                    }
+                }
+                let response = match open.failed.is_empty() {
+                    true => Response::DeleteTopic,
+                    false => Response::Refused(Refusal::because(
+                        WireError::StorageError,
+                        "the name is free; some partitions' files stay until the broker restarts",
+                    )),
+                };
+                if let Some(origin) = origin {
+                    respond(origin, response, commands);
+                }
+            }
+            Job::Report {
+                origin,
+                shards,
+                partitions,
+            } => {
+                let response = self.cluster_info(shards, partitions);
+                respond(origin, response, commands);
+            }
+        }
+    }
+
+    /// Partitions without a local replica, as the controller's metadata describes them.
+    fn elsewhere(&self, here: &[PartitionStatus]) -> Vec<PartitionStatus> {
+        let here: BTreeSet<PartitionId> = here.iter().map(|standing| standing.partition).collect();
+        let topics = self.records.iter().flat_map(|records| records.topics());
+        let all = topics.flat_map(|topic| {
+            partition_infos(topic, |leader| self.shards_of(leader))
+                .into_iter()
+                .zip(&topic.partitions)
+                .map(|(info, record)| (topic.id, info, record))
+        });
+        let nodes = |ids: &[u32]| ids.iter().map(|id| NodeId(*id)).collect();
+        let standing = |(topic, info, record): (TopicId, PartitionInfo, &PartitionRecord)| PartitionStatus {
+            partition: PartitionId {
+                topic,
+                index: info.index,
+            },
+            leader: info.leader,
+            leader_epoch: info.leader_epoch,
+            partition_epoch: info.partition_epoch,
+            shard: info.shard,
+            replicas: info.replicas,
+            isr: info.isr,
+            eligible: nodes(&record.eligible),
+            unclean: record.unclean,
+            adding: nodes(&record.adding),
+            removing: nodes(&record.removing),
+            log_start: None,
+            high_watermark: None,
+            durable_end: None,
+            log_end: None,
+            bytes: 0,
+            fenced: String::new(),
+        };
+        all.map(standing)
+            .filter(|standing| !here.contains(&standing.partition))
+            .collect()
+    }
+
+    fn cluster_info(
+        &self,
+        mut shards: Vec<ShardStatus>,
+        mut partitions: Vec<PartitionStatus>,
+    ) -> Response<BufSlice> {
+        partitions.extend(self.elsewhere(&partitions));
+        shards.sort_unstable_by_key(|standing| standing.shard);
+        partitions.sort_unstable_by_key(|standing| standing.partition);
+        let topics = match self.topics() {
+            Ok(topics) => topics,
+            Err(error) => return refused(&error),
+        };
+        if let Some(records) = &self.records {
+            partitions.retain(|standing| records.topic(standing.partition.topic).is_some());
+            let unreconciled = (UNRECONCILED.to_owned(), u64::from(records.unreconciled()));
+            let problems = self
+                .blockers
+                .iter()
+                .map(|name| (name.clone(), 1))
+                .chain([unreconciled]);
+            let figures = problems
+                .filter(|(_, value)| *value > 0)
+                .map(|(name, value)| MetricValue { name, value });
+            if let Some(first) = shards.first_mut() {
+                first.figures.extend(figures);
+            }
+        }
+        Response::ClusterInfo(ClusterInfo {
+            cluster: self.node.cluster,
+            controller: match self.records {
+                Some(_) => self.controller,
+                None => Some(self.node.node),
+            },
+            brokers: match &self.records {
+                Some(records) => records.brokers().to_vec(),
+                None => vec![broker_info(&self.node)],
+            },
+            topics: topics
+                .iter()
+                .map(|topic| TopicName {
+                    id: topic.id,
+                    name: topic.name.clone(),
+                })
+                .collect(),
+            partitions,
+            shards,
+            throttle: self.records.as_ref().map_or(0, Records::throttle),
+        })
+    }
+}
+
+fn respond(origin: RequestOrigin, response: Response<BufSlice>, commands: &mut Commands) {
+    let order = ControlCommand::Answer {
+        call: origin.call,
+        response: Box::new(response),
+    };
+    commands.push((origin.shard, order));
+}
+
+fn refused(error: &TopicError) -> Response<BufSlice> {
+    Response::Refused(error.refusal())
+}
+
+#[cfg(test)]
+mod tests;

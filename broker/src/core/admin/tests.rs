@@ -1,0 +1,296 @@
+//! Admin requests on a real metadata file, with shards that only acknowledge commands.
+
+use super::*;
+use crate::core::metadata::ControllerEpoch;
+use crate::core::metadata::catalog::{Start, TopicLimits, boot};
+use crate::protocol::native::{ClusterId, DescribeTopic, PartitionState, Setting, TopicState};
+use crate::server::store::embedded::Embedded;
+use crate::settings::TopicSettings;
+
+const ID: [u8; 16] = [4; 16];
+
+struct Bench {
+    service: AdminService<Embedded>,
+    _dir: tempfile::TempDir,
+}
+
+fn bench() -> Bench {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = Embedded::open(&dir.path().join("metadata.redb")).unwrap();
+    let epoch = boot(&mut store, Start::default()).unwrap().epoch;
+    let node = NodeInfo {
+        cluster: ClusterId([1; 16]),
+        node: NodeId(1),
+        generation: 1,
+        host: "h".into(),
+        port: 1,
+        shards: 2,
+        ..NodeInfo::default()
+    };
+    let catalog = Catalog::new(store, 1, epoch, TopicSettings::default(), TopicLimits::default());
+    Bench {
+        service: AdminService::new(catalog, node, epoch, 3),
+        _dir: dir,
+    }
+}
+
+impl Bench {
+    fn news(&mut self, shard: u16, news: ShardEvent) -> Commands {
+        let mut commands = Commands::new();
+        self.service
+            .on_shard_event(ShardId(shard), news, ID, 7, &mut commands);
+        commands
+    }
+
+    fn ask(&mut self, request: Request<BufSlice>) -> Commands {
+        let request = Box::new(request);
+        self.news(1, ShardEvent::Admin { call: 9, request })
+    }
+
+    /// Completes a command on both shards, and returns the commands that follow.
+    fn done(&mut self, commands: &Commands) -> Commands {
+        let token = match &commands[0].1 {
+            ControlCommand::Topics { token, .. } | ControlCommand::Drop { token, .. } => *token,
+            other => panic!("{other:?}"),
+        };
+        assert_eq!(commands.len(), 2, "one order for each shard");
+        let failed = Vec::new();
+        assert!(
+            self.news(0, ShardEvent::Ordered { token, failed }).is_empty(),
+            "a shard is missing"
+        );
+        let failed = Vec::new();
+        self.news(1, ShardEvent::Ordered { token, failed })
+    }
+
+    fn create(&mut self) -> Commands {
+        self.ask(Request::CreateTopic(CreateTopic {
+            name: "a".into(),
+            partitions: 0,
+            replication_factor: 0,
+            assignment: Vec::new(),
+            settings: vec![Setting {
+                key: "retention.ms".into(),
+                value: "5".into(),
+            }],
+            validate_only: false,
+        }))
+    }
+}
+
+/// The response among the commands, which must be for the request's call.
+fn answered(commands: Commands) -> Response<BufSlice> {
+    let mut answers = commands.into_iter().filter_map(|(shard, order)| match order {
+        ControlCommand::Answer { call, response } => {
+            assert_eq!((shard, call), (ShardId(1), 9));
+            Some(*response)
+        }
+        _ => None,
+    });
+    let answer = answers.next().expect("an answer");
+    assert!(answers.next().is_none());
+    answer
+}
+
+fn refusal(response: Response<BufSlice>) -> WireError {
+    match response {
+        Response::Refused(refusal) => refusal.error.unwrap(),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_topic_is_answered_when_every_shard_serves_it() {
+    let mut bench = bench();
+    let commands = bench.create();
+    let answer = answered(bench.done(&commands));
+    assert!(
+        matches!(
+            answer,
+            Response::CreateTopic(TopicCreated { id: TopicId(ID), .. })
+        ),
+        "{answer:?}"
+    );
+    let name = "a".to_owned();
+    match answered(bench.ask(Request::DescribeTopic(DescribeTopic { name }))) {
+        Response::DescribeTopic(topic) => {
+            assert_eq!(topic.partitions.len(), 3);
+            let own: Vec<_> = topic.settings.iter().filter(|setting| setting.own).collect();
+            assert_eq!((own.len(), own[0].value.as_str()), (1, "5"));
+        }
+        other => panic!("{other:?}"),
+    }
+    assert_eq!(refusal(answered(bench.create())), WireError::TopicAlreadyExists);
+}
+
+#[test]
+fn a_deletion_is_answered_and_forgotten_when_every_shard_dropped_it() {
+    let mut bench = bench();
+    let commands = bench.create();
+    bench.done(&commands);
+    let delete = || {
+        Request::DeleteTopic(DeleteTopic {
+            name: "a".into(),
+            id: TopicId::default(),
+        })
+    };
+    let commands = bench.ask(delete());
+    assert!(
+        matches!(&commands[0].1, ControlCommand::Drop { partitions, forget: true, .. } if partitions.len() == 3)
+    );
+    assert_eq!(bench.service.catalog.tombstones().unwrap().len(), 1);
+    assert!(matches!(answered(bench.done(&commands)), Response::DeleteTopic));
+    assert_eq!(bench.service.catalog.tombstones().unwrap(), []);
+    assert_eq!(
+        refusal(answered(bench.ask(delete()))),
+        WireError::UnknownTopicOrPartition
+    );
+}
+
+#[test]
+fn a_drop_that_failed_keeps_its_tombstone_for_the_next_start() {
+    let mut bench = bench();
+    let commands = bench.create();
+    bench.done(&commands);
+    let name = "a".to_owned();
+    let id = TopicId::default();
+    bench.ask(Request::DeleteTopic(DeleteTopic { name, id }));
+    let partition = PartitionId {
+        topic: TopicId(ID),
+        index: 0,
+    };
+    let error = CommandError::Fenced(FenceReason::JournalFailed);
+    let token = bench.service.next_token;
+    let failed = vec![(partition, error)];
+    assert!(bench.news(0, ShardEvent::Ordered { token, failed }).is_empty());
+    let failed = Vec::new();
+    let answer = answered(bench.news(1, ShardEvent::Ordered { token, failed }));
+    assert_eq!(refusal(answer), WireError::StorageError);
+    let mut commands = Commands::new();
+    bench.service.start(&mut commands).unwrap();
+    let drops = commands
+        .iter()
+        .filter(|(_, order)| matches!(order, ControlCommand::Drop { .. }));
+    assert_eq!(drops.count(), 2);
+}
+
+#[test]
+fn the_start_is_over_when_every_shard_took_its_topics() {
+    let mut bench = bench();
+    let mut commands = Commands::new();
+    bench.service.start(&mut commands).unwrap();
+    assert!(!bench.service.is_serving());
+    assert!(bench.done(&commands).is_empty());
+    assert!(bench.service.is_serving());
+    assert_eq!(bench.service.unhealthy(), None);
+    bench.news(1, ShardEvent::Fenced(FenceReason::JournalFailed));
+    assert!(bench.service.unhealthy().unwrap().contains("shard 1"));
+}
+
+#[test]
+fn producer_ids_are_never_given_twice() {
+    let mut bench = bench();
+    let mut blocks = (0..2).map(
+        |shard| match bench.news(shard, ShardEvent::ProducerIdsWanted).remove(0) {
+            (to, ControlCommand::ProducerIds(ids)) => {
+                assert_eq!(to, ShardId(shard));
+                ids
+            }
+            other => panic!("{other:?}"),
+        },
+    );
+    let (first, second) = (blocks.next().unwrap(), blocks.next().unwrap());
+    assert!(first.end <= second.start);
+}
+
+#[test]
+fn a_member_serves_what_its_controller_says_before_it_answers() {
+    let mut bench = bench();
+    bench.service.join().unwrap();
+    let id = TopicId([5; 16]);
+    let made = Response::CreateTopic(TopicCreated {
+        id,
+        partitions: 1,
+        replication_factor: 1,
+    });
+    let origin = RequestOrigin {
+        shard: ShardId(1),
+        call: 9,
+    };
+    let mut commands = Commands::new();
+    bench.service.on_controller_response(origin, made, &mut commands);
+    assert!(commands.is_empty(), "nobody serves it yet");
+    let partition = PartitionState {
+        index: 0,
+        leader: Some(NodeId(1)),
+        leader_epoch: LeaderEpoch(4),
+        partition_epoch: 2,
+        replicas: vec![NodeId(1), NodeId(2)],
+        isr: vec![NodeId(1)],
+        eligible: Vec::new(),
+        unclean: false,
+        adding: Vec::new(),
+        removing: Vec::new(),
+        dropping: Vec::new(),
+    };
+    let answer = SessionResponse {
+        store: 88,
+        controller_epoch: ControllerEpoch(1),
+        revision: 3,
+        anew: true,
+        complete: true,
+        brokers: vec![broker_info(&bench.service.node)],
+        throttle: 7,
+        topics: vec![TopicState {
+            id,
+            name: "theirs".into(),
+            settings: Vec::new(),
+            count: 1,
+            partitions: vec![partition],
+        }],
+        gone: Vec::new(),
+        asked: Vec::new(),
+    };
+    bench
+        .service
+        .on_records(NodeId(1), answer, &mut commands)
+        .unwrap();
+    let topics: Commands = commands.drain(4..).collect();
+    assert!(
+        matches!(commands[2].1, ControlCommand::Throttle(7)),
+        "{commands:?}"
+    );
+    assert!(matches!(commands[0].1, ControlCommand::Brokers { .. }) && !bench.service.has_joined());
+    let answer = answered(bench.done(&topics));
+    assert!(matches!(answer, Response::CreateTopic(_)) && bench.service.has_joined());
+    match answered(bench.ask(Request::ListTopics)) {
+        Response::ListTopics(list) => assert_eq!(list[0].name, "theirs"),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_report_waits_for_every_shard() {
+    let mut bench = bench();
+    let commands = bench.ask(Request::ClusterInfo);
+    let token = bench.service.next_token;
+    assert_eq!(commands.len(), 2);
+    let report = |shard| ShardEvent::Report {
+        token,
+        shard: ShardStatus {
+            node: NodeId(1),
+            shard: ShardId(shard),
+            fenced: String::new(),
+            figures: Vec::new(),
+        },
+        partitions: Vec::new(),
+    };
+    assert!(bench.news(1, report(1)).is_empty());
+    match answered(bench.news(0, report(0))) {
+        Response::ClusterInfo(info) => {
+            let shards: Vec<u16> = info.shards.iter().map(|standing| standing.shard.0).collect();
+            assert_eq!(shards, [0, 1]);
+        }
+        other => panic!("{other:?}"),
+    }
+}

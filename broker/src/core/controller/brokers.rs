@@ -1,0 +1,568 @@
+//! The controller's registry of brokers: their liveness, incarnation and disk, and which of their replicas may lead.
+//!
+//! Only [`Broker::enter`] changes a broker's [`BrokerState`]. What a new incarnation has lost is tracked only until its
+//! admission; from then on the partition records reflect it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId};
+
+use crate::canary::Mutant;
+use crate::core::features::FeatureLevel;
+use crate::core::metadata::Version;
+use crate::core::metadata::records::BrokerRecord;
+use crate::protocol::error::WireError;
+use crate::protocol::native::{BrokerInfo, DiskId, NodeId, SessionRequest};
+
+/// A broker's state in the controller.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum BrokerState {
+    /// Registered in the store, but without a heartbeat in this term.
+    Known,
+    /// A new incarnation. It receives no metadata until its partitions' records are updated.
+    Arriving,
+    /// In session.
+    Live,
+    /// In session, and in a controlled shutdown.
+    Leaving,
+    /// Its session timed out, or its process has ended.
+    Gone,
+    /// Its record is being removed. Meanwhile its heartbeats are refused and it is assigned nothing.
+    Forgotten,
+}
+
+/// What the partition records must reflect before a new incarnation is admitted.
+#[derive(Debug, Default)]
+struct PendingAdmission {
+    /// Its data directory is not the one with which it joined its ISRs.
+    wiped: bool,
+    /// Partitions that may have lost their last records.
+    suspect: BTreeSet<PartitionId>,
+    /// Its boot generation is not above the previous one, so leaders cannot tell the two incarnations apart.
+    rewound: bool,
+    /// Partitions that need a new leader epoch to fence its previous incarnation.
+    needs_epoch: BTreeSet<PartitionId>,
+}
+
+/// A registered broker.
+#[derive(Debug)]
+pub(super) struct Broker {
+    pub(super) info: BrokerInfo,
+    pub(super) disk: DiskId,
+    /// The random id of this incarnation; 0 if an earlier release wrote the record.
+    incarnation: u64,
+    pub(super) state: BrokerState,
+    /// The version of its record; 0 before it has one.
+    pub(super) version: Version,
+    /// The last heartbeat, in monotonic nanoseconds.
+    last_heartbeat_at: u64,
+    /// The first heartbeat of this incarnation in this term.
+    first_heartbeat_at: Option<u64>,
+    /// Its session's connection closed after its last heartbeat.
+    disconnected: bool,
+    /// The partition records reflect this incarnation's start. Until then its losses must survive a timeout or another
+    /// restart. Otherwise a broker that starts twice on an empty disk would keep the ISR memberships of the full one.
+    admitted: bool,
+    pending: PendingAdmission,
+    /// Partitions that it has neither caught up in nor won a [comparison](super::comparison) of since an unclean shutdown.
+    unverified: BTreeSet<PartitionId>,
+    fenced: Vec<ShardId>,
+    /// Failed replicas, each with the latest epoch in which it may have reported its offset to a leader.
+    suspect: BTreeMap<PartitionId, LeaderEpoch>,
+}
+
+impl Broker {
+    fn enter(&mut self, state: BrokerState) {
+        tracing::info!(node = %self.info.node, from = ?self.state, to = ?state, "broker");
+        self.state = state;
+    }
+
+    /// Whether `request` comes from this incarnation's data directory. One that was rolled back counts as another
+    /// directory.
+    fn is_on_disk_of(&self, request: &SessionRequest) -> bool {
+        self.disk == request.disk && (self.incarnation == 0 || request.lives.contains(&self.incarnation))
+    }
+
+    /// Whether `request` comes from another process while this incarnation may still be running.
+    fn excludes(&self, now: u64, session: u64, request: &SessionRequest) -> bool {
+        let may_be_running = match self.state {
+            BrokerState::Known => true,
+            BrokerState::Gone => false,
+            _ => now < self.last_heartbeat_at + session,
+        };
+        let is_same = self.info.generation == request.broker.generation;
+        // A clone presents the same directory as a restart does. A probe cannot show that the previous process ended once the next one
+        // listens at its address.
+        let is_restart = (&self.info.host, self.info.port) == (&request.broker.host, request.broker.port)
+            && (self.disconnected || self.state == BrokerState::Known);
+        let is_owner = is_same || is_restart || Mutant::CloneDisplacesOwner.is_on();
+        may_be_running && !(is_owner && self.is_on_disk_of(request))
+    }
+
+    fn is_alive(&self) -> bool {
+        matches!(
+            self.state,
+            BrokerState::Known | BrokerState::Arriving | BrokerState::Live | BrokerState::Leaving
+        )
+    }
+
+    /// Whether the partition's shard is fenced.
+    fn is_fenced(&self, at: PartitionId) -> bool {
+        !self.fenced.is_empty() && self.fenced.contains(&at.shard(self.info.shards))
+    }
+
+    /// Whether its replica accepts writes.
+    fn accepts_writes(&self, at: PartitionId) -> bool {
+        !self.is_fenced(at) && !self.suspect.contains_key(&at)
+    }
+
+    pub(super) fn record(&self) -> BrokerRecord {
+        BrokerRecord {
+            generation: self.info.generation,
+            life: self.incarnation,
+            disk: format!("{:032x}", u128::from_be_bytes(self.disk.0)),
+            host: self.info.host.clone(),
+            port: self.info.port,
+            shards: self.info.shards,
+            rack: self.info.rack.clone(),
+            kafka_host: self.info.kafka_host.clone(),
+            kafka_port: self.info.kafka_port,
+        }
+    }
+}
+
+/// How the controller classifies a heartbeat.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum HeartbeatOutcome {
+    /// The first heartbeat in this term from a registered incarnation.
+    Known,
+    /// A further heartbeat. `changed` is set if the broker came back or reports a new state.
+    Repeated { changed: bool },
+    /// A new incarnation.
+    New,
+    /// The process may not join the cluster, at least for now.
+    Refused(WireError, String),
+}
+
+/// All registered brokers.
+#[derive(Debug, Default)]
+pub(super) struct Brokers {
+    all: BTreeMap<u32, Broker>,
+    /// A process was refused in this term because its node id was taken.
+    contested: bool,
+}
+
+impl Brokers {
+    /// A registered broker, live or not, that lacks a feature level.
+    pub(super) fn first_below(&self, level: FeatureLevel) -> Option<u32> {
+        let mut all = self.all.iter();
+        all.find(|(_, broker)| FeatureLevel::of(broker.incarnation) < level)
+            .map(|(node, _)| *node)
+    }
+
+    /// Adds a broker from its stored record.
+    pub(super) fn load(&mut self, node: u32, record: BrokerRecord, version: Version) {
+        let disk = u128::from_str_radix(&record.disk, 16).unwrap_or_default();
+        let broker = Broker {
+            info: BrokerInfo {
+                node: NodeId(node),
+                generation: record.generation,
+                host: record.host,
+                port: record.port,
+                shards: record.shards,
+                kafka_host: record.kafka_host,
+                kafka_port: record.kafka_port,
+                rack: record.rack,
+            },
+            disk: DiskId(disk.to_be_bytes()),
+            incarnation: record.life,
+            state: BrokerState::Known,
+            version,
+            last_heartbeat_at: 0,
+            first_heartbeat_at: None,
+            disconnected: false,
+            admitted: true,
+            pending: PendingAdmission::default(),
+            unverified: BTreeSet::new(),
+            fenced: Vec::new(),
+            suspect: BTreeMap::new(),
+        };
+        self.all.insert(node, broker);
+    }
+
+    /// Handles a heartbeat. `now` and the timeout `session` are in monotonic nanoseconds.
+    pub(super) fn on_heartbeat(
+        &mut self,
+        now: u64,
+        session: u64,
+        request: &SessionRequest,
+    ) -> HeartbeatOutcome {
+        let node = request.broker.node.0;
+        if let Some(known) = self.all.get_mut(&node) {
+            if known.state == BrokerState::Forgotten {
+                let message = format!(
+                    "node {node} is being removed from the cluster; it will then register as a new broker"
+                );
+                return HeartbeatOutcome::Refused(WireError::NotController, message);
+            }
+            let same_disk = known.is_on_disk_of(request);
+            if known.excludes(now, session, request) {
+                self.contested = true;
+                let BrokerInfo { host, port, .. } = &known.info;
+                let message = format!(
+                    "node {node} already runs at {host}:{port}, with another data directory or another copy of this one; stop that \
+                     process, or choose another node.id and an empty data directory"
+                );
+                return HeartbeatOutcome::Refused(WireError::DuplicateBrokerRegistration, message);
+            }
+            let is_resumable = known.admitted || known.state == BrokerState::Arriving;
+            if known.info.generation == request.broker.generation && same_disk && is_resumable {
+                known.last_heartbeat_at = now;
+                known.disconnected = false;
+                let first = known.first_heartbeat_at.is_none();
+                known.first_heartbeat_at.get_or_insert(now);
+                let changed = known.update(request);
+                return if first {
+                    HeartbeatOutcome::Known
+                } else {
+                    HeartbeatOutcome::Repeated { changed }
+                };
+            }
+        }
+        self.register(now, request);
+        HeartbeatOutcome::New
+    }
+
+    /// Replaces whatever incarnation was known with the one that sent `request`.
+    fn register(&mut self, now: u64, request: &SessionRequest) {
+        let node = request.broker.node.0;
+        let earlier = self.all.remove(&node);
+        let version = earlier.as_ref().map_or(Version(0), |earlier| earlier.version);
+        let mut lost = PendingAdmission {
+            wiped: earlier
+                .as_ref()
+                .is_some_and(|earlier| !earlier.is_on_disk_of(request)),
+            suspect: request.suspect.iter().map(|copy| copy.partition).collect(),
+            rewound: earlier
+                .as_ref()
+                .is_some_and(|earlier| earlier.info.generation >= request.broker.generation),
+            needs_epoch: BTreeSet::new(),
+        };
+        if let Some(earlier) = earlier.filter(|earlier| !earlier.admitted) {
+            lost.wiped |= earlier.pending.wiped;
+            lost.rewound |= earlier.pending.rewound;
+            lost.suspect.extend(earlier.pending.suspect);
+        }
+        let mut broker = Broker {
+            info: request.broker.clone(),
+            disk: request.disk,
+            incarnation: request.lives.last().copied().unwrap_or(0),
+            state: BrokerState::Gone,
+            version,
+            last_heartbeat_at: now,
+            first_heartbeat_at: Some(now),
+            disconnected: false,
+            admitted: false,
+            pending: lost,
+            unverified: BTreeSet::new(),
+            fenced: request.fenced.clone(),
+            suspect: suspects(request),
+        };
+        broker.enter(BrokerState::Arriving);
+        self.all.insert(node, broker);
+    }
+
+    /// Notes that the session connection of an incarnation closed. Returns the broker if that is its current one.
+    pub(super) fn disconnect(&mut self, node: u32, generation: u64) -> Option<&BrokerInfo> {
+        let broker = self.all.get_mut(&node);
+        let broker = broker.filter(|broker| broker.info.generation == generation)?;
+        broker.disconnected = true;
+        Some(&broker.info)
+    }
+
+    /// Whether the incarnation that sent `request` had been declared dead.
+    pub(super) fn was_declared_dead(&self, request: &SessionRequest) -> bool {
+        let known = self.all.get(&request.broker.node.0);
+        known.is_some_and(|known| {
+            known.state == BrokerState::Gone
+                && known.info.generation == request.broker.generation
+                && known.is_on_disk_of(request)
+        })
+    }
+
+    /// These partitions need a new leader epoch before the broker is admitted.
+    pub(super) fn require_new_epochs(&mut self, node: u32, led: impl Iterator<Item = PartitionId>) {
+        if let Some(broker) = self.all.get_mut(&node) {
+            broker.pending.needs_epoch = led.collect();
+        }
+    }
+
+    /// Marks replicas as unverified.
+    pub(super) fn mark_unverified(&mut self, node: u32, partitions: impl Iterator<Item = PartitionId>) {
+        if let Some(broker) = self.all.get_mut(&node) {
+            broker.unverified.extend(partitions);
+        }
+    }
+
+    /// Notes that a new leader epoch of the partition is committed.
+    pub(super) fn on_new_epoch(&mut self, at: PartitionId) {
+        for broker in self.all.values_mut() {
+            broker.pending.needs_epoch.remove(&at);
+        }
+    }
+
+    /// Marks a replica as verified. A write that completes before admission may have been decided for the previous incarnation.
+    pub(super) fn mark_verified(&mut self, node: u32, at: PartitionId) {
+        if let Some(broker) = self.all.get_mut(&node).filter(|broker| broker.admitted) {
+            broker.unverified.remove(&at);
+        }
+    }
+
+    /// Admits a broker, now that its partitions' records and its registration are committed.
+    pub(super) fn admit(&mut self, node: u32, version: Version) {
+        let Some(broker) = self.all.get_mut(&node) else {
+            return;
+        };
+        // The record is committed even if the broker has died since.
+        broker.version = version;
+        if broker.state == BrokerState::Arriving {
+            broker.pending = PendingAdmission::default();
+            broker.admitted = true;
+            broker.enter(BrokerState::Live);
+        }
+    }
+
+    /// Notes that a previous incarnation's record was committed.
+    pub(super) fn set_version(&mut self, node: u32, version: Version) {
+        if let Some(broker) = self.all.get_mut(&node) {
+            broker.version = version;
+        }
+    }
+
+    /// Declares an incarnation dead. Returns whether it was alive.
+    pub(super) fn mark_dead(&mut self, node: u32, generation: u64) -> bool {
+        let broker = self.all.get_mut(&node);
+        let alive = |broker: &&mut Broker| broker.info.generation == generation && broker.is_alive();
+        broker.filter(alive).is_some_and(|broker| {
+            broker.enter(BrokerState::Gone);
+            true
+        })
+    }
+
+    /// Brokers without a heartbeat since `before`, in monotonic nanoseconds.
+    pub(super) fn expired(&self, before: u64) -> Vec<(u32, u64)> {
+        let expired = self.all.iter().filter(|(_, broker)| {
+            broker.is_alive() && broker.state != BrokerState::Known && broker.last_heartbeat_at < before
+        });
+        expired
+            .map(|(node, broker)| (*node, broker.info.generation))
+            .collect()
+    }
+
+    /// Whether any live broker has sent a heartbeat in this term. A refused one counts: if all were restored or moved,
+    /// all are refused until the controller gives up on their previous incarnations.
+    pub(super) fn has_any_heartbeat(&self) -> bool {
+        let heard = |broker: &Broker| broker.is_alive() && broker.state != BrokerState::Known;
+        self.contested || self.all.values().any(heard)
+    }
+
+    /// Whether fewer than half of the brokers were heard since `since`, in monotonic nanoseconds. Lost ones count if they are `expected` back.
+    pub(super) fn hears_minority(&self, since: u64, expected: &[u32]) -> bool {
+        let alive = || self.all.values().filter(|broker| broker.is_alive());
+        let heard = alive().filter(|broker| broker.last_heartbeat_at >= since);
+        let lost = expected.iter().filter(|node| !self.is_alive(**node));
+        heard.count() * 2 < alive().count() + lost.count()
+    }
+
+    /// Extends all sessions by the time for which the controller was paused.
+    pub(super) fn extend_sessions(&mut self, nanos: u64) {
+        for broker in self.all.values_mut() {
+            broker.last_heartbeat_at += nanos;
+        }
+    }
+
+    /// Whether any registered broker is considered dead.
+    pub(super) fn has_dead_broker(&self) -> bool {
+        self.all.values().any(|broker| broker.state == BrokerState::Gone)
+    }
+
+    /// Registered brokers that have neither sent a heartbeat in this term nor been declared dead.
+    pub(super) fn unheard(&self) -> impl Iterator<Item = &Broker> {
+        self.all
+            .values()
+            .filter(|broker| broker.state == BrokerState::Known)
+    }
+
+    /// All registered brokers, except those that are being removed.
+    pub(super) fn nodes(&self) -> impl Iterator<Item = u32> {
+        let known = |(_, broker): &(&u32, &Broker)| broker.state != BrokerState::Forgotten;
+        self.all.iter().filter(known).map(|(node, _)| *node)
+    }
+
+    /// Whether a broker is registered.
+    pub(super) fn is_registered(&self, node: u32) -> bool {
+        self.all.contains_key(&node)
+    }
+
+    /// Marks a dead broker as being removed, or undoes that with `false`.
+    pub(super) fn set_removing(&mut self, node: u32, forget: bool) {
+        if let Some(broker) = self.all.get_mut(&node) {
+            broker.enter(if forget {
+                BrokerState::Forgotten
+            } else {
+                BrokerState::Gone
+            });
+        }
+    }
+
+    /// Removes a broker whose record is deleted. If it returns, it registers as a new one.
+    pub(super) fn forget(&mut self, node: u32) {
+        self.all.remove(&node);
+    }
+
+    pub(super) fn get(&self, node: u32) -> Option<&Broker> {
+        self.all.get(&node)
+    }
+
+    /// Brokers that are admitted and in session.
+    pub(super) fn live(&self) -> impl Iterator<Item = &Broker> {
+        let live = |broker: &&Broker| matches!(broker.state, BrokerState::Live | BrokerState::Leaving);
+        self.all.values().filter(live)
+    }
+
+    fn online_replica(&self, node: u32, at: PartitionId) -> Option<&Broker> {
+        self.alive(node).filter(|broker| broker.accepts_writes(at))
+    }
+
+    fn alive(&self, node: u32) -> Option<&Broker> {
+        self.all.get(&node).filter(|broker| broker.is_alive())
+    }
+
+    /// Whether a broker is registered and not considered dead.
+    pub(super) fn is_alive(&self, node: u32) -> bool {
+        self.alive(node).is_some()
+    }
+
+    /// Whether a replica can be in the ISR: its broker is alive and it accepts writes.
+    pub(super) fn is_replica_online(&self, node: u32, at: PartitionId) -> bool {
+        self.online_replica(node, at).is_some()
+    }
+
+    /// When this controller first heard the broker's current incarnation.
+    pub(super) fn first_heartbeat_at(&self, node: u32) -> Option<u64> {
+        self.get(node)?.first_heartbeat_at
+    }
+
+    /// Whether an arriving broker reuses a boot generation.
+    pub(super) fn is_rewound(&self, node: u32) -> bool {
+        self.get(node).is_some_and(|broker| broker.pending.rewound)
+    }
+
+    /// Whether an arriving broker needs a new leader epoch of the partition.
+    pub(super) fn awaits_epoch(&self, node: u32, at: PartitionId) -> bool {
+        self.alive(node)
+            .is_some_and(|broker| broker.pending.needs_epoch.contains(&at))
+    }
+
+    /// Whether a replica may lack records that it had acknowledged.
+    pub(super) fn is_unverified(&self, node: u32, at: PartitionId) -> bool {
+        self.get(node)
+            .is_some_and(|broker| broker.unverified.contains(&at))
+    }
+
+    /// Whether a broker has any unverified replica.
+    pub(super) fn has_unverified_replicas(&self, node: u32) -> bool {
+        self.get(node).is_some_and(|broker| !broker.unverified.is_empty())
+    }
+
+    /// The latest epoch in which a failed replica may have reported its offset to a leader.
+    pub(super) fn last_reported_epoch(&self, node: u32, at: PartitionId) -> Option<LeaderEpoch> {
+        self.get(node)?.suspect.get(&at).copied()
+    }
+
+    /// Whether a replica can be in the ISR and its broker has this boot generation; 0 matches any.
+    pub(super) fn is_online_in_generation(&self, node: u32, generation: u64, at: PartitionId) -> bool {
+        let broker = self.online_replica(node, at);
+        broker.is_some_and(|broker| [0, broker.info.generation].contains(&generation))
+    }
+
+    /// Whether a replica can be made leader.
+    pub(super) fn may_lead(&self, node: u32, at: PartitionId) -> bool {
+        self.online_replica(node, at)
+            .is_some_and(|broker| broker.state == BrokerState::Live)
+    }
+
+    /// Whether a replica's shard lacks a resource for new records: see [`super::exhaustion`].
+    pub(super) fn is_exhausted(&self, node: u32, at: PartitionId) -> bool {
+        let reports = self.get(node).filter(|broker| !broker.fenced.is_empty());
+        reports.is_some_and(|broker| {
+            broker
+                .fenced
+                .contains(&super::exhaustion::marked(at.shard(broker.info.shards)))
+        })
+    }
+
+    /// Whether a replica can at least serve reads.
+    pub(super) fn may_serve(&self, node: u32, at: PartitionId) -> bool {
+        self.alive(node)
+            .is_some_and(|broker| broker.state == BrokerState::Live && !broker.is_fenced(at))
+    }
+
+    /// Whether a leader can keep its leader epoch. One with a failed replica keeps leading until it has a successor.
+    pub(super) fn may_keep_epoch(&self, node: u32, at: PartitionId) -> bool {
+        self.alive(node)
+            .is_some_and(|broker| !broker.pending.needs_epoch.contains(&at))
+    }
+
+    /// Whether a new incarnation awaits admission.
+    pub(super) fn is_arriving(&self, node: u32) -> bool {
+        self.get(node)
+            .is_some_and(|broker| broker.state == BrokerState::Arriving)
+    }
+
+    /// Whether a broker is in a controlled shutdown.
+    pub(super) fn is_shutting_down(&self, node: u32) -> bool {
+        self.get(node)
+            .is_some_and(|broker| broker.state == BrokerState::Leaving)
+    }
+
+    /// Whether a broker awaits admission with an empty or different disk.
+    pub(super) fn is_wiped(&self, node: u32) -> bool {
+        self.get(node).is_some_and(|broker| broker.pending.wiped)
+    }
+
+    /// Whether a broker that awaits admission has lost records of the partition that an ISR member must have.
+    pub(super) fn has_lost_records(&self, node: u32, at: PartitionId) -> bool {
+        let arriving = self
+            .get(node)
+            .filter(|broker| broker.state == BrokerState::Arriving);
+        arriving.is_some_and(|broker| broker.pending.wiped || broker.pending.suspect.contains(&at))
+    }
+}
+
+fn suspects(request: &SessionRequest) -> BTreeMap<PartitionId, LeaderEpoch> {
+    let suspects = request.suspect.iter();
+    suspects.map(|copy| (copy.partition, copy.epoch)).collect()
+}
+
+impl Broker {
+    /// Applies a heartbeat of the same incarnation. Returns whether the broker's partitions must be recomputed.
+    fn update(&mut self, request: &SessionRequest) -> bool {
+        let moved = self.info != request.broker;
+        let suspect = suspects(request);
+        let fenced = self.fenced != request.fenced || self.suspect != suspect;
+        self.info.clone_from(&request.broker);
+        self.fenced.clone_from(&request.fenced);
+        self.suspect = suspect;
+        let state = match (self.state, request.leaving) {
+            (BrokerState::Arriving, _) => BrokerState::Arriving,
+            (_, true) => BrokerState::Leaving,
+            (_, false) => BrokerState::Live,
+        };
+        let changed = state != self.state;
+        if changed {
+            self.enter(state);
+        }
+        changed || moved || fenced
+    }
+}

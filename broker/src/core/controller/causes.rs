@@ -1,0 +1,78 @@
+//! Why the controller changed a partition's leader or ISR, in words for the epoch timeline.
+
+use std::collections::BTreeSet;
+
+use ringfence_engine::types::PartitionId;
+
+use super::brokers::Brokers;
+use crate::core::metadata::records::PartitionRecord;
+
+/// `is_requested`: the partition's leader asked for an ISR change.
+pub(super) fn explain(
+    before: &PartitionRecord,
+    after: &PartitionRecord,
+    at: PartitionId,
+    brokers: &Brokers,
+    is_requested: bool,
+) -> String {
+    let replaced = before
+        .leader
+        .filter(|_| before.leader_epoch != after.leader_epoch);
+    let left = before
+        .isr
+        .iter()
+        .copied()
+        .filter(|node| !after.isr.contains(node));
+    let mut causes = Vec::new();
+    for node in left.chain(replaced).collect::<BTreeSet<u32>>() {
+        let lagged =
+            (is_requested && !after.isr.contains(&node)).then_some("lagged for replica.lag.time.max.ms");
+        let cause = trouble(node, after, at, brokers).or(lagged);
+        causes.extend(cause.map(|cause| format!("broker {node} {cause}")));
+    }
+    if before.leader_epoch == after.leader_epoch {
+        let joined = after.isr.iter().filter(|node| !before.isr.contains(node));
+        causes.extend(joined.map(|node| format!("broker {node} caught up")));
+    } else if causes.is_empty() || after.unclean || after.leader.is_none() {
+        causes.push(election(before, after).to_owned());
+    }
+    match causes.is_empty() {
+        true => "a replica could no longer be counted on".to_owned(),
+        false => causes.join("; "),
+    }
+}
+
+fn trouble(node: u32, after: &PartitionRecord, at: PartitionId, brokers: &Brokers) -> Option<&'static str> {
+    Some(if !after.replicas.contains(&node) {
+        "was reassigned away"
+    } else if brokers.is_shutting_down(node) {
+        "began a controlled shutdown"
+    } else if !brokers.is_alive(node) {
+        "was down or unreachable"
+    } else if brokers.has_lost_records(node, at) {
+        "returned without its records"
+    } else if brokers.is_arriving(node) || brokers.awaits_epoch(node, at) {
+        "restarted"
+    } else if !brokers.is_replica_online(node, at) {
+        "had a failed replica or a stalled disk"
+    } else if brokers.is_exhausted(node, at) {
+        "could not write for lack of space or another resource"
+    } else {
+        return None;
+    })
+}
+
+fn election(before: &PartitionRecord, after: &PartitionRecord) -> &'static str {
+    match (before.leader, after.leader) {
+        (_, None) => "no replica could be elected cleanly",
+        _ if after.unclean => "no replica was known to have all committed records",
+        (None, _) => "an eligible replica became available",
+        _ if (&before.replicas, &before.adding, &before.removing)
+            != (&after.replicas, &after.adding, &after.removing) =>
+        {
+            "reassignment"
+        }
+        _ if before.leader == after.leader => "a replica restarted or needed a resync",
+        _ => "preferred leader election",
+    }
+}

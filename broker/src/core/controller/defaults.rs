@@ -1,0 +1,511 @@
+//! One set of topic settings for all replicas, whatever each broker is configured with.
+//!
+//! Every broker reports its topic defaults and the largest batch that its journal takes: its profile. Where defaults differ, the value
+//! that keeps or accepts more data wins. So a longer retention applies as soon as one broker has it, and a shorter one when all have. A broker
+//! whose own default lost is sent the winner as if the topic had set it. Profiles are stored with the brokers' records, so a broker counts while it
+//! is down, until it is forgotten.
+//!
+//! Protocol version 1 has no field for a profile. It travels in a heartbeat's `ends`, as partitions of a reserved topic id, which older controllers
+//! ignore. Older brokers report none and keep their own defaults.
+
+use std::collections::BTreeMap;
+
+use ringfence_engine::batch::TimestampType;
+use ringfence_engine::types::{Offset, PartitionId, TopicId};
+use serde::{Deserialize, Serialize};
+
+use crate::canary::Mutant;
+use crate::core::metadata::catalog::Topic;
+use crate::protocol::native::{ReplicaEnd, Setting};
+use crate::settings::goal::{DEFAULT_FACTOR, Factors, OFFSETS_FACTOR, ReplicaGoal};
+use crate::settings::{Durability, TopicSettings, compaction, number_or_default};
+
+const CARRIER: TopicId = TopicId(*b"broker-defaults.");
+const UNLIMITED: u64 = i64::MAX as u64;
+const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
+const MAX_BATCH_BYTES: &str = "journal.max.batch.bytes";
+const DIFFERENT: &str = "brokers differ in a topic default, and all use this value; configure them alike";
+
+/// A topic default as a number of which the largest wins.
+struct Rule {
+    key: &'static str,
+    get: fn(&TopicSettings) -> u64,
+    /// Raises the setting to a value above the present one.
+    set: fn(&mut TopicSettings, u64),
+}
+
+/// Positions are part of the protocol: add rules at the end.
+const RULES: &[Rule] = &[
+    Rule {
+        key: "retention.ms",
+        get: |s| s.retention_ms.unwrap_or(UNLIMITED),
+        set: |s, v| s.retention_ms = (v < UNLIMITED).then_some(v),
+    },
+    Rule {
+        key: "retention.bytes",
+        get: |s| s.retention_bytes.unwrap_or(UNLIMITED),
+        set: |s, v| s.retention_bytes = (v < UNLIMITED).then_some(v),
+    },
+    Rule {
+        key: "segment.bytes",
+        get: |s| s.segment_bytes,
+        set: |s, v| s.segment_bytes = v,
+    },
+    Rule {
+        key: "segment.ms",
+        get: |s| s.segment_ms,
+        set: |s, v| s.segment_ms = v,
+    },
+    Rule {
+        key: MAX_MESSAGE_BYTES,
+        get: |s| s.max_message_bytes as u64,
+        set: |s, v| s.max_message_bytes = v as usize,
+    },
+    Rule {
+        key: "min.insync.replicas",
+        get: |s| s.min_insync_replicas.into(),
+        set: |s, v| s.min_insync_replicas = v as u32,
+    },
+    Rule {
+        key: "message.timestamp.type",
+        get: |s| (s.timestamp_type == TimestampType::CreateTime).into(),
+        set: |s, _| s.timestamp_type = TimestampType::CreateTime,
+    },
+    Rule {
+        key: "message.timestamp.before.max.ms",
+        get: |s| s.timestamp_bounds.0.cast_unsigned(),
+        set: |s, v| s.timestamp_bounds.0 = v.cast_signed(),
+    },
+    Rule {
+        key: "message.timestamp.after.max.ms",
+        get: |s| s.timestamp_bounds.1.cast_unsigned(),
+        set: |s, v| s.timestamp_bounds.1 = v.cast_signed(),
+    },
+    Rule {
+        key: "unclean.leader.election.enable",
+        get: |s| (!s.unclean).into(),
+        set: |s, _| s.unclean = false,
+    },
+    Rule {
+        key: "durability",
+        get: |s| (s.durability == Durability::Sync).into(),
+        set: |s, _| s.durability = Durability::Sync,
+    },
+];
+
+const PARTITIONS: &str = "num.partitions";
+/// The defaults outside [`TopicSettings`], at the positions from [`FIRST_EXTRA`] on. The largest wins here too.
+const EXTRAS: [&str; 7] = [
+    compaction::DELETE_RETENTION,
+    compaction::MIN_LAG,
+    compaction::MAX_LAG,
+    compaction::DIRTY_RATIO,
+    DEFAULT_FACTOR,
+    OFFSETS_FACTOR,
+    PARTITIONS,
+];
+/// The first this many [`EXTRAS`] are settings of compacted topics.
+const COMPACTION_EXTRAS: usize = 4;
+const FIRST_EXTRA: u32 = 100;
+/// Carries a topic's [`ReplicaGoal`] among its settings, to brokers that report the extras.
+const GOAL: &str = "replica.goal";
+
+fn key_at(index: u32) -> Option<&'static str> {
+    match index.checked_sub(FIRST_EXTRA) {
+        Some(extra) => EXTRAS.get(extra as usize).copied(),
+        None => std::iter::once(MAX_BATCH_BYTES)
+            .chain(RULES.iter().map(|rule| rule.key))
+            .nth(index as usize),
+    }
+}
+
+fn entry((index, value): (u32, u64)) -> ReplicaEnd {
+    ReplicaEnd {
+        partition: PartitionId {
+            topic: CARRIER,
+            index,
+        },
+        epoch: None,
+        end: Offset(value),
+    }
+}
+
+/// The rest of a broker's [`report`], from the settings that it was given.
+pub(crate) fn report_extras(given: &BTreeMap<String, String>) -> impl Iterator<Item = ReplicaEnd> {
+    let policy = compaction::defaults(given);
+    // Non-negative floats sort like their bit patterns.
+    let ratio = policy.min_dirty_ratio.abs().to_bits();
+    let compaction = [
+        policy.delete_retention_ms,
+        policy.min_lag_ms,
+        policy.max_lag_ms,
+        ratio,
+    ];
+    let others = EXTRAS[COMPACTION_EXTRAS..]
+        .iter()
+        .map(|key| number_or_default(given, key));
+    (FIRST_EXTRA..)
+        .zip(compaction.into_iter().chain(others))
+        .map(entry)
+}
+
+fn show_extra(key: &str, value: u64) -> String {
+    match key {
+        compaction::DIRTY_RATIO => f64::from_bits(value).to_string(),
+        _ => value.to_string(),
+    }
+}
+
+/// Removes and returns the goal that [`ClusterDefaults::complete`] has added to a topic's settings.
+pub(crate) fn take_goal(settings: &mut Vec<Setting>) -> Option<ReplicaGoal> {
+    let at = settings.iter().position(|setting| setting.key == GOAL)?;
+    serde_json::from_str(&settings.remove(at).value).ok()
+}
+
+/// What a broker adds to the `ends` of each heartbeat: its topic defaults, and the largest batch that it can store.
+#[must_use]
+pub fn report(defaults: &TopicSettings, max_batch_bytes: usize) -> Vec<ReplicaEnd> {
+    let values = std::iter::once(max_batch_bytes as u64).chain(RULES.iter().map(|rule| (rule.get)(defaults)));
+    (0..).zip(values).map(entry).collect()
+}
+
+/// What one broker reported; empty for an older one. Its field is part of the broker's record.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Profile {
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    profile: BTreeMap<String, u64>,
+}
+
+impl Profile {
+    pub(super) fn reported(ends: &[ReplicaEnd]) -> Profile {
+        let entries = ends.iter().filter(|end| end.partition.topic == CARRIER);
+        let entry = |end: &ReplicaEnd| Some((key_at(end.partition.index)?.to_owned(), end.end.0));
+        Profile {
+            profile: entries.filter_map(entry).collect(),
+        }
+    }
+
+    fn get(&self, key: &str) -> Option<u64> {
+        self.profile.get(key).copied()
+    }
+}
+
+#[derive(Serialize)]
+struct WithProfile<T> {
+    #[serde(flatten)]
+    record: T,
+    #[serde(flatten)]
+    profile: Profile,
+}
+
+/// The profiles of all brokers, and the defaults that follow from them.
+#[derive(Debug)]
+pub(super) struct ClusterDefaults {
+    /// The defaults of the controller's own broker.
+    own: TopicSettings,
+    agreed: TopicSettings,
+    profiles: BTreeMap<u32, Profile>,
+}
+
+impl ClusterDefaults {
+    pub(super) fn new(own: TopicSettings) -> ClusterDefaults {
+        ClusterDefaults {
+            agreed: own.clone(),
+            own,
+            profiles: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn agreed(&self) -> &TopicSettings {
+        &self.agreed
+    }
+
+    /// Sets a broker's profile. Returns whether the settings of topics may have changed.
+    pub(super) fn set(&mut self, node: u32, profile: Profile) -> bool {
+        if self.profiles.get(&node).unwrap_or(&Profile::default()) == &profile
+            || Mutant::BrokersKeepOwnDefaults.is_on()
+        {
+            return false;
+        }
+        let differs = self.profiles.values().any(|other| *other != profile);
+        match profile.profile.is_empty() {
+            true => self.profiles.remove(&node),
+            false => self.profiles.insert(node, profile),
+        };
+        let agreed = self.agree();
+        std::mem::replace(&mut self.agreed, agreed) != self.agreed || differs
+    }
+
+    fn agree(&self) -> TopicSettings {
+        let mut agreed = self.own.clone();
+        for rule in RULES {
+            let most = self
+                .profiles
+                .values()
+                .filter_map(|profile| profile.get(rule.key))
+                .max();
+            if let Some(most) = most.filter(|most| *most > (rule.get)(&agreed)) {
+                (rule.set)(&mut agreed, most);
+            }
+        }
+        agreed
+    }
+
+    fn largest(&self, key: &str) -> Option<u64> {
+        self.profiles
+            .values()
+            .filter_map(|profile| profile.get(key))
+            .max()
+    }
+
+    /// The agreed value of one of the [`EXTRAS`], if this profile has another.
+    fn overruling(&self, profile: &Profile, key: &str) -> Option<String> {
+        let (own, agreed) = (profile.get(key)?, self.largest(key)?);
+        (own != agreed).then(|| show_extra(key, agreed))
+    }
+
+    /// The default replication factors, which must not depend on which broker is the controller. `own` is this broker's
+    /// default.
+    pub(super) fn factors(&self, own: u16) -> Factors {
+        let agreed = |key| self.largest(key).unwrap_or(0) as u16;
+        Factors {
+            default: agreed(DEFAULT_FACTOR).max(own),
+            offsets: agreed(OFFSETS_FACTOR),
+        }
+    }
+
+    /// The same for `num.partitions`.
+    pub(super) fn partitions(&self, own: u32) -> u32 {
+        own.max(self.largest(PARTITIONS).unwrap_or(0) as u32)
+    }
+
+    /// Logs the brokers whose defaults are overruled.
+    pub(super) fn warn_of_differences(&self) {
+        for (node, profile) in &self.profiles {
+            for (setting, value) in EXTRAS
+                .iter()
+                .filter_map(|key| Some((key, self.overruling(profile, key)?)))
+            {
+                tracing::warn!(setting, value, overruled = node, "{DIFFERENT}");
+            }
+        }
+        for rule in RULES {
+            let overruled: Vec<_> = self
+                .profiles
+                .iter()
+                .filter(|(_, own)| rule.overrules(own, &self.agreed))
+                .map(|(node, _)| node)
+                .collect();
+            if !overruled.is_empty() {
+                let (setting, value) = (rule.key, &self.agreed.describe()[rule.key]);
+                tracing::warn!(setting, value, ?overruled, "{DIFFERENT}");
+            }
+        }
+    }
+
+    /// A broker's record as it is stored.
+    pub(super) fn stored_with<T: Serialize>(&self, node: u32, record: T) -> impl Serialize + use<T> {
+        WithProfile {
+            record,
+            profile: self.profiles.get(&node).cloned().unwrap_or_default(),
+        }
+    }
+
+    /// Adds to a topic's own `settings` what `node` would otherwise get wrong.
+    pub(super) fn complete(&self, node: u32, topic: &Topic, settings: &mut Vec<Setting>) {
+        let Some(profile) = self.profiles.get(&node) else {
+            return;
+        };
+        let setting = |key: &str, value| Setting {
+            key: key.to_owned(),
+            value,
+        };
+        for rule in RULES.iter().filter(|rule| rule.overrules(profile, &self.agreed)) {
+            if settings.iter().all(|own| own.key != rule.key) {
+                settings.extend(
+                    self.agreed
+                        .describe()
+                        .remove(rule.key)
+                        .map(|value| setting(rule.key, value)),
+                );
+            }
+        }
+        for key in EXTRAS[..COMPACTION_EXTRAS]
+            .iter()
+            .filter(|_| topic.config.cleanup().compacts)
+        {
+            if settings.iter().all(|own| own.key != *key) {
+                settings.extend(self.overruling(profile, key).map(|value| setting(key, value)));
+            }
+        }
+        if let Some(goal) = topic
+            .config
+            .goal
+            .filter(|_| profile.get(DEFAULT_FACTOR).is_some())
+        {
+            settings.extend(
+                serde_json::to_string(&goal)
+                    .ok()
+                    .map(|value| setting(GOAL, value)),
+            );
+        }
+        if let Some(limit) = self.replica_limit(profile, topic) {
+            settings.retain(|own| own.key != MAX_MESSAGE_BYTES);
+            settings.push(setting(MAX_MESSAGE_BYTES, limit.to_string()));
+        }
+    }
+
+    /// The largest batch that all replicas of a topic can store, if a leader with this profile would accept larger ones.
+    fn replica_limit(&self, leader: &Profile, topic: &Topic) -> Option<u64> {
+        let accepted = leader
+            .get(MAX_BATCH_BYTES)?
+            .min(topic.settings.max_message_bytes as u64);
+        let limit = |(node, profile): (&u32, &Profile)| {
+            let limit = profile.get(MAX_BATCH_BYTES).filter(|limit| *limit < accepted)?;
+            topic
+                .partitions
+                .iter()
+                .any(|record| record.replicas.contains(node))
+                .then_some(limit)
+        };
+        self.profiles.iter().filter_map(limit).min()
+    }
+}
+
+impl Rule {
+    fn overrules(&self, profile: &Profile, agreed: &TopicSettings) -> bool {
+        profile.get(self.key).is_some_and(|own| own != (self.get)(agreed))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::metadata::records::{PartitionRecord, ThrottleRecord, decode, encode};
+    use crate::protocol::native::TopicState;
+    use crate::settings::TopicConfig;
+
+    const LARGE: usize = 8 << 20;
+
+    /// Loses in every rule against [`careful`].
+    fn careless() -> TopicSettings {
+        TopicSettings {
+            retention_ms: Some(1),
+            retention_bytes: Some(1),
+            segment_bytes: 4096,
+            segment_ms: 1,
+            max_message_bytes: 100,
+            timestamp_type: TimestampType::LogAppendTime,
+            timestamp_bounds: (1, 1),
+            durability: Durability::Memory,
+            unclean: true,
+            ..TopicSettings::default()
+        }
+    }
+
+    fn careful() -> TopicSettings {
+        TopicSettings {
+            min_insync_replicas: 2,
+            ..TopicSettings::default()
+        }
+    }
+
+    fn cluster(batch_limit_of_2: usize) -> ClusterDefaults {
+        let mut cluster = ClusterDefaults::new(careless());
+        cluster.set(1, Profile::reported(&report(&careless(), LARGE)));
+        assert!(cluster.set(2, Profile::reported(&report(&careful(), batch_limit_of_2))));
+        cluster
+    }
+
+    /// The settings that node 1 ends up with.
+    fn applied(cluster: &ClusterDefaults, own: &[(&str, &str)], replicas: &[u32]) -> TopicSettings {
+        let config = TopicConfig::new(own.iter().copied()).unwrap();
+        let topic = Topic {
+            id: TopicId([1; 16]),
+            name: "t".to_owned(),
+            settings: config.over(cluster.agreed()),
+            config,
+            partitions: vec![PartitionRecord::unled(replicas.to_vec())],
+        };
+        let mut state = TopicState::of(&topic);
+        cluster.complete(1, &topic, &mut state.settings);
+        state.into_topic(None, &careless()).settings
+    }
+
+    #[test]
+    fn the_safer_default_wins_until_no_broker_has_it() {
+        let mut cluster = cluster(LARGE);
+        assert_eq!(applied(&cluster, &[], &[1]), careful());
+        assert_eq!(
+            applied(&cluster, &[("retention.ms", "5")], &[1]).retention_ms,
+            Some(5)
+        );
+        assert!(cluster.set(2, Profile::reported(&report(&careless(), LARGE))));
+        assert_eq!(applied(&cluster, &[], &[1]), careless());
+    }
+
+    fn with_extras(given: &[(&str, &str)]) -> Profile {
+        let given = given
+            .iter()
+            .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
+            .collect();
+        let mut ends = report(&careful(), LARGE);
+        ends.extend(report_extras(&given));
+        Profile::reported(&ends)
+    }
+
+    #[test]
+    fn compaction_defaults_and_factors_are_agreed_and_older_brokers_get_no_unknown_key() {
+        let mut cluster = cluster(LARGE);
+        cluster.set(
+            3,
+            with_extras(&[("log.cleaner.delete.retention.ms", "5"), (DEFAULT_FACTOR, "4")]),
+        );
+        assert!(cluster.set(
+            4,
+            with_extras(&[("log.cleaner.min.cleanable.ratio", "0.75"), (PARTITIONS, "6")])
+        ));
+        assert_eq!((cluster.factors(2).default, cluster.partitions(1)), (4, 6));
+        let mut config = TopicConfig::new([("cleanup.policy", "compact")]).unwrap();
+        config.goal = Some(cluster.factors(0).goal("t"));
+        let topic = Topic {
+            id: TopicId([1; 16]),
+            name: "t".to_owned(),
+            settings: careful(),
+            config,
+            partitions: Vec::new(),
+        };
+        let [mut older, mut newer] = [TopicState::of(&topic), TopicState::of(&topic)];
+        cluster.complete(2, &topic, &mut older.settings);
+        assert_eq!(older, TopicState::of(&topic));
+        cluster.complete(3, &topic, &mut newer.settings);
+        let told = newer.into_topic(None, &careful()).config;
+        let own =
+            compaction::defaults(&[("log.cleaner.delete.retention.ms".to_owned(), "5".to_owned())].into());
+        let policy = told.compaction(own).unwrap();
+        assert_eq!(
+            (policy.delete_retention_ms, policy.min_dirty_ratio),
+            (86_400_000, 0.75)
+        );
+        assert_eq!(told.goal, topic.config.goal);
+    }
+
+    #[test]
+    fn a_leader_accepts_only_batches_that_all_replicas_can_store() {
+        let (cluster, own) = (cluster(90_000), [("max.message.bytes", "2000000")]);
+        assert_eq!(applied(&cluster, &own, &[1, 2]).max_message_bytes, 90_000);
+        assert_eq!(applied(&cluster, &own, &[1]).max_message_bytes, 2_000_000);
+    }
+
+    #[test]
+    fn a_profile_shares_a_record_with_fields_that_older_versions_read() {
+        let (cluster, record) = (cluster(LARGE), || ThrottleRecord { bytes_per_second: 7 });
+        let bytes = encode(cluster.stored_with(2, record()));
+        assert_eq!(decode::<ThrottleRecord>("k", &bytes).unwrap().bytes_per_second, 7);
+        assert_eq!(decode::<Profile>("k", &bytes).unwrap(), cluster.profiles[&2]);
+        assert_eq!(
+            decode::<Profile>("k", &encode(record())).unwrap(),
+            Profile::default()
+        );
+    }
+}

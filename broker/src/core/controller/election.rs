@@ -1,0 +1,413 @@
+//! Leader election and ISR changes, as pure functions of a partition's record and the brokers' states
+//! (`docs/internals/controller.md`).
+//!
+//! `next_record` computes the next record from the present state, whichever event changed it. The controller therefore
+//! keeps no history of events.
+
+use ringfence_engine::types::{LeaderEpoch, PartitionId};
+
+use super::brokers::Brokers;
+use super::comparison::{Verdict, candidates};
+use super::restored::reset_to_floor;
+use crate::canary::{self, Canary};
+use crate::core::metadata::records::PartitionRecord;
+use crate::core::replica::failed::is_replaceable;
+use crate::settings::{Durability, TopicSettings};
+
+/// A leader's request to change the ISR, or a follower's [withdrawal](IsrChangeRequest::is_withdrawal).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct IsrChangeRequest {
+    pub(super) from: u32,
+    pub(super) leader_epoch: LeaderEpoch,
+    pub(super) partition_epoch: u32,
+    /// Each member with the boot generation that the leader saw; 0 matches any.
+    pub(super) isr: Vec<(u32, u64)>,
+}
+
+impl IsrChangeRequest {
+    /// Whether the request comes from the current leader and names the current leader epoch and partition epoch.
+    fn is_current(&self, record: &PartitionRecord) -> bool {
+        let present = (record.leader, record.leader_epoch, record.partition_epoch);
+        present == (Some(self.from), self.leader_epoch.0, self.partition_epoch)
+    }
+
+    /// Whether a follower asks to be removed, which an empty ISR denotes. One whose log is damaged where it diverges
+    /// from the leader's gives up its eligibility: only a replica that no clean election can choose may truncate below
+    /// the damage. An [exhausted](super::exhaustion) one leaves the ISR.
+    fn is_withdrawal(&self, record: &PartitionRecord) -> bool {
+        self.isr.is_empty()
+            && (self.leader_epoch.0, self.partition_epoch) == (record.leader_epoch, record.partition_epoch)
+    }
+
+    /// The requested ISR without the new members that may not join. A new member must be alive in the named generation
+    /// and not shutting down.
+    fn granted(&self, record: &PartitionRecord, brokers: &Brokers, at: PartitionId) -> Vec<u32> {
+        let may_be = |(node, generation): &&(u32, u64)| {
+            record.isr.contains(node)
+                || (record.replicas.contains(node)
+                    && brokers.is_online_in_generation(*node, *generation, at)
+                    && !brokers.is_shutting_down(*node))
+        };
+        self.isr.iter().filter(may_be).map(|(node, _)| *node).collect()
+    }
+}
+
+/// A requested election.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RequestedElection {
+    /// Elect the first assigned replica, if it is in the ISR.
+    Preferred,
+    /// Elect this replica, although it may lack committed records.
+    Unclean(u32),
+}
+
+/// The pending inputs for one partition.
+#[derive(Debug, Clone, Default)]
+pub(super) struct PartitionInputs<'a> {
+    pub(super) isr_request: Option<&'a IsrChangeRequest>,
+    pub(super) requested: Option<RequestedElection>,
+    /// Brokers that have deleted their replica.
+    pub(super) dropped: &'a [u32],
+    /// Brokers that have not been heard since a restore, registered or not.
+    pub(super) awaited: Option<&'a std::collections::BTreeSet<u32>>,
+    /// Records below this leader epoch are from a backup.
+    pub(super) floor: u32,
+    /// The target of a reassignment. An empty one cancels the reassignment in progress.
+    pub(super) target: Option<&'a [u32]>,
+    /// The result of comparing the replicas' logs.
+    pub(super) verdict: Option<&'a Verdict>,
+}
+
+/// Computes the next record of a partition.
+#[must_use]
+pub(super) fn next_record(
+    record: &PartitionRecord,
+    at: PartitionId,
+    settings: &TopicSettings,
+    brokers: &Brokers,
+    inputs: &PartitionInputs<'_>,
+) -> PartitionRecord {
+    if record.leader_epoch < inputs.floor {
+        return reset_to_floor(record, inputs.floor);
+    }
+    let min_isr = settings.min_insync_replicas;
+    let mut next = record.clone();
+    // Once the minimum is lowered to the ISR's size, the high watermark advances again, past the eligible replicas.
+    // With ISR {1}, eligible {2} and the minimum lowered from 2 to 1, node 1 commits alone; node 2 must not succeed it.
+    if next.isr.len() as u32 >= min_isr && !canary::has(Canary::EligibleBelowMinimum) {
+        next.eligible.clear();
+    }
+    let isr_request = inputs
+        .isr_request
+        .filter(|isr_request| isr_request.is_current(record));
+    if let Some(isr_request) = isr_request {
+        set_isr(&mut next, isr_request.granted(record, brokers, at), min_isr);
+    }
+    let verdict = inputs
+        .verdict
+        .filter(|verdict| applies(verdict, record, at, brokers));
+    if let Some(verdict) = verdict {
+        let winners = record.replicas.iter().filter(|node| verdict.isr.contains(node));
+        set_isr(&mut next, winners.copied().collect(), min_isr);
+    }
+    remove_unavailable_replicas(&mut next, &record.isr, at, settings, brokers);
+    // A withdrawal needs a live leader. Without one, a damaged replica is better than none.
+    if let Some(isr_request) = inputs
+        .isr_request
+        .filter(|isr_request| isr_request.is_withdrawal(record))
+        && next
+            .leader
+            .is_some_and(|leader| next.isr.contains(&leader) && brokers.may_lead(leader, at))
+    {
+        next.eligible.retain(|node| *node != isr_request.from);
+    }
+    let is_member =
+        |node| brokers.is_registered(node) || inputs.awaited.is_some_and(|nodes| nodes.contains(&node));
+    next.dropping
+        .retain(|node| is_member(*node) && !inputs.dropped.contains(node));
+    if let Some(target) = inputs.target {
+        begin_reassignment(&mut next, target);
+    }
+    let finished = finish_reassignment(&mut next);
+    let needs_new_epoch = finished || is_epoch_awaited(&next, at, brokers);
+    choose_leader(&mut next, at, brokers, inputs.requested, min_isr, needs_new_epoch);
+    let withdrawal = inputs
+        .isr_request
+        .filter(|isr_request| isr_request.is_withdrawal(record));
+    super::exhaustion::relieve(
+        &mut next,
+        at,
+        brokers,
+        withdrawal.map(|isr_request| isr_request.from),
+        min_isr,
+    );
+    remove_stopping_followers(&mut next, brokers, min_isr);
+    // All changes share one partition epoch. A refused ISR request raises it too, because the leader counts the
+    // proposed members until it sees a newer record. If one of them had stopped, no write would be acknowledged any
+    // more.
+    if next != *record || isr_request.is_some() {
+        next.partition_epoch = record.partition_epoch + 1;
+    }
+    next
+}
+
+/// Whether no replica is known to be complete, so that the longest log must lead. Either all candidates restarted and
+/// lost records acknowledged from memory, or the store was restored and has a `floor`.
+pub(super) fn has_lost_tail(record: &PartitionRecord, settings: &TopicSettings, floor: u32) -> bool {
+    record.has_nobody() && (settings.durability == Durability::Memory || floor > 0)
+}
+
+/// Whether a leaderless partition has a live candidate that only a [comparison](super::comparison) can elect.
+pub(super) fn has_unverified_candidate(record: &PartitionRecord, at: PartitionId, brokers: &Brokers) -> bool {
+    candidates(record).any(|node| brokers.is_alive(node) && brokers.is_unverified(node, at))
+}
+
+/// Whether nothing has invalidated a verdict since the replicas reported.
+fn applies(verdict: &Verdict, record: &PartitionRecord, at: PartitionId, brokers: &Brokers) -> bool {
+    let may_lead = |node: &u32| record.replicas.contains(node) && brokers.may_lead(*node, at);
+    verdict.leader_epoch == record.leader_epoch && verdict.isr.iter().all(may_lead)
+}
+
+/// Whether a replica needs a new leader epoch: to be resynced ([`crate::core::replica::failed`]), or to fence its previous
+/// incarnation.
+fn is_epoch_awaited(record: &PartitionRecord, at: PartitionId, brokers: &Brokers) -> bool {
+    record.replicas.iter().any(|node| {
+        let reported_epoch = brokers.last_reported_epoch(*node, at);
+        brokers.awaits_epoch(*node, at)
+            || (reported_epoch.is_some_and(|epoch| epoch.0 >= record.leader_epoch)
+                && is_replaceable(record, *node))
+    })
+}
+
+/// Removes lost and unverified replicas from the ISR. Those known to lack records are not eligible either.
+fn remove_unavailable_replicas(
+    record: &mut PartitionRecord,
+    stored_isr: &[u32],
+    at: PartitionId,
+    settings: &TopicSettings,
+    brokers: &Brokers,
+) {
+    let is_sole_replica = record.replicas.len() == 1;
+    // A damaged sole replica stays in the ISR and serves its intact records.
+    let lost = |node: u32| brokers.has_lost_records(node, at) && (!is_sole_replica || brokers.is_wiped(node));
+    // A replica that joins with this change has caught up or won a comparison.
+    let joins = |node: u32| !stored_isr.contains(&node) && !brokers.is_arriving(node);
+    let is_complete = |node: u32| !lost(node) && (!brokers.is_unverified(node, at) || joins(node));
+    // A leader with a failed replica keeps serving reads until it has a successor.
+    let has_successor = record
+        .isr
+        .iter()
+        .any(|node| brokers.may_lead(*node, at) && is_complete(*node));
+    let leader_without_successor = record.leader.filter(|_| !has_successor);
+    let mut isr = record.isr.clone();
+    isr.retain(|node| {
+        let serves = is_sole_replica || leader_without_successor == Some(*node);
+        is_complete(*node) && (brokers.is_replica_online(*node, at) || (serves && brokers.is_alive(*node)))
+    });
+    // A restart loses records acknowledged from memory. If all candidates restarted, the logs are compared
+    // ([`has_lost_tail`]).
+    let mut members = record.isr.iter().chain(&record.eligible).copied();
+    let last = members.next_back().filter(|_| canary::has(Canary::LastBackLeads));
+    let lost_unsynced = |node: u32| {
+        let restarted = settings.durability == Durability::Memory && brokers.is_arriving(node);
+        restarted && !is_sole_replica && Some(node) != last
+    };
+    isr.retain(|node| !lost_unsynced(*node));
+    if isr != record.isr {
+        set_isr(record, isr, settings.min_insync_replicas);
+    }
+    record.eligible.retain(|node| !lost_unsynced(*node));
+    record.eligible.retain(|node| !lost(*node));
+}
+
+/// Removes followers in controlled shutdown from the ISR, down to the minimum. Otherwise acknowledgements would wait
+/// for them until they time out.
+fn remove_stopping_followers(record: &mut PartitionRecord, brokers: &Brokers, min_isr: u32) {
+    let is_stopping = |node: &u32| brokers.is_shutting_down(*node) && record.leader != Some(*node);
+    let mut isr = record.isr.clone();
+    while isr.len() as u32 > min_isr.max(1)
+        && let Some(index) = isr.iter().position(is_stopping)
+    {
+        isr.remove(index);
+    }
+    if isr.len() < record.isr.len() {
+        set_isr(record, isr, min_isr);
+    }
+}
+
+/// Replaces the ISR. While it is smaller than `min_isr` the high watermark stands still, so replicas that leave have
+/// every committed record and become eligible.
+pub fn set_isr(record: &mut PartitionRecord, isr: Vec<u32>, min_isr: u32) {
+    let old = std::mem::replace(&mut record.isr, isr);
+    if record.isr.len() as u32 >= min_isr {
+        record.eligible.clear();
+        return;
+    }
+    let isr = &record.isr;
+    for node in old {
+        if !isr.contains(&node) && !record.eligible.contains(&node) {
+            record.eligible.push(node);
+        }
+    }
+    record.eligible.retain(|node| !isr.contains(node));
+}
+
+/// Starts a reassignment: the replicas of `target` are added, and the others are removed once those are in the ISR.
+///
+/// An empty `target` cancels the reassignment. Replicas that were being added are dropped at once, unless they are in
+/// the ISR or eligible: such a replica may be the last with every committed record.
+pub fn begin_reassignment(record: &mut PartitionRecord, target: &[u32]) {
+    let before = record
+        .replicas
+        .iter()
+        .filter(|node| !record.adding.contains(node));
+    let before: Vec<u32> = before.copied().collect();
+    if record.adding.is_empty() && record.removing.is_empty() {
+        record.before.clone_from(&record.replicas);
+    }
+    let origin = std::mem::take(&mut record.before);
+    let target = match (target.is_empty(), origin.is_empty()) {
+        (false, _) => target,
+        (true, false) => &origin,
+        (true, true) => &before,
+    };
+    let without = |all: &[u32], others: &[u32]| -> Vec<u32> {
+        all.iter()
+            .copied()
+            .filter(|node| !others.contains(node))
+            .collect()
+    };
+    let needed = |node: &u32| {
+        before.contains(node)
+            || ((record.isr.contains(node) || record.eligible.contains(node))
+                && !canary::has(Canary::DropsNeededCopy))
+    };
+    let adding = without(target, &before);
+    let removing: Vec<u32> = without(&record.replicas, target)
+        .into_iter()
+        .filter(needed)
+        .collect();
+    let replicas: Vec<u32> = target.iter().chain(&removing).copied().collect();
+    let unwanted = without(&record.replicas, &replicas);
+    record.dropping = without(&record.dropping, &replicas);
+    record.dropping.extend(unwanted);
+    record.isr.retain(|node| replicas.contains(node));
+    record.eligible.retain(|node| replicas.contains(node));
+    if !adding.is_empty() || !removing.is_empty() {
+        record.before = origin;
+    }
+    (record.replicas, record.adding, record.removing) = (replicas, adding, removing);
+}
+
+/// Removes the old replicas once all target replicas are in the ISR. Returns whether the reassignment finished.
+fn finish_reassignment(record: &mut PartitionRecord) -> bool {
+    let moving = !record.adding.is_empty() || !record.removing.is_empty();
+    let target = target_of(record);
+    let is_caught_up = target.iter().all(|node| record.isr.contains(node));
+    if !moving || !is_caught_up {
+        return false;
+    }
+    record.adding.clear();
+    record.before.clear();
+    let removed = std::mem::take(&mut record.removing);
+    record.dropping.retain(|node| !target.contains(node));
+    record.dropping.extend(removed);
+    record.isr.retain(|node| target.contains(node));
+    record.eligible.retain(|node| target.contains(node));
+    record.replicas = target;
+    true
+}
+
+/// The replicas that remain when the reassignment finishes.
+pub(super) fn target_of(record: &PartitionRecord) -> Vec<u32> {
+    let retained = record
+        .replicas
+        .iter()
+        .filter(|node| !record.removing.contains(node));
+    retained.copied().collect()
+}
+
+fn choose_leader(
+    record: &mut PartitionRecord,
+    at: PartitionId,
+    brokers: &Brokers,
+    requested: Option<RequestedElection>,
+    min_isr: u32,
+    needs_new_epoch: bool,
+) {
+    let retained = record
+        .leader
+        .filter(|leader| record.isr.contains(leader) && brokers.may_keep_epoch(*leader, at));
+    let is_sole_replica = record.replicas.len() == 1;
+    let preferred = record.replicas.first().copied().filter(|node| {
+        requested == Some(RequestedElection::Preferred)
+            && record.isr.contains(node)
+            && brokers.may_lead(*node, at)
+    });
+    match (
+        retained,
+        preferred.filter(|node| !brokers.is_exhausted(*node, at)),
+    ) {
+        (Some(leader), Some(node)) if leader != node => start_epoch(record, Some(node)),
+        (Some(leader), _)
+            if !brokers.is_shutting_down(leader)
+                && (is_sole_replica || brokers.is_replica_online(leader, at)) =>
+        {
+            if needs_new_epoch {
+                start_epoch(record, Some(leader));
+            }
+        }
+        (retained, _) => {
+            let mut unverified = record.eligible.clone();
+            unverified.retain(|node| brokers.is_unverified(*node, at));
+            // A broker that awaits admission is elected only if no ISR member is ready, because it needs longer to
+            // start serving.
+            let live =
+                |node: u32| brokers.may_lead(node, at) || (is_sole_replica && brokers.may_serve(node, at));
+            let arriving = |node: u32| brokers.is_arriving(node) && !brokers.has_lost_records(node, at);
+            let ready = record.isr.iter().any(|node| live(*node));
+            let is_electable =
+                |node: u32| !unverified.contains(&node) && (live(node) || (!ready && arriving(node)));
+            // A leader in controlled shutdown stays until an ISR member can take over.
+            if retained.is_none() || record.isr.iter().any(|node| is_electable(*node)) {
+                elect(record, is_electable, min_isr);
+            }
+        }
+    }
+    // An unclean election is the last resort. Its winner may have been reassigned away since it reported.
+    if let Some(RequestedElection::Unclean(node)) = requested
+        && record.leader.is_none()
+        && record.replicas.contains(&node)
+        && brokers.may_serve(node, at)
+    {
+        record.eligible.clear();
+        record.isr = vec![node];
+        start_epoch(record, Some(node));
+        record.unclean = true;
+    }
+}
+
+/// Elects the first `is_electable` ISR member in assignment order; else the first `is_electable` eligible replica,
+/// which becomes the whole ISR; else no leader. The leader epoch rises unless the partition was and stays leaderless.
+pub fn elect(record: &mut PartitionRecord, is_electable: impl Fn(u32) -> bool, min_isr: u32) {
+    let first = |nodes: &[u32]| {
+        let mut assigned = record.replicas.iter().copied();
+        assigned.find(|node| nodes.contains(node) && is_electable(*node))
+    };
+    match (first(&record.isr), first(&record.eligible)) {
+        (Some(node), _) => start_epoch(record, Some(node)),
+        (None, Some(node)) => {
+            set_isr(record, vec![node], min_isr);
+            start_epoch(record, Some(node));
+        }
+        (None, None) if record.leader.is_some() => start_epoch(record, None),
+        (None, None) => {}
+    }
+}
+
+/// Sets the leader and starts a new leader epoch.
+fn start_epoch(record: &mut PartitionRecord, leader: Option<u32>) {
+    record.leader = leader;
+    record.leader_epoch += 1;
+    record.unclean = false;
+}

@@ -1,0 +1,245 @@
+//! Responses to heartbeats, which carry the metadata to the brokers.
+//!
+//! Each broker has one parked heartbeat, which asks for the changes since its revision. It completes when there is a
+//! change, when its wait expires, or when the broker sends the next one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ringfence_engine::types::{Offset, PartitionId, TopicId};
+
+use super::brokers::BrokerState;
+use super::changes::Item;
+use super::{Controller, MS, Outbox, history, respond};
+use crate::core::metadata::ControllerEpoch;
+use crate::protocol::native::{Response, SessionRequest, SessionResponse, TopicGone, TopicState};
+
+/// Time for ISR requests that leaders sent before a decision to reach the controller.
+const QUIET_PERIOD_NS: u64 = 100_000_000;
+/// Most records in one response: well within a frame.
+const MAX_PAGE_RECORDS: usize = 5_000;
+/// The delay before an unanswered request for a log report is repeated.
+const REPORT_RETRY_NS: u64 = 500 * MS;
+
+#[derive(Debug)]
+struct ParkedHeartbeat {
+    call: u64,
+    /// The broker's revision; `None` if it has no metadata of this term.
+    known: Option<u64>,
+    until: u64,
+}
+
+/// Parked heartbeats, and what each broker has been sent.
+#[derive(Debug, Default)]
+pub(super) struct Sessions {
+    parked: BTreeMap<u32, ParkedHeartbeat>,
+    /// Replicas that brokers shall report on, when they were asked, and the log start to adopt first.
+    asked: BTreeMap<(u32, PartitionId), (u64, Option<Offset>)>,
+    /// Brokers that keep a [copy of the metadata](crate::core::metadata::copy).
+    pub(super) stamped: BTreeSet<u32>,
+    /// The revision at which each broker's last full update of this term began.
+    full_update_at: BTreeMap<u32, u64>,
+    /// The revision for which each was last sent a full update. It names that again if the response was lost.
+    outdated: BTreeMap<u32, u64>,
+    /// The revision that each broker has acknowledged.
+    acknowledged: BTreeMap<u32, u64>,
+}
+
+impl Sessions {
+    /// Drops the report requests for a dead broker. Its parked heartbeat expires by itself.
+    pub(super) fn forget(&mut self, node: u32) {
+        self.asked.retain(|(asked, _), _| *asked != node);
+    }
+
+    /// Whether a broker has been sent metadata in this term.
+    pub(super) fn has_sent_metadata(&self, node: u32) -> bool {
+        self.full_update_at.contains_key(&node)
+    }
+
+    /// Whether no broker has been sent metadata in this term.
+    pub(super) fn has_sent_no_metadata(&self) -> bool {
+        self.full_update_at.is_empty()
+    }
+
+    /// Requests a report on a replica's log.
+    pub(super) fn request_report(&mut self, node: u32, at: PartitionId) {
+        self.asked.entry((node, at)).or_default().1 = None;
+    }
+
+    /// Requests that a broker raise a replica's log start and report again.
+    pub(super) fn demand_start(&mut self, node: u32, at: PartitionId, start: Offset) {
+        self.asked.insert((node, at), (0, Some(start)));
+    }
+
+    /// Removes the request for a report that has arrived.
+    pub(super) fn on_report(&mut self, node: u32, at: PartitionId) {
+        self.asked.remove(&(node, at));
+    }
+
+    /// The report requests that are due for a broker.
+    fn due_report_requests(&mut self, node: u32, now: u64) -> Vec<PartitionId> {
+        let first = PartitionId {
+            topic: TopicId([0; 16]),
+            index: 0,
+        };
+        let last = PartitionId {
+            topic: TopicId([u8::MAX; 16]),
+            index: u32::MAX,
+        };
+        let asked = self.asked.range_mut((node, first)..=(node, last));
+        let due = asked.filter(|(_, (at, _))| *at == 0 || now >= *at + REPORT_RETRY_NS);
+        due.flat_map(|((_, partition), (at, start))| {
+            *at = now.max(1);
+            std::iter::once(*partition).chain(start.map(history::demand))
+        })
+        .collect()
+    }
+}
+
+impl Controller {
+    /// Whether every broker but `me` has acknowledged all decisions, and none was made for a moment.
+    ///
+    /// A controlled shutdown of the controller's own broker waits for this. Otherwise its partitions' new leaders would
+    /// stay unknown until the next controller takes over. A new leader may also just have proposed this broker for the
+    /// ISR, and acknowledgements wait for it until a controller refuses that.
+    #[must_use]
+    pub fn has_told_all(&self, me: u32) -> bool {
+        let last = self.changes.last();
+        let has = |node: u32| {
+            self.sessions
+                .acknowledged
+                .get(&node)
+                .is_some_and(|acknowledged| *acknowledged >= last)
+        };
+        let mut others = self.brokers.live().map(|broker| broker.info.node.0);
+        self.stepped_at >= self.changed.1 + QUIET_PERIOD_NS && others.all(|node| node == me || has(node))
+    }
+
+    /// Parks a heartbeat until there is something to send, and completes the broker's previous one.
+    pub(super) fn park(&mut self, now: u64, call: u64, request: &SessionRequest, out: &mut Outbox) {
+        let heartbeat = ParkedHeartbeat {
+            call,
+            known: (request.controller_epoch == self.epoch).then_some(request.known),
+            until: now + u64::from(request.max_wait_ms) * MS,
+        };
+        if let Some(known) = heartbeat.known {
+            self.sessions.acknowledged.insert(request.broker.node.0, known);
+        }
+        if let Some(old) = self.sessions.parked.insert(request.broker.node.0, heartbeat) {
+            respond(old.call, Response::Session(self.empty_response(old.known)), out);
+        }
+    }
+
+    fn empty_response(&self, known: Option<u64>) -> SessionResponse {
+        SessionResponse {
+            // Epoch 0 makes a broker without metadata of this term ask for a full update again.
+            controller_epoch: known.map_or(ControllerEpoch(0), |_| self.epoch),
+            store: known.map_or(0, |_| self.latest_revision.0),
+            revision: known.unwrap_or(0),
+            anew: false,
+            complete: false,
+            brokers: Vec::new(),
+            throttle: self.throttle,
+            topics: Vec::new(),
+            gone: Vec::new(),
+            asked: Vec::new(),
+        }
+    }
+
+    /// Completes the parked heartbeats that have something to carry or have expired.
+    pub(super) fn complete_heartbeats(&mut self, now: u64, out: &mut Outbox) {
+        let nodes: Vec<u32> = self.sessions.parked.keys().copied().collect();
+        for node in nodes {
+            let state = self.brokers.get(node).map(|broker| broker.state);
+            let admitted = self.has_taken_over
+                && !self.has_restored_records
+                && matches!(state, Some(BrokerState::Live | BrokerState::Leaving));
+            let Some(heartbeat) = self.sessions.parked.get(&node) else {
+                continue;
+            };
+            let since = self.sessions.full_update_at.get(&node).copied().unwrap_or(0);
+            let outdated = self.sessions.outdated.get(&node).copied();
+            let known = heartbeat.known.filter(|known| {
+                Some(*known) != outdated && self.changes.allows_incremental_update(*known, since)
+            });
+            let (call, until) = (heartbeat.call, heartbeat.until);
+            if let (Some(named), None) = (heartbeat.known, known) {
+                self.sessions.outdated.insert(node, named);
+            }
+            let asked = match admitted {
+                true => self.sessions.due_report_requests(node, now),
+                false => Vec::new(),
+            };
+            let has_changes = known != Some(self.changes.last()) && !self.writes.is_group_incomplete(now);
+            let response = match admitted && (has_changes || !asked.is_empty()) {
+                true => SessionResponse {
+                    asked,
+                    ..self.next_page(node, known)
+                },
+                false if now >= until => self.empty_response(known),
+                false => continue,
+            };
+            self.sessions.parked.remove(&node);
+            respond(call, Response::Session(response), out);
+        }
+    }
+
+    /// One page of the changes since `known`.
+    fn next_page(&mut self, node: u32, known: Option<u64>) -> SessionResponse {
+        if known.is_none() {
+            self.sessions.full_update_at.insert(node, self.changes.last());
+        }
+        let mut topics: BTreeMap<TopicId, TopicState> = BTreeMap::new();
+        let notice = self
+            .sessions
+            .stamped
+            .contains(&node)
+            .then(|| self.notice().carrier());
+        let mut gone = Vec::from_iter(notice);
+        let mut revision = self.changes.last();
+        let mut complete = true;
+        for (count, (at, item)) in self.changes.since(known.unwrap_or(0)).enumerate() {
+            // A broker that named this revision would be sent back to the first page.
+            if count >= MAX_PAGE_RECORDS && self.sessions.outdated.get(&node) != Some(&revision) {
+                complete = false;
+                break;
+            }
+            revision = at;
+            let (id, index) = match item {
+                Item::Brokers => continue,
+                Item::Topic(id) => (id, None),
+                Item::Partition(partition) => (partition.topic, Some(partition.index)),
+                Item::Deleted(id) => {
+                    if let Some(deletion) = self.deletions.get_mut(&id) {
+                        deletion.mark_sent(node);
+                        let partitions = deletion.partitions;
+                        gone.push(TopicGone { id, partitions });
+                    }
+                    continue;
+                }
+            };
+            let Some(stored) = self.topics.get(&id) else {
+                continue;
+            };
+            let state = topics.entry(id).or_insert_with(|| {
+                let mut state = TopicState::of(&stored.topic);
+                self.defaults.complete(node, &stored.topic, &mut state.settings);
+                state
+            });
+            if let Some(index) = index {
+                state.add(index, &stored.topic.partitions[index as usize]);
+            }
+        }
+        SessionResponse {
+            controller_epoch: self.epoch,
+            store: self.latest_revision.0,
+            revision: if complete { self.changes.last() } else { revision },
+            anew: known.is_none(),
+            complete,
+            brokers: self.live().cloned().collect(),
+            throttle: self.throttle,
+            topics: topics.into_values().collect(),
+            gone,
+            asked: Vec::new(),
+        }
+    }
+}

@@ -1,0 +1,338 @@
+//! Reconciling metadata that was restored from a backup, or lost, with what the brokers have on disk.
+//!
+//! A broker whose stamp the [lineage](super::lineage) does not cover is refused until its copy is [merged](super::merge). The controller
+//! decides nothing meanwhile and resigns afterwards, so the next term starts from etcd as always. Records below a *floor* of leader epochs
+//! then lose their leader and ISR, and are elected by [comparison](super::comparison) once all their replicas have reported. Retention and
+//! compaction wait until every broker has been heard, because a missing one may know newer settings.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use serde::{Deserialize, Serialize};
+
+use super::changes::Item;
+use super::merge::Merge;
+use super::writes::Write;
+use super::{Controller, Outbox};
+use crate::canary::{self, Canary, Mutant};
+use crate::core::metadata::copy::MetadataCopy;
+use crate::core::metadata::records::{
+    CONTROLLER_EPOCH, ControllerEpochRecord, PartitionRecord, RESTORED, RestoredRecord, encode,
+};
+use crate::core::metadata::stamp::{Notice, Stamp};
+use crate::core::metadata::{ControllerEpoch, Transaction};
+use crate::protocol::error::WireError;
+use crate::protocol::native::{Refusal, SessionRequest};
+
+/// Key of the [`Recovery`].
+pub(super) const RECOVERY: &str = "recovery";
+/// An upper bound on the leader epochs that pass between a backup and its restore.
+pub(crate) const LEADER_EPOCH_STEP: u32 = 1_000_000;
+/// The same for controller epochs that only missing brokers have seen.
+const CONTROLLER_STEP: u32 = 1_000;
+
+/// The stored state of the last reconciliation.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct Recovery {
+    /// Partitions with a lower leader epoch have not been elected since.
+    pub(super) floor: u32,
+    /// Brokers that followed no later controller have not been heard since.
+    epoch: u32,
+    /// Brokers that may have a newer copy. They are members until they are forgotten, although etcd may have lost their records.
+    pub(super) pending: BTreeSet<u32>,
+    /// Topic records of a later revision were changed by an operator; 0 stands for the revision of this record.
+    pub(super) merged_at: u64,
+    /// Ids of topics that an operator changed before that.
+    pub(super) altered: BTreeSet<String>,
+    /// Only partial copies were merged. The number of missing replicas is unknown, so the operator starts the
+    /// elections.
+    is_manual: bool,
+}
+
+/// The phase of a controller that has detected a restore.
+#[derive(Debug)]
+pub(super) enum Restore {
+    /// Waits for a broker's copy, but not beyond `until`, and for the writes in flight.
+    Collecting {
+        followed: ControllerEpoch,
+        until: u64,
+        copy: Option<MetadataCopy>,
+    },
+    /// Commits these transactions one by one, then resigns.
+    Writing(VecDeque<Transaction>),
+}
+
+/// Resets a record from before the floor: no leader, no ISR, and epochs above all earlier ones.
+pub(super) fn reset_to_floor(record: &PartitionRecord, floor: u32) -> PartitionRecord {
+    PartitionRecord {
+        leader: None,
+        leader_epoch: floor,
+        // Clients and brokers keep the record with the highest partition epoch.
+        partition_epoch: record.partition_epoch.max(floor) + 1,
+        isr: Vec::new(),
+        eligible: Vec::new(),
+        unclean: false,
+        ..record.clone()
+    }
+}
+
+fn floor_above(epoch: u32) -> u32 {
+    (epoch / LEADER_EPOCH_STEP + 1) * LEADER_EPOCH_STEP
+}
+
+impl Controller {
+    /// Refuses a heartbeat while restored metadata is reconciled, or because it shows that this is necessary.
+    pub(super) fn check_history(&mut self, now: u64, request: &SessionRequest) -> Result<(), Refusal> {
+        let (node, stamp) = (request.broker.node.0, Stamp::reported(&request.ends));
+        if self.is_store_behind(request, stamp) && !canary::has(Canary::BackupUnnoticed) {
+            self.collect(now, request, stamp.is_some());
+            let message = "etcd lacks metadata that this broker has seen; sending the controller its copy";
+            return Err(Refusal::because(MetadataCopy::WANTED, message));
+        }
+        if self.restore.is_some() {
+            return Err(Refusal::because(
+                WireError::NotController,
+                "the controller is reconciling restored metadata",
+            ));
+        }
+        match stamp {
+            Some(_) => self.sessions.stamped.insert(node),
+            None => self.sessions.stamped.remove(&node),
+        };
+        Ok(())
+    }
+
+    /// Whether a broker has seen metadata that the store lacks.
+    fn is_store_behind(&self, request: &SessionRequest, stamp: Option<Stamp>) -> bool {
+        let node = request.broker.node.0;
+        match stamp {
+            Some(stamp) if stamp.is_import() => {
+                // A single node has epoch 0. The logs of a former member add nothing to intact metadata.
+                let is_needed = stamp.epoch == 0
+                    || self.topics.is_empty()
+                    || (self.recovery.is_manual && self.restored.floor > 0);
+                is_needed && !self.brokers.is_registered(node) && !self.lineage.covers(stamp)
+            }
+            Some(stamp) if stamp.term != 0 => !self.lineage.covers(stamp) || request.followed > self.epoch,
+            Some(stamp) if self.recovery.pending.contains(&node) && stamp.epoch <= self.recovery.epoch => {
+                !self.lineage.covers(stamp) || request.followed > self.epoch
+            }
+            // Brokers of earlier releases report only epochs and revisions.
+            _ if request.followed.0 <= self.restored.forgotten => false,
+            _ => {
+                let later = request.followed >= self.epoch || request.seen >= self.start_revision.0;
+                request.followed > self.epoch || (later && !self.sessions.has_sent_metadata(node))
+            }
+        }
+    }
+
+    /// Suspends decisions, and keeps the newest copy that brokers send.
+    fn collect(&mut self, now: u64, request: &SessionRequest, has_copy: bool) {
+        self.has_taken_over = false;
+        let timeout = if has_copy { self.session_ns() } else { 0 };
+        let restore = self.restore.get_or_insert(Restore::Collecting {
+            followed: request.followed,
+            until: now + timeout,
+            copy: None,
+        });
+        if let Restore::Collecting { followed, copy, .. } = restore {
+            *followed = request.followed.max(*followed);
+            let copies = copy.take().into_iter().chain(MetadataCopy::attached(request));
+            *copy = copies.max_by_key(|copy| (!copy.head.is_partial, copy.head.stamp.position()));
+        }
+    }
+
+    /// Handles a store that has lost writes of this term. The state in memory no longer matches it, so the next term
+    /// merges the copies.
+    pub(super) fn on_restored(&mut self, out: &mut Outbox) {
+        if self.has_lost_writes {
+            return;
+        }
+        (self.has_lost_writes, self.has_taken_over) = (true, false);
+        self.restore = Some(Restore::Writing(VecDeque::new()));
+        self.writes.abandon();
+        self.begin_recovery(self.epoch, 0);
+        let transaction = self.floor_transaction(self.epoch);
+        self.writes.commit_unmarked(transaction, Write::Reconcile, out);
+    }
+
+    /// Takes the next step of a reconciliation, once the writes in flight are done.
+    pub(super) fn reconcile(&mut self, now: u64, out: &mut Outbox) {
+        if self.writes.in_flight() > 0 {
+            return;
+        }
+        let mut steps = match self.restore.take() {
+            Some(Restore::Collecting {
+                followed,
+                until,
+                copy,
+            }) if copy.is_some() || now >= until => self.plan(followed, &copy.unwrap_or_default()),
+            Some(Restore::Writing(steps)) => steps,
+            waiting => return self.restore = waiting,
+        };
+        match steps.pop_front() {
+            Some(transaction) => self.writes.commit(transaction, Write::Reconcile, out),
+            None => self.resign("the store was restored from a backup".to_owned(), out),
+        }
+        self.restore = Some(Restore::Writing(steps));
+    }
+
+    /// The transactions that merge a copy. The first sets the floor and the last marks the copy as merged, so an
+    /// interruption anywhere is safe.
+    fn plan(&mut self, followed: ControllerEpoch, copy: &MetadataCopy) -> VecDeque<Transaction> {
+        let is_late = self.recovery.floor > 0 && followed.0 <= self.recovery.epoch;
+        if is_late {
+            self.note_altered();
+        } else {
+            self.begin_recovery(followed, copy.head.leader_epoch);
+            self.recovery.is_manual = copy.head.is_partial;
+        }
+        let merge = Merge::new(self, is_late.then_some(&self.recovery));
+        let mut steps = match Mutant::RestoreIgnoresCopies.is_on() {
+            true => VecDeque::new(),
+            false => merge.transactions(copy),
+        };
+        let recovery = &mut self.recovery;
+        for partition in copy.topics().flat_map(|(_, topic)| &topic.partitions) {
+            let holders = partition.replicas.iter().chain(&partition.dropping);
+            recovery.pending.extend(holders);
+        }
+        recovery.floor = recovery.floor.max(floor_above(copy.head.leader_epoch));
+        recovery.is_manual &= copy.head.is_partial || !copy.exists();
+        recovery.merged_at = u64::MAX;
+        steps.push_front(self.floor_transaction(followed));
+        self.lineage.cover(copy.head.stamp);
+        self.recovery.merged_at = 0;
+        let mut last = self.lineage.transaction();
+        last.put(RECOVERY, encode(&self.recovery));
+        steps.push_back(last);
+        steps
+    }
+
+    /// Starts a recovery: the floor rises above all known leader epochs, and every broker must report again.
+    fn begin_recovery(&mut self, followed: ControllerEpoch, leader_epoch: u32) {
+        let epochs = self
+            .topics()
+            .flat_map(|topic| &topic.partitions)
+            .map(|record| record.leader_epoch);
+        let latest = epochs.fold(
+            leader_epoch.max(self.restored.floor).max(self.recovery.floor),
+            u32::max,
+        );
+        self.recovery = Recovery {
+            floor: floor_above(latest),
+            epoch: followed.max(self.epoch).0 + CONTROLLER_STEP,
+            pending: self
+                .brokers
+                .nodes()
+                .chain(self.recovery.pending.iter().copied())
+                .collect(),
+            ..Recovery::default()
+        };
+    }
+
+    fn note_altered(&mut self) {
+        let merged_at = self.recovery.merged_at;
+        let altered = self.topics.values().filter(|stored| stored.version.0 > merged_at);
+        self.recovery
+            .altered
+            .extend(altered.map(|stored| stored.topic.id.to_string()));
+    }
+
+    /// The transaction after which no controller trusts the records below the floor, and the next has an epoch that all brokers obey.
+    fn floor_transaction(&self, followed: ControllerEpoch) -> Transaction {
+        let floor = self.recovery.floor;
+        tracing::error!(
+            known = self.epoch.0,
+            followed = followed.0,
+            floor,
+            "etcd was restored from a backup, or lost: brokers have newer metadata. Merging it, and comparing the logs of all replicas"
+        );
+        let forgotten = self.recovery.epoch;
+        let epoch = forgotten.max(self.epoch.0).max(followed.0);
+        let mut transaction = Transaction::default();
+        transaction.put(RESTORED, encode(RestoredRecord { floor, forgotten }));
+        transaction.put(CONTROLLER_EPOCH, encode(ControllerEpochRecord { epoch }));
+        transaction.put(RECOVERY, encode(&self.recovery));
+        transaction
+    }
+
+    /// The floor if the controller itself elects the partitions whose ISR the restore emptied; 0 if the operator must.
+    pub(super) fn survey_floor(&self) -> u32 {
+        if self.recovery.is_manual {
+            0
+        } else {
+            self.restored.floor
+        }
+    }
+
+    pub(super) fn notice(&self) -> Notice {
+        Notice {
+            term: self.lineage.term(),
+            unreconciled: self.recovery.pending.len() as u32,
+        }
+    }
+
+    pub(super) fn has_records_below_floor(&self) -> bool {
+        let mut records = self.topics().flat_map(|topic| &topic.partitions);
+        self.restored.floor > 0 && records.any(|record| record.leader_epoch < self.restored.floor)
+    }
+
+    /// Stops waiting for the brokers that have reported since the restore.
+    pub(super) fn count_reconciled(&mut self, out: &mut Outbox) {
+        if self.recovery.pending.is_empty() || !self.has_taken_over {
+            return;
+        }
+        let is_missing = |node: &u32| self.brokers.first_heartbeat_at(*node).is_none();
+        let missing = self.recovery.pending.iter().copied().filter(is_missing).collect();
+        self.await_only(missing, out);
+    }
+
+    /// Stops waiting for a broker that the operator has removed.
+    pub(super) fn stop_awaiting(&mut self, node: u32, out: &mut Outbox) {
+        let mut missing = self.recovery.pending.clone();
+        missing.remove(&node);
+        self.await_only(missing, out);
+    }
+
+    fn await_only(&mut self, missing: BTreeSet<u32>, out: &mut Outbox) {
+        if missing == self.recovery.pending {
+            return;
+        }
+        match missing.is_empty() {
+            true => tracing::info!("the metadata is reconciled with all brokers"),
+            false => tracing::warn!(
+                ?missing,
+                "retention and compaction are suspended until these brokers start or are forgotten"
+            ),
+        }
+        self.recovery.pending = missing;
+        self.changes.note(Item::Brokers);
+        let mut transaction = Transaction::default();
+        transaction.put(RECOVERY, encode(&self.recovery));
+        self.writes.commit(transaction, Write::Sweep, out);
+    }
+
+    /// Removes the floor when every partition has a leader again, or a candidate.
+    pub(super) fn try_complete_recovery(&mut self, out: &mut Outbox) {
+        if self.restored.floor == 0 || !self.has_taken_over || !self.is_quiet() {
+            return;
+        }
+        let is_below = self.has_records_below_floor();
+        self.has_restored_records &= is_below;
+        if is_below
+            || self
+                .topics()
+                .flat_map(|topic| &topic.partitions)
+                .any(PartitionRecord::has_nobody)
+        {
+            return;
+        }
+        self.restored.floor = 0;
+        let mut transaction = Transaction::default();
+        transaction.put(RESTORED, encode(self.restored.clone()));
+        self.writes.commit(transaction, Write::Sweep, out);
+        tracing::info!(
+            "recovery from the etcd backup is complete: every partition is led by its longest log"
+        );
+    }
+}

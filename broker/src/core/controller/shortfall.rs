@@ -1,0 +1,112 @@
+//! Adds replicas to topics that were created with fewer than their default factor, as brokers join.
+//!
+//! It starts ordinary reassignments, and keeps no state but the [`ReplicaGoal`] in the topic's record.
+
+use ringfence_engine::types::{PartitionId, TopicId};
+
+use super::{Controller, MS, Outbox, chunk_of};
+use crate::core::group::topic::NAME as OFFSETS_TOPIC;
+use crate::core::metadata::catalog::Topic;
+use crate::settings::TopicConfig;
+use crate::settings::goal::ReplicaGoal;
+
+const CHECK_INTERVAL_NS: u64 = 1_000 * MS;
+
+/// Times the check for shortfalls. It waits until the set of live brokers is stable, since brokers tend to start
+/// together.
+#[derive(Debug, Default)]
+pub(super) struct Shortfalls {
+    next_check_at: u64,
+    live: Vec<u32>,
+}
+
+impl Shortfalls {
+    fn is_due(&mut self, now: u64, live: impl FnOnce() -> Vec<u32>) -> bool {
+        if now < self.next_check_at {
+            return false;
+        }
+        self.next_check_at = now + CHECK_INTERVAL_NS;
+        let before = std::mem::replace(&mut self.live, live());
+        before == self.live
+    }
+}
+
+/// The smallest replica count of any partition, without replicas that are still being added.
+fn settled_factor(topic: &Topic) -> u16 {
+    let counts = topic
+        .partitions
+        .iter()
+        .map(|record| record.replicas.len() - record.adding.len());
+    (counts.min().unwrap_or(0) as u16).min(topic.replication_factor())
+}
+
+/// The goal of a topic after an operator has reduced its replicas, or has cancelled a move.
+pub(super) fn overruled(topic: &Topic) -> Option<ReplicaGoal> {
+    (topic.name == OFFSETS_TOPIC).then_some(ReplicaGoal::NONE)
+}
+
+impl Controller {
+    pub(super) fn make_up_shortfalls(&mut self, now: u64, out: &mut Outbox) {
+        let live = || self.brokers.live().map(|broker| broker.info.node.0).collect();
+        if !self.has_taken_over || !self.shortfalls.is_due(now, live) {
+            return;
+        }
+        let may_be_short = |topic: &&Topic| topic.config.goal.is_some() || topic.name == OFFSETS_TOPIC;
+        let topics: Vec<TopicId> = self.topics().filter(may_be_short).map(|topic| topic.id).collect();
+        for id in topics {
+            let stored = &self.topics[&id];
+            let config = self.config_due(&stored.topic);
+            if config != stored.topic.config {
+                self.store_config(None, id, config, out);
+            } else if let Some(goal) = config.goal.filter(|_| !stored.busy) {
+                self.add_replicas(id, goal.replicas.into());
+            }
+        }
+    }
+
+    /// The topic's configuration with the goal and minimum ISR that fit its present replicas.
+    fn config_due(&self, topic: &Topic) -> TopicConfig {
+        let (mut config, factor) = (topic.config.clone(), settled_factor(topic));
+        let (min_isr, derived) = (topic.settings.min_insync_replicas, self.derived_min_isr(factor));
+        let goal = match config.goal {
+            Some(goal) if goal.replicas == 0 => return config,
+            Some(goal) if topic.name != OFFSETS_TOPIC => goal,
+            // The offsets topic's goal follows the settings, even if an earlier release created the topic.
+            stored => ReplicaGoal {
+                derives_min_isr: stored.map_or(min_isr == derived, |goal| goal.derives_min_isr),
+                ..self.factors().goal(&topic.name)
+            },
+        };
+        if goal.derives_min_isr && min_isr < derived {
+            config.derive_min_isr(derived);
+        }
+        config.goal = (factor < goal.replicas).then_some(goal);
+        config
+    }
+
+    fn add_replicas(&mut self, id: TopicId, factor: usize) {
+        let topic = &self.topics[&id].topic;
+        let (placement, mut moves) = (self.placement(topic), Vec::new());
+        for (index, record) in (0..).zip(&topic.partitions) {
+            let at = PartitionId { topic: id, index };
+            let is_changing = !record.adding.is_empty()
+                || !record.removing.is_empty()
+                || self.moves.contains_key(&at)
+                || self.writes.is_writing(chunk_of(at));
+            if is_changing || record.leader.is_none() || record.replicas.len() >= factor {
+                continue;
+            }
+            let mut target = placement.complete(record.replicas.clone(), index, factor);
+            // An offline broker gets its replica when it is back.
+            target.retain(|node| record.replicas.contains(node) || placement.is_live(*node));
+            if target.len() > record.replicas.len() {
+                moves.push((at, target));
+            }
+        }
+        if !moves.is_empty() {
+            tracing::info!(topic = %topic.name, partitions = moves.len(), factor, "adding replicas to reach the default replication factor");
+        }
+        self.dirty.extend(moves.iter().map(|(at, _)| chunk_of(*at)));
+        self.moves.extend(moves);
+    }
+}

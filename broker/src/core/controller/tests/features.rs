@@ -1,0 +1,56 @@
+//! Compaction and brokers of a release without it.
+
+use super::*;
+use crate::core::features::incarnation_id;
+use crate::protocol::native::{AlterTopic, Setting};
+
+/// The rig's brokers announce no feature unless they are upgraded.
+fn restart(rig: &mut Rig, node: u32, is_upgraded: bool) {
+    rig.start(node, node as u8);
+    let lives = &mut rig.brokers.get_mut(&node).unwrap().lives;
+    if let Some(life) = lives.last_mut().filter(|_| is_upgraded) {
+        *life = incarnation_id(*life);
+    }
+    rig.run(10);
+}
+
+fn refusal(response: Response<BufSlice>) -> Option<(WireError, String)> {
+    match response {
+        Response::Refused(refusal) => Some((refusal.error?, refusal.message)),
+        _ => None,
+    }
+}
+
+#[test]
+fn compaction_waits_for_every_broker_and_then_keeps_old_ones_out() {
+    let mut rig = Rig::new(3);
+    rig.create("old", 1, &[]);
+    let alter = || {
+        let (key, value) = ("cleanup.policy".into(), "compact,delete".into());
+        Request::AlterTopic(AlterTopic {
+            name: "old".into(),
+            set: vec![Setting { key, value }],
+            unset: Vec::new(),
+        })
+    };
+    [1, 2].into_iter().for_each(|node| restart(&mut rig, node, true));
+    rig.kill(3);
+    for request in [create("new", 1, &[("cleanup.policy", "compact")]), alter()] {
+        let (error, message) = refusal(rig.answer(request)).unwrap();
+        assert_eq!(error, WireError::InvalidConfig);
+        assert!(
+            message.starts_with("broker 3 runs a release without compaction"),
+            "{message}"
+        );
+    }
+    restart(&mut rig, 3, true);
+    assert_eq!(refusal(rig.answer(alter())), None);
+    restart(&mut rig, 3, false);
+    let refusals = std::mem::take(&mut rig.answers).into_values().filter_map(refusal);
+    let messages: Vec<String> = refusals.map(|(_, message)| message).collect();
+    assert!(
+        messages.iter().any(|message| message.contains("uses compaction")),
+        "{messages:?}"
+    );
+    assert!(rig.brokers[&3].topics.is_empty());
+}

@@ -1,0 +1,195 @@
+//! Reassignments: the replication factor, and requests that a full store rejects.
+
+use super::*;
+use crate::protocol::native::{AlterTopic, Setting};
+
+pub(super) fn set_minimum(least: u32) -> Request<BufSlice> {
+    Request::AlterTopic(AlterTopic {
+        name: "t".into(),
+        set: vec![Setting {
+            key: "min.insync.replicas".into(),
+            value: least.to_string(),
+        }],
+        unset: Vec::new(),
+    })
+}
+
+#[track_caller]
+fn check_refused(rig: &mut Rig, request: Request<BufSlice>, error: WireError) {
+    match rig.answer(request) {
+        Response::Refused(refusal) => assert_eq!(refusal.error, Some(error), "{}", refusal.message),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[track_caller]
+fn check_done(rig: &mut Rig, request: Request<BufSlice>) {
+    let answer = rig.answer(request);
+    assert!(!matches!(answer, Response::Refused(_)), "{answer:?}");
+}
+
+/// The topic's replication factor, on which all brokers must agree.
+fn told_factor(rig: &Rig, id: TopicId) -> u16 {
+    let mut factors = rig
+        .brokers
+        .values()
+        .map(|fake| fake.topics[&id].replication_factor());
+    let factor = factors.next().unwrap();
+    assert!(factors.all(|other| other == factor));
+    factor
+}
+
+/// The factor given at creation no longer matters.
+#[test]
+fn a_topic_has_as_many_copies_as_its_partitions() {
+    let mut rig = Rig::new(3);
+    let id = rig.create_on("t", &[&[1], &[2]]);
+    check_refused(&mut rig, set_minimum(2), WireError::InvalidConfig);
+    check_done(&mut rig, reassign(0, &[1, 2, 3]));
+    rig.catch_up(id);
+    assert_eq!(told_factor(&rig, id), 1, "one of two has moved");
+    check_refused(&mut rig, set_minimum(2), WireError::InvalidConfig);
+    let grown = Request::AddPartitions(AddPartitions {
+        name: "t".into(),
+        total: 3,
+        assignment: Vec::new(),
+        validate_only: false,
+    });
+    check_done(&mut rig, grown);
+    assert_eq!(
+        rig.record(id, 2).replicas.len(),
+        3,
+        "it shall not be the only one with one copy"
+    );
+    check_done(&mut rig, reassign(1, &[2, 3, 1]));
+    rig.catch_up(id);
+    assert_eq!(told_factor(&rig, id), 3);
+    check_done(&mut rig, set_minimum(2));
+    // With fewer replicas than `min.insync.replicas`, no write would be acknowledged.
+    check_refused(&mut rig, reassign(0, &[1]), WireError::InvalidReplicaAssignment);
+    check_done(&mut rig, reassign(0, &[1, 2]));
+    rig.run(3);
+    assert_eq!(told_factor(&rig, id), 2);
+    check_refused(&mut rig, set_minimum(3), WireError::InvalidConfig);
+    rig.take_over();
+    rig.run(4);
+    check_refused(&mut rig, set_minimum(3), WireError::InvalidConfig);
+    rig.check_metadata_propagated();
+}
+
+#[test]
+fn a_move_is_not_taken_back_to_fewer_copies_than_have_to_be_in_sync() {
+    let mut rig = Rig::new(3);
+    let id = rig.create_on("t", &[&[1]]);
+    check_done(&mut rig, reassign(0, &[1, 2, 3]));
+    check_done(&mut rig, set_minimum(2));
+    check_refused(&mut rig, reassign(0, &[]), WireError::InvalidReplicaAssignment);
+    check_done(&mut rig, set_minimum(1));
+    check_done(&mut rig, reassign(0, &[]));
+    rig.run(3);
+    assert_eq!(rig.record(id, 0).replicas, [1]);
+}
+
+/// Otherwise the client would wait for ever, or be told that the operation had started.
+#[test]
+fn a_full_store_refuses_moves_and_elections_and_none_comes_later() {
+    let mut rig = Rig::new(4);
+    let id = rig.create_on("t", &[&[1, 2, 3]]);
+    rig.kill(1);
+    rig.run(2);
+    rig.start(1, 1);
+    rig.run(2);
+    rig.catch_up(id);
+    let before = rig.record(id, 0);
+    assert_eq!((before.leader, before.isr.len()), (Some(2), 3));
+    rig.full = true;
+    check_refused(&mut rig, reassign(0, &[4, 2, 3]), WireError::StorageError);
+    check_refused(&mut rig, elect(ElectionKind::Preferred), WireError::StorageError);
+    rig.full = false;
+    rig.run(50);
+    assert_eq!(rig.record(id, 0), before);
+    check_done(&mut rig, reassign(0, &[4, 2, 3]));
+    assert_eq!(rig.record(id, 0).adding, [4]);
+    assert_eq!(rig.resigned, None);
+}
+
+/// Brokers report a deleted replica only once.
+#[test]
+fn a_full_store_does_not_forget_which_copies_were_deleted() {
+    let mut rig = Rig::new(4);
+    let id = rig.create_on("t", &[&[1, 2, 3]]);
+    check_done(&mut rig, reassign(0, &[1, 2, 4]));
+    rig.brokers.get_mut(&3).unwrap().up = false;
+    rig.request_isr(id, &[(1, 0), (2, 0), (3, 0), (4, 0)]);
+    assert_eq!(rig.record(id, 0).dropping, [3]);
+    rig.brokers.get_mut(&3).unwrap().up = true;
+    rig.send_heartbeat(3);
+    rig.full = true;
+    rig.run(3);
+    assert_eq!(rig.record(id, 0).dropping, [3], "nothing can be written");
+    rig.full = false;
+    rig.run(50);
+    assert!(rig.record(id, 0).dropping.is_empty());
+    rig.check_metadata_propagated();
+}
+
+/// Node 4 has the longest log, but is reassigned away during the comparison and must not lead.
+#[test]
+fn who_is_no_replica_any_more_is_not_elected() {
+    let mut rig = Rig::new(4);
+    let id = rig.create_on("t", &[&[1, 2, 3]]);
+    check_done(&mut rig, set_minimum(1));
+    check_done(&mut rig, reassign(0, &[4, 2, 3]));
+    rig.request_isr(id, &[(1, 0)]);
+    rig.kill(1);
+    rig.run(2);
+    assert_eq!(rig.record(id, 0).leader, None);
+    for (node, end) in [(2, 10), (3, 9), (4, 20)] {
+        rig.brokers.get_mut(&node).unwrap().end = end;
+    }
+    let elected = rig.ask(elect(ElectionKind::Unclean));
+    let back = rig.ask(reassign(0, &[]));
+    rig.run(5);
+    assert!(matches!(rig.answers.remove(&back), Some(Response::Reassign)));
+    assert!(matches!(rig.answers.remove(&elected), Some(Response::Elect(_))));
+    let record = rig.record(id, 0);
+    assert_eq!(
+        (record.leader, &record.replicas[..]),
+        (None, &[1, 2, 3][..]),
+        "{record:?}"
+    );
+    let Response::Elect(results) = rig.answer(elect(ElectionKind::Unclean)) else {
+        panic!()
+    };
+    assert_eq!(
+        results[0].leader,
+        Some(NodeId(2)),
+        "of those that are left it has most"
+    );
+    assert_eq!(rig.controller.figures().illegal_transitions, 0);
+}
+
+/// A plan names all replicas, also those that stay.
+#[test]
+fn a_replica_that_is_away_may_stay_and_gets_no_others() {
+    let mut rig = Rig::new(4);
+    let id = rig.create_on("t", &[&[1, 2], &[3, 4]]);
+    rig.kill(2);
+    rig.run(1);
+    check_refused(
+        &mut rig,
+        reassign(1, &[3, 2]),
+        WireError::InvalidReplicaAssignment,
+    );
+    check_done(&mut rig, reassign(0, &[2, 3]));
+    let record = rig.record(id, 0);
+    assert_eq!((&record.adding, &record.removing), (&vec![3], &vec![1]));
+    check_done(&mut rig, reassign(0, &[2, 4]));
+    check_done(&mut rig, reassign(0, &[]));
+    let record = rig.record(id, 0);
+    assert_eq!(
+        (record.replicas, record.adding),
+        (vec![1, 2], vec![]),
+        "as it was"
+    );
+}

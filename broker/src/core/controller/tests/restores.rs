@@ -1,0 +1,187 @@
+//! Metadata that goes back in time, and brokers that have copies of it.
+
+use super::rig::Keeper;
+use super::*;
+use crate::core::metadata::memory::Memory;
+use crate::protocol::native::{AddPartitions, AlterTopic, DeleteTopic, Setting};
+
+fn cluster(count: u32) -> Rig {
+    let mut rig = Rig::new(count);
+    rig.keepers = (1..=count).map(|node| (node, Keeper::default())).collect();
+    rig.take_over();
+    rig.run(3);
+    rig
+}
+
+/// Runs for longer than a session, with a new controller whenever one resigns.
+fn run_terms(rig: &mut Rig) {
+    for _ in 0..300 {
+        rig.run(1);
+        if rig.resigned.is_some() {
+            rig.take_over();
+        }
+    }
+}
+
+fn restore(rig: &mut Rig, backup: Memory) {
+    rig.run(3);
+    rig.store = backup;
+    rig.take_over();
+    run_terms(rig);
+}
+
+fn set_retention(rig: &mut Rig, name: &str, ms: &str) {
+    let set = vec![Setting {
+        key: "retention.ms".into(),
+        value: ms.into(),
+    }];
+    let (name, unset) = (name.into(), Vec::new());
+    assert!(matches!(
+        rig.answer(Request::AlterTopic(AlterTopic { name, set, unset })),
+        Response::AlterTopic
+    ));
+}
+
+/// Name, id, retention and replicas.
+type Described = (String, TopicId, Option<u64>, Vec<Vec<u32>>);
+
+fn topics(rig: &Rig) -> Vec<Described> {
+    let describe = |topic: &Topic| {
+        let replicas = topic.partitions.iter().map(|record| record.replicas.clone());
+        (
+            topic.name.clone(),
+            topic.id,
+            topic.settings.retention_ms,
+            replicas.collect(),
+        )
+    };
+    rig.controller.topics().map(describe).collect()
+}
+
+fn is_suspended(rig: &Rig, node: u32) -> bool {
+    rig.keepers[&node]
+        .records
+        .topics()
+        .all(|topic| topic.config.is_suspended)
+}
+
+#[test]
+fn what_changed_since_the_backup_comes_back_from_the_brokers() {
+    for is_lost in [false, true] {
+        let mut rig = cluster(3);
+        rig.create("grown", 100, &[("retention.ms", "5")]);
+        let id = rig.create("replaced", 1, &[]);
+        let backup = if is_lost {
+            Memory::default()
+        } else {
+            rig.store.clone()
+        };
+        set_retention(&mut rig, "grown", "-1");
+        rig.answer(Request::AddPartitions(AddPartitions {
+            name: "grown".into(),
+            total: 300,
+            assignment: Vec::new(),
+            validate_only: false,
+        }));
+        let name = "replaced".into();
+        rig.answer(Request::DeleteTopic(DeleteTopic { name, id }));
+        rig.run(5);
+        rig.create_on("replaced", &[&[2], &[3]]);
+        let before = topics(&rig);
+        restore(&mut rig, backup);
+        assert_eq!(topics(&rig), before);
+        let mut records = rig.controller.topics().flat_map(|topic| &topic.partitions);
+        assert!(
+            records
+                .all(|record| record.leader.is_some() && record.leader_epoch > 1_000_000 && !record.unclean)
+        );
+        assert!(!is_suspended(&rig, 1));
+    }
+}
+
+#[test]
+fn a_late_copy_is_waited_for_and_does_not_undo_the_operators_changes() {
+    let mut rig = cluster(3);
+    let backup = rig.store.clone();
+    for name in ["left", "altered"] {
+        rig.create_on(name, &[&[1, 2]]);
+        set_retention(&mut rig, name, "5");
+    }
+    rig.run(3);
+    (1..=2).for_each(|node| rig.kill(node));
+    for name in ["left", "altered"] {
+        set_retention(&mut rig, name, "70");
+    }
+    rig.run(3);
+    rig.kill(3);
+    (1..=2).for_each(|node| rig.start(node, node as u8));
+    rig.store = backup;
+    rig.take_over();
+    run_terms(&mut rig);
+    let retentions = |rig: &Rig| topics(rig).into_iter().map(|topic| topic.2).collect::<Vec<_>>();
+    assert_eq!(retentions(&rig), [Some(5); 2]);
+    assert!(is_suspended(&rig, 1) && rig.controller.unreconciled() == 1);
+    set_retention(&mut rig, "altered", "900");
+    rig.start(3, 3);
+    run_terms(&mut rig);
+    assert_eq!(retentions(&rig), [Some(70), Some(900)]);
+    assert!(!is_suspended(&rig, 1));
+}
+
+#[test]
+fn a_merge_may_be_interrupted_after_any_transaction() {
+    for commits in 0..6 {
+        let mut rig = cluster(3);
+        let backup = rig.store.clone();
+        rig.create("large", 2_000, &[]);
+        rig.create("small", 1, &[]);
+        rig.run(3);
+        let before = topics(&rig);
+        rig.store = backup;
+        rig.take_over();
+        rig.commits_left = commits;
+        rig.run(10);
+        rig.take_over();
+        run_terms(&mut rig);
+        assert_eq!(topics(&rig), before, "after {commits} transactions");
+    }
+}
+
+#[test]
+fn intact_metadata_is_never_taken_for_restored() {
+    let mut rig = cluster(3);
+    rig.create("t", 3, &[]);
+    rig.run(3);
+    rig.kill(3);
+    for _ in 0..300 {
+        rig.take_over();
+        rig.run(2);
+    }
+    rig.start(3, 3);
+    rig.run(100);
+    assert_eq!(rig.resigned, None);
+}
+
+#[test]
+fn a_deletion_waits_for_a_broker_whose_record_was_lost_with_the_store() {
+    for is_forgotten in [false, true] {
+        let mut rig = cluster(3);
+        let id = rig.create_on("t", &[&[1, 3]]);
+        rig.kill(3);
+        restore(&mut rig, Memory::default());
+        rig.answer(Request::DeleteTopic(DeleteTopic { name: "t".into(), id }));
+        rig.take_over();
+        run_terms(&mut rig);
+        let left = rig.controller.deletions_left();
+        assert_eq!((left.len(), &left[0].away[..]), (1, &[NodeId(3)][..]));
+        if is_forgotten {
+            let forget = Request::ForgetBroker(crate::protocol::native::ForgetBroker { node: NodeId(3) });
+            assert!(matches!(rig.answer(forget), Response::ForgetBroker));
+        } else {
+            rig.start(3, 3);
+        }
+        run_terms(&mut rig);
+        assert!(rig.controller.deletions_left().is_empty());
+        assert_eq!(rig.controller.unreconciled(), 0);
+    }
+}

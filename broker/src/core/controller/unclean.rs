@@ -1,0 +1,271 @@
+//! Surveys: the controller asks the replicas of a leaderless partition about their logs, and elects by [`comparison`].
+//!
+//! That is a clean election when enough replicas take part. It is an unclean one, among the replicas that respond, when an operator asks for it, one
+//! session timeout after the loss if `unclean.leader.election.enable` is set, or when a `durability=memory` topic has lost all candidates.
+
+use ringfence_engine::types::{Offset, PartitionId};
+
+use super::comparison::{self, Reports, is_candidate};
+use super::election::{RequestedElection, has_lost_tail, has_unverified_candidate};
+use super::{ChunkId, Controller, MS, chunk_of};
+use crate::core::metadata::records::{CHUNK, PartitionRecord};
+use crate::protocol::native::ReplicaEnd;
+use crate::settings::Durability;
+
+/// How long replicas have to report.
+const SURVEY_TIMEOUT_NS: u64 = 2_000 * MS;
+/// A comparison that can do without a replica waits at most this many session timeouts for it.
+const GRACE_SESSIONS: u64 = 3;
+
+/// Which replicas are asked, and which must respond.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SurveyScope {
+    /// All live replicas are asked; those that respond in time take part.
+    Responding,
+    /// All live replicas are asked and must respond.
+    All,
+    /// All replicas that can lead are asked. Every candidate among them must respond, or all of them if there is only
+    /// one candidate.
+    Electable,
+}
+
+/// A log comparison in progress.
+#[derive(Debug)]
+pub(super) struct Survey {
+    scope: SurveyScope,
+    asked: Vec<u32>,
+    /// The survey is void in any other epoch.
+    leader_epoch: u32,
+    reports: Reports,
+    until: u64,
+    /// The winner and the log start that it was told to adopt.
+    demanded: Option<(u32, Offset)>,
+}
+
+impl Survey {
+    fn missing(&self) -> impl Iterator<Item = u32> {
+        self.asked
+            .iter()
+            .copied()
+            .filter(|node| !self.reports.contains(*node))
+    }
+
+    fn is_complete(&self) -> bool {
+        self.missing().next().is_none()
+    }
+
+    /// Whether enough replicas have responded.
+    fn has_quorum(&self, record: &PartitionRecord) -> bool {
+        match self.scope {
+            SurveyScope::Responding => true,
+            SurveyScope::Electable if comparison::candidates(record).count() > 1 => {
+                !self.missing().any(|node| is_candidate(record, node))
+            }
+            SurveyScope::Electable | SurveyScope::All => self.is_complete(),
+        }
+    }
+}
+
+impl Controller {
+    /// Requests log reports from the live replicas of a leaderless partition.
+    pub(super) fn survey(&mut self, now: u64, at: PartitionId, scope: SurveyScope) {
+        let Some(record) = self.record(at).filter(|record| record.leader.is_none()) else {
+            return;
+        };
+        let all = record.replicas.iter().copied();
+        let asked = all.filter(|node| match scope {
+            SurveyScope::Electable => self.brokers.may_lead(*node, at),
+            SurveyScope::Responding | SurveyScope::All => self.brokers.may_serve(*node, at),
+        });
+        let leader_epoch = record.leader_epoch;
+        let asked: Vec<u32> = asked.collect();
+        asked
+            .iter()
+            .for_each(|node| self.sessions.request_report(*node, at));
+        let survey = Survey {
+            scope,
+            asked,
+            leader_epoch,
+            reports: Reports::default(),
+            until: now + SURVEY_TIMEOUT_NS,
+            demanded: None,
+        };
+        self.surveys.insert(at, survey);
+    }
+
+    /// Starts surveys for leaderless partitions whose wait has expired or whose required replicas are available.
+    pub(super) fn survey_leaderless(&mut self, now: u64) {
+        if !self.has_taken_over || self.leaderless.is_empty() {
+            return;
+        }
+        let due = self.leaderless.iter();
+        let due = due.filter(|(at, due)| **due <= now || self.can_survey_now(**at));
+        for (at, due) in due.map(|(at, due)| (*at, *due)).collect::<Vec<_>>() {
+            self.leaderless.remove(&at);
+            let topic = self.topics.get(&at.topic).map(|stored| &stored.topic);
+            let record = self.record(at).filter(|record| record.leader.is_none());
+            let scope = topic.zip(record).and_then(|(topic, record)| {
+                let lost_tail = has_lost_tail(record, &topic.settings, self.survey_floor());
+                match topic.settings.unclean || lost_tail {
+                    _ if self.is_comparison_due(at) => Some(SurveyScope::Electable),
+                    // Without a deadline, no replica may be left out, even one that fails again during the survey.
+                    true if due == u64::MAX => Some(SurveyScope::All),
+                    true => Some(SurveyScope::Responding),
+                    false => None,
+                }
+            });
+            if let Some(scope) = scope {
+                let again = now + self.session_ns().max(SURVEY_TIMEOUT_NS);
+                let again = if due == u64::MAX { u64::MAX } else { again };
+                self.leaderless.insert(at, again);
+                self.survey(now, at, scope);
+            } else if record.is_some_and(|record| has_unverified_candidate(record, at, &self.brokers)) {
+                self.leaderless.insert(at, u64::MAX);
+                self.warn_of_wait(at);
+            }
+        }
+    }
+
+    fn warn_of_wait(&self, at: PartitionId) {
+        let Some((stored, record)) = self.topics.get(&at.topic).zip(self.record(at)) else {
+            return;
+        };
+        let replicas = record.replicas.iter();
+        let missing: Vec<_> = replicas
+            .filter(|node| !self.brokers.may_serve(**node, at))
+            .collect();
+        tracing::warn!(
+            topic = stored.topic.name,
+            index = at.index,
+            ?missing,
+            "the partition waits for an operator: an election could lose records. Start the missing brokers, or accept the risk with \
+             `ringfence elect --type unclean`"
+        );
+    }
+
+    /// How long a comparison waits for a replica that it can do without.
+    pub(super) fn grace_ns(&self) -> u64 {
+        (GRACE_SESSIONS * self.session_ns()).min(self.settings.recovery_wait_ms * MS)
+    }
+
+    /// Whether a survey can start early, because the replicas that may have the newest records are available.
+    fn can_survey_now(&self, at: PartitionId) -> bool {
+        let settings = self.topics.get(&at.topic).map(|stored| &stored.topic.settings);
+        let Some((record, settings)) = self.record(at).zip(settings) else {
+            return false;
+        };
+        let can_report = |node: &u32| self.brokers.may_serve(*node, at);
+        let all_can = self.is_comparison_due(at)
+            || (has_lost_tail(record, settings, self.survey_floor())
+                && record.replicas.iter().all(can_report));
+        all_can
+            && record.leader.is_none()
+            && !self.surveys.contains_key(&at)
+            && !self.verdicts.contains_key(&at)
+    }
+
+    fn is_comparison_due(&self, at: PartitionId) -> bool {
+        self.record(at)
+            .filter(|record| has_unverified_candidate(record, at, &self.brokers))
+            .and_then(|record| comparison::due_at(record, at, &self.brokers, self.grace_ns()))
+            .is_some_and(|due| due <= self.stepped_at)
+    }
+
+    /// Restarts the comparisons of partitions after one of their brokers restarted: its log may differ from what it reported.
+    pub(super) fn discard_comparisons(&mut self, partitions: &[PartitionId]) {
+        for at in partitions {
+            self.verdicts.remove(at);
+            if self
+                .surveys
+                .get(at)
+                .is_some_and(|survey| survey.scope != SurveyScope::Responding)
+            {
+                self.surveys.remove(at);
+            }
+        }
+    }
+
+    /// Handles a broker's log reports.
+    pub(super) fn on_log_reports(&mut self, node: u32, ends: &[ReplicaEnd]) {
+        for report in ends.chunk_by(|a, b| a.partition == b.partition) {
+            let at = report[0].partition;
+            self.sessions.on_report(node, at);
+            if let Some(survey) = self
+                .surveys
+                .get_mut(&at)
+                .filter(|survey| survey.asked.contains(&node))
+            {
+                survey.reports.insert(node, report);
+            }
+        }
+    }
+
+    /// Ends the surveys that are complete or have timed out.
+    pub(super) fn end_surveys(&mut self, now: u64) {
+        let ended = self
+            .surveys
+            .iter()
+            .filter(|(_, survey)| survey.is_complete() || now >= survey.until);
+        for at in ended.map(|(at, _)| *at).collect::<Vec<_>>() {
+            if let Some(mut survey) = self.surveys.remove(&at)
+                && !self.conclude(now, at, &mut survey)
+            {
+                self.surveys.insert(at, survey);
+            }
+        }
+    }
+
+    /// Acts on a survey's reports. Returns whether it is over, with or without a winner.
+    fn conclude(&mut self, now: u64, at: PartitionId, survey: &mut Survey) -> bool {
+        let record = self
+            .record(at)
+            .filter(|record| record.leader_epoch == survey.leader_epoch);
+        let Some(record) = record.cloned().filter(|record| survey.has_quorum(record)) else {
+            return true;
+        };
+        let Some(winner) = survey.reports.winners(&record).pop() else {
+            return true;
+        };
+        if let Some(start) = survey.reports.missing_start(winner) {
+            if survey.demanded.replace((winner, start)) != Some((winner, start)) {
+                survey.until = now + SURVEY_TIMEOUT_NS;
+                self.sessions.demand_start(winner, at, start);
+            }
+            // Only an unclean election goes ahead if the winner fails to adopt the log start in time.
+            if now < survey.until || survey.scope != SurveyScope::Responding {
+                return now >= survey.until;
+            }
+        }
+        if !self.is_clean(at, survey) {
+            self.requested_elections
+                .insert(at, RequestedElection::Unclean(winner));
+        } else if let Some(verdict) = survey.reports.verdict(&record) {
+            self.verdicts.insert(at, verdict);
+        } else if now < survey.until {
+            return false;
+        } else {
+            self.warn_of_wait(at);
+        }
+        self.dirty.insert(chunk_of(at));
+        true
+    }
+
+    /// Whether the winner of a survey has every record that was acknowledged.
+    fn is_clean(&self, at: PartitionId, survey: &Survey) -> bool {
+        let is_synced = || self.topics[&at.topic].topic.settings.durability == Durability::Sync;
+        match survey.scope {
+            SurveyScope::Electable => true,
+            SurveyScope::All => {
+                is_synced() && survey.asked.iter().all(|node| self.brokers.may_lead(*node, at))
+            }
+            SurveyScope::Responding => false,
+        }
+    }
+
+    /// Whether a survey of a chunk's partitions is under way.
+    pub(super) fn is_surveyed(&self, (topic, chunk): ChunkId) -> bool {
+        let index = chunk * CHUNK;
+        let next = self.surveys.range(PartitionId { topic, index }..).next();
+        next.is_some_and(|(at, _)| chunk_of(*at) == (topic, chunk))
+    }
+}

@@ -1,0 +1,371 @@
+//! DescribeConfigs, IncrementalAlterConfigs, AlterConfigs.
+
+use std::collections::BTreeSet;
+
+use ringfence_engine::io::buf::BufSlice;
+
+use super::handler::{Handler, Outcome, code_and_message};
+use super::plan::Plan;
+use super::topics::{check_name, dedup_by_name};
+use crate::core::frontend::native_access::{DENIED, require_cluster, require_topic};
+use crate::core::metadata::catalog::{Topic, check_replicas};
+use crate::core::security::{AclOperation, CLUSTER_AUTHORIZATION_FAILED};
+use crate::protocol::error::WireError;
+use crate::protocol::kafka::topics::{
+    AlterConfigsRequest, AlterConfigsResponse, ConfigResource, DescribeConfigsRequest,
+    DescribeConfigsResponse, IncrementalAlterConfigsRequest, ResourceAltered, ResourceDescribed,
+    SettingChange, SettingDescribed, SettingGiven, Synonym,
+};
+use crate::protocol::native::{AlterTopic, Refusal, Request, Setting, ThrottleRequest};
+use crate::settings::describe::{Described, Describer, ValueType, topic_value_type};
+use crate::settings::{TopicConfig, TopicSettings};
+
+/// Kinds of resources.
+const TOPIC: i8 = 2;
+const BROKER: i8 = 4;
+const GROUP: i8 = 32;
+
+/// The operations of IncrementalAlterConfigs.
+const SET: i8 = 0;
+const DELETE: i8 = 1;
+const APPEND: i8 = 2;
+const SUBTRACT: i8 = 3;
+
+const RESOURCE_TWICE: &str = "it is named twice in this request";
+/// The broker settings that can change at run time. Here they apply to the whole cluster.
+const THROTTLES: [&str; 2] = [
+    "leader.replication.throttled.rate",
+    "follower.replication.throttled.rate",
+];
+
+const READ_AT_START: &str = "broker settings are read at startup: change the configuration file or flags";
+
+/// The request that changes one resource, or why it is refused; `None` if nothing changes.
+type Change = Result<Option<Request<BufSlice>>, Refusal>;
+
+/// Each kind of resource has its own code for a denial.
+fn code_for(kind: i8, error: i16) -> i16 {
+    if kind == BROKER && error == DENIED.code() {
+        CLUSTER_AUTHORIZATION_FAILED
+    } else {
+        error
+    }
+}
+
+impl Handler<'_> {
+    fn authorize(&self, operation: AclOperation, kind: i8, name: &str) -> Result<(), Refusal> {
+        match kind {
+            TOPIC => require_topic(&self.access, operation, name),
+            BROKER => require_cluster(&self.access, operation),
+            other => Err(unsupported(other)),
+        }
+    }
+
+    pub(super) fn describe_configs(&self, mut request: DescribeConfigsRequest) -> Plan {
+        // Deduplicate, so that a small request cannot have a huge response.
+        let mut seen = BTreeSet::new();
+        request
+            .resources
+            .retain(|wanted| seen.insert((wanted.kind, wanted.name.clone())));
+        let resources = request.resources.iter().map(|wanted| {
+            let described = self
+                .authorize(AclOperation::DescribeConfigs, wanted.kind, &wanted.name)
+                .and_then(|()| self.settings(wanted));
+            let (error, message) = described.as_ref().err().map_or((0, None), code_and_message);
+            let keys = wanted.keys.as_deref().unwrap_or_default();
+            let settings = described
+                .into_iter()
+                .flatten()
+                .filter(|setting| keys.is_empty() || keys.contains(&setting.name))
+                .map(|setting| to_wire(setting, wanted.kind, &request))
+                .collect();
+            ResourceDescribed {
+                error: code_for(wanted.kind, error),
+                message,
+                kind: wanted.kind,
+                name: wanted.name.clone(),
+                settings,
+            }
+        });
+        let response = DescribeConfigsResponse {
+            throttle_ms: 0,
+            resources: resources.collect(),
+        };
+        Plan::respond(response)
+    }
+
+    fn settings(&self, wanted: &ConfigResource) -> Result<Vec<Described>, Refusal> {
+        let describer = Describer::new(&self.metadata.node().settings);
+        match wanted.kind {
+            TOPIC => {
+                check_name(&wanted.name)?;
+                let topic = self.metadata.named(&wanted.name);
+                let topic = topic.ok_or_else(|| Refusal::of(WireError::UnknownTopicOrPartition))?;
+                Ok(describer.topic(&topic.config, &topic.settings))
+            }
+            BROKER if wanted.name == self.metadata.node().node.0.to_string() => Ok(describer.broker()),
+            // The cluster-wide broker defaults, of which there are none.
+            BROKER if wanted.name.is_empty() => Ok(Vec::new()),
+            BROKER => {
+                let message = format!(
+                    "this is broker {}; send the request to broker '{}'",
+                    self.metadata.node().node,
+                    wanted.name
+                );
+                Err(Refusal::because(WireError::InvalidRequest, message))
+            }
+            kind => Err(unsupported(kind)),
+        }
+    }
+
+    pub(super) fn incremental_alter_configs(&self, request: IncrementalAlterConfigsRequest) -> Plan {
+        let changes = request.resources.into_iter().map(|resource| {
+            let change = match resource.kind {
+                BROKER => self.throttle_by(&resource.changes),
+                TOPIC => self.alter_topic(&resource.name, |topic| {
+                    incremental_changes(&resource.name, topic, &resource.changes)
+                }),
+                kind => Err(unsupported(kind)),
+            };
+            (resource.kind, resource.name, change)
+        });
+        let changes = changes.collect();
+        self.alter(changes, request.validate_only)
+    }
+
+    /// Maps the broker settings that Kafka's reassignment tool changes to the cluster-wide throttle. The tool sends the
+    /// same change to every broker.
+    fn throttle_by(&self, changes: &[SettingChange]) -> Change {
+        let mut wanted = None;
+        for change in changes {
+            let value = change.value.as_deref().unwrap_or_default().parse();
+            match (THROTTLES.contains(&&*change.name), change.operation, value) {
+                (true, SET, Ok(rate)) if rate > 0 => wanted = Some(rate),
+                (true, DELETE, _) => wanted = Some(0),
+                // The tool also deletes settings that were never set.
+                (false, DELETE, _) if !self.metadata.node().settings.contains_key(&change.name) => {}
+                _ => return Err(Refusal::because(WireError::InvalidRequest, READ_AT_START)),
+            }
+        }
+        let wanted = wanted.filter(|rate| *rate != self.metadata.throttle());
+        Ok(wanted.map(|bytes_per_second| Request::Throttle(ThrottleRequest { bytes_per_second })))
+    }
+
+    pub(super) fn alter_configs(&self, request: AlterConfigsRequest) -> Plan {
+        let changes = request.resources.into_iter().map(|resource| {
+            let change = match resource.kind {
+                TOPIC => self.alter_topic(&resource.name, |topic| {
+                    replacement_changes(&resource.name, topic, &resource.settings)
+                }),
+                kind => Err(unsupported(kind)),
+            };
+            (resource.kind, resource.name, change)
+        });
+        let changes = changes.collect();
+        self.alter(changes, request.validate_only)
+    }
+
+    /// Validates a change in Kafka's order: its form, the topic's name, the values, the topic's existence.
+    fn alter_topic(
+        &self,
+        name: &str,
+        change: impl FnOnce(Option<&Topic>) -> Result<AlterTopic, Refusal>,
+    ) -> Change {
+        let topic = self.metadata.named(name).map(|topic| &**topic);
+        let change = change(topic)?;
+        check_name(name)?;
+        parse_settings(&change.set)?;
+        topic.ok_or_else(|| Refusal::of(WireError::UnknownTopicOrPartition))?;
+        Ok(Some(Request::AlterTopic(change)))
+    }
+
+    /// The controller's check of `min.insync.replicas`, for a change that is only validated and so never reaches it.
+    fn check_min_insync(&self, change: &AlterTopic) -> Result<(), Refusal> {
+        let settings = parse_settings(&change.set)?.over(&TopicSettings::default());
+        let factor = self
+            .metadata
+            .named(&change.name)
+            .map_or(0, |topic| topic.replication_factor());
+        check_replicas(&settings, factor, factor).map_err(|error| error.refusal())
+    }
+
+    fn alter(&self, mut changes: Vec<(i8, String, Change)>, validate_only: bool) -> Plan {
+        let twice = dedup_by_name(&mut changes, |(kind, name, _)| (*kind, name.clone()));
+        let (mut admin_items, mut resources) = (Vec::new(), Vec::new());
+        for (kind, name, change) in changes {
+            let resource = (kind, name);
+            let change = match twice.contains(&resource) {
+                true => Err(Refusal::because(WireError::InvalidRequest, RESOURCE_TWICE)),
+                false => self
+                    .authorize(AclOperation::AlterConfigs, kind, &resource.1)
+                    .and(change),
+            };
+            admin_items.push(change.and_then(|change| match change {
+                Some(Request::AlterTopic(change)) if validate_only => {
+                    self.check_min_insync(&change).map(|()| None)
+                }
+                change => Ok(change.filter(|_| !validate_only)),
+            }));
+            resources.push(resource);
+        }
+        let respond = move |_: &Handler<'_>, outcomes: Vec<_>| {
+            let resources = resources.into_iter().zip(outcomes);
+            let resources = resources.map(|((kind, name), Outcome { error, message, .. })| ResourceAltered {
+                error: code_for(kind, error),
+                message,
+                kind,
+                name,
+            });
+            Box::new(AlterConfigsResponse {
+                throttle_ms: 0,
+                resources: resources.collect(),
+            }) as _
+        };
+        Plan::admin_each(admin_items, respond)
+    }
+}
+
+fn to_wire(setting: Described, resource: i8, request: &DescribeConfigsRequest) -> SettingDescribed {
+    let source = setting.origin() as i8;
+    let candidates = setting.candidates.into_iter().filter(|_| request.synonyms);
+    let synonyms = candidates.map(|candidate| Synonym {
+        name: candidate.name,
+        value: candidate.value,
+        source: candidate.origin as i8,
+    });
+    SettingDescribed {
+        name: setting.name,
+        value: setting.value,
+        read_only: resource == BROKER,
+        source,
+        sensitive: setting.value_type == ValueType::Password,
+        synonyms: synonyms.collect(),
+        kind: setting.value_type as i8,
+        documentation: setting.doc.filter(|_| request.documentation).map(str::to_owned),
+    }
+}
+
+fn unsupported(kind: i8) -> Refusal {
+    let message = match kind {
+        BROKER => READ_AT_START,
+        GROUP => "groups have no settings of their own; set group.* on the brokers",
+        _ => "only topics and brokers have settings",
+    };
+    Refusal::because(WireError::InvalidRequest, message)
+}
+
+/// Refuses a key that is repeated or lacks its value. `entries` are keys, each with whether it is complete.
+fn check_entries<'a>(entries: impl Iterator<Item = (&'a str, bool)>) -> Result<(), Refusal> {
+    let mut seen = BTreeSet::new();
+    for (key, is_complete) in entries {
+        let message = match (seen.insert(key), is_complete) {
+            (false, _) => format!("'{key}' is given twice"),
+            (_, false) => format!("'{key}' has no value"),
+            _ => continue,
+        };
+        return Err(Refusal::because(WireError::InvalidRequest, message));
+    }
+    Ok(())
+}
+
+fn incremental_changes(
+    name: &str,
+    topic: Option<&Topic>,
+    changes: &[SettingChange],
+) -> Result<AlterTopic, Refusal> {
+    check_entries(changes.iter().map(|change| {
+        (
+            &*change.name,
+            change.value.is_some() || change.operation == DELETE,
+        )
+    }))?;
+    let (mut set, mut unset) = (Vec::new(), Vec::new());
+    for change in changes {
+        let (key, value) = (change.name.clone(), change.value.clone().unwrap_or_default());
+        match change.operation {
+            SET => set.push(Setting { key, value }),
+            // As in Kafka, deleting an unknown key changes nothing.
+            DELETE => unset.extend(TopicConfig::default().unset(&key).is_ok().then_some(key)),
+            APPEND | SUBTRACT if topic_value_type(&key) == ValueType::List => {
+                let present = topic.and_then(|topic| topic.config.describe(&topic.settings).remove(&*key));
+                let value = changed_list(&present.unwrap_or_default(), change.operation == APPEND, &value);
+                set.push(Setting { key, value });
+            }
+            _ => {
+                let message = format!("'{key}' is not a list: it can only be set or deleted");
+                return Err(Refusal::because(WireError::InvalidConfig, message));
+            }
+        }
+    }
+    Ok(AlterTopic {
+        name: name.to_owned(),
+        set,
+        unset,
+    })
+}
+
+/// A list with items appended or removed; the others keep their order.
+fn changed_list(present: &str, append: bool, items: &str) -> String {
+    let (added, removed) = if append { (items, "") } else { ("", items) };
+    let mut skipped: BTreeSet<&str> = removed.split(',').collect();
+    let all = present.split(',').chain(added.split(','));
+    let kept: Vec<&str> = all
+        .filter(|item| !item.is_empty() && skipped.insert(item))
+        .collect();
+    kept.join(",")
+}
+
+fn replacement_changes(
+    name: &str,
+    topic: Option<&Topic>,
+    settings: &[SettingGiven],
+) -> Result<AlterTopic, Refusal> {
+    check_entries(
+        settings
+            .iter()
+            .map(|setting| (&*setting.name, setting.value.is_some())),
+    )?;
+    let given = settings.iter().map(|setting| Setting {
+        key: setting.name.clone(),
+        value: setting.value.clone().unwrap_or_default(),
+    });
+    let set: Vec<Setting> = given.collect();
+    let stays = |key: &str| set.iter().any(|setting| setting.key == key);
+    let own = topic.into_iter().flat_map(|topic| topic.config.overrides());
+    let unset = own
+        .filter(|(key, _)| !stays(key))
+        .map(|(key, _)| key.to_owned())
+        .collect();
+    Ok(AlterTopic {
+        name: name.to_owned(),
+        set,
+        unset,
+    })
+}
+
+pub(super) fn parse_settings(settings: &[Setting]) -> Result<TopicConfig, Refusal> {
+    TopicConfig::new(settings.iter().map(|setting| (&*setting.key, &*setting.value)))
+        .map_err(|error| Refusal::because(WireError::InvalidConfig, error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::changed_list;
+
+    #[test]
+    fn items_come_once_and_go() {
+        for (present, append, items, expected) in [
+            ("", true, "0:1", "0:1"),
+            ("0:1,1:2", true, "1:2,2:3", "0:1,1:2,2:3"),
+            ("0:1,1:2", true, "0:1", "0:1,1:2"),
+            ("0:1,1:2", false, "0:1", "1:2"),
+            ("delete", true, "delete", "delete"),
+        ] {
+            assert_eq!(
+                changed_list(present, append, items),
+                expected,
+                "{present} {append} {items}"
+            );
+        }
+    }
+}

@@ -1,0 +1,355 @@
+//! Incremental fetch sessions (KIP-227), whose cost follows the partitions that change.
+//!
+//! A request runs as an ordinary fetch of the session's active partitions. When an idle partition changes meanwhile,
+//! that fetch stops waiting and, if it found too little, is repeated. A session ends with its connection, because the
+//! next connection may reach another shard. Clients recover with a full fetch.
+
+mod partitions;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::mem::take;
+
+use ringfence_engine::io::ConnId;
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::types::{PartitionId, ShardId};
+
+use super::handler::at_least_0;
+use super::records::FetchLayout;
+use super::{Origin, Output};
+use crate::core::frontend::Context;
+use crate::core::frontend::operation::ReplyTo;
+use crate::core::message::{Message, Watcher};
+use crate::core::metadata_cache::NodeInfo;
+use crate::protocol::kafka::records::{FetchRequest, FetchResponse};
+use crate::protocol::native::Response;
+use crate::settings::{Limits, number_or_default};
+use partitions::{Partitions, is_error};
+
+/// Session epochs of a full fetch: without a session, and for a new one.
+pub(super) const FINAL_EPOCH: i32 = -1;
+const INITIAL_EPOCH: i32 = 0;
+
+const SESSION_NOT_FOUND: i16 = 70;
+const INVALID_SESSION_EPOCH: i16 = 71;
+const SESSION_TOPIC_ID_ERROR: i16 = 106;
+/// From this version on topics are named by id.
+const BY_TOPIC_ID: i16 = 13;
+/// After this many rounds a request reads all partitions, so that a large `min_bytes` does not cost a round per
+/// partition.
+const MAX_ROUNDS: u32 = 8;
+/// No topic has a longer name, and sessions refuse to store one.
+const MAX_NAME_BYTES: usize = 249;
+
+#[derive(Debug)]
+struct Session {
+    id: i32,
+    next_epoch: i32,
+    by_topic_id: bool,
+    partitions: Partitions,
+    request: Option<InProgress>,
+}
+
+#[derive(Debug)]
+struct InProgress {
+    origin: Origin,
+    /// The request without its partitions.
+    template: FetchRequest,
+    deadline: u64,
+    /// `None` while no partition is active.
+    round: Option<FetchLayout>,
+    rounds: u32,
+    is_hurried: bool,
+}
+
+#[derive(Debug)]
+pub(in crate::core::frontend) struct FetchSessions {
+    shard: ShardId,
+    shards: u16,
+    max_wait_ms: u64,
+    /// How many more partitions the sessions may hold.
+    room: usize,
+    last_id: i32,
+    sessions: BTreeMap<ConnId, Session>,
+    /// Deadlines of the requests without a round.
+    parked: BTreeSet<(u64, ConnId)>,
+    outputs: VecDeque<Output>,
+}
+
+fn successor(number: i32) -> i32 {
+    number.checked_add(1).unwrap_or(1)
+}
+
+impl FetchSessions {
+    pub(super) fn new(shard: ShardId, node: &NodeInfo, limits: &Limits) -> FetchSessions {
+        FetchSessions {
+            shard,
+            shards: node.shards,
+            max_wait_ms: limits.max_fetch_wait_ms,
+            room: number_or_default(&node.settings, "max.incremental.fetch.session.partitions") as usize,
+            last_id: 0,
+            sessions: BTreeMap::new(),
+            parked: BTreeSet::new(),
+            outputs: VecDeque::new(),
+        }
+    }
+
+    pub(super) fn next_output(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+
+    pub(in crate::core::frontend) fn parked(&self) -> usize {
+        self.parked.len()
+    }
+
+    /// Returns the request when it is to be served without a session.
+    pub(super) fn fetch(
+        &mut self,
+        cx: &Context<'_>,
+        origin: Origin,
+        mut request: FetchRequest,
+    ) -> Option<(Origin, FetchRequest)> {
+        let (conn, by_topic_id) = (origin.conn, origin.header.shape.version >= BY_TOPIC_ID);
+        if matches!(request.session_epoch, FINAL_EPOCH | INITIAL_EPOCH)
+            && !self.reopen(conn, by_topic_id, &mut request)
+        {
+            return Some((origin, request));
+        }
+        let deadline = cx
+            .now
+            .after_ms(u64::from(at_least_0(request.max_wait_ms)).min(self.max_wait_ms));
+        match self.update(conn, by_topic_id, &mut request) {
+            Ok(session) => {
+                session.request = Some(InProgress {
+                    origin,
+                    template: request,
+                    deadline,
+                    round: None,
+                    rounds: 0,
+                    is_hurried: false,
+                });
+                self.start_round(cx, conn);
+            }
+            Err(error) => self.outputs.push_back(origin.respond(&FetchResponse {
+                error,
+                ..FetchResponse::default()
+            })),
+        }
+        None
+    }
+
+    /// Handles a full fetch, which ends the connection's session. Returns whether a new session was opened.
+    fn reopen(&mut self, conn: ConnId, by_topic_id: bool, request: &mut FetchRequest) -> bool {
+        if let Some(old) = self.sessions.get(&conn) {
+            if old.request.is_some() || (request.session_epoch == FINAL_EPOCH && request.session != old.id) {
+                return false;
+            }
+            self.close(conn);
+        }
+        let count: usize = request.topics.iter().map(|topic| topic.partitions.len()).sum();
+        if request.session_epoch == FINAL_EPOCH
+            || !(1..=self.room).contains(&count)
+            || has_long_names(request)
+        {
+            return false;
+        }
+        self.last_id = successor(self.last_id);
+        request.session = self.last_id;
+        request.forgotten.clear();
+        let partitions = Partitions::default();
+        self.sessions.insert(
+            conn,
+            Session {
+                id: self.last_id,
+                next_epoch: INITIAL_EPOCH,
+                by_topic_id,
+                partitions,
+                request: None,
+            },
+        );
+        true
+    }
+
+    /// Moves the request's partitions into its session. A session without partitions is closed with the error code 0.
+    fn update(
+        &mut self,
+        conn: ConnId,
+        by_topic_id: bool,
+        request: &mut FetchRequest,
+    ) -> Result<&mut Session, i16> {
+        let session = self
+            .sessions
+            .get_mut(&conn)
+            .filter(|session| session.id == request.session)
+            .ok_or(SESSION_NOT_FOUND)?;
+        if session.next_epoch != request.session_epoch || session.request.is_some() {
+            return Err(INVALID_SESSION_EPOCH);
+        }
+        if session.by_topic_id != by_topic_id {
+            return Err(SESSION_TOPIC_ID_ERROR);
+        }
+        if has_long_names(request) {
+            return Err(SESSION_NOT_FOUND);
+        }
+        session.next_epoch = successor(session.next_epoch);
+        self.room += session.partitions.len();
+        session
+            .partitions
+            .update(take(&mut request.topics), take(&mut request.forgotten));
+        let count = session.partitions.len();
+        if !(1..=self.room).contains(&count) {
+            session.partitions = Partitions::default();
+            self.close(conn);
+            return Err(if count == 0 { 0 } else { SESSION_NOT_FOUND });
+        }
+        self.room -= count;
+        self.sessions.get_mut(&conn).ok_or(SESSION_NOT_FOUND)
+    }
+
+    fn start_round(&mut self, cx: &Context<'_>, conn: ConnId) {
+        let Some(Session {
+            partitions,
+            request: Some(request),
+            ..
+        }) = self.sessions.get_mut(&conn)
+        else {
+            return;
+        };
+        self.parked.remove(&(request.deadline, conn));
+        request.rounds += 1;
+        if request.rounds > MAX_ROUNDS {
+            partitions.activate_all();
+        }
+        let topics = partitions.to_read();
+        let max_wait_ms = request.deadline.saturating_sub(cx.now.mono).div_ceil(1_000_000) as i32;
+        if topics.is_empty() && max_wait_ms > 0 && request.template.min_bytes > 0 {
+            self.parked.insert((request.deadline, conn));
+            return;
+        }
+        let (operation, layout) = request.origin.handler(cx).prepare_fetch(FetchRequest {
+            topics,
+            max_wait_ms,
+            ..request.template.clone()
+        });
+        (request.round, request.is_hurried) = (Some(layout), false);
+        self.outputs
+            .push_back(Output::Submit(operation, ReplyTo::FetchSession(conn)));
+    }
+
+    /// Handles the result of a round.
+    pub(in crate::core::frontend) fn fetched(
+        &mut self,
+        cx: &Context<'_>,
+        conn: ConnId,
+        result: Response<BufSlice>,
+    ) {
+        let Some(session) = self.sessions.get_mut(&conn) else {
+            return;
+        };
+        let Some(request) = &mut session.request else {
+            return;
+        };
+        let Some(layout) = request.round.take() else {
+            return;
+        };
+        let handler = request.origin.handler(cx);
+        let mut response = layout.respond(&handler, vec![result]);
+        let mut parts = response.topics.iter().flat_map(|topic| &topic.partitions);
+        let bytes: usize = parts.clone().map(|part| part.records.len()).sum();
+        if request.is_hurried
+            && bytes < at_least_0(request.template.min_bytes) as usize
+            && !parts.any(is_error)
+        {
+            return self.start_round(cx, conn);
+        }
+        response.session = session.id;
+        let mut watches: BTreeMap<ShardId, Vec<_>> = BTreeMap::new();
+        for (at, seen) in session.partitions.report(&handler, &mut response) {
+            watches.entry(at.shard(self.shards)).or_default().push((at, seen));
+        }
+        self.outputs.push_back(request.origin.respond(&response));
+        session.request = None;
+        let watcher = Watcher {
+            shard: self.shard,
+            conn,
+        };
+        self.outputs.extend(
+            watches
+                .into_iter()
+                .map(|(owner, idle)| Output::Send(owner, Message::Watch(watcher, idle))),
+        );
+    }
+
+    /// Activates watched partitions that have changed.
+    pub(in crate::core::frontend) fn changed(
+        &mut self,
+        cx: &Context<'_>,
+        conn: ConnId,
+        partitions: &[PartitionId],
+    ) {
+        let Some(session) = self.sessions.get_mut(&conn) else {
+            return;
+        };
+        let activated = partitions
+            .iter()
+            .filter(|at| session.partitions.activate(**at))
+            .count();
+        let Some(request) = session.request.as_mut().filter(|_| activated > 0) else {
+            return;
+        };
+        if request.round.is_none() {
+            self.start_round(cx, conn);
+        } else if !std::mem::replace(&mut request.is_hurried, true) {
+            self.outputs.push_back(Output::Hurry(conn));
+        }
+    }
+
+    /// Makes the parked request of one connection, or of all, expire at the next tick.
+    pub(in crate::core::frontend) fn hurry(&mut self, conn: Option<ConnId>) {
+        let sessions = match conn {
+            Some(conn) => self.sessions.range_mut(conn..=conn),
+            None => self.sessions.range_mut(..),
+        };
+        for (conn, session) in sessions {
+            if let Some(request) = &mut session.request
+                && self.parked.remove(&(take(&mut request.deadline), *conn))
+            {
+                self.parked.insert((0, *conn));
+            }
+        }
+    }
+
+    pub(in crate::core::frontend) fn close(&mut self, conn: ConnId) {
+        let Some(session) = self.sessions.remove(&conn) else {
+            return;
+        };
+        self.room += session.partitions.len();
+        if let Some(request) = session.request {
+            self.parked.remove(&(request.deadline, conn));
+        }
+        let watcher = Watcher {
+            shard: self.shard,
+            conn,
+        };
+        self.outputs
+            .extend((0..self.shards).map(|owner| Output::Send(ShardId(owner), Message::Unwatch(watcher))));
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<u64> {
+        self.parked.first().map(|(deadline, _)| *deadline)
+    }
+
+    pub(super) fn tick(&mut self, cx: &Context<'_>) {
+        while self.next_deadline().is_some_and(|due| due <= cx.now.mono)
+            && let Some((_, conn)) = self.parked.pop_first()
+        {
+            self.start_round(cx, conn);
+        }
+    }
+}
+
+fn has_long_names(request: &FetchRequest) -> bool {
+    request
+        .topics
+        .iter()
+        .any(|topic| topic.name.len() > MAX_NAME_BYTES)
+}

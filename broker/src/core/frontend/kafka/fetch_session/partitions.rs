@@ -1,0 +1,169 @@
+//! The partitions of one fetch session: their fetch parameters, the state last sent to the client, and which must be
+//! read.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use ringfence_engine::types::{LeaderEpoch, PartitionId, TopicId};
+
+use crate::core::frontend::kafka::handler::{Handler, known, partition};
+use crate::core::message::Seen;
+use crate::protocol::kafka::records::{
+    FetchResponse, FetchTopic, FetchTopicPartition, PartitionFetched, TopicForgotten,
+};
+
+/// A partition as the client names it: its topic has a name or an id, and need not exist.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    index: i32,
+    id: TopicId,
+    name: Arc<str>,
+}
+
+fn keys(name: &str, id: TopicId) -> impl Fn(i32) -> Key + use<> {
+    let name: Arc<str> = name.into();
+    move |index| Key {
+        index,
+        id,
+        name: Arc::clone(&name),
+    }
+}
+
+#[derive(Debug, Default)]
+struct Entry {
+    wanted: FetchTopicPartition,
+    /// Partitions are read in this order. One that returns records goes to the end, so that none starves.
+    turn: u64,
+    /// High watermark and log start in the last response.
+    reported: Option<(i64, i64)>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Partitions {
+    entries: BTreeMap<Key, Entry>,
+    /// Those that a fetch reads. The others are caught up, and watched by their owners.
+    active: BTreeSet<Key>,
+    watched: BTreeMap<PartitionId, Key>,
+    turns: u64,
+}
+
+impl Partitions {
+    pub(super) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub(super) fn update(&mut self, topics: Vec<FetchTopic>, forgotten: Vec<TopicForgotten>) {
+        for topic in topics {
+            let key = keys(&topic.name, topic.id);
+            for wanted in topic.partitions {
+                self.turns += 1;
+                self.active.insert(key(wanted.index));
+                let entry = self.entries.entry(key(wanted.index)).or_insert(Entry {
+                    turn: self.turns,
+                    ..Entry::default()
+                });
+                entry.wanted = wanted;
+            }
+        }
+        for key in forgotten
+            .into_iter()
+            .flat_map(|topic| topic.partitions.into_iter().map(keys(&topic.name, topic.id)))
+        {
+            self.entries.remove(&key);
+            self.active.remove(&key);
+        }
+    }
+
+    /// Marks a partition as active, and returns whether it was idle.
+    pub(super) fn activate(&mut self, at: PartitionId) -> bool {
+        self.watched
+            .remove(&at)
+            .is_some_and(|key| self.entries.contains_key(&key) && self.active.insert(key))
+    }
+
+    pub(super) fn activate_all(&mut self) {
+        self.active = self.entries.keys().cloned().collect();
+    }
+
+    pub(super) fn to_read(&self) -> Vec<FetchTopic> {
+        let mut active: Vec<_> = self
+            .active
+            .iter()
+            .filter_map(|key| self.entries.get_key_value(key))
+            .collect();
+        active.sort_unstable_by_key(|(_, entry)| entry.turn);
+        let topics = active
+            .chunk_by(|(a, _), (b, _)| (a.id, &a.name) == (b.id, &b.name))
+            .map(|run| FetchTopic {
+                name: run[0].0.name.to_string(),
+                id: run[0].0.id,
+                partitions: run.iter().map(|(_, entry)| entry.wanted.clone()).collect(),
+            });
+        topics.collect()
+    }
+
+    /// Removes unchanged partitions from the response, and returns the partitions to watch from now on.
+    pub(super) fn report(
+        &mut self,
+        handler: &Handler<'_>,
+        response: &mut FetchResponse,
+    ) -> Vec<(PartitionId, Seen)> {
+        let mut idle = Vec::new();
+        response.topics.retain_mut(|topic| {
+            let (key, known) = (
+                keys(&topic.name, topic.id),
+                handler.resolve_topic(&topic.name, topic.id),
+            );
+            topic.partitions.retain(|part| {
+                let at = known.and_then(|topic| partition(topic, part.index)).ok();
+                self.report_partition(key(part.index), at, part, &mut idle)
+            });
+            !topic.partitions.is_empty()
+        });
+        idle
+    }
+
+    fn report_partition(
+        &mut self,
+        key: Key,
+        at: Option<PartitionId>,
+        part: &PartitionFetched,
+        idle: &mut Vec<(PartitionId, Seen)>,
+    ) -> bool {
+        let Some(entry) = self.entries.get_mut(&key) else {
+            return false;
+        };
+        if is_error(part) {
+            entry.reported = None;
+            return true;
+        }
+        let PartitionFetched {
+            high_watermark,
+            log_start,
+            ..
+        } = *part;
+        let has_changed = entry.reported.replace((high_watermark, log_start)) != entry.reported;
+        if !part.records.is_empty() {
+            self.turns += 1;
+            entry.turn = self.turns;
+            return true;
+        }
+        if let Some(at) = at.filter(|_| entry.wanted.offset >= high_watermark) {
+            idle.push((
+                at,
+                Seen {
+                    epoch: known(entry.wanted.current_epoch, LeaderEpoch),
+                    high_watermark,
+                    log_start,
+                },
+            ));
+            self.active.remove(&key);
+            self.watched.insert(at, key);
+        }
+        has_changed
+    }
+}
+
+pub(super) fn is_error(part: &PartitionFetched) -> bool {
+    part.error != 0 || part.diverging.is_some()
+}

@@ -1,0 +1,489 @@
+//! Group membership and administration: each request becomes one call per group to its coordinator.
+
+use std::sync::Arc;
+
+use ringfence_engine::types::PartitionId;
+
+use super::handler::Handler;
+use super::plan::Plan;
+use super::topics::dedup_by_name;
+use crate::core::frontend::operation::{Operation, OperationResult};
+use crate::core::frontend::sessions::ILLEGAL_SASL_STATE;
+use crate::core::group::{
+    self, Client, GroupCall, GroupConfig, GroupError, GroupRequest, GroupResponse, GroupResult, topic,
+};
+use crate::core::metadata_cache::MetadataCache;
+use crate::core::security::admin::AdminRequest;
+use crate::core::security::{Access, AclOperation, ResourceType};
+use crate::protocol::kafka::RequestHeader;
+use crate::protocol::kafka::extended::Request;
+use crate::protocol::kafka::groups::{
+    ConsumerDescribeRequest, ConsumerDescribeResponse, ConsumerHeartbeatRequest, ConsumerHeartbeatResponse,
+    DeleteGroupsResponse, DeletedGroup, DescribeGroupsRequest, DescribeGroupsResponse,
+    DescribedConsumerGroup, DescribedGroup, HeartbeatRequest, HeartbeatResponse, JoinGroupRequest,
+    JoinGroupResponse, LeaveGroupRequest, LeaveGroupResponse, LeavingMember, ListGroupsRequest,
+    ListGroupsResponse, SyncGroupRequest, SyncGroupResponse,
+};
+use crate::protocol::kafka::metadata::OPERATIONS_UNKNOWN;
+use crate::protocol::kafka::security::{SaslAuthenticateResponse, SaslHandshakeResponse};
+use crate::protocol::kafka::wire::Field;
+
+/// Groups that one request may name.
+const MAX_GROUPS: usize = 20_000;
+const TOO_MANY_GROUPS: GroupError = GroupError::INVALID_REQUEST.because("name at most 20000 groups at once");
+/// From these versions on LeaveGroup has a list of members, JoinGroup's protocol may be null, and DescribeGroups reports a missing group.
+const BATCHED_LEAVE: i16 = 3;
+const NULLABLE_PROTOCOL: i16 = 7;
+const REPORTS_MISSING: i16 = 6;
+
+/// A call, or why it is refused at once.
+pub(super) type Call = Result<Operation, GroupError>;
+
+pub(super) struct GroupHandler<'a> {
+    pub(super) metadata: &'a MetadataCache,
+    pub(super) config: &'a GroupConfig,
+    pub(super) version: i16,
+    pub(super) access: Access,
+    client: Arc<Client>,
+}
+
+pub(super) fn code(result: &GroupResult) -> i16 {
+    result.as_ref().err().map_or(0, |error| error.code)
+}
+
+fn message(result: &GroupResult) -> Option<String> {
+    result.as_ref().err().map(|error| error.message.to_owned())
+}
+
+/// `build` gets the result of every call, in order.
+pub(super) fn call_all<T: Field + 'static>(
+    calls: impl Iterator<Item = Call>,
+    build: impl FnOnce(&mut dyn Iterator<Item = GroupResult>) -> T + 'static,
+) -> Plan {
+    let mut operations = Vec::new();
+    let refusals = calls.map(|call| {
+        TOO_MANY_GROUPS.unless(operations.len() < MAX_GROUPS)?;
+        call.map(|operation| operations.push(operation))
+    });
+    let refusals: Vec<Result<(), GroupError>> = refusals.collect();
+    let finish = move |_: &Handler<'_>, results: Vec<OperationResult>| {
+        let mut results = results.into_iter().map(OperationResult::into_group);
+        let mut all = refusals
+            .into_iter()
+            .filter_map(|refusal| refusal.err().map(Err).or_else(|| results.next()));
+        Box::new(build(&mut all)) as _
+    };
+    Plan::Submit(operations, Box::new(finish))
+}
+
+pub(super) fn call_one<T: Field + 'static>(
+    call: Call,
+    build: impl FnOnce(GroupResult) -> T + 'static,
+) -> Plan {
+    call_all(std::iter::once(call), |results| {
+        build(results.next().unwrap_or(Err(GroupError::NOT_AVAILABLE)))
+    })
+}
+
+fn required(request: &GroupRequest) -> AclOperation {
+    use GroupRequest::*;
+    match request {
+        Join(_) | Sync(_) | Heartbeat(_) | Leave(_) | ConsumerHeartbeat(_) | Commit(_) => AclOperation::Read,
+        FetchOffsets(_) | Describe | DescribeConsumer | List => AclOperation::Describe,
+        DeleteOffsets(_) | Delete => AclOperation::Delete,
+    }
+}
+
+impl<'a> GroupHandler<'a> {
+    pub(super) fn new(
+        metadata: &'a MetadataCache,
+        config: &'a GroupConfig,
+        header: &RequestHeader,
+        access: Access,
+    ) -> Self {
+        let version = header.shape.version;
+        let host = format!("/{}", access.caller().address);
+        let client = Arc::new(Client {
+            id: header.client.clone().unwrap_or_default(),
+            host,
+            version,
+        });
+        GroupHandler {
+            metadata,
+            config,
+            version,
+            access,
+            client,
+        }
+    }
+
+    pub(super) fn handler(&self) -> Handler<'a> {
+        Handler {
+            metadata: self.metadata,
+            access: self.access.clone(),
+            version: self.version,
+        }
+    }
+
+    pub(super) fn plan(&self, request: Request) -> Plan {
+        match request {
+            // Without metadata this broker would report topics as missing. Closing makes the client try another broker.
+            _ if self.metadata.is_joining() => Plan::Close,
+            Request::SaslHandshake(_) => Plan::respond(SaslHandshakeResponse {
+                error: ILLEGAL_SASL_STATE,
+                mechanisms: Vec::new(),
+            }),
+            Request::SaslAuthenticate(_) => Plan::respond(SaslAuthenticateResponse {
+                error: ILLEGAL_SASL_STATE,
+                message: Some("this connection needs no SASL login".to_owned()),
+                ..SaslAuthenticateResponse::default()
+            }),
+            Request::DescribeAcls(filter) => Plan::Security(AdminRequest::DescribeAcls(filter)),
+            Request::CreateAcls(request) => Plan::Security(AdminRequest::CreateAcls(request)),
+            Request::DeleteAcls(request) => Plan::Security(AdminRequest::DeleteAcls(request)),
+            Request::DescribeUserScramCredentials(request) => {
+                Plan::Security(AdminRequest::DescribeUsers(request))
+            }
+            Request::AlterUserScramCredentials(request) => Plan::Security(AdminRequest::AlterUsers(request)),
+            Request::DescribeClientQuotas(request) => Plan::respond(
+                crate::core::security::admin::describe_quotas(&self.access, &request),
+            ),
+            Request::OffsetCommit(request) => self.commit(request),
+            Request::OffsetFetch(request) => self.fetch_offsets(request),
+            Request::OffsetDelete(request) => self.delete_offsets(request),
+            Request::JoinGroup(request) => self.join(request),
+            Request::SyncGroup(request) => self.sync(request),
+            Request::Heartbeat(request) => self.heartbeat(request),
+            Request::LeaveGroup(request) => self.leave(request),
+            Request::ConsumerGroupHeartbeat(request) => self.consumer_heartbeat(request),
+            Request::DescribeGroups(request) => self.describe(request),
+            Request::ConsumerGroupDescribe(request) => self.describe_consumer_groups(request),
+            Request::ListGroups(request) => self.list(request),
+            Request::DeleteGroups(request) => self.delete(request.groups),
+            Request::DescribeTopicPartitions(request) => {
+                Plan::respond(self.handler().describe_topic_partitions(&request))
+            }
+        }
+    }
+
+    pub(super) fn call(&self, group: String, request: GroupRequest) -> Call {
+        self.authorize(required(&request), &group)?;
+        let offsets = self
+            .metadata
+            .named(topic::NAME)
+            .ok_or(GroupError::NOT_COORDINATOR)?;
+        Ok(self.operation(topic::partition_of(offsets, &group), group, request))
+    }
+
+    /// Like `call`, but refuses the empty group id, which old clients commit under.
+    pub(super) fn call_named(&self, group: String, request: GroupRequest) -> Call {
+        if group.is_empty() {
+            return self
+                .authorize(required(&request), &group)
+                .and(Err(GroupError::INVALID_GROUP_ID));
+        }
+        self.call(group, request)
+    }
+
+    pub(super) fn authorize(&self, operation: AclOperation, group: &str) -> Result<(), GroupError> {
+        GroupError::GROUP_DENIED.unless(self.access.check(operation, ResourceType::Group, group))
+    }
+
+    /// The authorized operations of a group, if they were asked for.
+    fn operations(&self, is_wanted: bool) -> impl Fn(&str) -> i32 + use<> {
+        let access = self.access.clone();
+        move |group| {
+            if is_wanted {
+                access.operations(ResourceType::Group, group)
+            } else {
+                OPERATIONS_UNKNOWN
+            }
+        }
+    }
+
+    fn operation(&self, partition: PartitionId, group: String, request: GroupRequest) -> Operation {
+        Operation::Group(Box::new(GroupCall {
+            partition,
+            group,
+            client: Arc::clone(&self.client),
+            request,
+        }))
+    }
+
+    fn join(&self, request: JoinGroupRequest) -> Plan {
+        let (member, version) = (request.member.clone(), self.version);
+        let timeout = GroupError::INVALID_SESSION_TIMEOUT.unless(
+            self.config
+                .session_timeout_ms
+                .contains(&request.session_timeout_ms),
+        );
+        let call = self.call_named(request.group.clone(), GroupRequest::Join(request));
+        call_one(call.and_then(|call| timeout.map(|()| call)), move |result| {
+            let mut response = match result {
+                Ok(GroupResponse::Join(response)) => response,
+                other => JoinGroupResponse {
+                    error: code(&other),
+                    member,
+                    ..JoinGroupResponse::default()
+                },
+            };
+            response
+                .protocol
+                .take_if(|name| name.is_empty() && version >= NULLABLE_PROTOCOL);
+            response
+        })
+    }
+
+    fn sync(&self, request: SyncGroupRequest) -> Plan {
+        call_one(
+            self.call_named(request.group.clone(), GroupRequest::Sync(request)),
+            |result| match result {
+                Ok(GroupResponse::Sync(response)) => response,
+                // Clients do not expect LOAD_IN_PROGRESS here. REBALANCE_IN_PROGRESS makes them rejoin.
+                Err(GroupError::LOAD_IN_PROGRESS) => SyncGroupResponse {
+                    error: GroupError::REBALANCE_IN_PROGRESS.code,
+                    ..SyncGroupResponse::default()
+                },
+                other => SyncGroupResponse {
+                    error: code(&other),
+                    ..SyncGroupResponse::default()
+                },
+            },
+        )
+    }
+
+    fn heartbeat(&self, request: HeartbeatRequest) -> Plan {
+        let call = self.call_named(request.group.clone(), GroupRequest::Heartbeat(request));
+        call_one(call, |result| HeartbeatResponse {
+            throttle_ms: 0,
+            error: code(&result),
+        })
+    }
+
+    fn leave(&self, mut request: LeaveGroupRequest) -> Plan {
+        let is_single = self.version < BATCHED_LEAVE;
+        if is_single {
+            request.members.push(LeavingMember {
+                member: request.member,
+                ..LeavingMember::default()
+            });
+        }
+        let admitted = GroupError::INVALID_REQUEST.unless(request.members.len() <= self.config.max_leaving());
+        let call =
+            admitted.and_then(|()| self.call_named(request.group, GroupRequest::Leave(request.members)));
+        call_one(call, move |result| {
+            let (error, members) = match result {
+                Ok(GroupResponse::Left(members)) => (
+                    members.first().filter(|_| is_single).map_or(0, |only| only.error),
+                    members,
+                ),
+                other => (code(&other), Vec::new()),
+            };
+            LeaveGroupResponse {
+                throttle_ms: 0,
+                error,
+                members,
+            }
+        })
+    }
+
+    fn consumer_heartbeat(&self, request: ConsumerHeartbeatRequest) -> Plan {
+        let failed = |result: GroupResult| ConsumerHeartbeatResponse {
+            error: code(&result),
+            message: message(&result),
+            ..ConsumerHeartbeatResponse::default()
+        };
+        let call = self.authorize(AclOperation::Read, &request.group).and_then(|()| {
+            GroupError::TOPIC_DENIED.unless(
+                request
+                    .topics
+                    .iter()
+                    .flatten()
+                    .all(|topic| self.access.topic(AclOperation::Describe, topic)),
+            )?;
+            group::validate_consumer_heartbeat(&request, self.version)?;
+            self.call(
+                request.group.clone(),
+                GroupRequest::ConsumerHeartbeat(Box::new(request)),
+            )
+        });
+        let finish = move |handler: &Handler<'_>, mut results: Vec<OperationResult>| match results
+            .remove(0)
+            .into_group()
+        {
+            Ok(GroupResponse::ConsumerHeartbeat {
+                mut response,
+                has_regex,
+            }) => {
+                // A regular expression may match topics that this member cannot see.
+                if has_regex && let Some(assignment) = &mut response.assignment.0 {
+                    assignment.topics.retain(|topic| {
+                        handler
+                            .metadata
+                            .topic(topic.id)
+                            .is_none_or(|topic| handler.access.sees(&topic.name))
+                    });
+                }
+                Box::new(response) as _
+            }
+            other => Box::new(failed(other)) as _,
+        };
+        call.map_or_else(
+            |error| Plan::respond(failed(Err(error))),
+            |operation| Plan::submit(operation, Box::new(finish)),
+        )
+    }
+
+    fn describe(&self, request: DescribeGroupsRequest) -> Plan {
+        let operations = self.operations(request.operations);
+        let reports_missing = self.version >= REPORTS_MISSING;
+        let item = move |group: String, result| match result {
+            Ok(GroupResponse::Described(described)) => DescribedGroup {
+                operations: operations(&group),
+                group,
+                ..described
+            },
+            other => {
+                let is_missing = code(&other) == GroupError::GROUP_NOT_FOUND.code;
+                let unknown = DescribedGroup {
+                    group,
+                    state: if is_missing { "Dead" } else { "" }.to_owned(),
+                    ..DescribedGroup::default()
+                };
+                match is_missing && !reports_missing {
+                    true => DescribedGroup {
+                        operations: operations(&unknown.group),
+                        ..unknown
+                    },
+                    false => DescribedGroup {
+                        error: code(&other),
+                        message: message(&other),
+                        ..unknown
+                    },
+                }
+            }
+        };
+        let call = |group| self.call(group, GroupRequest::Describe);
+        call_each(request.groups, call, item, |groups| DescribeGroupsResponse {
+            throttle_ms: 0,
+            groups,
+        })
+    }
+
+    fn describe_consumer_groups(&self, request: ConsumerDescribeRequest) -> Plan {
+        let access = self.access.clone();
+        let sees_topics = move |group: &DescribedConsumerGroup| {
+            group
+                .members
+                .iter()
+                .flat_map(|member| member.assignment.topics.iter().chain(&member.target.topics))
+                .all(|topic| access.sees(&topic.name))
+        };
+        let operations = self.operations(request.operations);
+        let item = move |group: String, result| match result {
+            Ok(GroupResponse::DescribedConsumer(described)) if !sees_topics(&described) => {
+                DescribedConsumerGroup {
+                    group,
+                    error: GroupError::TOPIC_DENIED.code,
+                    message: message(&Err(GroupError::TOPIC_DENIED)),
+                    ..DescribedConsumerGroup::default()
+                }
+            }
+            Ok(GroupResponse::DescribedConsumer(described)) => DescribedConsumerGroup {
+                operations: operations(&group),
+                group,
+                ..described
+            },
+            other => DescribedConsumerGroup {
+                group,
+                error: code(&other),
+                message: message(&other),
+                ..DescribedConsumerGroup::default()
+            },
+        };
+        let call = |group| self.call_named(group, GroupRequest::DescribeConsumer);
+        call_each(request.groups, call, item, |groups| ConsumerDescribeResponse {
+            throttle_ms: 0,
+            groups,
+        })
+    }
+
+    fn delete(&self, groups: Vec<String>) -> Plan {
+        let item = |group, result| DeletedGroup {
+            group,
+            error: code(&result),
+            message: message(&result),
+        };
+        call_each(
+            groups,
+            |group| self.call(group, GroupRequest::Delete),
+            item,
+            |groups| DeleteGroupsResponse {
+                throttle_ms: 0,
+                groups,
+            },
+        )
+    }
+
+    /// The groups of every partition that this broker leads.
+    fn list(&self, request: ListGroupsRequest) -> Plan {
+        let (access, sees_all) = (
+            self.access.clone(),
+            self.access.allows_cluster(AclOperation::Describe),
+        );
+        let sees =
+            move |group: &str| sees_all || access.allows(AclOperation::Describe, ResourceType::Group, group);
+        let me = Some(self.metadata.node().node.0);
+        let led = self.metadata.named(topic::NAME).into_iter().flat_map(|offsets| {
+            let led = (0..)
+                .zip(&offsets.partitions)
+                .filter(move |(_, record)| record.leader == me);
+            led.map(|(index, _)| PartitionId {
+                topic: offsets.id,
+                index,
+            })
+        });
+        let [states, types] = [request.states, request.types].map(|names| {
+            let names: std::collections::BTreeSet<String> =
+                names.iter().map(|name| name.trim().to_lowercase()).collect();
+            move |name: &str| names.is_empty() || names.contains(&name.to_lowercase())
+        });
+        call_all(
+            led.map(|partition| Ok(self.operation(partition, String::new(), GroupRequest::List))),
+            move |results| {
+                let mut response = ListGroupsResponse::default();
+                for result in results {
+                    let Ok(GroupResponse::Listed(groups)) = result else {
+                        return ListGroupsResponse {
+                            error: GroupError::LOAD_IN_PROGRESS.code,
+                            ..ListGroupsResponse::default()
+                        };
+                    };
+                    response.groups.extend(groups.into_iter().filter(|group| {
+                        states(&group.state) && types(&group.group_type) && sees(&group.group)
+                    }));
+                }
+                response
+            },
+        )
+    }
+}
+
+/// One call and one item of the response for each distinct group: a small request must not have a huge response.
+fn call_each<I, T: Field + 'static>(
+    mut groups: Vec<String>,
+    call: impl Fn(String) -> Call,
+    item: impl Fn(String, GroupResult) -> I + 'static,
+    response: impl FnOnce(Vec<I>) -> T + 'static,
+) -> Plan {
+    dedup_by_name(&mut groups, Clone::clone);
+    call_all(groups.clone().into_iter().map(call), move |results| {
+        response(
+            groups
+                .into_iter()
+                .zip(results)
+                .map(|(group, result)| item(group, result))
+                .collect(),
+        )
+    })
+}

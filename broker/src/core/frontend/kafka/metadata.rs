@@ -1,0 +1,307 @@
+//! Metadata, DescribeCluster.
+
+use std::collections::BTreeSet;
+
+use ringfence_engine::types::{PartitionId, TopicId};
+
+use super::handler::{Handler, code, or_minus_1, outcome};
+use super::plan::{Plan, finish};
+use super::topics::check_name;
+use crate::core::frontend::native::broker_info;
+use crate::core::frontend::native_access::DENIED;
+use crate::core::metadata::catalog::Topic;
+use crate::core::metadata::records::PartitionRecord;
+use crate::core::security::{AclOperation, ResourceType};
+use crate::protocol::error::WireError;
+use crate::protocol::kafka::metadata::{
+    ApiVersionsResponse, BrokerDescribed, DescribeClusterRequest, DescribeClusterResponse, MetadataBroker,
+    MetadataPartition, MetadataRequest, MetadataResponse, MetadataTopic, OPERATIONS_UNKNOWN, TopicNamed,
+};
+use crate::protocol::kafka::{self, Addressee};
+use crate::protocol::native::{BrokerInfo, CreateTopic, Request};
+use crate::settings::check_topic_name;
+
+/// The maximum number of topics that one request auto-creates.
+const MAX_AUTO_CREATED: usize = 100;
+
+/// Endpoint types (KIP-919). A broker serves only `BROKERS`.
+const BROKERS: i8 = 1;
+const CONTROLLERS: i8 = 2;
+const MISMATCHED_ENDPOINT_TYPE: i16 = 114;
+const UNSUPPORTED_ENDPOINT_TYPE: i16 = 115;
+/// The client's metadata is stale: another broker has this address now.
+const REBOOTSTRAP_REQUIRED: i16 = 129;
+
+impl Handler<'_> {
+    pub(super) fn versions(&self, addressee: Addressee) -> ApiVersionsResponse {
+        let is_this = |cluster: &str, node: i32| {
+            cluster == self.metadata.node().cluster.to_string()
+                && node.cast_unsigned() == self.metadata.node().node.0
+        };
+        let error = match (addressee.cluster, addressee.node) {
+            (None, None) => return kafka::versions(),
+            (Some(cluster), Some(node)) if is_this(&cluster, node) => return kafka::versions(),
+            (Some(_), Some(_)) => REBOOTSTRAP_REQUIRED,
+            _ => WireError::InvalidRequest.code(),
+        };
+        ApiVersionsResponse {
+            error,
+            ..ApiVersionsResponse::default()
+        }
+    }
+
+    /// The brokers that Kafka clients can dial.
+    pub(super) fn brokers(&self) -> Vec<MetadataBroker> {
+        let own = [broker_info(self.metadata.node())];
+        let brokers: Vec<&BrokerInfo> = match self.metadata.brokers().is_empty() {
+            true => own.iter().collect(),
+            false => self.metadata.brokers().values().collect(),
+        };
+        let known = |broker: &BrokerInfo| {
+            let (host, port) = self.metadata.endpoint(broker, self.access.caller().listener)?;
+            Some(MetadataBroker {
+                node: or_minus_1(Some(broker.node.0)),
+                host: host.to_owned(),
+                port: port.into(),
+                rack: (!broker.rack.is_empty()).then(|| broker.rack.clone()),
+            })
+        };
+        brokers.into_iter().filter_map(known).collect()
+    }
+
+    /// Returns the node if clients can connect to it. Responses name no other as leader or controller, because some
+    /// clients would retry forever.
+    pub(super) fn reachable(&self, node: u32) -> Option<u32> {
+        let serves = match self.metadata.brokers().is_empty() {
+            true => node == self.metadata.node().node.0,
+            false => self.metadata.brokers().get(&node).is_some_and(|broker| {
+                self.metadata
+                    .endpoint(broker, self.access.caller().listener)
+                    .is_some()
+            }),
+        };
+        serves.then_some(node)
+    }
+
+    pub(super) fn metadata(&self, mut request: MetadataRequest) -> Plan {
+        // Deduplicate, so that a small request cannot have a huge response.
+        let mut seen = BTreeSet::new();
+        if let Some(topics) = &mut request.topics {
+            topics.retain(|topic| seen.insert((topic.id, topic.name.clone())));
+        }
+        let all = match &request.topics {
+            None => true,
+            Some(topics) => topics.is_empty() && self.version == 0,
+        };
+        let missing = match request.create_missing && self.metadata.node().creates_topics {
+            true => self.missing(request.topics.as_deref().unwrap_or_default()),
+            false => Vec::new(),
+        };
+        let (mut missing, denied): (Vec<String>, Vec<String>) = missing
+            .into_iter()
+            .partition(|name| self.access.sees(name) && self.access.may_create(name));
+        missing.retain(|name| check_topic_name(name).is_ok());
+        let create = |name: &String| {
+            Request::CreateTopic(CreateTopic {
+                name: name.clone(),
+                partitions: 0,
+                replication_factor: 0,
+                assignment: Vec::new(),
+                settings: Vec::new(),
+                validate_only: false,
+            })
+        };
+        let requests = missing.iter().map(create).collect();
+        let respond = finish(move |handler: &Handler<'_>, responses: Vec<_>| {
+            let refused = missing
+                .into_iter()
+                .zip(responses.iter().map(|response| outcome(Some(response)).error));
+            let refused = refused.filter(|(_, error)| *error != 0).map(|(name, error)| {
+                // Another client may have created the topic, and this broker will learn of it soon.
+                let is_transient = WireError::from_code(error)
+                    .is_some_and(|error| error.retriable() || error == WireError::TopicAlreadyExists);
+                (
+                    name,
+                    if is_transient {
+                        WireError::LeaderNotAvailable.code()
+                    } else {
+                        error
+                    },
+                )
+            });
+            let mut refused: Vec<(String, i16)> = refused
+                .chain(denied.into_iter().map(|name| (name, DENIED.code())))
+                .collect();
+            refused.sort_unstable();
+            Box::new(handler.metadata_response(&request, all, &refused)) as _
+        });
+        Plan::admin(requests, respond)
+    }
+
+    /// The requested names that no topic has.
+    fn missing(&self, topics: &[TopicNamed]) -> Vec<String> {
+        let names = topics.iter().filter(|topic| topic.id == TopicId::default());
+        let names = names.filter_map(|topic| topic.name.clone());
+        let mut missing: Vec<String> = names.filter(|name| self.metadata.named(name).is_none()).collect();
+        missing.sort_unstable();
+        missing.dedup();
+        missing.truncate(MAX_AUTO_CREATED);
+        missing
+    }
+
+    /// `refused` has the name and error of each topic that could not be auto-created, sorted by name.
+    fn metadata_response(
+        &self,
+        request: &MetadataRequest,
+        all: bool,
+        refused: &[(String, i16)],
+    ) -> MetadataResponse {
+        let mut topics = match all {
+            true => {
+                let mut topics: Vec<&Topic> = self.metadata.topics().map(|topic| &**topic).collect();
+                topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+                topics
+                    .into_iter()
+                    .filter(|topic| self.access.sees(&topic.name))
+                    .map(|topic| self.describe_topic(topic))
+                    .collect()
+            }
+            false => {
+                let named = request.topics.iter().flatten();
+                named
+                    .map(|named| self.describe_named_topic(named, refused))
+                    .collect::<Vec<_>>()
+            }
+        };
+        for topic in topics
+            .iter_mut()
+            .filter(|topic| request.topic_operations && topic.error != DENIED.code())
+        {
+            topic.operations = self
+                .access
+                .operations(ResourceType::Topic, topic.name.as_deref().unwrap_or_default());
+        }
+        MetadataResponse {
+            throttle_ms: 0,
+            brokers: self.brokers(),
+            cluster: Some(self.metadata.node().cluster.to_string()),
+            controller: or_minus_1(self.reachable(self.metadata.controller().0)),
+            topics,
+            cluster_operations: if request.cluster_operations {
+                self.access.cluster_operations()
+            } else {
+                OPERATIONS_UNKNOWN
+            },
+            error: 0,
+        }
+    }
+
+    fn describe_named_topic(&self, named: &TopicNamed, refused: &[(String, i16)]) -> MetadataTopic {
+        let by_name = named.id == TopicId::default();
+        let name = named.name.clone().filter(|_| by_name);
+        let found = match &name {
+            Some(name) => self.metadata.named(name),
+            None => self.metadata.topic(named.id),
+        };
+        if found
+            .map(|topic| &topic.name)
+            .or(name.as_ref())
+            .is_some_and(|name| !self.access.topic(AclOperation::Describe, name))
+        {
+            return MetadataTopic {
+                error: DENIED.code(),
+                name,
+                id: named.id,
+                ..MetadataTopic::default()
+            };
+        }
+        if let Some(topic) = found {
+            return self.describe_topic(topic);
+        }
+        let position = |name: &String| refused.binary_search_by(|(other, _)| other.cmp(name)).ok();
+        let why = name
+            .as_ref()
+            .and_then(position)
+            .map(|position| &refused[position]);
+        let error = match &name {
+            Some(name) if why.is_none() && check_name(name).is_err() => WireError::InvalidTopic.code(),
+            Some(_) => why.map_or(WireError::UnknownTopicOrPartition.code(), |(_, error)| *error),
+            None => WireError::UnknownTopicId.code(),
+        };
+        MetadataTopic {
+            error,
+            name,
+            id: named.id,
+            ..MetadataTopic::default()
+        }
+    }
+
+    fn describe_topic(&self, topic: &Topic) -> MetadataTopic {
+        let partitions = (0u32..).zip(&topic.partitions).map(|(index, record)| {
+            let at = PartitionId {
+                topic: topic.id,
+                index,
+            };
+            self.describe_partition(at, record)
+        });
+        MetadataTopic {
+            error: 0,
+            name: Some(topic.name.clone()),
+            id: topic.id,
+            internal: topic.name == crate::core::group::topic::NAME,
+            partitions: partitions.collect(),
+            operations: OPERATIONS_UNKNOWN,
+        }
+    }
+
+    pub(super) fn describe_partition(&self, at: PartitionId, record: &PartitionRecord) -> MetadataPartition {
+        let nodes = |ids: &[u32]| ids.iter().map(|id| or_minus_1(Some(*id))).collect();
+        let is_gone =
+            |node: &&u32| !self.metadata.brokers().is_empty() && !self.metadata.brokers().contains_key(node);
+        let offline: Vec<u32> = record.replicas.iter().filter(is_gone).copied().collect();
+        let leader = record.leader.and_then(|leader| self.reachable(leader));
+        MetadataPartition {
+            error: code(leader.is_none().then_some(WireError::LeaderNotAvailable)),
+            index: or_minus_1(Some(at.index)),
+            leader: or_minus_1(leader),
+            leader_epoch: or_minus_1(Some(record.leader_epoch)),
+            replicas: nodes(&record.replicas),
+            isr: nodes(&record.isr),
+            offline: nodes(&offline),
+        }
+    }
+
+    pub(super) fn describe_cluster(&self, request: &DescribeClusterRequest) -> Plan {
+        if request.endpoints != BROKERS {
+            let response = DescribeClusterResponse {
+                error: match request.endpoints {
+                    CONTROLLERS => MISMATCHED_ENDPOINT_TYPE,
+                    _ => UNSUPPORTED_ENDPOINT_TYPE,
+                },
+                message: Some("controller endpoints are not available from a broker".to_owned()),
+                endpoints: request.endpoints,
+                ..DescribeClusterResponse::default()
+            };
+            return Plan::respond(response);
+        }
+        let brokers = self.brokers().into_iter().map(|broker| BrokerDescribed {
+            node: broker.node,
+            host: broker.host,
+            port: broker.port,
+            rack: broker.rack,
+            fenced: false,
+        });
+        let response = DescribeClusterResponse {
+            endpoints: request.endpoints,
+            cluster: self.metadata.node().cluster.to_string(),
+            controller: or_minus_1(self.reachable(self.metadata.controller().0)),
+            brokers: brokers.collect(),
+            operations: match request.operations {
+                true => self.access.cluster_operations(),
+                false => OPERATIONS_UNKNOWN,
+            },
+            ..DescribeClusterResponse::default()
+        };
+        Plan::respond(response)
+    }
+}

@@ -1,0 +1,342 @@
+//! Kafka requests in progress. A [`Handler`] turns each into a [`Plan`]; this runs the plans.
+
+mod configs;
+mod coordinator;
+mod fetch_session;
+mod group_offsets;
+mod groups;
+mod handler;
+mod metadata;
+mod offsets;
+mod plan;
+mod records;
+mod replicas;
+mod topic_partitions;
+mod topics;
+
+use std::collections::{BTreeSet, VecDeque};
+use std::fmt;
+
+use ringfence_engine::io::ConnId;
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::types::ShardId;
+
+use super::Context;
+use super::operation::{Operation, OperationResult, ReplyTo};
+use crate::core::group::GroupConfig;
+use crate::core::listener::{Incoming, Seq};
+use crate::core::message::AdminCall;
+use crate::core::message::Message;
+use crate::core::metadata_cache::NodeInfo;
+use crate::core::security::Access;
+use crate::core::table::Table;
+use crate::protocol::error::WireError;
+use crate::protocol::kafka::{self, OpenError, Opened, RequestHeader};
+use crate::protocol::native::{Refusal, Response};
+use crate::settings::Limits;
+use fetch_session::FetchSessions;
+use groups::GroupHandler;
+use handler::Handler;
+use plan::{Finish, Plan};
+
+/// The approximate memory of one request item, which may be only a few bytes on the wire.
+const ITEM_BYTES: usize = 96;
+/// The maximum number of operations of one request that the control thread has at a time.
+const MAX_ADMIN_PARTS: usize = 64;
+const TIMED_OUT: &str = "the request timed out; it may still take effect";
+
+#[derive(Debug)]
+pub(super) enum Output {
+    Submit(Operation, ReplyTo),
+    Respond(ConnId, Seq, Vec<BufSlice>),
+    Close(ConnId),
+    Security(Box<AdminCall>),
+    /// Makes the connection's fetches stop waiting.
+    Hurry(ConnId),
+    Send(ShardId, Message),
+}
+
+/// Where a request came from.
+#[derive(Debug)]
+struct Origin {
+    conn: ConnId,
+    seq: Seq,
+    header: RequestHeader,
+    access: Access,
+}
+
+impl Origin {
+    fn handler<'a>(&self, cx: &Context<'a>) -> Handler<'a> {
+        Handler {
+            metadata: cx.metadata,
+            access: self.access.clone(),
+            version: self.header.shape.version,
+        }
+    }
+
+    fn respond(&self, body: &dyn kafka::wire::Field) -> Output {
+        Output::Respond(self.conn, self.seq, self.header.response(body))
+    }
+}
+
+/// A request that waits for the results of its operations, or for its deadline.
+struct Pending {
+    origin: Origin,
+    deadline: Option<u64>,
+    results: Vec<Option<OperationResult>>,
+    missing: usize,
+    /// Its remaining operations, which wait for capacity at the control thread.
+    queued: VecDeque<Operation>,
+    /// Whether it is in [`KafkaApis::turns`].
+    has_turn: bool,
+    finish: Finish,
+}
+
+impl fmt::Debug for Pending {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Pending")
+            .field("origin", &self.origin)
+            .finish_non_exhaustive()
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct KafkaApis {
+    max_timeout_ms: u64,
+    groups: GroupConfig,
+    sessions: FetchSessions,
+    pending: Table<Pending>,
+    deadlines: BTreeSet<(u64, u64)>,
+    /// Requests with queued operations take turns, so that none waits for all of another's.
+    turns: VecDeque<u64>,
+    outputs: VecDeque<Output>,
+}
+
+impl KafkaApis {
+    pub(super) fn new(id: ShardId, node: &NodeInfo, limits: &Limits) -> KafkaApis {
+        KafkaApis {
+            max_timeout_ms: limits.max_request_timeout_ms,
+            groups: GroupConfig::new(&node.settings),
+            sessions: FetchSessions::new(id, node, limits),
+            pending: Table::default(),
+            deadlines: BTreeSet::new(),
+            turns: VecDeque::new(),
+            outputs: VecDeque::new(),
+        }
+    }
+
+    /// Handles a request, and returns the memory that it holds besides its frame.
+    pub(super) fn on_frame(
+        &mut self,
+        cx: &Context<'_>,
+        incoming: &Incoming,
+        access: Access,
+    ) -> Result<usize, OpenError> {
+        let Incoming {
+            conn, seq, ref frame, ..
+        } = *incoming;
+        let (origin, plan, items) = match kafka::open(frame) {
+            Ok(Opened::Request(header, request, items)) => {
+                let origin = Origin {
+                    conn,
+                    seq,
+                    header: header.into(),
+                    access,
+                };
+                let plan = origin.handler(cx).plan(frame, request, &self.groups);
+                (origin, plan, items)
+            }
+            Ok(Opened::Newer(response)) => {
+                self.outputs.push_back(Output::Respond(conn, seq, response));
+                return Ok(0);
+            }
+            Err(OpenError::Api(_)) => {
+                let (header, request, items) = kafka::extended::open(frame)?;
+                let plan =
+                    GroupHandler::new(cx.metadata, &self.groups, &header, access.clone()).plan(request);
+                (
+                    Origin {
+                        conn,
+                        seq,
+                        header,
+                        access,
+                    },
+                    plan,
+                    items,
+                )
+            }
+            Err(error) => return Err(error),
+        };
+        self.run(cx, origin, plan);
+        Ok(items * ITEM_BYTES)
+    }
+
+    fn run(&mut self, cx: &Context<'_>, origin: Origin, plan: Plan) {
+        let Origin { conn, seq, .. } = origin;
+        match plan {
+            Plan::Security(request) => self.outputs.push_back(match request.authorize(&origin.access) {
+                Ok(()) => Output::Security(Box::new(AdminCall {
+                    conn,
+                    seq,
+                    principal: origin.access.caller().principal.clone(),
+                    header: origin.header,
+                    request,
+                })),
+                Err(failure) => origin.respond(&*request.refuse(failure)),
+            }),
+            Plan::Close => self.outputs.push_back(Output::Close(conn)),
+            Plan::Unacknowledged(operation, refused) => {
+                self.outputs.push_back(Output::Submit(
+                    operation,
+                    ReplyTo::Unacknowledged { conn, seq, refused },
+                ));
+            }
+            Plan::SessionFetch(request) => {
+                if let Some((origin, request)) = self.sessions.fetch(cx, origin, request) {
+                    let plan = origin.handler(cx).fetch(request);
+                    self.run(cx, origin, plan);
+                }
+            }
+            Plan::Delay(ms, finish) => _ = self.wait(origin, 0, Some(cx.now.after_ms(ms)), finish),
+            Plan::Submit(operations, finish) | Plan::Admin(operations, _, finish)
+                if operations.is_empty() =>
+            {
+                self.outputs
+                    .push_back(origin.respond(&*finish(&origin.handler(cx), Vec::new())));
+            }
+            Plan::Submit(operations, finish) => {
+                let request = self.wait(origin, operations.len(), None, finish);
+                let submit =
+                    |(part, operation)| Output::Submit(operation, ReplyTo::Kafka { conn, request, part });
+                self.outputs.extend((0..).zip(operations).map(submit));
+            }
+            Plan::Admin(operations, timeout_ms, finish) => {
+                let deadline = cx.now.after_ms(timeout_ms.min(self.max_timeout_ms));
+                let key = self.wait(origin, operations.len(), Some(deadline), finish);
+                if let Some(pending) = self.pending.get_mut(key) {
+                    pending.queued = operations.into();
+                }
+                self.give_turn(key);
+            }
+        }
+    }
+
+    fn wait(&mut self, origin: Origin, missing: usize, deadline: Option<u64>, finish: Finish) -> u64 {
+        let results = (0..missing).map(|_| None).collect();
+        let key = self.pending.insert(Pending {
+            origin,
+            deadline,
+            results,
+            missing,
+            queued: VecDeque::new(),
+            has_turn: false,
+            finish,
+        });
+        self.deadlines.extend(deadline.map(|deadline| (deadline, key)));
+        key
+    }
+
+    fn give_turn(&mut self, key: u64) {
+        if let Some(pending) = self.pending.get_mut(key)
+            && !pending.has_turn
+            && !pending.queued.is_empty()
+            && pending.missing - pending.queued.len() < MAX_ADMIN_PARTS
+        {
+            pending.has_turn = true;
+            self.turns.push_back(key);
+        }
+    }
+
+    pub(super) fn next_output(
+        &mut self,
+        has_admin_room: bool,
+        is_open: impl Fn(ConnId) -> bool,
+    ) -> Option<Output> {
+        let output = self.outputs.pop_front();
+        let output = output.or_else(|| self.sessions.next_output());
+        if output.is_some() || !has_admin_room {
+            return output;
+        }
+        loop {
+            let request = self.turns.pop_front()?;
+            let Some(pending) = self.pending.get_mut(request) else {
+                continue;
+            };
+            pending.has_turn = false;
+            let (conn, part) = (
+                pending.origin.conn,
+                (pending.results.len() - pending.queued.len()) as u32,
+            );
+            if let Some(operation) = pending.queued.pop_front().filter(|_| is_open(conn)) {
+                self.give_turn(request);
+                return Some(Output::Submit(operation, ReplyTo::Kafka { conn, request, part }));
+            }
+            self.remove(request);
+        }
+    }
+
+    pub(super) fn complete(&mut self, cx: &Context<'_>, key: u64, part: u32, result: OperationResult) {
+        let Some(pending) = self.pending.get_mut(key) else {
+            return;
+        };
+        pending.results[part as usize] = Some(result);
+        pending.missing -= 1;
+        match pending.missing {
+            0 => self.finish(cx, key),
+            _ => self.give_turn(key),
+        }
+    }
+
+    fn remove(&mut self, key: u64) -> Option<Pending> {
+        let pending = self.pending.remove(key)?;
+        if let Some(deadline) = pending.deadline {
+            self.deadlines.remove(&(deadline, key));
+        }
+        Some(pending)
+    }
+
+    /// Responds; operations without a result have timed out.
+    fn finish(&mut self, cx: &Context<'_>, key: u64) {
+        let Some(Pending {
+            origin,
+            results,
+            finish,
+            ..
+        }) = self.remove(key)
+        else {
+            return;
+        };
+        let late = || {
+            OperationResult::Common(Response::Refused(Refusal::because(
+                WireError::RequestTimedOut,
+                TIMED_OUT,
+            )))
+        };
+        let results = results
+            .into_iter()
+            .map(|result| result.unwrap_or_else(late))
+            .collect();
+        self.outputs
+            .push_back(origin.respond(&*finish(&origin.handler(cx), results)));
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<u64> {
+        self.deadlines
+            .first()
+            .map(|(deadline, _)| *deadline)
+            .into_iter()
+            .chain(self.sessions.next_deadline())
+            .min()
+    }
+
+    pub(super) fn tick(&mut self, cx: &Context<'_>) {
+        while let Some(&(_, key)) = self.deadlines.first().filter(|(due, _)| *due <= cx.now.mono) {
+            self.finish(cx, key);
+        }
+        self.sessions.tick(cx);
+    }
+
+    pub(super) fn sessions(&mut self) -> &mut FetchSessions {
+        &mut self.sessions
+    }
+}

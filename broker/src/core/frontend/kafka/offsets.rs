@@ -1,0 +1,348 @@
+//! ListOffsets, OffsetForLeaderEpoch, DeleteRecords, DescribeProducers, InitProducerId.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ringfence_engine::types::{LeaderEpoch, Offset, TopicId};
+
+use super::handler::{
+    Handler, PartitionOutcome, at_least_0, code, epoch_or_minus_1, known, offset_or_minus_1, single_response,
+};
+use super::plan::{Plan, finish};
+use super::topics::check_name;
+use crate::core::frontend::native_access::DENIED;
+use crate::core::frontend::operation::Operation;
+use crate::core::security::{AclOperation, CLUSTER_AUTHORIZATION_FAILED};
+use crate::protocol::error::WireError;
+use crate::protocol::kafka::offsets::{
+    ActiveProducer, DeleteRecordsRequest, DeleteRecordsResponse, DescribeProducersRequest,
+    DescribeProducersResponse, EpochEndsRequest, EpochEndsResponse, InitProducerIdRequest,
+    InitProducerIdResponse, ListOffsetsRequest, ListOffsetsResponse, PartitionEpochEnd, PartitionOffset,
+    PartitionProducers, PartitionStart, TopicEpochEnds, TopicOffsets, TopicProducers, TopicStarts,
+};
+use crate::protocol::native::{
+    EpochEnd, EpochLookup, OffsetFound, OffsetLookup, PartitionProducers as Known, RecordDeletion,
+    RecordsDeleted, Response, TIMESTAMP_EARLIEST, TIMESTAMP_LATEST, TIMESTAMP_NEWEST,
+};
+
+/// Kafka's code for DeleteRecords on a compact-only topic, and the internal error that stands in for it.
+const POLICY_VIOLATION: i16 = 44;
+const ONLY_COMPACTED: WireError = WireError::InvalidConfig;
+
+/// Special timestamps for tiered storage. There is none here, so the first means the earliest offset and the others
+/// find nothing.
+const EARLIEST_LOCAL: i64 = -4;
+const LATEST_TIERED: i64 = -5;
+const EARLIEST_PENDING_UPLOAD: i64 = -6;
+/// The only error after which every producer retries InitProducerId.
+const COORDINATOR_LOAD_IN_PROGRESS: i16 = 14;
+/// From this version on clients know OFFSET_NOT_AVAILABLE.
+const KNOWS_NOT_AVAILABLE: i16 = 5;
+
+/// Removes repeated partitions, so that a small request cannot cause a huge response or much work. Topics are keyed by
+/// name and id.
+pub(super) fn dedup_partitions<'a, P: 'a>(
+    topics: impl Iterator<Item = ((&'a str, TopicId), &'a mut Vec<P>)>,
+    index: impl Fn(&P) -> i32,
+) {
+    let mut seen: BTreeMap<(&str, TopicId), BTreeSet<i32>> = BTreeMap::new();
+    for (topic, partitions) in topics {
+        let seen = seen.entry(topic).or_default();
+        partitions.retain(|part| seen.insert(index(part)));
+    }
+}
+
+/// The internal timestamp for one in a ListOffsets request. Each special value came with a version.
+fn lookup_timestamp(timestamp: i64, version: i16) -> Result<i64, WireError> {
+    match (timestamp, version) {
+        (TIMESTAMP_EARLIEST | TIMESTAMP_LATEST | 0.., _) | (TIMESTAMP_NEWEST, 7..) => Ok(timestamp),
+        (EARLIEST_LOCAL, 8..) => Ok(TIMESTAMP_EARLIEST),
+        // Later than everything: no offset, and no error.
+        (LATEST_TIERED, 9..) | (EARLIEST_PENDING_UPLOAD, 11..) => Ok(i64::MAX),
+        _ => Err(WireError::UnsupportedVersion),
+    }
+}
+
+/// Partitions of a ListOffsets request that are refused whether or not they exist, by topic.
+fn refused_lookups(
+    request: &ListOffsetsRequest,
+    version: i16,
+) -> BTreeMap<String, BTreeMap<i32, Option<WireError>>> {
+    let mut topics: BTreeMap<String, BTreeMap<_, _>> = BTreeMap::new();
+    for topic in &request.topics {
+        let errors = topics.entry(topic.name.clone()).or_default();
+        for part in &topic.partitions {
+            errors
+                .entry(part.index)
+                .and_modify(|repeated| *repeated = Some(WireError::InvalidRequest))
+                .or_insert(lookup_timestamp(part.timestamp, version).err());
+        }
+    }
+    topics
+}
+
+impl Handler<'_> {
+    pub(super) fn list_offsets(&self, mut request: ListOffsetsRequest) -> Plan {
+        let version = self.version;
+        let refused = refused_lookups(&request, version);
+        let named = request.topics.iter_mut();
+        let named = named.map(|topic| ((&*topic.name, TopicId::default()), &mut topic.partitions));
+        dedup_partitions(named, |part| part.index);
+        let topics = request.topics.into_iter();
+        let topics = topics.map(|topic| (topic.name, TopicId::default(), topic.partitions));
+        // Some clients leave the replica id at 0 or -2. All get a consumer's view.
+        let (resolved, items) = self.resolve_partitions(
+            AclOperation::Describe,
+            None,
+            topics,
+            |part| part.index,
+            |partition, part| {
+                let timestamp = lookup_timestamp(part.timestamp, version)?;
+                Ok(OffsetLookup {
+                    partition,
+                    current: known(part.current_epoch, LeaderEpoch),
+                    timestamp,
+                })
+            },
+        );
+        let respond = finish(move |handler: &Handler<'_>, results| {
+            let results = single_response(results, |result| match result {
+                Response::ListOffsets(found) => Some(found),
+                _ => None,
+            });
+            let part = |found: PartitionOutcome<OffsetFound>| PartitionOffset {
+                index: found.index,
+                error: code(found.error.map(|error| match error {
+                    WireError::OffsetNotAvailable if version < KNOWS_NOT_AVAILABLE => {
+                        WireError::LeaderNotAvailable
+                    }
+                    error => error,
+                })),
+                timestamp: found.result.as_ref().map_or(-1, |result| result.timestamp),
+                offset: offset_or_minus_1(found.result.as_ref().and_then(|result| result.offset)),
+                leader_epoch: epoch_or_minus_1(
+                    found.result.and_then(|result| result.offset.and(result.epoch)),
+                ),
+            };
+            let topic = |name: String, _, mut partitions: Vec<PartitionOffset>| {
+                let errors = refused.get(&name);
+                for part in &mut partitions {
+                    if let Some(error) = errors
+                        .and_then(|errors| *errors.get(&part.index)?)
+                        .filter(|_| part.error != DENIED.code())
+                    {
+                        *part = PartitionOffset {
+                            index: part.index,
+                            error: error.code(),
+                            ..PartitionOffset::default()
+                        };
+                    }
+                }
+                TopicOffsets { name, partitions }
+            };
+            Box::new(ListOffsetsResponse {
+                topics: handler.fill(resolved, results, |result| result.error, part, topic),
+                throttle_ms: 0,
+            }) as _
+        });
+        Plan::submit(Operation::ListOffsets(items), respond)
+    }
+
+    pub(super) fn epoch_ends(&self, mut request: EpochEndsRequest) -> Plan {
+        let named = request.topics.iter_mut();
+        let named = named.map(|topic| ((&*topic.name, TopicId::default()), &mut topic.partitions));
+        dedup_partitions(named, |part| part.index);
+        let topics = request.topics.into_iter();
+        let topics = topics.map(|topic| (topic.name, TopicId::default(), topic.partitions));
+        let mut unknown_epochs = BTreeSet::new();
+        let access = self.access.unless_cluster_allows(AclOperation::ClusterAction);
+        let (resolved, items) = Handler { access, ..*self }.resolve_partitions(
+            AclOperation::Describe,
+            None,
+            topics,
+            |part| part.index,
+            |partition, part| {
+                let current = known(part.current_epoch, LeaderEpoch);
+                let epoch = known(part.epoch, LeaderEpoch);
+                if epoch.is_none() || self.is_unknown_epoch(partition, current, epoch) {
+                    unknown_epochs.insert(partition);
+                }
+                Ok(EpochLookup {
+                    partition,
+                    current,
+                    epoch: epoch.unwrap_or(LeaderEpoch(0)),
+                })
+            },
+        );
+        let respond = finish(move |handler: &Handler<'_>, results| {
+            let results = single_response(results, |result| match result {
+                Response::EpochEnd(found) => Some(found),
+                _ => None,
+            });
+            let part = |found: PartitionOutcome<EpochEnd>| {
+                let result = found
+                    .result
+                    .filter(|result| !unknown_epochs.contains(&result.partition));
+                PartitionEpochEnd {
+                    error: code(found.error),
+                    index: found.index,
+                    epoch: epoch_or_minus_1(result.as_ref().and_then(|result| result.epoch)),
+                    end: offset_or_minus_1(result.and_then(|result| result.end)),
+                }
+            };
+            let topic = |name, _, partitions| TopicEpochEnds { name, partitions };
+            Box::new(EpochEndsResponse {
+                topics: handler.fill(resolved, results, |result| result.error, part, topic),
+                throttle_ms: 0,
+            }) as _
+        });
+        Plan::submit(Operation::EpochEnd(items), respond)
+    }
+
+    pub(super) fn delete_records(&self, mut request: DeleteRecordsRequest) -> Plan {
+        let named = request.topics.iter_mut();
+        let named = named.map(|topic| ((&*topic.name, TopicId::default()), &mut topic.partitions));
+        dedup_partitions(named, |part| part.index);
+        let timeout_ms = request.timeout_ms;
+        let topics = request.topics.into_iter();
+        let topics = topics.map(|topic| (topic.name, TopicId::default(), topic.partitions));
+        let (resolved, deletions) = self.resolve_partitions(
+            AclOperation::Delete,
+            None,
+            topics,
+            |part| part.index,
+            |partition, part| {
+                let cleanup = self
+                    .metadata
+                    .topic(partition.topic)
+                    .map(|topic| topic.config.cleanup());
+                if cleanup.is_some_and(|cleanup| cleanup.compacts && !cleanup.deletes) {
+                    return Err(ONLY_COMPACTED);
+                }
+                let before = match part.offset {
+                    -1 => None,
+                    offset => Some(Offset(
+                        u64::try_from(offset).map_err(|_| WireError::OffsetOutOfRange)?,
+                    )),
+                };
+                Ok(RecordDeletion { partition, before })
+            },
+        );
+        let respond = finish(move |handler: &Handler<'_>, results| {
+            let results = single_response(results, |result| match result {
+                Response::DeleteRecords(done) => Some(done),
+                _ => None,
+            });
+            let part = |found: PartitionOutcome<RecordsDeleted>| {
+                let done = found.result.filter(|_| found.error.is_none());
+                PartitionStart {
+                    index: found.index,
+                    log_start: offset_or_minus_1(done.and_then(|done| done.log_start)),
+                    error: match found.error {
+                        Some(ONLY_COMPACTED) => POLICY_VIOLATION,
+                        error => code(error),
+                    },
+                }
+            };
+            let topic = |name, _, partitions| TopicStarts { name, partitions };
+            Box::new(DeleteRecordsResponse {
+                topics: handler.fill(resolved, results, |result| result.error, part, topic),
+                throttle_ms: 0,
+            }) as _
+        });
+        Plan::submit(
+            Operation::DeleteRecords(deletions, at_least_0(timeout_ms)),
+            respond,
+        )
+    }
+
+    pub(super) fn producers(&self, mut request: DescribeProducersRequest) -> Plan {
+        let named = request.topics.iter_mut();
+        let named = named.map(|topic| ((&*topic.name, TopicId::default()), &mut topic.partitions));
+        dedup_partitions(named, |index| *index);
+        let topics = request.topics.into_iter();
+        let topics = topics.map(|topic| (topic.name, TopicId::default(), topic.partitions));
+        let (mut resolved, partitions) = self.resolve_partitions(
+            AclOperation::Read,
+            None,
+            topics,
+            |index| *index,
+            |partition, _| Ok(partition),
+        );
+        for topic in resolved
+            .iter_mut()
+            .filter(|topic| check_name(&topic.name).is_err())
+        {
+            topic
+                .partitions
+                .iter_mut()
+                .for_each(|(_, at)| *at = Err(WireError::InvalidTopic));
+        }
+        let respond = finish(move |handler: &Handler<'_>, results| {
+            let results = single_response(results, |result| match result {
+                Response::DescribeProducers(known) => Some(known),
+                _ => None,
+            });
+            let part = |found: PartitionOutcome<Known>| {
+                let known = found.result.into_iter().flat_map(|result| result.producers);
+                let producers = known.map(|producer| ActiveProducer {
+                    id: producer.producer_id,
+                    epoch: producer.producer_epoch.into(),
+                    last_sequence: producer.last_sequence,
+                    last_timestamp: producer.last_ms,
+                    ..ActiveProducer::default()
+                });
+                PartitionProducers {
+                    index: found.index,
+                    error: code(found.error),
+                    message: found.error.map(|error| error.message().to_owned()),
+                    producers: producers.collect(),
+                }
+            };
+            let topic = |name, _, partitions| TopicProducers { name, partitions };
+            Box::new(DescribeProducersResponse {
+                topics: handler.fill(resolved, results, |result| result.error, part, topic),
+                throttle_ms: 0,
+            }) as _
+        });
+        Plan::submit(Operation::DescribeProducers(partitions), respond)
+    }
+
+    pub(super) fn init_producer(&self, request: &InitProducerIdRequest) -> Plan {
+        if !self.access.may_get_producer_id() {
+            return Plan::respond(InitProducerIdResponse {
+                error: CLUSTER_AUTHORIZATION_FAILED,
+                ..InitProducerIdResponse::default()
+            });
+        }
+        let is_incomplete = (request.producer_id == -1) != (request.producer_epoch == -1);
+        // Transactions are not supported, so a transactional id is a fatal error too.
+        if is_incomplete || request.transactional_id.is_some() {
+            let response = InitProducerIdResponse {
+                error: WireError::InvalidRequest.code(),
+                ..InitProducerIdResponse::default()
+            };
+            return Plan::respond(response);
+        }
+        let respond = finish(|_: &Handler<'_>, results| {
+            let assigned = single_response(results, |result| match result {
+                Response::InitProducer(assigned) => Some(assigned),
+                _ => None,
+            });
+            Box::new(match assigned {
+                Ok(assigned) => InitProducerIdResponse {
+                    producer_id: assigned.producer_id,
+                    producer_epoch: assigned.producer_epoch,
+                    ..InitProducerIdResponse::default()
+                },
+                Err(error) => InitProducerIdResponse {
+                    error: match error.retriable() {
+                        true => COORDINATOR_LOAD_IN_PROGRESS,
+                        false => code(Some(error)),
+                    },
+                    ..InitProducerIdResponse::default()
+                },
+            }) as _
+        });
+        Plan::submit(Operation::InitProducer, respond)
+    }
+}

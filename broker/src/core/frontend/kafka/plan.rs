@@ -1,0 +1,90 @@
+//! The operations that a Kafka request needs, and how their results become its response.
+
+use ringfence_engine::io::buf::BufSlice;
+
+use super::handler::{AdminItem, Handler, Outcome, outcome, refused};
+use crate::core::frontend::operation::{Operation, OperationResult};
+use crate::protocol::error::WireError;
+use crate::protocol::kafka::records::FetchRequest;
+use crate::protocol::kafka::wire::Field;
+use crate::protocol::native::{Request, Response};
+
+/// Builds the response from the results, one per operation, in order.
+pub(super) type Finish = Box<dyn FnOnce(&Handler<'_>, Vec<OperationResult>) -> Box<dyn Field>>;
+
+pub(super) enum Plan {
+    Submit(Vec<Operation>, Finish),
+    /// Operations for the control thread, submitted as it has capacity. It may never respond, hence a timeout in
+    /// milliseconds.
+    Admin(Vec<Operation>, u64, Finish),
+    /// An `acks=0` produce, and its first error if one is known already.
+    Unacknowledged(Operation, Option<WireError>),
+    /// Responds after this many milliseconds.
+    Delay(u64, Finish),
+    /// A fetch that opens, uses or closes a session.
+    SessionFetch(FetchRequest),
+    /// A request about users or ACLs.
+    Security(crate::core::security::admin::AdminRequest),
+    Close,
+}
+
+pub(super) fn finish(
+    build: impl FnOnce(&Handler<'_>, Vec<Response<BufSlice>>) -> Box<dyn Field> + 'static,
+) -> Finish {
+    Box::new(|handler, results| {
+        build(
+            handler,
+            results.into_iter().map(OperationResult::into_common).collect(),
+        )
+    })
+}
+
+impl Plan {
+    pub(super) fn respond(body: impl Field + 'static) -> Plan {
+        Plan::Submit(Vec::new(), Box::new(|_, _| Box::new(body)))
+    }
+
+    pub(super) fn submit(operation: Operation, finish: Finish) -> Plan {
+        Plan::Submit(vec![operation], finish)
+    }
+
+    pub(super) fn admin(requests: Vec<Request<BufSlice>>, finish: Finish) -> Plan {
+        Plan::Admin(
+            requests.into_iter().map(Box::new).map(Operation::Admin).collect(),
+            u64::MAX,
+            finish,
+        )
+    }
+
+    /// One admin request for each item that needs one; `build` gets the outcome of every item, in order.
+    pub(super) fn admin_each(
+        items: Vec<AdminItem>,
+        build: impl FnOnce(&Handler<'_>, Vec<Outcome>) -> Box<dyn Field> + 'static,
+    ) -> Plan {
+        let mut requests = Vec::new();
+        let items: Vec<_> = items
+            .into_iter()
+            .map(|item| item.map(|request| request.map(|request| requests.push(request))))
+            .collect();
+        let respond = finish(move |handler, responses| {
+            let mut responses = responses.iter();
+            let outcomes = items.iter().map(|item| match item {
+                Ok(Some(())) => outcome(responses.next()),
+                Ok(None) => Outcome::default(),
+                Err(refusal) => refused(refusal),
+            });
+            build(handler, outcomes.collect())
+        });
+        Plan::admin(requests, respond)
+    }
+
+    /// Applies the client's timeout. Some clients send 0 to mean the default.
+    pub(super) fn within(self, timeout_ms: i32) -> Plan {
+        match (self, u64::try_from(timeout_ms)) {
+            (Plan::Admin(operations, _, finish), Ok(timeout_ms @ 1..)) => {
+                Plan::Admin(operations, timeout_ms, finish)
+            }
+            (plan, _) => plan,
+        }
+    }
+}

@@ -1,0 +1,337 @@
+//! Produce and Fetch.
+
+use std::collections::BTreeSet;
+
+use ringfence_engine::batch::{BatchError, BatchHeader};
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
+
+use super::handler::{
+    Handler, PartitionOutcome, ResolvedTopic, at_least_0, code, epoch_or_minus_1, known, offset_or_minus_1,
+    or_minus_1, refuse_replica, single_response,
+};
+use super::offsets::dedup_partitions;
+use super::plan::{Plan, finish};
+use crate::core::frontend::operation::Operation;
+use crate::core::security::AclOperation;
+use crate::protocol::error::WireError;
+use crate::protocol::kafka::records::{
+    CurrentLeader, DivergingEpoch, Endpoint, FetchRequest, FetchResponse, PartitionAppended,
+    PartitionFetched, ProduceRequest, ProduceResponse, TopicAppended, TopicFetched,
+};
+use crate::protocol::kafka::wire::Records;
+use crate::protocol::native::{
+    Acks, FetchPartition, FetchRequest as Fetch, FetchedPartition, Isolation, ProduceBatch,
+    ProduceRequest as Produce, ProducedPartition, Response,
+};
+
+/// The first version whose records are batches of magic 2.
+const FIRST_WITH_BATCHES: i16 = 3;
+
+/// The first version whose clients know zstd, and the number of that codec.
+const FIRST_WITH_ZSTD: i16 = 7;
+const ZSTD: u16 = 4;
+
+/// From these versions of Fetch and Produce on, clients know KAFKA_STORAGE_ERROR. Older ones get
+/// NOT_LEADER_OR_FOLLOWER, on which they also refresh their metadata and retry.
+const FETCH_KNOWS_STORAGE_ERROR: i16 = 6;
+const PRODUCE_KNOWS_STORAGE_ERROR: i16 = 4;
+
+fn downgrade_error(knows_storage_error: bool, error: Option<WireError>) -> Option<WireError> {
+    error.map(|error| match error.in_kafka() {
+        WireError::StorageError if !knows_storage_error => WireError::NotLeaderOrFollower,
+        error => error,
+    })
+}
+
+/// Refuses the batches for which Kafka has a different error than the native protocol. The partition's owner checks the
+/// rest.
+fn check_framing(records: &[u8], knows_zstd: bool) -> Result<(), WireError> {
+    match BatchHeader::parse(records) {
+        Err(BatchError::TooShort { .. }) => Err(WireError::InvalidRecord),
+        Err(BatchError::Length(_) | BatchError::Magic(3..)) => Err(WireError::CorruptMessage),
+        Ok(header) if header.codec() == ZSTD && !knows_zstd => Err(WireError::UnsupportedCompressionType),
+        _ => Ok(()),
+    }
+}
+
+/// The new leaders that a response names, which saves clients a Metadata request (KIP-951).
+#[derive(Default)]
+struct Leaders(BTreeSet<u32>);
+
+impl Leaders {
+    /// Returns the current leader if `error` means that the client's view of it is stale.
+    fn note(
+        &mut self,
+        handler: &Handler<'_>,
+        at: Option<PartitionId>,
+        error: Option<WireError>,
+    ) -> Option<CurrentLeader> {
+        let at = at?;
+        let may_be_own = match error {
+            Some(WireError::FencedLeaderEpoch) => true,
+            // A leader that may have been deposed is still the leader in its own metadata.
+            Some(WireError::NotLeaderOrFollower) => false,
+            _ => return None,
+        };
+        let record = handler.metadata.partition(at)?;
+        let leader = record
+            .leader
+            .filter(|leader| may_be_own || *leader != handler.metadata.node().node.0);
+        let leader = leader.and_then(|leader| handler.reachable(leader))?;
+        self.0.insert(leader);
+        Some(CurrentLeader {
+            node: or_minus_1(Some(leader)),
+            epoch: or_minus_1(Some(record.leader_epoch)),
+        })
+    }
+
+    fn endpoints(&self, handler: &Handler<'_>) -> Option<Vec<Endpoint>> {
+        if self.0.is_empty() {
+            return None;
+        }
+        let brokers = handler.brokers().into_iter();
+        let named = brokers.filter(|broker| known(broker.node, |node| self.0.contains(&node)) == Some(true));
+        let endpoints: Vec<Endpoint> = named
+            .map(|broker| Endpoint {
+                node: broker.node,
+                host: broker.host,
+                port: broker.port,
+                rack: broker.rack,
+            })
+            .collect();
+        (!endpoints.is_empty()).then_some(endpoints)
+    }
+}
+
+impl Handler<'_> {
+    pub(super) fn produce(&self, request: ProduceRequest) -> Plan {
+        let acks = match request.acks {
+            -1 => Some(Acks::All),
+            0 => Some(Acks::None),
+            1 => Some(Acks::Leader),
+            _ => None,
+        };
+        let refused = match acks {
+            _ if self.version < FIRST_WITH_BATCHES => Some(WireError::UnsupportedForMessageFormat),
+            _ if request.transactional_id.is_some() => Some(WireError::InvalidRequest),
+            None => Some(WireError::InvalidRequiredAcks),
+            Some(_) => None,
+        };
+        let knows_zstd = self.version >= FIRST_WITH_ZSTD;
+        let topics = request.topics.into_iter();
+        let (resolved, batches) = self.resolve_partitions(
+            AclOperation::Write,
+            refused,
+            topics.map(|topic| (topic.name, topic.id, topic.partitions)),
+            |part| part.index,
+            |partition, part| {
+                let records = part.records.0.into_iter().next();
+                let records = records.unwrap_or_else(|| BufSlice::copy_of(&[]));
+                check_framing(&records, knows_zstd)?;
+                Ok(ProduceBatch {
+                    partition,
+                    epoch: None,
+                    records,
+                })
+            },
+        );
+        let errors = resolved.iter().flat_map(|topic| &topic.partitions);
+        let refused = errors.filter_map(|(_, at)| at.err()).next();
+        // As in Kafka, the timeout bounds the wait for other replicas, not the local write.
+        let is_timed =
+            acks == Some(Acks::All) && batches.iter().any(|batch| self.has_followers(batch.partition));
+        let produce = Produce {
+            acks: acks.unwrap_or(Acks::All),
+            timeout_ms: if is_timed {
+                at_least_0(request.timeout_ms)
+            } else {
+                u32::MAX
+            },
+            batches,
+        };
+        let knows = self.version >= PRODUCE_KNOWS_STORAGE_ERROR;
+        let respond = finish(move |handler: &Handler<'_>, results| {
+            let results = single_response(results, |result| match result {
+                Response::Produce(result) => Some(result.partitions),
+                _ => None,
+            });
+            Box::new(produced(handler, resolved, results, knows)) as _
+        });
+        match acks {
+            Some(Acks::None) => Plan::Unacknowledged(Operation::Produce(produce), refused),
+            _ => Plan::submit(Operation::Produce(produce), respond),
+        }
+    }
+
+    fn has_followers(&self, at: PartitionId) -> bool {
+        let record = self.metadata.partition(at);
+        record.is_some_and(|record| record.isr.len() > 1)
+    }
+
+    pub(super) fn fetch(&self, request: FetchRequest) -> Plan {
+        let (operation, layout) = self.prepare_fetch(request);
+        Plan::submit(
+            operation,
+            finish(|handler, results| Box::new(layout.respond(handler, results))),
+        )
+    }
+
+    pub(super) fn prepare_fetch(&self, mut request: FetchRequest) -> (Operation, FetchLayout) {
+        let named = request.topics.iter_mut();
+        let named = named.map(|topic| ((&*topic.name, topic.id), &mut topic.partitions));
+        dedup_partitions(named, |part| part.index);
+        let replica = request.replica_state.map_or(request.replica, |state| state.node);
+        let topics = request.topics.into_iter();
+        let (resolved, wanted) = self.resolve_partitions(
+            AclOperation::Read,
+            refuse_replica(replica),
+            topics.map(|topic| (topic.name, topic.id, topic.partitions)),
+            |part| part.index,
+            |partition, part| {
+                // A negative offset is as far out of range as the largest; the owner checks leadership and the epoch first.
+                let offset = u64::try_from(part.offset).unwrap_or(i64::MAX.cast_unsigned());
+                let current = known(part.current_epoch, LeaderEpoch);
+                let last = known(part.last_epoch, LeaderEpoch).filter(|_| part.offset >= 0);
+                if self.is_unknown_epoch(partition, current, last) {
+                    return Err(WireError::OffsetOutOfRange);
+                }
+                Ok(FetchPartition {
+                    partition,
+                    epoch: current,
+                    offset: Offset(offset),
+                    max_bytes: at_least_0(part.max_bytes),
+                    last_fetched_epoch: last,
+                    durable_end: None,
+                })
+            },
+        );
+        let wrong = resolved
+            .iter()
+            .flat_map(|topic| &topic.partitions)
+            .any(|(_, at)| at.is_err());
+        let fetch = Fetch {
+            // Errors are reported without waiting.
+            max_wait_ms: if wrong { 0 } else { at_least_0(request.max_wait_ms) },
+            min_bytes: at_least_0(request.min_bytes),
+            max_bytes: at_least_0(request.max_bytes),
+            isolation: Isolation::Uncommitted,
+            replica: None,
+            generation: 0,
+            partitions: wanted,
+        };
+        let committed_only = request.isolation != 0;
+        (
+            Operation::Fetch(fetch),
+            FetchLayout {
+                resolved,
+                committed_only,
+            },
+        )
+    }
+}
+
+/// The state needed to turn a fetch's result into its response.
+#[derive(Debug)]
+pub(super) struct FetchLayout {
+    resolved: Vec<ResolvedTopic>,
+    committed_only: bool,
+}
+
+impl FetchLayout {
+    pub(super) fn respond(self, handler: &Handler<'_>, results: Vec<Response<BufSlice>>) -> FetchResponse {
+        let results = single_response(results, |result| match result {
+            Response::Fetch(fetched) => Some(fetched.partitions),
+            _ => None,
+        });
+        let knows_storage_error = handler.version >= FETCH_KNOWS_STORAGE_ERROR;
+        fetched(
+            handler,
+            self.resolved,
+            results,
+            (self.committed_only, knows_storage_error),
+        )
+    }
+}
+
+fn produced(
+    handler: &Handler<'_>,
+    resolved: Vec<ResolvedTopic>,
+    results: Result<Vec<ProducedPartition>, WireError>,
+    knows_storage_error: bool,
+) -> ProduceResponse {
+    let mut leaders = Leaders::default();
+    let part = |found: PartitionOutcome<ProducedPartition>| {
+        let leader = leaders.note(handler, found.at, found.error);
+        let error = code(downgrade_error(knows_storage_error, found.error));
+        let Some(result) = found.result else {
+            return PartitionAppended {
+                index: found.index,
+                error,
+                message: found.error.map(|error| error.message().to_owned()),
+                ..PartitionAppended::default()
+            };
+        };
+        PartitionAppended {
+            index: found.index,
+            error,
+            base_offset: offset_or_minus_1(result.base_offset),
+            log_append_time: result.log_append_time,
+            log_start: offset_or_minus_1(result.log_start),
+            record_errors: Vec::new(),
+            message: result.error.map(|error| match result.message.is_empty() {
+                true => error.message().to_owned(),
+                false => result.message,
+            }),
+            leader,
+        }
+    };
+    let topic = |name, id, partitions| TopicAppended { name, id, partitions };
+    ProduceResponse {
+        topics: handler.fill(resolved, results, |result| result.error, part, topic),
+        throttle_ms: 0,
+        endpoints: leaders.endpoints(handler),
+    }
+}
+
+fn fetched(
+    handler: &Handler<'_>,
+    resolved: Vec<ResolvedTopic>,
+    results: Result<Vec<FetchedPartition<BufSlice>>, WireError>,
+    (committed_only, knows_storage_error): (bool, bool),
+) -> FetchResponse {
+    let mut leaders = Leaders::default();
+    let part = |found: PartitionOutcome<FetchedPartition<BufSlice>>| {
+        let leader = leaders.note(handler, found.at, found.error);
+        let error = code(downgrade_error(knows_storage_error, found.error));
+        let Some(result) = found.result else {
+            return PartitionFetched {
+                index: found.index,
+                error,
+                ..PartitionFetched::default()
+            };
+        };
+        let diverging = result.diverging_epoch.map(|epoch| DivergingEpoch {
+            epoch: epoch_or_minus_1(Some(epoch)),
+            end: offset_or_minus_1(result.diverging_end),
+        });
+        PartitionFetched {
+            index: found.index,
+            error,
+            high_watermark: offset_or_minus_1(result.high_watermark),
+            last_stable: offset_or_minus_1(result.high_watermark),
+            log_start: offset_or_minus_1(result.log_start),
+            aborted: committed_only.then(Vec::new),
+            preferred_replica: -1,
+            records: Records(result.records),
+            diverging,
+            leader,
+        }
+    };
+    let topic = |name, id, partitions| TopicFetched { name, id, partitions };
+    FetchResponse {
+        topics: handler.fill(resolved, results, |result| result.error, part, topic),
+        endpoints: leaders.endpoints(handler),
+        ..FetchResponse::default()
+    }
+}

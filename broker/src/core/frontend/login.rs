@@ -1,0 +1,103 @@
+//! The requests that a connection may send before it is authenticated: ApiVersions and SASL.
+
+use ringfence_engine::io::ConnId;
+use ringfence_engine::io::buf::BufSlice;
+
+use super::sessions::{Progress, Sessions};
+use crate::core::security::SecurityState;
+use crate::core::security::sasl::{PasswordCheck, SaslError};
+use crate::protocol::kafka::extended::{self, Request};
+use crate::protocol::kafka::security::SaslAuthenticateResponse;
+use crate::protocol::kafka::wire::Blob;
+use crate::protocol::kafka::{self, Opened, RequestHeader};
+
+const SASL_AUTHENTICATION_FAILED: i16 = 58;
+pub(super) const LOGIN_REQUIRED: &str = "this listener requires SASL authentication; set security.protocol=SASL_SSL and credentials (--command-config)";
+
+pub(super) enum Step {
+    Respond(Vec<BufSlice>),
+    /// The header is absent for a raw token.
+    Check(Option<RequestHeader>, PasswordCheck),
+    /// The last response, which may be empty, and the cause.
+    Fail(Vec<BufSlice>, String),
+}
+
+pub(super) fn on_frame(
+    sessions: &mut Sessions,
+    state: &SecurityState,
+    conn: ConnId,
+    frame: &BufSlice,
+) -> Step {
+    if sessions.awaits_raw_token(conn) {
+        return conclude(
+            None,
+            sessions.token(conn, state, frame.get(kafka::LENGTH..).unwrap_or_default()),
+        );
+    }
+    match extended::open(frame) {
+        Ok((header, Request::SaslHandshake(request), _)) => {
+            match sessions.handshake(conn, &request.mechanism, header.shape.version == 0) {
+                response if response.error == 0 => Step::Respond(header.response(&response)),
+                response => Step::Fail(
+                    header.response(&response),
+                    format!("the SASL mechanism {:.40} is not enabled", request.mechanism),
+                ),
+            }
+        }
+        Ok((header, Request::SaslAuthenticate(request), _)) => conclude(
+            Some(header),
+            sessions.token(conn, state, &zeroize::Zeroizing::new(request.token.0)),
+        ),
+        _ => match kafka::open(frame) {
+            Ok(Opened::Request(header, kafka::Request::ApiVersions(_), _)) => {
+                Step::Respond(RequestHeader::from(header).response(&kafka::versions()))
+            }
+            Ok(Opened::Newer(response)) => Step::Respond(response),
+            _ => Step::Fail(Vec::new(), LOGIN_REQUIRED.to_owned()),
+        },
+    }
+}
+
+/// Handles the result of a [`Step::Check`].
+pub(super) fn checked(
+    sessions: &mut Sessions,
+    conn: ConnId,
+    header: Option<RequestHeader>,
+    user: Option<String>,
+) -> Step {
+    let user = user.inspect(|user| sessions.logged_in(conn, user));
+    conclude(
+        header,
+        user.map(|_| Progress::Respond(String::new()))
+            .ok_or(SaslError::Credentials),
+    )
+}
+
+fn conclude(header: Option<RequestHeader>, progress: Result<Progress, SaslError>) -> Step {
+    let none = SaslAuthenticateResponse::default();
+    match (header, progress) {
+        (header, Ok(Progress::Check(check))) => Step::Check(header, check),
+        (Some(header), Ok(Progress::Respond(token))) => {
+            Step::Respond(header.response(&SaslAuthenticateResponse {
+                token: Blob(token.into()),
+                ..none
+            }))
+        }
+        (None, Ok(Progress::Respond(token))) => Step::Respond(vec![BufSlice::copy_of(
+            &[&(token.len() as u32).to_be_bytes(), token.as_bytes()].concat(),
+        )]),
+        (header, Err(error)) => {
+            let response = SaslAuthenticateResponse {
+                error: SASL_AUTHENTICATION_FAILED,
+                message: Some(error.to_string()),
+                ..none
+            };
+            Step::Fail(
+                header
+                    .map(|header| header.response(&response))
+                    .unwrap_or_default(),
+                error.to_string(),
+            )
+        }
+    }
+}

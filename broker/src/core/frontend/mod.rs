@@ -1,0 +1,692 @@
+//! Request handling at the shard that has the connection: both protocols, up to the work for a partition's owner.
+//!
+//! The frontend has no access to partition state or the store. It queues [`Action`]s instead, which the shard drains in
+//! order and before the next frame. That preserves the order of a connection's produce requests.
+
+mod connections;
+mod dense;
+pub(crate) mod fetch_plan;
+mod gather;
+mod kafka;
+mod login;
+pub(crate) mod native;
+mod native_access;
+mod offsets_topic;
+mod operation;
+mod router;
+mod sessions;
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::io::{ConnId, NetEvent};
+use ringfence_engine::types::PartitionId;
+use ringfence_engine::types::{Now, ShardId};
+
+use crate::core::event::{CallRef, Handover, Outbox, Work, WorkDone};
+use crate::core::group::{GroupResult, LogOperation, LogResult, Term};
+use crate::core::listener::Seq;
+use crate::core::listener::{ConnectionQuota, Incoming, Listener, Protocol};
+use crate::core::message::Message;
+use crate::core::message::{SecurityCall, SecurityEvent};
+use crate::core::metadata_cache::{MetadataCache, NodeInfo};
+use crate::core::replica::leader::FollowerIdentity as Replica;
+use crate::core::security::{Access, AclOperation, Authorizer, LogBudget};
+use crate::core::stats::ShardStats;
+use crate::core::table::Table;
+use crate::core::timeline::Report;
+use crate::protocol::error::WireError;
+use crate::protocol::native::{
+    Ack, Acks, Api, FetchRequest, FetchedPartition, Frame, Refusal, Request, Response,
+};
+use crate::protocol::native::{FLAG_RESPONSE, Role, envelope, report};
+use crate::settings::Limits;
+use connections::Connections;
+pub(crate) use connections::SOFTWARE;
+use dense::DenseFetches;
+pub(crate) use dense::READS_SPARSE_BATCHES;
+use kafka::KafkaApis;
+use native::Dispatch;
+use native_access::{DENIED, Screen};
+use operation::{NativeCall, Operation, OperationResult, ReplyTo};
+use router::Router;
+use sessions::Sessions;
+use std::collections::BTreeMap;
+
+/// The index of the Kafka listener in a shard's reactor. The native listener comes first.
+pub const KAFKA_LISTENER: u16 = 1;
+pub(crate) const NATIVE_LISTENER: u16 = 0;
+
+pub(crate) struct Context<'a> {
+    pub(crate) now: Now,
+    pub(crate) metadata: &'a MetadataCache,
+    pub(crate) out: &'a mut Outbox,
+}
+
+/// What the shard has to do for its frontend.
+#[derive(Debug)]
+pub(crate) enum Action {
+    /// Work on its own partitions; the result goes to [`Frontend::work_done`].
+    Work(Work),
+    /// Makes that work stop waiting.
+    Hurry(CallRef),
+    /// The result goes to [`Frontend::respond_to_follower`].
+    FollowerFetch {
+        peer: Replica,
+        call: u64,
+        request: FetchRequest,
+    },
+    FollowerAck(Replica, Vec<Ack>),
+    FollowerGone(Replica),
+    /// The result goes to [`Frontend::respond_with_report`].
+    Report(NativeCall, PartitionId),
+    /// A message to any shard, including this one.
+    Send(ShardId, Message),
+    /// The result of [`Frontend::submit_log`].
+    LogDone(Term, LogResult),
+}
+
+#[derive(Debug)]
+pub(crate) struct Frontend {
+    limits: Limits,
+    listener: Listener,
+    connections: Connections,
+    sessions: Sessions,
+    authorizer: Option<Arc<Authorizer>>,
+    /// The authorization filters of native requests in progress.
+    screens: BTreeMap<(ConnId, Seq), Screen>,
+    security_calls: Vec<SecurityCall>,
+    failure_log: LogBudget,
+    router: Router,
+    kafka: KafkaApis,
+    follower_fetches: Table<NativeCall>,
+    dense: DenseFetches,
+    actions: VecDeque<Action>,
+    is_stopping: bool,
+    stats: Arc<ShardStats>,
+}
+
+impl Frontend {
+    pub(crate) fn new(id: ShardId, node: &NodeInfo, limits: &Limits, stats: &Arc<ShardStats>) -> Frontend {
+        Frontend {
+            limits: limits.clone(),
+            listener: Listener::new(limits.clone(), node.shards, Arc::clone(stats)),
+            connections: Connections::new(id, limits, Arc::clone(stats)),
+            sessions: Sessions::new(&node.settings),
+            authorizer: Authorizer::new(&node.settings, Arc::clone(stats)),
+            screens: BTreeMap::new(),
+            security_calls: Vec::new(),
+            failure_log: LogBudget::default(),
+            router: Router::new(id, node.shards, limits.clone(), Arc::clone(stats)),
+            kafka: KafkaApis::new(id, node, limits),
+            follower_fetches: Table::default(),
+            dense: DenseFetches::default(),
+            actions: VecDeque::new(),
+            is_stopping: false,
+            stats: Arc::clone(stats),
+        }
+    }
+
+    pub(crate) fn share_connection_quota(&mut self, quota: ConnectionQuota) {
+        self.listener.share_quota(quota);
+    }
+
+    /// Whether no request is in progress.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.router.is_idle() && self.follower_fetches.len() == 0 && self.dense.is_idle()
+    }
+
+    pub(crate) fn has_connections(&self) -> bool {
+        !self.listener.is_empty()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn has_kafka_deadlines(&self) -> bool {
+        self.kafka.next_deadline().is_some()
+    }
+
+    pub(crate) fn next_wake(&self) -> Option<u64> {
+        self.listener
+            .next_deadline()
+            .into_iter()
+            .chain(self.kafka.next_deadline())
+            .chain((!self.dense.is_idle()).then_some(0))
+            .min()
+    }
+
+    pub(crate) fn tick(&mut self, cx: &mut Context<'_>) {
+        self.listener.tick(cx.now, &mut cx.out.net);
+        self.kafka.tick(cx);
+        for (call, response) in self.dense.turn() {
+            self.respond(cx, call, response);
+        }
+    }
+
+    pub(crate) fn turn_end(&mut self, out: &mut Outbox) {
+        self.listener.lend_buffers(&mut out.net);
+    }
+
+    /// Refuses new connections and requests, and ends all waits.
+    pub(crate) fn begin_stop(&mut self, out: &mut Outbox) {
+        self.is_stopping = true;
+        self.listener.stop_accepting();
+        self.end_waits(None, out);
+    }
+
+    pub(crate) fn close_all(&mut self, abort: bool, out: &mut Outbox) {
+        self.listener.close_all(abort, &mut out.net);
+    }
+
+    fn end_waits(&mut self, conn: Option<ConnId>, out: &mut Outbox) {
+        self.router.hurry_fetches(conn, out);
+        self.router.abandon_rebalances(conn);
+        self.kafka.sessions().hurry(conn);
+    }
+
+    pub(crate) fn on_net(&mut self, cx: &mut Context<'_>, event: NetEvent<'_>) {
+        self.listener
+            .note_fetches(self.router.parked() + self.kafka.sessions().parked());
+        let (now, net) = (cx.now, &mut cx.out.net);
+        match event {
+            NetEvent::Accepted { conn, listener, peer } => {
+                let protocol = if listener >= KAFKA_LISTENER {
+                    Protocol::Kafka
+                } else {
+                    Protocol::Native
+                };
+                self.listener.accepted(now, conn, peer, protocol, net);
+                self.sessions.open(conn, listener, peer);
+                self.review_login(now, conn);
+            }
+            // End of input. A broker repeats its requests on a new connection, but a client's requests are completed.
+            NetEvent::Received { conn, data: [] } if self.connections.broker(conn).is_some() => {
+                self.listener.close(conn, false, net);
+            }
+            NetEvent::Received { conn, data: [] } => {
+                self.listener.end_of_input(conn, net);
+                self.end_waits(Some(conn), cx.out);
+            }
+            NetEvent::Received { conn, data } => self.listener.received(now, conn, data, net),
+            NetEvent::Filled { conn, buf } => self.listener.filled(now, conn, buf, net),
+            NetEvent::Sent { conn, bytes } => self.listener.sent(now, conn, bytes, net),
+            NetEvent::Closed { conn } => {
+                self.actions
+                    .extend(self.connections.closed(conn).map(Action::FollowerGone));
+                self.kafka.sessions().close(conn);
+                self.sessions.close(conn);
+                if self.listener.closed(now, conn, net) {
+                    self.end_waits(Some(conn), cx.out);
+                }
+            }
+            NetEvent::Released { conn, socket } => {
+                self.sessions.close(conn);
+                self.connections.released(cx, &mut self.listener, conn, socket);
+            }
+            NetEvent::Adopted { conn, tag } => {
+                if let Some((peer, rest)) = self.connections.adopted(cx, &mut self.listener, conn, tag) {
+                    self.sessions.open(conn, NATIVE_LISTENER, peer);
+                    self.review_login(now, conn);
+                    self.listener.received(now, conn, &rest, &mut cx.out.net);
+                }
+            }
+        }
+    }
+
+    fn review_login(&mut self, now: Now, conn: ConnId) {
+        self.listener
+            .set_authenticated(now, conn, self.sessions.caller(conn).is_some());
+    }
+
+    pub(crate) fn take_security_calls(&mut self) -> Vec<SecurityCall> {
+        std::mem::take(&mut self.security_calls)
+    }
+
+    pub(crate) fn on_security(&mut self, cx: &mut Context<'_>, event: SecurityEvent) {
+        match event {
+            SecurityEvent::State(state) => self
+                .authorizer
+                .iter_mut()
+                .for_each(|authorizer| authorizer.update(&state)),
+            SecurityEvent::Identified {
+                conn,
+                listener,
+                peer,
+                identity,
+            } => {
+                self.sessions.identify(conn, listener, peer, identity);
+                self.review_login(cx.now, conn);
+            }
+            SecurityEvent::Checked {
+                conn,
+                seq,
+                header,
+                user,
+            } => {
+                let step = login::checked(&mut self.sessions, conn, header, user);
+                self.on_login_step(cx, conn, seq, step);
+            }
+            SecurityEvent::AdminDone { conn, seq, response } => self.respond_kafka(cx, conn, seq, response),
+        }
+    }
+
+    fn on_login_step(&mut self, cx: &mut Context<'_>, conn: ConnId, seq: Seq, step: login::Step) {
+        let Some(peer) = self.listener.peer(conn) else {
+            return;
+        };
+        match step {
+            login::Step::Respond(frame) => {
+                self.review_login(cx.now, conn);
+                self.respond_kafka(cx, conn, seq, frame);
+            }
+            login::Step::Check(header, check) => self.security_calls.push(SecurityCall::Check {
+                conn,
+                seq,
+                address: peer.ip(),
+                header,
+                check,
+            }),
+            login::Step::Fail(frame, cause) => {
+                self.stats.private().authentication_failures.add(1);
+                if self.failure_log.take(cx.now.mono) {
+                    tracing::warn!(%peer, ?cause, "authentication failed (this message is rate-limited)");
+                }
+                self.sessions.close(conn);
+                self.respond_kafka(cx, conn, seq, frame);
+                self.listener.close(conn, false, &mut cx.out.net);
+            }
+        }
+    }
+
+    /// `None` until the peer is authenticated.
+    fn access(&self, now: Now, conn: ConnId) -> Option<Access> {
+        Some(Access::new(
+            self.authorizer.as_ref(),
+            self.sessions.caller(conn)?,
+            now.mono,
+        ))
+    }
+
+    /// Sends a Kafka response. On the native port it is wrapped in an envelope with the same correlation id.
+    fn respond_kafka(&mut self, cx: &mut Context<'_>, conn: ConnId, seq: Seq, mut frame: Vec<BufSlice>) {
+        if self.listener.protocol(conn) == Some(Protocol::Native) && !frame.is_empty() {
+            // The correlation id follows the length, and may span pieces.
+            let id = frame.iter().flat_map(|piece| piece.iter()).skip(4).take(4);
+            let id = id.fold(0, |id, byte| id << 8 | u64::from(*byte));
+            frame = envelope::wrap(FLAG_RESPONSE, id, frame);
+        }
+        self.listener.answer(cx.now, conn, seq, frame, &mut cx.out.net);
+    }
+
+    pub(crate) fn adopt(&mut self, handover: Handover, out: &mut Outbox) {
+        out.net.push(self.connections.adopt(handover));
+    }
+
+    pub(crate) fn work_done(&mut self, cx: &mut Context<'_>, done: WorkDone) {
+        self.router.work_done(cx, done);
+    }
+
+    pub(crate) fn admin_done(&mut self, call: u64, response: Response<BufSlice>) {
+        self.router.admin_done(call, response);
+    }
+
+    pub(crate) fn grant_producer_ids(&mut self, ids: Option<Range<i64>>, out: &mut Outbox) {
+        self.router.grant_producer_ids(ids, out);
+    }
+
+    pub(crate) fn respond_to_follower(
+        &mut self,
+        cx: &mut Context<'_>,
+        call: u64,
+        partitions: Vec<FetchedPartition<BufSlice>>,
+    ) {
+        if let Some(call) = self.follower_fetches.remove(call) {
+            self.respond(cx, call, gather::fetch_response(partitions));
+        }
+    }
+
+    pub(crate) fn respond_with_report(&mut self, cx: &mut Context<'_>, call: NativeCall, report: &Report) {
+        let frame = report::response(call.correlation, report);
+        self.listener
+            .answer(cx.now, call.conn, call.seq, frame, &mut cx.out.net);
+    }
+
+    pub(crate) fn group_done(&mut self, call: u64, result: Box<GroupResult>) {
+        self.router.group_done(call, result);
+    }
+
+    /// Reports changes of partitions that a connection's fetch session watches.
+    pub(crate) fn partitions_changed(&mut self, cx: &Context<'_>, conn: ConnId, partitions: &[PartitionId]) {
+        self.kafka.sessions().changed(cx, conn, partitions);
+    }
+
+    /// The coordinator's log takes the same path as a client's records.
+    pub(crate) fn submit_log(&mut self, cx: &mut Context<'_>, term: Term, operation: LogOperation) {
+        self.router.submit(
+            cx,
+            offsets_topic::operation(term, operation),
+            ReplyTo::Coordinator(term),
+        );
+    }
+
+    /// Processes queued work until there is an action for the shard; `None` when nothing is left.
+    pub(crate) fn next_action(&mut self, cx: &mut Context<'_>) -> Option<Action> {
+        loop {
+            if let Some(action) = self.actions.pop_front() {
+                return Some(action);
+            }
+            match self.router.next_output() {
+                Some(router::Output::Action(action)) => return Some(action),
+                Some(router::Output::Completed(reply_to, result)) => self.complete(cx, reply_to, result),
+                None => {
+                    let has_admin_room = self.is_stopping || self.router.has_admin_room();
+                    match self
+                        .kafka
+                        .next_output(has_admin_room, |conn| self.listener.peer(conn).is_some())
+                    {
+                        Some(output) => self.on_kafka_output(cx, output),
+                        None => {
+                            let incoming = self.listener.next_frame()?;
+                            self.on_frame(cx, incoming);
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    fn on_kafka_output(&mut self, cx: &mut Context<'_>, output: kafka::Output) {
+        match output {
+            kafka::Output::Submit(operation, reply_to) => self.submit(cx, operation, reply_to),
+            kafka::Output::Respond(conn, seq, frame) => self.respond_kafka(cx, conn, seq, frame),
+            kafka::Output::Security(call) => self.security_calls.push(SecurityCall::Admin(*call)),
+            kafka::Output::Close(conn) => self.listener.close(conn, false, &mut cx.out.net),
+            kafka::Output::Hurry(conn) => self.router.hurry_fetches(Some(conn), cx.out),
+            kafka::Output::Send(shard, message) => self.actions.push_back(Action::Send(shard, message)),
+        }
+    }
+
+    fn on_frame(&mut self, cx: &mut Context<'_>, incoming: Incoming) {
+        let Incoming {
+            conn, seq, protocol, ..
+        } = incoming;
+        if cx.metadata.security().is_none()
+            && !self.sessions.caller(conn).is_some_and(|caller| caller.is_broker)
+        {
+            // Users and ACLs are not loaded, so any response would be a wrong and fatal denial. The client tries
+            // another broker.
+            return self.listener.close(conn, true, &mut cx.out.net);
+        }
+        let error = match protocol {
+            Protocol::Kafka => match self.on_kafka_frame(cx, &incoming) {
+                Ok(()) => return,
+                Err(error) => error.to_string(),
+            },
+            Protocol::Native => match Frame::open(incoming.frame, self.limits.max_request_bytes) {
+                Ok(frame)
+                    if incoming.greeted
+                        && envelope::is_envelope(&frame.header)
+                        && frame.tail().len() >= crate::protocol::kafka::LENGTH =>
+                {
+                    return self.on_frame(
+                        cx,
+                        Incoming {
+                            frame: frame.tail(),
+                            protocol: Protocol::Kafka,
+                            ..incoming
+                        },
+                    );
+                }
+                Ok(frame) => {
+                    // The refusal of an unknown API has Hello's number; the client matches it by correlation id.
+                    let api = Api::from_number(frame.header.api).unwrap_or(Api::Hello);
+                    let call = NativeCall {
+                        conn,
+                        seq,
+                        api,
+                        correlation: frame.header.correlation,
+                    };
+                    return self.on_native_frame(cx, call, &frame, incoming.greeted);
+                }
+                Err(error) => error.to_string(),
+            },
+        };
+        tracing::debug!(%conn, error, "closing a connection: malformed or unsupported request");
+        self.stats.malformed.add(1);
+        self.listener
+            .close(conn, protocol == Protocol::Native, &mut cx.out.net);
+    }
+
+    fn on_kafka_frame(
+        &mut self,
+        cx: &mut Context<'_>,
+        incoming: &Incoming,
+    ) -> Result<(), crate::protocol::kafka::OpenError> {
+        let Incoming { conn, seq, .. } = *incoming;
+        if let Some(access) = self.access(cx.now, conn) {
+            let memory = self.kafka.on_frame(cx, incoming, access)?;
+            self.listener.charge(conn, seq, memory);
+        } else if let Some(state) = cx.metadata.security() {
+            let step = login::on_frame(&mut self.sessions, state, conn, &incoming.frame);
+            self.on_login_step(cx, conn, seq, step);
+        }
+        self.stats.kafka_requests.add(1);
+        Ok(())
+    }
+
+    fn on_native_frame(
+        &mut self,
+        cx: &mut Context<'_>,
+        call: NativeCall,
+        frame: &Frame<BufSlice>,
+        greeted: bool,
+    ) {
+        if greeted && report::is_report(&frame.header) {
+            return match self.reported_partition(cx, call.conn, &frame.tail()) {
+                Ok(partition) => self.actions.push_back(Action::Report(call, partition)),
+                Err(refusal) => self.respond(cx, call, Response::Refused(refusal)),
+            };
+        }
+        let request = native::open_request(frame).inspect(|request| self.stats.request(request.api()));
+        let taken = request.and_then(|request| match (request, greeted) {
+            (Request::Hello(hello), false)
+                if hello.role == Role::Broker
+                    && hello
+                        .node
+                        .is_some_and(|node| !self.sessions.may_act_as_broker(call.conn, node.0)) =>
+            {
+                Err(Refusal::because(DENIED, crate::core::security::UNPROVEN_BROKER))
+            }
+            (Request::Hello(hello), false) => self.connections.hello(cx, &mut self.listener, call, hello),
+            (_, false) => Err(Refusal::of(WireError::HelloRequired)),
+            (_, true) if self.is_stopping => Err(Refusal::of(WireError::ShuttingDown)),
+            (request, true) => self.on_native_request(cx, call, request),
+        });
+        if let Err(refusal) = taken {
+            self.respond(cx, call, Response::Refused(refusal));
+            if !greeted {
+                self.listener.close(call.conn, false, &mut cx.out.net);
+            }
+        }
+    }
+
+    /// The partition of a valid and authorized PartitionReport request.
+    fn reported_partition(
+        &self,
+        cx: &Context<'_>,
+        conn: ConnId,
+        tail: &[u8],
+    ) -> Result<PartitionId, Refusal> {
+        let access = self
+            .access(cx.now, conn)
+            .ok_or_else(|| Refusal::because(DENIED, login::LOGIN_REQUIRED))?;
+        let invalid = |message| Refusal::because(WireError::InvalidRequest, message);
+        let partition = report::requested_partition(tail)
+            .ok_or_else(|| invalid("expected a topic id and a partition"))?;
+        let topic = cx
+            .metadata
+            .topic(partition.topic)
+            .ok_or_else(|| Refusal::of(WireError::UnknownTopicId))?;
+        if !access.caller().is_broker {
+            native_access::require_topic(&access, AclOperation::Describe, &topic.name)?;
+        }
+        match partition.shard(cx.metadata.node().shards) == self.connections.shard() {
+            true => Ok(partition),
+            false => Err(invalid(
+                "another shard owns this partition; name that shard in Hello",
+            )),
+        }
+    }
+
+    fn on_native_request(
+        &mut self,
+        cx: &mut Context<'_>,
+        call: NativeCall,
+        mut request: Request<BufSlice>,
+    ) -> Result<(), Refusal> {
+        let NativeCall { conn, seq, .. } = call;
+        let access = self
+            .access(cx.now, conn)
+            .ok_or_else(|| Refusal::because(DENIED, login::LOGIN_REQUIRED))?;
+        if let Request::Metadata(request) = &mut request {
+            native::dedup_topics(request);
+        }
+        if access.is_enforced() && !access.caller().is_broker {
+            self.screens
+                .insert((conn, seq), Screen::request(access, cx.metadata, &mut request)?);
+        }
+        match native::dispatch(cx.metadata, self.connections.broker(conn), request)? {
+            Dispatch::Respond(response) => self.respond(cx, call, response),
+            Dispatch::Submit(Operation::Produce(request)) if request.acks == Acks::None => {
+                let refused = self
+                    .screens
+                    .remove(&(conn, seq))
+                    .and_then(|screen| screen.first_error());
+                self.submit(
+                    cx,
+                    Operation::Produce(request),
+                    ReplyTo::Unacknowledged { conn, seq, refused },
+                );
+            }
+            Dispatch::Submit(operation) => self.submit(cx, operation, ReplyTo::Native(call)),
+            Dispatch::FollowerFetch(peer, mut request) => {
+                self.limit_fetch(Some(conn), &mut request);
+                let call = self.follower_fetches.insert(call);
+                self.actions
+                    .push_back(Action::FollowerFetch { peer, call, request });
+            }
+            Dispatch::FollowerAck(peer, acks) => {
+                self.listener.skip(cx.now, conn, seq, &mut cx.out.net);
+                self.actions.push_back(Action::FollowerAck(peer, acks));
+            }
+        }
+        Ok(())
+    }
+
+    /// Limits one fetch to a quarter of the free memory, which other requests share.
+    fn limit_bytes(&self, conn: Option<ConnId>, wanted: u32) -> u32 {
+        let room = (self.listener.free_bytes_for(conn) / 4).max(1);
+        (wanted as usize).min(self.limits.max_fetch_bytes).min(room) as u32
+    }
+
+    fn limit_fetch(&self, conn: Option<ConnId>, request: &mut FetchRequest) {
+        let is_draining = conn.is_some_and(|conn| self.listener.is_draining(conn));
+        let max_wait_ms = if is_draining {
+            0
+        } else {
+            self.limits.max_fetch_wait_ms
+        };
+        request.max_wait_ms = u64::from(request.max_wait_ms).min(max_wait_ms) as u32;
+        request.max_bytes = self.limit_bytes(conn, request.max_bytes);
+    }
+
+    /// Every client operation passes through here.
+    fn submit(&mut self, cx: &mut Context<'_>, mut operation: Operation, reply_to: ReplyTo) {
+        if let Operation::Admin(request) = &operation
+            && let Request::DeleteTopic(topic) = &**request
+            && let Some(caller) = reply_to.conn().and_then(|conn| self.sessions.caller(conn))
+            && cx.metadata.named(&topic.name).is_some()
+        {
+            tracing::info!(principal = ?caller.principal, address = %caller.address, topic = topic.name, "topic deletion requested");
+        }
+        match self.admit(&mut operation, reply_to) {
+            Ok(()) => {
+                if let (Operation::Fetch(request), ReplyTo::Native(call)) = (&operation, reply_to) {
+                    self.dense.expect(call, request);
+                }
+                self.router.submit(cx, operation, reply_to);
+            }
+            Err(refusal) => self.complete(cx, reply_to, OperationResult::Common(Response::Refused(refusal))),
+        }
+    }
+
+    fn admit(&self, operation: &mut Operation, reply_to: ReplyTo) -> Result<(), Refusal> {
+        match operation {
+            // On these errors clients look for another broker.
+            Operation::Admin(_) if self.is_stopping => return Err(Refusal::of(WireError::NotController)),
+            _ if self.is_stopping => return Err(Refusal::of(WireError::ShuttingDown)),
+            Operation::Admin(request) => offsets_topic::admit(request)?,
+            Operation::Fetch(request) => self.limit_fetch(reply_to.conn(), request),
+            Operation::RepairFetch(part) => part.max_bytes = self.limit_bytes(None, part.max_bytes),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn complete(&mut self, cx: &mut Context<'_>, reply_to: ReplyTo, result: OperationResult) {
+        match reply_to {
+            ReplyTo::Native(call) => {
+                let mut response = result.into_common();
+                native::add_current_leaders(cx.metadata, &mut response);
+                if let Some(response) = self.dense.pass(&mut self.listener, call, response) {
+                    self.respond(cx, call, response);
+                }
+            }
+            ReplyTo::Kafka { request, part, .. } => {
+                match &result {
+                    OperationResult::Common(response) => self.count_errors(response),
+                    OperationResult::Group(result) => {
+                        self.stats.private().group_errors.add(result.is_err().into());
+                    }
+                }
+                self.kafka.complete(cx, request, part, result);
+            }
+            ReplyTo::Unacknowledged { conn, seq, refused } => {
+                self.listener.skip(cx.now, conn, seq, &mut cx.out.net);
+                if let Some(error) = gather::errors(&result.into_common()).first().copied().or(refused) {
+                    self.stats.error(error);
+                    self.listener.close(conn, false, &mut cx.out.net);
+                }
+            }
+            ReplyTo::FetchSession(conn) => {
+                let response = result.into_common();
+                self.count_errors(&response);
+                self.kafka.sessions().fetched(cx, conn, response);
+            }
+            ReplyTo::Coordinator(term) => {
+                self.actions.extend(
+                    offsets_topic::result(result.into_common()).map(|result| Action::LogDone(term, result)),
+                );
+            }
+        }
+    }
+
+    fn respond(&mut self, cx: &mut Context<'_>, call: NativeCall, mut response: Response<BufSlice>) {
+        if let Some(screen) = self.screens.remove(&(call.conn, call.seq)) {
+            screen.response(&mut response);
+        }
+        self.count_errors(&response);
+        let frame = response.encode(call.api, call.correlation).into_pieces();
+        self.listener
+            .answer(cx.now, call.conn, call.seq, frame, &mut cx.out.net);
+    }
+
+    fn count_errors(&self, response: &Response<BufSlice>) {
+        gather::errors(response)
+            .into_iter()
+            .for_each(|error| self.stats.error(error));
+    }
+}

@@ -1,0 +1,249 @@
+//! Dispatch of native requests, and the responses that need only metadata.
+
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::types::{LeaderEpoch, PartitionId};
+
+use super::operation::Operation;
+use crate::core::metadata::catalog::Topic;
+use crate::core::metadata_cache::{MetadataCache, NodeInfo};
+use crate::core::replica::leader::FollowerIdentity as Replica;
+use crate::protocol::error::WireError;
+use crate::protocol::native::{
+    Ack, BrokerInfo, CurrentLeader, FLAG_RESPONSE, FetchPartition, FetchRequest, Frame, FrameError,
+    Isolation, MetadataRequest, MetadataResponse, NodeId, PartitionInfo, Refusal, Request, Response, Scope,
+    Setting, TopicInfo,
+};
+
+const NOT_A_BROKER: &str = "the replica id does not match this connection's Hello";
+const JOINING: &str = "this broker is still joining its cluster; retry, or use another broker";
+const NOT_FOR_REPAIR: &str = "a repair fetch must come from a broker and name one partition";
+
+pub(super) enum Dispatch {
+    Respond(Response<BufSlice>),
+    Submit(Operation),
+    FollowerFetch(Replica, FetchRequest),
+    FollowerAck(Replica, Vec<Ack>),
+}
+
+/// Dispatches a request after Hello. `peer` is the sender if that is a broker.
+pub(super) fn dispatch(
+    cache: &MetadataCache,
+    peer: Option<Replica>,
+    request: Request<BufSlice>,
+) -> Result<Dispatch, Refusal> {
+    Ok(Dispatch::Submit(match request {
+        Request::Hello(_) => return Err(invalid("this connection has already sent Hello")),
+        Request::Metadata(_) | Request::ListTopics | Request::DescribeTopic(_) if cache.is_joining() => {
+            return Err(Refusal::because(WireError::LeaderNotAvailable, JOINING));
+        }
+        Request::Metadata(request) => {
+            return Ok(Dispatch::Respond(Response::Metadata(metadata(cache, &request))));
+        }
+        Request::Fetch(request) => return fetch(peer, request),
+        Request::FetchAck(acks) => {
+            let peer = peer.filter(|peer| peer.node == acks.replica.0 && peer.generation == acks.generation);
+            return Ok(Dispatch::FollowerAck(
+                peer.ok_or_else(|| invalid(NOT_A_BROKER))?,
+                acks.partitions,
+            ));
+        }
+        Request::Session(_) => return Err(Refusal::of(WireError::NotController)),
+        Request::Produce(request) => Operation::Produce(request),
+        Request::EpochEnd(items) => Operation::EpochEnd(items),
+        Request::ListOffsets(items) => Operation::ListOffsets(items),
+        Request::Inspect(request) => Operation::Inspect(request),
+        Request::Repair(items) => Operation::Repair(items),
+        Request::DeleteRecords(items) => Operation::DeleteRecords(items, 0),
+        Request::DescribeProducers(items) => Operation::DescribeProducers(items),
+        Request::InitProducer => Operation::InitProducer,
+        admin => Operation::Admin(Box::new(admin)),
+    }))
+}
+
+fn fetch(peer: Option<Replica>, mut request: FetchRequest) -> Result<Dispatch, Refusal> {
+    if request.replica.map(|node| node.0) != peer.map(|peer| peer.node) {
+        return Err(invalid(NOT_A_BROKER));
+    }
+    match (request.isolation, peer) {
+        (Isolation::Repair, Some(_)) if request.partitions.len() == 1 => {
+            let part = request.partitions.remove(0);
+            let max_bytes = part.max_bytes.min(request.max_bytes);
+            Ok(Dispatch::Submit(Operation::RepairFetch(FetchPartition {
+                max_bytes,
+                ..part
+            })))
+        }
+        (Isolation::Repair, _) => Err(invalid(NOT_FOR_REPAIR)),
+        (_, Some(peer)) => Ok(Dispatch::FollowerFetch(peer, request)),
+        (_, None) => Ok(Dispatch::Submit(Operation::Fetch(request))),
+    }
+}
+
+fn invalid(message: &str) -> Refusal {
+    Refusal::because(WireError::InvalidRequest, message)
+}
+
+/// Removes repeated topics, so that a small request cannot have a huge response.
+pub(super) fn dedup_topics(request: &mut MetadataRequest) {
+    let (mut names, mut ids) = (
+        std::collections::BTreeSet::new(),
+        std::collections::BTreeSet::new(),
+    );
+    request.names.retain(|name| names.insert(name.clone()));
+    request.ids.retain(|id| ids.insert(*id));
+}
+
+fn metadata(cache: &MetadataCache, request: &MetadataRequest) -> MetadataResponse {
+    let topics = match request.scope {
+        Scope::All => {
+            let mut topics: Vec<&Topic> = cache.topics().map(|topic| &**topic).collect();
+            topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+            topics.into_iter().map(|topic| topic_info(topic, cache)).collect()
+        }
+        Scope::Listed => {
+            let named = request.names.iter().map(|name| match cache.named(name) {
+                Some(topic) => topic_info(topic, cache),
+                None => TopicInfo {
+                    name: name.clone(),
+                    ..unknown(WireError::UnknownTopicOrPartition)
+                },
+            });
+            let identified = request.ids.iter().map(|id| match cache.topic(*id) {
+                Some(topic) => topic_info(topic, cache),
+                None => TopicInfo {
+                    id: *id,
+                    ..unknown(WireError::UnknownTopicId)
+                },
+            });
+            named.chain(identified).collect()
+        }
+    };
+    MetadataResponse {
+        cluster: cache.node().cluster,
+        controller: Some(cache.controller()),
+        brokers: match cache.brokers().is_empty() {
+            true => vec![broker_info(cache.node())],
+            false => cache.brokers().values().cloned().collect(),
+        },
+        topics,
+    }
+}
+
+/// Adds the current leaders of partitions that this node does not lead, so that the client can retry without a Metadata
+/// request.
+pub(super) fn add_current_leaders(cache: &MetadataCache, response: &mut Response<BufSlice>) {
+    let leader = |(at, error): (PartitionId, Option<WireError>)| leader_now(cache, at, error?);
+    match response {
+        Response::Produce(body) => {
+            let parts = body.partitions.iter().map(|part| (part.partition, part.error));
+            body.leaders = parts.filter_map(leader).collect();
+        }
+        Response::Fetch(body) => {
+            let parts = body.partitions.iter().map(|part| (part.partition, part.error));
+            body.leaders = parts.filter_map(leader).collect();
+        }
+        _ => {}
+    }
+}
+
+/// Returns the current leader if `error` means that the client's view of it is stale.
+fn leader_now(cache: &MetadataCache, at: PartitionId, error: WireError) -> Option<CurrentLeader> {
+    let may_be_own = match error {
+        WireError::FencedLeaderEpoch => true,
+        // A leader that may have been deposed is still the leader in its own metadata.
+        WireError::NotLeaderOrFollower | WireError::UnknownTopicOrPartition => false,
+        _ => return None,
+    };
+    let record = cache.partition(at)?;
+    let broker = cache.brokers().get(&record.leader?)?;
+    (may_be_own || broker.node != cache.node().node).then(|| CurrentLeader {
+        partition: at,
+        epoch: LeaderEpoch(record.leader_epoch),
+        partition_epoch: record.partition_epoch,
+        shard: at.shard(broker.shards.max(1)),
+        broker: broker.clone(),
+    })
+}
+
+pub(super) fn open_request(frame: &Frame<BufSlice>) -> Result<Request<BufSlice>, Refusal> {
+    if frame.header.flags & FLAG_RESPONSE != 0 {
+        return Err(Refusal::because(
+            WireError::InvalidRequest,
+            "expected a request, received a response",
+        ));
+    }
+    let api = frame
+        .header
+        .api()
+        .map_err(|error: FrameError| Refusal::because(WireError::UnsupportedVersion, error.to_string()))?;
+    Request::decode(api, frame)
+        .map_err(|error| Refusal::because(WireError::InvalidRequest, error.to_string()))
+}
+
+/// This node, as clients see it.
+pub(crate) fn broker_info(node: &NodeInfo) -> BrokerInfo {
+    BrokerInfo {
+        node: node.node,
+        generation: node.generation,
+        host: node.host.clone(),
+        port: node.port,
+        shards: node.shards,
+        kafka_host: node
+            .kafka
+            .as_ref()
+            .map_or_else(String::new, |kafka| kafka.host.clone()),
+        kafka_port: node.kafka.as_ref().map_or(0, |kafka| kafka.port),
+        rack: node.rack.clone(),
+    }
+}
+
+/// A topic's config overrides in wire form.
+fn own_settings(topic: &Topic) -> Vec<Setting> {
+    let setting = |(key, value): (&str, &str)| Setting {
+        key: key.to_owned(),
+        value: value.to_owned(),
+    };
+    topic.config.overrides().map(setting).collect()
+}
+
+/// A topic's partitions in wire form.
+pub(crate) fn partition_infos(topic: &Topic, shards_of: impl Fn(Option<u32>) -> u16) -> Vec<PartitionInfo> {
+    let nodes = |ids: &[u32]| ids.iter().map(|id| NodeId(*id)).collect();
+    (0u32..)
+        .zip(&topic.partitions)
+        .map(|(index, state)| PartitionInfo {
+            error: state.leader.is_none().then_some(WireError::LeaderNotAvailable),
+            index,
+            leader: state.leader.map(NodeId),
+            leader_epoch: LeaderEpoch(state.leader_epoch),
+            partition_epoch: state.partition_epoch,
+            shard: PartitionId {
+                topic: topic.id,
+                index,
+            }
+            .shard(shards_of(state.leader)),
+            replicas: nodes(&state.replicas),
+            isr: nodes(&state.isr),
+        })
+        .collect()
+}
+
+fn topic_info(topic: &Topic, cache: &MetadataCache) -> TopicInfo {
+    TopicInfo {
+        error: None,
+        name: topic.name.clone(),
+        id: topic.id,
+        settings: own_settings(topic),
+        partitions: partition_infos(topic, |leader| cache.shards_of(leader)),
+    }
+}
+
+pub(super) fn unknown(error: WireError) -> TopicInfo {
+    TopicInfo {
+        error: Some(error),
+        name: String::new(),
+        id: ringfence_engine::types::TopicId::default(),
+        settings: Vec::new(),
+        partitions: Vec::new(),
+    }
+}

@@ -1,0 +1,575 @@
+//! Splits operations into work for the shards that own their partitions, and gathers the results. It knows no listener.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
+
+use ringfence_engine::io::ConnId;
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::types::{PartitionId, ShardId};
+
+use super::fetch_plan::{FetchLimits, FetchPlan, length};
+use super::gather::fetch_response;
+use super::offsets_topic;
+use super::operation::{Operation, OperationResult, ReplyTo};
+use super::{Action, Context};
+use crate::core::event::{CallRef, Mail, Outbox, Peer, ShardEvent, Work, WorkDone, WorkKind, WorkResult};
+use crate::core::group::{self, GroupCall, GroupError, GroupRequest, GroupResult};
+use crate::core::message::Message;
+use crate::core::stats::ShardStats;
+use crate::core::table::Table;
+use crate::protocol::error::WireError;
+use crate::protocol::native::{
+    Acks, FetchPartition, FetchRequest, InspectRequest, ProduceBatch, ProduceRequest, ProducerAssigned,
+    RecordDeletion, Request, Response,
+};
+use crate::settings::Limits;
+
+/// Requests of one shard that the control thread may have at once.
+const MAX_ADMIN_CALLS: usize = 256;
+/// Requests of one shard that wait for producer ids at once.
+const MAX_PRODUCER_CALLS: usize = 1024;
+/// Parts of requests that one other shard may have at once.
+const MAX_FORWARDED: usize = 4096;
+/// Bytes that an item without records counts for when it is forwarded.
+const ITEM_BYTES: usize = 64;
+/// The timeout of a DeleteRecords request that names none.
+const DEFAULT_TIMEOUT_MS: u32 = 30_000;
+
+#[derive(Debug)]
+pub(super) enum Output {
+    Action(Action),
+    Completed(ReplyTo, OperationResult),
+}
+
+/// An operation in progress.
+#[derive(Debug)]
+struct Call {
+    reply_to: ReplyTo,
+    started: u64,
+    /// Owners whose result is missing, and the bytes that count against their quota.
+    owners: Vec<(ShardId, Option<usize>)>,
+    state: CallState,
+}
+
+#[derive(Debug)]
+enum CallState {
+    Gather(WorkResult),
+    Fetch(FetchPlan),
+    /// Its result arrives in one piece.
+    Single,
+}
+
+/// The outstanding work that was forwarded to one other shard.
+#[derive(Debug, Clone, Copy, Default)]
+struct Forwarded {
+    bytes: usize,
+    parts: usize,
+}
+
+/// How the items of an operation become work.
+struct Scatter<T, F> {
+    /// An empty result of the operation's kind.
+    results: WorkResult,
+    deadline: u64,
+    /// The partition of an item, and its bytes.
+    weigh: fn(&T) -> (PartitionId, usize),
+    work: F,
+}
+
+impl<T, F: Fn(Vec<(u32, T)>) -> WorkKind> Scatter<T, F> {
+    fn new<R>(results: fn(Vec<R>) -> WorkResult, weigh: fn(&T) -> (PartitionId, usize), work: F) -> Self {
+        Scatter {
+            results: results(Vec::new()),
+            deadline: u64::MAX,
+            weigh,
+            work,
+        }
+    }
+
+    fn until(self, deadline: u64) -> Self {
+        Scatter { deadline, ..self }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Router {
+    id: ShardId,
+    shards: u16,
+    limits: Limits,
+    calls: Table<Call>,
+    /// Calls that may wait a long time, by connection.
+    parked: BTreeSet<(ConnId, u64)>,
+    /// By owner.
+    forwarded: Vec<Forwarded>,
+    admin_calls: usize,
+    producer_calls: VecDeque<u64>,
+    producer_ids: Range<i64>,
+    outputs: VecDeque<Output>,
+    stats: Arc<ShardStats>,
+}
+
+impl Router {
+    pub(super) fn new(id: ShardId, shards: u16, limits: Limits, stats: Arc<ShardStats>) -> Router {
+        Router {
+            id,
+            shards,
+            limits,
+            calls: Table::default(),
+            parked: BTreeSet::new(),
+            forwarded: vec![Forwarded::default(); usize::from(shards)],
+            admin_calls: 0,
+            producer_calls: VecDeque::new(),
+            producer_ids: 0..0,
+            outputs: VecDeque::new(),
+            stats,
+        }
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.calls.len() == 0 && self.outputs.is_empty()
+    }
+
+    pub(super) fn parked(&self) -> usize {
+        self.parked.len()
+    }
+
+    /// Kafka requests can queue, so they use only half the capacity. The rest is for native ones, which would be
+    /// refused.
+    pub(super) fn has_admin_room(&self) -> bool {
+        self.admin_calls < MAX_ADMIN_CALLS / 2
+    }
+
+    pub(super) fn next_output(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+
+    /// Every operation ends in exactly one [`Output::Completed`].
+    pub(super) fn submit(&mut self, cx: &mut Context<'_>, operation: Operation, reply_to: ReplyTo) {
+        let key = self.calls.insert(Call {
+            reply_to,
+            started: cx.now.mono,
+            owners: Vec::new(),
+            state: CallState::Single,
+        });
+        match operation {
+            Operation::Produce(request) => self.produce(cx, key, request),
+            Operation::Fetch(request) => self.fetch(cx, key, reply_to, request),
+            Operation::RepairFetch(part) => {
+                let work = |mut parts: Vec<(u32, FetchPartition)>| WorkKind::Lend(0, parts.remove(0).1);
+                self.scatter(
+                    cx,
+                    key,
+                    vec![part],
+                    Scatter::new(WorkResult::Fetch, |it| (it.partition, ITEM_BYTES), work),
+                );
+            }
+            Operation::EpochEnd(items) => self.scatter(
+                cx,
+                key,
+                items,
+                Scatter::new(
+                    WorkResult::EpochEnd,
+                    |it| (it.partition, ITEM_BYTES),
+                    WorkKind::EpochEnd,
+                ),
+            ),
+            Operation::ListOffsets(items) => self.scatter(
+                cx,
+                key,
+                items,
+                Scatter::new(
+                    WorkResult::ListOffsets,
+                    |it| (it.partition, ITEM_BYTES),
+                    WorkKind::ListOffsets,
+                ),
+            ),
+            Operation::Inspect(request) => self.inspect(cx, key, request),
+            Operation::Repair(items) => self.scatter(
+                cx,
+                key,
+                items,
+                Scatter::new(
+                    WorkResult::Repair,
+                    |it| (it.partition, ITEM_BYTES),
+                    WorkKind::Repair,
+                ),
+            ),
+            Operation::DeleteRecords(items, timeout_ms) => self.delete_records(cx, key, items, timeout_ms),
+            Operation::DescribeProducers(items) => self.scatter(
+                cx,
+                key,
+                items,
+                Scatter::new(WorkResult::Producers, |it| (*it, ITEM_BYTES), WorkKind::Producers),
+            ),
+            Operation::InitProducer => self.init_producer(key, cx.out),
+            Operation::Admin(request) => self.call_control(key, request, cx.out),
+            Operation::CreateOffsetsTopic(factor) => self.call_control(
+                key,
+                Box::new(Request::CreateTopic(group::topic::creation(factor))),
+                cx.out,
+            ),
+            Operation::Group(call) => self.call_coordinator(key, reply_to, call),
+        }
+    }
+
+    fn deadline(&self, cx: &Context<'_>, timeout_ms: u32) -> u64 {
+        cx.now
+            .after_ms(u64::from(timeout_ms).min(self.limits.max_request_timeout_ms))
+    }
+
+    fn produce(&mut self, cx: &mut Context<'_>, key: u64, request: ProduceRequest<BufSlice>) {
+        let ProduceRequest {
+            acks,
+            timeout_ms,
+            batches,
+        } = request;
+        let is_untimed = acks == Acks::None || (acks == Acks::Leader && timeout_ms == 0);
+        let deadline = self.deadline(cx, if is_untimed { u32::MAX } else { timeout_ms });
+        let weigh = |batch: &ProduceBatch<BufSlice>| (batch.partition, batch.records.len());
+        let scatter = Scatter::new(WorkResult::Produce, weigh, |batches| WorkKind::Produce {
+            acks,
+            batches,
+        });
+        self.scatter(cx, key, batches, scatter.until(deadline));
+    }
+
+    fn delete_records(
+        &mut self,
+        cx: &mut Context<'_>,
+        key: u64,
+        items: Vec<RecordDeletion>,
+        timeout_ms: u32,
+    ) {
+        let deadline = self.deadline(
+            cx,
+            if timeout_ms == 0 {
+                DEFAULT_TIMEOUT_MS
+            } else {
+                timeout_ms
+            },
+        );
+        let weigh = |item: &RecordDeletion| (item.partition, ITEM_BYTES);
+        self.scatter(
+            cx,
+            key,
+            items,
+            Scatter::new(WorkResult::DeleteRecords, weigh, WorkKind::DeleteRecords).until(deadline),
+        );
+    }
+
+    fn inspect(&mut self, cx: &mut Context<'_>, key: u64, request: InspectRequest) {
+        let InspectRequest {
+            inspection,
+            since_ms,
+            partitions,
+        } = request;
+        let work = |parts| WorkKind::Inspect {
+            inspection,
+            since_ms,
+            parts,
+        };
+        self.scatter(
+            cx,
+            key,
+            partitions,
+            Scatter::new(WorkResult::Inspect, |it| (*it, ITEM_BYTES), work),
+        );
+    }
+
+    fn fetch(&mut self, cx: &mut Context<'_>, key: u64, reply_to: ReplyTo, request: FetchRequest) {
+        let limits = FetchLimits {
+            min_bytes: request.min_bytes.min(request.max_bytes) as usize,
+            max_bytes: request.max_bytes as usize,
+            deadline: cx.now.after_ms(request.max_wait_ms.into()),
+        };
+        let rotation = match reply_to {
+            ReplyTo::Native(call) => call.seq.0 as usize,
+            // Kafka clients rotate their partitions themselves.
+            _ => 0,
+        };
+        if let Some(call) = self.calls.get_mut(key) {
+            call.state = CallState::Fetch(FetchPlan::new(limits, request.partitions, rotation, self.shards));
+        }
+        self.parked.extend(reply_to.conn().map(|conn| (conn, key)));
+        self.advance(cx, key);
+    }
+
+    /// Sends each owner its items. If an owner's forwarding quota is used up, its items fail with a retriable error.
+    fn scatter<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        key: u64,
+        items: Vec<T>,
+        scatter: Scatter<T, impl Fn(Vec<(u32, T)>) -> WorkKind>,
+    ) {
+        let Scatter {
+            mut results,
+            deadline,
+            weigh,
+            work,
+        } = scatter;
+        let Some(reply_to) = self.calls.get(key).map(|call| call.reply_to) else {
+            return;
+        };
+        let protected = offsets_topic::protected_from(cx.metadata, reply_to, &results);
+        let mut shares: BTreeMap<ShardId, Vec<(u32, T)>> = BTreeMap::new();
+        for (index, item) in (0u32..).zip(items) {
+            let (partition, _) = weigh(&item);
+            if protected == Some(partition.topic) {
+                results.fail(index, partition, WireError::InvalidTopic);
+                continue;
+            }
+            shares
+                .entry(partition.shard(self.shards))
+                .or_default()
+                .push((index, item));
+        }
+        // No client would retry acks=0, and a repair must not wait for producers.
+        let has_quota =
+            !matches!(reply_to, ReplyTo::Unacknowledged { .. }) && !matches!(results, WorkResult::Fetch(_));
+        for (owner, items) in shares {
+            let bytes =
+                (has_quota && owner != self.id).then(|| items.iter().map(|(_, item)| weigh(item).1).sum());
+            if bytes.is_none_or(|bytes| self.reserve(owner, bytes)) {
+                self.send(key, (owner, bytes), deadline, work(items), cx.out);
+            } else {
+                items
+                    .iter()
+                    .for_each(|(index, item)| results.fail(*index, weigh(item).0, WireError::Overloaded));
+            }
+        }
+        if let Some(call) = self.calls.get_mut(key) {
+            call.state = CallState::Gather(results);
+        }
+        self.advance(cx, key);
+    }
+
+    fn reserve(&mut self, owner: ShardId, bytes: usize) -> bool {
+        let forwarded = &mut self.forwarded[usize::from(owner.0)];
+        let fits = forwarded.bytes == 0 || forwarded.bytes + bytes <= self.limits.max_forward_bytes;
+        if !fits || forwarded.parts >= MAX_FORWARDED {
+            return false;
+        }
+        forwarded.bytes += bytes;
+        forwarded.parts += 1;
+        true
+    }
+
+    fn send(
+        &mut self,
+        key: u64,
+        (owner, bytes): (ShardId, Option<usize>),
+        deadline: u64,
+        kind: WorkKind,
+        out: &mut Outbox,
+    ) {
+        if let Some(call) = self.calls.get_mut(key) {
+            call.owners.push((owner, bytes));
+        }
+        let work = Work {
+            call: CallRef {
+                home: self.id,
+                call: key,
+            },
+            deadline,
+            kind,
+        };
+        if owner == self.id {
+            self.outputs.push_back(Output::Action(Action::Work(work)));
+        } else {
+            self.stats.forwarded.add(1);
+            out.mail.push((Peer::Shard(owner), Mail::Work(Box::new(work))));
+        }
+    }
+
+    /// Handles an owner's result.
+    pub(super) fn work_done(&mut self, cx: &mut Context<'_>, done: WorkDone) {
+        let key = done.call.call;
+        let owner = done.result.first_partition().map(|id| id.shard(self.shards));
+        let Some(call) = self.calls.get_mut(key) else {
+            return;
+        };
+        if let Some(at) = call.owners.iter().position(|(shard, _)| Some(*shard) == owner)
+            && let (shard, Some(bytes)) = call.owners.swap_remove(at)
+        {
+            let forwarded = &mut self.forwarded[usize::from(shard.0)];
+            forwarded.bytes -= bytes;
+            forwarded.parts -= 1;
+        }
+        match (&mut call.state, done.result) {
+            (CallState::Gather(results), result) => results.merge(result),
+            (CallState::Fetch(plan), WorkResult::Fetch(parts)) => {
+                if plan.take(parts) {
+                    self.hurry(key, cx.out);
+                }
+            }
+            (_, result) => tracing::error!(?result, "a result of another kind than its request"),
+        }
+        self.advance(cx, key);
+    }
+
+    /// Once no owner's result is missing: starts the next round of a fetch, or completes the call.
+    fn advance(&mut self, cx: &mut Context<'_>, key: u64) {
+        let Some(call) = self.calls.get_mut(key).filter(|call| call.owners.is_empty()) else {
+            return;
+        };
+        if let CallState::Fetch(plan) = &mut call.state {
+            let (round, deadline) = (plan.next_round(cx.now.mono), plan.deadline());
+            if !round.is_empty() {
+                return round
+                    .into_iter()
+                    .for_each(|(owner, kind)| self.send(key, (owner, None), deadline, kind, cx.out));
+            }
+        }
+        let response = match std::mem::replace(&mut call.state, CallState::Single) {
+            CallState::Gather(results) => results.into_response(),
+            CallState::Fetch(plan) => {
+                let partitions = plan.finish();
+                self.stats
+                    .fetched_bytes
+                    .add(partitions.iter().map(|part| length(&part.records) as u64).sum());
+                fetch_response(partitions)
+            }
+            CallState::Single => return,
+        };
+        if let (Response::Produce(_), ReplyTo::Native(_) | ReplyTo::Kafka { .. }) = (&response, call.reply_to)
+        {
+            self.stats
+                .produce_latency
+                .record(cx.now.mono.saturating_sub(call.started));
+        }
+        self.complete(key, OperationResult::Common(response));
+    }
+
+    fn complete(&mut self, key: u64, result: OperationResult) {
+        let Some(Call { reply_to, .. }) = self.calls.remove(key) else {
+            return;
+        };
+        if let Some(conn) = reply_to.conn() {
+            self.parked.remove(&(conn, key));
+        }
+        self.outputs.push_back(Output::Completed(reply_to, result));
+    }
+
+    /// The parked calls of a connection, or of all.
+    fn parked_of(&self, conn: Option<ConnId>) -> Vec<u64> {
+        let range = conn.map_or(self.parked.range(..), |conn| {
+            self.parked.range((conn, 0)..=(conn, u64::MAX))
+        });
+        range.map(|(_, key)| *key).collect()
+    }
+
+    /// Makes the fetches of one connection, or of all, respond with what they have.
+    pub(super) fn hurry_fetches(&mut self, conn: Option<ConnId>, out: &mut Outbox) {
+        for key in self.parked_of(conn) {
+            if let Some(Call {
+                state: CallState::Fetch(plan),
+                ..
+            }) = self.calls.get_mut(key)
+            {
+                plan.stop_waiting();
+                self.hurry(key, out);
+            }
+        }
+    }
+
+    fn hurry(&mut self, key: u64, out: &mut Outbox) {
+        let call = CallRef {
+            home: self.id,
+            call: key,
+        };
+        for (owner, _) in self.calls.get(key).iter().flat_map(|call| &call.owners) {
+            match *owner == self.id {
+                true => self.outputs.push_back(Output::Action(Action::Hurry(call))),
+                false => out.mail.push((Peer::Shard(*owner), Mail::Hurry(call))),
+            }
+        }
+    }
+
+    fn call_coordinator(&mut self, key: u64, reply_to: ReplyTo, call: Box<GroupCall>) {
+        if matches!(call.request, GroupRequest::Join(_) | GroupRequest::Sync(_)) {
+            self.parked.extend(reply_to.conn().map(|conn| (conn, key)));
+        }
+        let owner = call.partition.shard(self.shards);
+        let message = Message::Group(
+            CallRef {
+                home: self.id,
+                call: key,
+            },
+            call,
+        );
+        self.outputs
+            .push_back(Output::Action(Action::Send(owner, message)));
+    }
+
+    pub(super) fn group_done(&mut self, key: u64, result: Box<GroupResult>) {
+        self.complete(key, OperationResult::Group(result));
+    }
+
+    /// Stops waiting for the joins and syncs of a connection, or of all. Their members stay until their sessions expire.
+    pub(super) fn abandon_rebalances(&mut self, conn: Option<ConnId>) {
+        for key in self.parked_of(conn) {
+            if matches!(
+                self.calls.get(key),
+                Some(Call {
+                    state: CallState::Single,
+                    ..
+                })
+            ) {
+                self.group_done(key, Box::new(Err(GroupError::NOT_COORDINATOR)));
+            }
+        }
+    }
+
+    fn call_control(&mut self, call: u64, request: Box<Request<BufSlice>>, out: &mut Outbox) {
+        if self.admin_calls >= MAX_ADMIN_CALLS {
+            return self.complete(call, OperationResult::refused(WireError::Overloaded));
+        }
+        self.admin_calls += 1;
+        out.mail
+            .push((Peer::Control, Mail::News(ShardEvent::Admin { call, request })));
+    }
+
+    pub(super) fn admin_done(&mut self, key: u64, response: Response<BufSlice>) {
+        self.admin_calls -= usize::from(self.calls.get(key).is_some());
+        self.complete(key, OperationResult::Common(response));
+    }
+
+    fn init_producer(&mut self, key: u64, out: &mut Outbox) {
+        if self.producer_calls.len() >= MAX_PRODUCER_CALLS {
+            return self.complete(key, OperationResult::refused(WireError::Overloaded));
+        }
+        self.producer_calls.push_back(key);
+        if self.producer_calls.len() == 1 {
+            self.assign_producer_ids(out);
+        }
+    }
+
+    /// Handles a new block of producer ids. With `None`, the waiting requests are refused.
+    pub(super) fn grant_producer_ids(&mut self, ids: Option<Range<i64>>, out: &mut Outbox) {
+        if let Some(ids) = ids {
+            self.producer_ids = ids;
+            return self.assign_producer_ids(out);
+        }
+        while let Some(key) = self.producer_calls.pop_front() {
+            self.complete(key, OperationResult::refused(WireError::StorageError));
+        }
+    }
+
+    fn assign_producer_ids(&mut self, out: &mut Outbox) {
+        while let Some(&key) = self.producer_calls.front() {
+            let Some(producer_id) = self.producer_ids.next() else {
+                return out
+                    .mail
+                    .push((Peer::Control, Mail::News(ShardEvent::ProducerIdsWanted)));
+            };
+            self.producer_calls.pop_front();
+            let assigned = ProducerAssigned {
+                producer_id,
+                producer_epoch: 0,
+            };
+            self.complete(key, OperationResult::Common(Response::InitProducer(assigned)));
+        }
+    }
+}

@@ -1,0 +1,422 @@
+//! The consumer group protocol (KIP-848): the coordinator assigns, and each member converges with its heartbeats.
+//!
+//! A partition goes to a member only after its previous holder has released it or is gone. That rests on each member's
+//! own record alone, so a target assignment may be stored over several batches.
+
+mod member;
+pub(super) mod subscription;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ringfence_engine::types::PartitionId;
+
+use super::assignor::Assignor;
+use super::context::{Context, Env, Stored};
+use super::entry::MODERN_COMMIT;
+use super::records::{EpochValue, Key, MemberValue, RecordError, Value};
+use super::{Client, GroupError};
+use crate::core::metadata_cache::MetadataCache;
+use crate::protocol::kafka::groups::{
+    Assignment, ConsumerHeartbeatRequest, ConsumerHeartbeatResponse, DescribedConsumer,
+    DescribedConsumerGroup, LeavingMember, NamedAssignment, NamedTopic, OffsetCommitRequest,
+    OffsetFetchGroup,
+};
+use crate::protocol::kafka::wire::Nullable;
+use member::{Member, Partitions, to_assignment, to_partitions};
+
+/// Member epochs with which a member leaves: for good, or keeping its partitions for its instance id.
+const LEAVE: i32 = -1;
+const LEAVE_STATIC: i32 = -2;
+
+#[derive(Debug, Default)]
+pub(super) struct ConsumerGroup {
+    epoch: i32,
+    target_epoch: i32,
+    metadata_hash: i64,
+    /// The version of the topics for which the hash was last checked.
+    topics_version: Option<u64>,
+    members: BTreeMap<String, Member>,
+    /// What the members hold.
+    taken: Partitions,
+}
+
+impl ConsumerGroup {
+    pub(super) fn create(cx: &mut Context<'_>) -> ConsumerGroup {
+        let mut group = ConsumerGroup::default();
+        group.bump_epoch(cx);
+        group.update_target(cx);
+        group
+    }
+
+    pub(super) fn restore(stored: &Stored) -> Result<ConsumerGroup, RecordError> {
+        let mut group = ConsumerGroup::default();
+        for (key, bytes) in stored {
+            match key {
+                Key::Epoch => {
+                    let value = EpochValue::decode(bytes)?;
+                    (group.epoch, group.metadata_hash) = (value.epoch, value.metadata_hash.unwrap_or(0));
+                }
+                Key::TargetEpoch => group.target_epoch = EpochValue::decode(bytes)?.epoch,
+                Key::Member(id) => group.entry(id).info = Value::decode(bytes)?,
+                Key::Target(id) => group.entry(id).target = to_partitions(&Assignment::decode(bytes)?.topics),
+                Key::Current(id) => group.entry(id).restore(&Value::decode(bytes)?),
+                Key::Offset(..) | Key::Classic => {}
+            }
+        }
+        group.taken = group.members.values().flat_map(Member::held).copied().collect();
+        Ok(group)
+    }
+
+    fn entry(&mut self, id: &str) -> &mut Member {
+        self.members.entry(id.to_owned()).or_default()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.members.is_empty()
+    }
+
+    pub(super) fn state_name(&self) -> &'static str {
+        match () {
+            () if self.is_empty() => "Empty",
+            () if self.epoch > self.target_epoch => "Assigning",
+            () if self
+                .members
+                .values()
+                .all(|member| member.is_reconciled(self.target_epoch)) =>
+            {
+                "Stable"
+            }
+            () => "Reconciling",
+        }
+    }
+
+    pub(super) fn subscribed(&self, metadata: &MetadataCache) -> BTreeSet<String> {
+        let infos = self.members.values().map(|member| &member.info);
+        let resolved = subscription::resolve(metadata, infos.clone()).into_keys();
+        let resolved = resolved.filter_map(|id| Some(metadata.topic(id)?.name.clone()));
+        infos
+            .flat_map(|info| info.topics.iter().cloned())
+            .chain(resolved)
+            .collect()
+    }
+
+    fn instance(&self, instance: &str) -> Option<(&String, &Member)> {
+        self.members
+            .iter()
+            .find(|(_, member)| member.info.instance.as_deref() == Some(instance))
+    }
+
+    fn member(&self, id: &str, instance: Option<&str>) -> Result<&Member, GroupError> {
+        match (self.members.get(id), instance) {
+            (Some(member), _) if instance.is_none() || member.info.instance.as_deref() == instance => {
+                Ok(member)
+            }
+            (_, Some(instance)) if self.instance(instance).is_some() => Err(GroupError::FENCED_INSTANCE),
+            _ => Err(GroupError::UNKNOWN_MEMBER),
+        }
+    }
+
+    pub(super) fn heartbeat(
+        &mut self,
+        cx: &mut Context<'_>,
+        client: &Client,
+        mut request: ConsumerHeartbeatRequest,
+    ) -> Result<ConsumerHeartbeatResponse, GroupError> {
+        if request.member_epoch < 0 {
+            return self.leave(cx, request);
+        }
+        if request.member.is_empty() {
+            request.member = cx.new_member_id(&client.id);
+        }
+        let (id, epoch) = (request.member.clone(), request.member_epoch);
+        let owned = request.owned.as_deref().map(to_partitions);
+        let is_full = request.rebalance_timeout_ms != -1
+            && owned.is_some()
+            && (request.topics.is_some() || request.regex.is_some());
+        let known_as = self.admit(cx.env, &request, owned.as_ref())?;
+        let info = self.members.get(&known_as).map(|member| member.info.clone());
+        let info = subscription::updated(info.unwrap_or_default(), client, request);
+        GroupError::RECORD_TOO_LARGE.unless(cx.can_store(&Key::Member(known_as.clone()), &info))?;
+        self.rename(cx, &known_as, &id);
+        self.update_member(cx, &id, info);
+        self.update_target(cx);
+
+        let member = self.members.entry(id.clone()).or_default();
+        member.renew(cx.env);
+        let mut sends_assignment = is_full || epoch != member.epoch;
+        if !member.is_reconciled(self.target_epoch) {
+            sends_assignment |= member.reconcile(cx.env, self.target_epoch, owned.as_ref(), &mut self.taken);
+            cx.store(Key::Current(id.clone()), &member.value());
+        }
+        Ok(ConsumerHeartbeatResponse {
+            member: Some(id),
+            member_epoch: member.epoch,
+            heartbeat_interval_ms: cx.env.config.consumer_heartbeat_interval_ms,
+            assignment: Nullable(sends_assignment.then(|| member.assignment())),
+            ..ConsumerHeartbeatResponse::default()
+        })
+    }
+
+    pub(super) fn has_regex(&self, id: &str) -> bool {
+        let regex = self.members.get(id).and_then(|member| member.info.regex.as_ref());
+        regex.is_some_and(|regex| !regex.is_empty())
+    }
+
+    /// The id under which the group knows the sender: another one when a static member returns.
+    fn admit(
+        &self,
+        env: Env<'_>,
+        request: &ConsumerHeartbeatRequest,
+        owned: Option<&Partitions>,
+    ) -> Result<String, GroupError> {
+        let (id, instance) = (&request.member, request.instance.as_deref());
+        if request.member_epoch > 0 {
+            GroupError::FENCED_MEMBER_EPOCH.unless(
+                self.member(id, instance)?
+                    .accepts_epoch(request.member_epoch, owned),
+            )?;
+        } else if let Some((old, member)) = instance.and_then(|instance| self.instance(instance)) {
+            let is_released = member.epoch == LEAVE_STATIC && !self.members.contains_key(id);
+            GroupError::UNRELEASED_INSTANCE.unless(old == id || is_released)?;
+            return Ok(old.clone());
+        } else {
+            GroupError::MAX_SIZE_REACHED
+                .unless(self.members.contains_key(id) || self.members.len() < env.config.max_members)?;
+        }
+        Ok(id.clone())
+    }
+
+    fn rename(&mut self, cx: &mut Context<'_>, old: &str, id: &str) {
+        if old != id
+            && let Some(member) = self.take(cx, old)
+        {
+            cx.store(Key::Target(id.to_owned()), &to_assignment(&member.target));
+            *self.entry(id) = member;
+        }
+    }
+
+    fn update_member(&mut self, cx: &mut Context<'_>, id: &str, info: MemberValue) {
+        let old = &self.entry(id).info;
+        if (&old.topics, &old.regex, &old.assignor) != (&info.topics, &info.regex, &info.assignor) {
+            self.bump_epoch(cx);
+        }
+        cx.store(Key::Member(id.to_owned()), &info);
+        self.entry(id).info = info;
+    }
+
+    fn bump_epoch(&mut self, cx: &mut Context<'_>) {
+        self.epoch += 1;
+        self.store_epoch(cx);
+    }
+
+    fn store_epoch(&self, cx: &mut Context<'_>) {
+        cx.store(
+            Key::Epoch,
+            &EpochValue {
+                epoch: self.epoch,
+                metadata_hash: Some(self.metadata_hash),
+            },
+        );
+    }
+
+    /// The assignor that most members ask for.
+    fn assignor(&self) -> Assignor {
+        let votes = |assignor: Assignor| {
+            self.members
+                .values()
+                .filter(|member| member.info.assignor.as_deref() == Some(assignor.name()))
+                .count()
+        };
+        if votes(Assignor::Range) > votes(Assignor::Uniform) {
+            Assignor::Range
+        } else {
+            Assignor::Uniform
+        }
+    }
+
+    /// Assigns again when members, subscriptions or their topics have changed.
+    fn update_target(&mut self, cx: &mut Context<'_>) {
+        let version = cx.env.metadata.topics_version();
+        if self.topics_version.replace(version) == Some(version) && self.epoch == self.target_epoch {
+            return;
+        }
+        // Static members keep their rank when their member ids change.
+        let mut ranked: Vec<(&String, &Member)> = self.members.iter().collect();
+        ranked.sort_by_key(|(_, member)| (member.info.instance.is_none(), member.info.instance.as_deref()));
+        let topics = subscription::resolve(cx.env.metadata, ranked.iter().map(|(_, member)| &member.info));
+        let hash = subscription::hash(&topics);
+        if hash == self.metadata_hash && self.epoch == self.target_epoch {
+            return;
+        }
+        let previous = ranked
+            .iter()
+            .enumerate()
+            .flat_map(|(rank, (_, member))| member.target.iter().map(move |at| (*at, rank)));
+        let mut targets: Vec<_> = ranked
+            .iter()
+            .map(|(id, _)| ((*id).clone(), Partitions::new()))
+            .collect();
+        for (at, rank) in self.assignor().assign(ranked.len(), &topics, previous.collect()) {
+            targets[rank].1.insert(at);
+        }
+        self.epoch = self.epoch.max(self.target_epoch + 1);
+        (self.target_epoch, self.metadata_hash) = (self.epoch, hash);
+        self.store_epoch(cx);
+        for (id, target) in targets {
+            cx.store(Key::Target(id.clone()), &to_assignment(&target));
+            self.entry(&id).target = target;
+        }
+        cx.store(
+            Key::TargetEpoch,
+            &EpochValue {
+                epoch: self.epoch,
+                metadata_hash: None,
+            },
+        );
+    }
+
+    fn leave(
+        &mut self,
+        cx: &mut Context<'_>,
+        request: ConsumerHeartbeatRequest,
+    ) -> Result<ConsumerHeartbeatResponse, GroupError> {
+        let id = request.member;
+        self.member(&id, request.instance.as_deref())?;
+        match self
+            .members
+            .get_mut(&id)
+            .filter(|_| request.member_epoch == LEAVE_STATIC)
+        {
+            Some(member) => {
+                member.epoch = LEAVE_STATIC;
+                member.release_revoked(&mut self.taken);
+                cx.store(Key::Current(id.clone()), &member.value());
+            }
+            None => self.remove(cx, &id),
+        }
+        Ok(ConsumerHeartbeatResponse {
+            member: Some(id),
+            member_epoch: request.member_epoch,
+            ..ConsumerHeartbeatResponse::default()
+        })
+    }
+
+    /// An administrator removes a member with LeaveGroup.
+    pub(super) fn evict(&mut self, cx: &mut Context<'_>, leaving: &LeavingMember) -> Result<(), GroupError> {
+        let instance = leaving.instance.as_deref();
+        let named = instance
+            .filter(|_| leaving.member.is_empty())
+            .and_then(|instance| self.instance(instance));
+        let id = named.map_or(&leaving.member, |(id, _)| id).clone();
+        self.member(&id, instance)?;
+        self.remove(cx, &id);
+        Ok(())
+    }
+
+    fn remove(&mut self, cx: &mut Context<'_>, id: &str) {
+        self.bump_epoch(cx);
+        for at in self.take(cx, id).iter().flat_map(Member::held) {
+            self.taken.remove(at);
+        }
+    }
+
+    fn take(&mut self, cx: &mut Context<'_>, id: &str) -> Option<Member> {
+        for key in [Key::Current, Key::Target, Key::Member] {
+            cx.erase(&key(id.to_owned()));
+        }
+        self.members.remove(id)
+    }
+
+    pub(super) fn admit_commit(
+        &self,
+        client: &Client,
+        request: &OffsetCommitRequest,
+    ) -> Result<(), GroupError> {
+        let epoch = request.generation;
+        if epoch < 0 && self.is_empty() {
+            return Ok(());
+        }
+        let member = self.member(&request.member, None)?;
+        GroupError::UNSUPPORTED_VERSION.unless(client.version >= MODERN_COMMIT)?;
+        let mut partitions = request.topics.iter().flat_map(|topic| {
+            topic.partitions.iter().map(|part| PartitionId {
+                topic: topic.id,
+                index: part.index.cast_unsigned(),
+            })
+        });
+        GroupError::STALE_MEMBER_EPOCH.unless(
+            epoch == member.epoch
+                || (epoch < member.epoch && partitions.all(|at| member.has_held_since(at, epoch))),
+        )
+    }
+
+    pub(super) fn admit_fetch(&self, request: &OffsetFetchGroup) -> Result<(), GroupError> {
+        if request.member.is_none() && request.member_epoch < 0 {
+            return Ok(());
+        }
+        let member = self.member(request.member.as_deref().unwrap_or_default(), None)?;
+        GroupError::STALE_MEMBER_EPOCH.unless(member.epoch == request.member_epoch)
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<u64> {
+        self.members.values().map(Member::deadline).min()
+    }
+
+    pub(super) fn tick(&mut self, cx: &mut Context<'_>) {
+        let expired = self
+            .members
+            .iter()
+            .filter(|(_, member)| member.deadline() <= cx.env.now.mono);
+        for id in expired.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
+            tracing::info!(group = ?cx.group, member = ?id, "group member timed out");
+            self.remove(cx, &id);
+        }
+    }
+
+    pub(super) fn renew_sessions(&mut self, env: Env<'_>) {
+        for member in self.members.values_mut() {
+            member.renew(env);
+            member.restart_revocation_timer(env);
+        }
+    }
+
+    pub(super) fn describe(&self, metadata: &MetadataCache) -> DescribedConsumerGroup {
+        let members = self.members.iter().map(|(id, member)| {
+            let info = member.info.clone();
+            DescribedConsumer {
+                member: id.clone(),
+                instance: info.instance,
+                rack: info.rack,
+                epoch: member.epoch,
+                client_id: info.client_id,
+                client_host: info.client_host,
+                topics: info.topics,
+                regex: info.regex,
+                assignment: with_names(metadata, to_assignment(member.held().collect::<BTreeSet<_>>())),
+                target: with_names(metadata, to_assignment(&member.target)),
+                ..DescribedConsumer::default()
+            }
+        });
+        DescribedConsumerGroup {
+            state: self.state_name().to_owned(),
+            epoch: self.epoch,
+            assignment_epoch: self.target_epoch,
+            assignor: self.assignor().name().to_owned(),
+            members: members.collect(),
+            ..DescribedConsumerGroup::default()
+        }
+    }
+}
+
+fn with_names(metadata: &MetadataCache, assignment: Assignment) -> NamedAssignment {
+    let topics = assignment.topics.into_iter().filter_map(|topic| {
+        Some(NamedTopic {
+            id: topic.id,
+            name: metadata.topic(topic.id)?.name.clone(),
+            partitions: topic.partitions,
+        })
+    });
+    NamedAssignment {
+        topics: topics.collect(),
+    }
+}

@@ -1,0 +1,105 @@
+//! What a group sees and may do while it handles one event.
+
+use std::collections::BTreeMap;
+
+use ringfence_engine::clock::WallTime;
+use ringfence_engine::types::Now;
+
+use super::records::{BATCH_OVERHEAD, Key, Record, Value};
+use super::{GroupConfig, GroupResult, Term, Ticket};
+use crate::core::metadata_cache::MetadataCache;
+
+/// The part of a client or instance id that a member id repeats.
+const MAX_ID_PREFIX: usize = 255;
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Env<'a> {
+    pub(super) now: Now,
+    /// By the clock of the group's partition.
+    pub(super) time: WallTime,
+    pub(super) metadata: &'a MetadataCache,
+    pub(super) config: &'a GroupConfig,
+}
+
+impl Env<'_> {
+    pub(super) fn after(&self, ms: i32) -> u64 {
+        self.now.after_ms(u64::try_from(ms).unwrap_or(0))
+    }
+}
+
+/// What the groups of one partition have decided and the partition has yet to carry out.
+#[derive(Debug)]
+pub(super) struct Effects {
+    pub(super) term: Term,
+    pub(super) max_batch_bytes: usize,
+    pub(super) member_ids: u64,
+    pub(super) records: Vec<Record>,
+    pub(super) responses: Vec<(Ticket, GroupResult)>,
+}
+
+/// The latest membership records of a group.
+pub(super) type Stored = BTreeMap<Key, Vec<u8>>;
+
+pub(super) struct Context<'a> {
+    pub(super) env: Env<'a>,
+    pub(super) group: &'a String,
+    pub(super) stored: &'a mut Stored,
+    pub(super) effects: &'a mut Effects,
+}
+
+impl Context<'_> {
+    pub(super) fn respond(&mut self, ticket: Ticket, result: GroupResult) {
+        self.effects.responses.push((ticket, result));
+    }
+
+    /// Whether records of so many bytes fit into one batch.
+    pub(super) fn fits(&self, bytes: usize) -> bool {
+        BATCH_OVERHEAD + bytes <= self.effects.max_batch_bytes
+    }
+
+    /// The same, or whether they are no more than is stored at `key`: a limit that was lowered since evicts no member.
+    pub(super) fn fits_at(&self, key: &Key, bytes: usize) -> bool {
+        let size = |value: &Vec<u8>| key.record(self.group, None).size() + value.len();
+        self.fits(bytes) || self.stored.get(key).is_some_and(|value| bytes <= size(value))
+    }
+
+    pub(super) fn can_store(&self, key: &Key, value: &impl Value) -> bool {
+        self.fits_at(key, key.record(self.group, Some(value.encode())).size())
+    }
+
+    pub(super) fn append(&mut self, key: &Key, value: Option<Vec<u8>>) {
+        self.effects.records.push(key.record(self.group, value));
+    }
+
+    /// Writes a membership record unless it is unchanged.
+    pub(super) fn store(&mut self, key: Key, value: &impl Value) {
+        let value = value.encode();
+        if self.stored.get(&key) != Some(&value) {
+            self.append(&key, Some(value.clone()));
+            self.stored.insert(key, value);
+        }
+    }
+
+    pub(super) fn erase(&mut self, key: &Key) {
+        if self.stored.remove(key).is_some() {
+            self.append(key, None);
+        }
+    }
+
+    pub(super) fn erase_all(&mut self) {
+        while let Some((key, _)) = self.stored.pop_last() {
+            self.append(&key, None);
+        }
+    }
+
+    /// The leader epoch and a counter make it unique; the clock covers a restored data directory.
+    pub(super) fn new_member_id(&mut self, prefix: &str) -> String {
+        self.effects.member_ids += 1;
+        let prefix: String = prefix.chars().take(MAX_ID_PREFIX).collect();
+        let Effects { term, member_ids, .. } = &self.effects;
+        format!(
+            "{prefix}-{:08x}-{member_ids:012x}-{:012x}",
+            term.epoch.0, self.env.now.wall_ms
+        )
+    }
+}

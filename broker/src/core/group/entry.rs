@@ -1,0 +1,387 @@
+//! One group: its offsets, and its membership under either protocol. Only an empty group changes protocol.
+
+use std::collections::BTreeSet;
+
+use ringfence_engine::clock::Correction;
+use ringfence_engine::types::TopicId;
+
+use super::classic::ClassicGroup;
+use super::consumer::ConsumerGroup;
+use super::context::{Context, Effects, Env, Stored};
+use super::offsets::Offsets;
+use super::records::{Key, OffsetValue, Record, RecordError, Value};
+use super::{Client, GroupError, GroupRequest, GroupResponse, GroupResult, Ticket};
+use crate::protocol::kafka::groups::{
+    ConsumerHeartbeatRequest, HeartbeatRequest, JoinGroupRequest, LeavingMember, LeftMember, ListedGroup,
+    TopicPartitions,
+};
+
+/// From this version on OffsetCommit knows KIP-848 and its errors.
+pub(super) const MODERN_COMMIT: i16 = 9;
+
+const NOT_CLASSIC: GroupError = GroupError::GROUP_NOT_FOUND.because("the group uses group.protocol=consumer");
+const NOT_CONSUMER: GroupError = GroupError::GROUP_NOT_FOUND
+    .because("the group uses group.protocol=classic; it can change its protocol once it has no members");
+
+#[derive(Debug)]
+pub(super) struct Group {
+    id: String,
+    stored: Stored,
+    state: State,
+    /// The time for which its partition has set a timer.
+    armed: Option<u64>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    membership: Membership,
+    offsets: Offsets,
+}
+
+#[derive(Debug)]
+enum Membership {
+    Classic(ClassicGroup),
+    Consumer(ConsumerGroup),
+}
+
+impl Default for Membership {
+    fn default() -> Membership {
+        Membership::Classic(ClassicGroup::default())
+    }
+}
+
+impl Group {
+    pub(super) fn new(id: String) -> Group {
+        Group {
+            id,
+            stored: Stored::new(),
+            state: State::default(),
+            armed: None,
+        }
+    }
+
+    /// A group exists while the log has a live record of it.
+    pub(super) fn exists(&self) -> bool {
+        !self.stored.is_empty() || !self.state.offsets.is_empty()
+    }
+
+    fn open<'a>(&'a mut self, env: Env<'a>, effects: &'a mut Effects) -> (&'a mut State, Context<'a>) {
+        (
+            &mut self.state,
+            Context {
+                env,
+                group: &self.id,
+                stored: &mut self.stored,
+                effects,
+            },
+        )
+    }
+
+    pub(super) fn replay(&mut self, key: Key, value: Option<&[u8]>) -> Result<(), RecordError> {
+        match (key, value) {
+            (Key::Offset(topic, index), Some(value)) => {
+                self.state.offsets.insert(topic, index, Value::decode(value)?);
+            }
+            (Key::Offset(topic, index), None) => _ = self.state.offsets.remove(&topic, index),
+            (key, Some(value)) => _ = self.stored.insert(key, value.to_vec()),
+            (key, None) => _ = self.stored.remove(&key),
+        }
+        Ok(())
+    }
+
+    /// Builds the membership once all records are replayed: after a snapshot their order means nothing.
+    pub(super) fn restore(&mut self) -> Result<(), RecordError> {
+        if let Some(value) = self.stored.get(&Key::Classic) {
+            self.state.membership = Membership::Classic(ClassicGroup::restore(Value::decode(value)?));
+        } else if !self.stored.is_empty() {
+            self.state.membership = Membership::Consumer(ConsumerGroup::restore(&self.stored)?);
+        }
+        Ok(())
+    }
+
+    /// Its live records.
+    pub(super) fn records(&self) -> impl Iterator<Item = Record> {
+        let membership = self
+            .stored
+            .iter()
+            .map(|(key, value)| key.record(&self.id, Some(value.clone())));
+        membership.chain(self.state.offsets.records(&self.id))
+    }
+
+    /// The old and the new time of its timer, when they differ.
+    pub(super) fn rearm(&mut self) -> Option<(Option<u64>, Option<u64>)> {
+        let next = match &self.state.membership {
+            Membership::Classic(group) => group.next_deadline(),
+            Membership::Consumer(group) => group.next_deadline(),
+        };
+        (next != self.armed).then(|| (std::mem::replace(&mut self.armed, next), next))
+    }
+
+    pub(super) fn tick(&mut self, env: Env<'_>, effects: &mut Effects) {
+        let (state, mut cx) = self.open(env, effects);
+        match &mut state.membership {
+            Membership::Classic(group) => group.tick(&mut cx),
+            Membership::Consumer(group) => group.tick(&mut cx),
+        }
+    }
+
+    /// Time in which the coordinator did not serve counts against no member.
+    pub(super) fn renew_sessions(&mut self, env: Env<'_>) {
+        match &mut self.state.membership {
+            Membership::Classic(group) => group.renew_sessions(env),
+            Membership::Consumer(group) => group.renew_sessions(env),
+        }
+    }
+
+    pub(super) fn take_parked(&mut self) -> Vec<Ticket> {
+        match &mut self.state.membership {
+            Membership::Classic(group) => group.take_parked(),
+            Membership::Consumer(_) => Vec::new(),
+        }
+    }
+
+    pub(super) fn listed(&self) -> ListedGroup {
+        let (protocol_type, state, group_type) = match &self.state.membership {
+            Membership::Classic(group) => (group.protocol_type(), group.state_name(), "classic"),
+            Membership::Consumer(group) => ("consumer", group.state_name(), "consumer"),
+        };
+        ListedGroup {
+            group: self.id.clone(),
+            protocol_type: protocol_type.into(),
+            state: state.into(),
+            group_type: group_type.into(),
+        }
+    }
+
+    pub(super) fn heartbeat(&mut self, env: Env<'_>, request: &HeartbeatRequest) -> GroupResult {
+        match &mut self.state.membership {
+            Membership::Classic(group) => group.heartbeat(env, request).map(|()| GroupResponse::Done),
+            Membership::Consumer(_) => Err(GroupError::UNKNOWN_MEMBER),
+        }
+    }
+
+    pub(super) fn handle(
+        &mut self,
+        env: Env<'_>,
+        effects: &mut Effects,
+        (ticket, client): (Ticket, &Client),
+        request: GroupRequest,
+        may_create: bool,
+    ) {
+        let admitted = if self.exists() {
+            Ok(())
+        } else {
+            admit_without_group(&request, client, may_create)
+        };
+        let (state, mut cx) = self.open(env, effects);
+        let result = admitted.and_then(|()| state.handle(&mut cx, ticket, client, request));
+        if let Some(result) = result.transpose() {
+            cx.respond(ticket, result);
+        }
+    }
+
+    pub(super) fn forget_topics(&mut self, env: Env<'_>, effects: &mut Effects, deleted: &BTreeSet<TopicId>) {
+        let (state, mut cx) = self.open(env, effects);
+        state
+            .offsets
+            .delete_where(&mut cx, |topic, value| match value.topic_id {
+                Some(id) => deleted.contains(&id),
+                None => env.metadata.named(topic).is_none(),
+            });
+    }
+
+    pub(super) fn correct_times(&mut self, env: Env<'_>, effects: &mut Effects, correction: &Correction) {
+        let (state, mut cx) = self.open(env, effects);
+        state.offsets.correct_times(&mut cx, correction);
+        if let Membership::Classic(group) = &mut state.membership {
+            group.correct_times(&mut cx, correction);
+        }
+    }
+
+    /// Offsets expire when no member subscribes to their topic (KIP-211); a group without members and offsets goes too.
+    pub(super) fn expire_offsets(&mut self, env: Env<'_>, effects: &mut Effects) {
+        let (state, mut cx) = self.open(env, effects);
+        let (empty_since, is_settled) = match &state.membership {
+            Membership::Classic(group) => (group.empty_since_ms(), !group.is_rebalancing()),
+            Membership::Consumer(_) => (None, true),
+        };
+        let Some(subscribed) = state.membership.subscribed(env).filter(|_| is_settled) else {
+            return;
+        };
+        let has_passed = |ms: i64, since: i64| i64::try_from(env.time.age(since)).is_ok_and(|age| age >= ms);
+        let is_expired = |value: &OffsetValue| match value.own_retention_ms() {
+            Some(ms) => has_passed(ms, value.commit_ms),
+            None => empty_since
+                .into_iter()
+                .chain([value.commit_ms])
+                .all(|since| has_passed(env.config.retention_ms, since)),
+        };
+        state.offsets.delete_where(&mut cx, |topic, value| {
+            !subscribed.contains(topic) && is_expired(value)
+        });
+        if state.offsets.is_empty() && state.membership.is_empty() {
+            state.delete(&mut cx);
+        }
+    }
+}
+
+/// Whether a request may proceed although its group does not exist.
+fn admit_without_group(request: &GroupRequest, client: &Client, may_create: bool) -> Result<(), GroupError> {
+    let create = GroupError::MAX_SIZE_REACHED.unless(may_create);
+    match request {
+        GroupRequest::Join(join) if join.member.is_empty() => create,
+        GroupRequest::ConsumerHeartbeat(heartbeat) if heartbeat.member_epoch == 0 => create,
+        GroupRequest::Commit(commit) if commit.generation < 0 => create,
+        GroupRequest::Commit(_) if client.version < MODERN_COMMIT => Err(GroupError::ILLEGAL_GENERATION),
+        GroupRequest::Join(_) | GroupRequest::Sync(_) => Err(GroupError::UNKNOWN_MEMBER),
+        GroupRequest::FetchOffsets(_) | GroupRequest::Leave(_) => Ok(()),
+        _ => Err(GroupError::GROUP_NOT_FOUND),
+    }
+}
+
+impl State {
+    /// `None` when the group has taken the ticket, and responds itself.
+    fn handle(
+        &mut self,
+        cx: &mut Context<'_>,
+        ticket: Ticket,
+        client: &Client,
+        request: GroupRequest,
+    ) -> Result<Option<GroupResponse>, GroupError> {
+        use Membership::{Classic, Consumer};
+        Ok(Some(match (request, &mut self.membership) {
+            (GroupRequest::Join(join), membership) => {
+                return membership.join(cx, ticket, client, join).map(|()| None);
+            }
+            (GroupRequest::Sync(sync), Classic(group)) => return group.sync(cx, ticket, sync).map(|()| None),
+            (GroupRequest::Sync(_), Consumer(_)) => return Err(GroupError::UNKNOWN_MEMBER),
+            (GroupRequest::Leave(members), membership) => GroupResponse::Left(
+                members
+                    .into_iter()
+                    .map(|member| membership.leave(cx, member))
+                    .collect(),
+            ),
+            (GroupRequest::ConsumerHeartbeat(heartbeat), membership) => {
+                membership.consumer_heartbeat(cx, client, *heartbeat)?
+            }
+            (GroupRequest::Commit(commit), membership) => {
+                match membership {
+                    Classic(group) => group.admit_commit(cx, &commit)?,
+                    Consumer(group) => group.admit_commit(client, &commit)?,
+                }
+                self.offsets.commit(cx, commit)?;
+                GroupResponse::Done
+            }
+            (GroupRequest::FetchOffsets(fetch), membership) => {
+                if let Consumer(group) = membership {
+                    group.admit_fetch(&fetch)?;
+                }
+                GroupResponse::Offsets(self.offsets.fetch(cx.env.metadata, fetch.topics))
+            }
+            (GroupRequest::DeleteOffsets(topics), _) => self.delete_offsets(cx, &topics)?,
+            (GroupRequest::Describe, Classic(group)) => GroupResponse::Described(group.describe()),
+            (GroupRequest::Describe, Consumer(_)) => return Err(NOT_CLASSIC),
+            (GroupRequest::DescribeConsumer, Consumer(group)) => {
+                GroupResponse::DescribedConsumer(group.describe(cx.env.metadata))
+            }
+            (GroupRequest::DescribeConsumer, Classic(_)) => return Err(NOT_CONSUMER),
+            (GroupRequest::Delete, membership) => {
+                GroupError::NON_EMPTY_GROUP.unless(membership.is_empty())?;
+                self.delete(cx);
+                GroupResponse::Done
+            }
+            // The partition serves these itself.
+            (GroupRequest::Heartbeat(_) | GroupRequest::List, _) => return Err(GroupError::INVALID_REQUEST),
+        }))
+    }
+
+    fn delete(&mut self, cx: &mut Context<'_>) {
+        self.offsets.delete_where(cx, |_, _| true);
+        self.membership = Membership::default();
+        cx.erase_all();
+    }
+
+    fn delete_offsets(&mut self, cx: &mut Context<'_>, topics: &[TopicPartitions]) -> GroupResult {
+        if let Membership::Classic(group) = &self.membership {
+            GroupError::NON_EMPTY_GROUP.unless(group.is_empty() || group.is_of_consumers())?;
+        }
+        let subscribed = self.membership.subscribed(cx.env);
+        let kept = topics.iter().map(|topic| {
+            let is_kept = subscribed
+                .as_ref()
+                .is_none_or(|topics| topics.contains(&topic.name));
+            if !is_kept {
+                self.offsets.delete(cx, topic);
+            }
+            is_kept
+        });
+        Ok(GroupResponse::Subscribed(kept.collect()))
+    }
+}
+
+impl Membership {
+    fn is_empty(&self) -> bool {
+        match self {
+            Membership::Classic(group) => group.is_empty(),
+            Membership::Consumer(group) => group.is_empty(),
+        }
+    }
+
+    /// `None` when the members' subscriptions cannot be told.
+    fn subscribed(&self, env: Env<'_>) -> Option<BTreeSet<String>> {
+        match self {
+            Membership::Classic(group) => group.subscribed(),
+            Membership::Consumer(group) => Some(group.subscribed(env.metadata)),
+        }
+    }
+
+    fn join(
+        &mut self,
+        cx: &mut Context<'_>,
+        ticket: Ticket,
+        client: &Client,
+        request: JoinGroupRequest,
+    ) -> Result<(), GroupError> {
+        if matches!(self, Membership::Consumer(group) if group.is_empty()) {
+            GroupError::UNKNOWN_MEMBER.unless(request.member.is_empty())?;
+            cx.erase_all();
+            *self = Membership::default();
+        }
+        match self {
+            Membership::Classic(group) => group.join(cx, ticket, client, request),
+            Membership::Consumer(_) => Err(GroupError::INCONSISTENT_PROTOCOL),
+        }
+    }
+
+    fn consumer_heartbeat(
+        &mut self,
+        cx: &mut Context<'_>,
+        client: &Client,
+        request: ConsumerHeartbeatRequest,
+    ) -> GroupResult {
+        if request.member_epoch == 0 && matches!(self, Membership::Classic(group) if group.is_empty()) {
+            cx.erase_all();
+            *self = Membership::Consumer(ConsumerGroup::create(cx));
+        }
+        match self {
+            Membership::Consumer(group) => {
+                let response = group.heartbeat(cx, client, request)?;
+                let has_regex = response.member.as_ref().is_some_and(|id| group.has_regex(id));
+                Ok(GroupResponse::ConsumerHeartbeat { response, has_regex })
+            }
+            Membership::Classic(_) => Err(NOT_CONSUMER),
+        }
+    }
+
+    fn leave(&mut self, cx: &mut Context<'_>, leaving: LeavingMember) -> LeftMember {
+        let result = match self {
+            Membership::Classic(group) => group.leave(cx, &leaving),
+            Membership::Consumer(group) => group.evict(cx, &leaving),
+        };
+        LeftMember {
+            member: leaving.member,
+            instance: leaving.instance,
+            error: result.err().map_or(0, |error| error.code),
+        }
+    }
+}

@@ -1,0 +1,294 @@
+//! The groups of one partition of the offsets topic: loading, timers, and responses that wait for the log.
+
+mod loader;
+mod snapshot;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use ringfence_engine::clock::Clock;
+use ringfence_engine::types::{Now, TopicId};
+
+use super::context::{Effects, Env};
+use super::entry::Group;
+use super::log::{LogWriter, Position};
+use super::{
+    GroupCall, GroupConfig, GroupError, GroupRequest, GroupResponse, GroupResult, LogOperation, LogResult,
+    Term, Ticket,
+};
+use crate::canary::Mutant;
+use crate::core::metadata_cache::MetadataCache;
+use crate::protocol::error::WireError;
+use loader::Loader;
+use snapshot::Snapshots;
+
+type Groups = BTreeMap<String, Group>;
+type Responses = Vec<(Ticket, GroupResult)>;
+
+/// A response that waits until the log is committed up to `position`.
+#[derive(Debug)]
+struct Held {
+    position: Position,
+    deadline: u64,
+    ticket: Ticket,
+    result: GroupResult,
+}
+
+#[derive(Debug)]
+pub(super) struct OffsetsPartition {
+    /// Until the log is read.
+    loader: Option<Loader>,
+    groups: Groups,
+    effects: Effects,
+    log: LogWriter,
+    snapshots: Snapshots,
+    held: VecDeque<Held>,
+    /// The log refuses or delays writes: requests are refused, and no session expires.
+    is_stalled: bool,
+    timers: BTreeSet<(u64, String)>,
+    expire_offsets_at: u64,
+    /// Starts with the first event of this term: the stored times are from other hosts.
+    clock: Option<Clock>,
+    deleted_topics: BTreeSet<TopicId>,
+}
+
+impl OffsetsPartition {
+    pub(super) fn new(term: Term, max_batch_bytes: usize) -> OffsetsPartition {
+        OffsetsPartition {
+            loader: Some(Loader::new(term.partition)),
+            groups: Groups::new(),
+            effects: Effects {
+                term,
+                max_batch_bytes,
+                member_ids: 0,
+                records: Vec::new(),
+                responses: Vec::new(),
+            },
+            log: LogWriter::default(),
+            snapshots: Snapshots::default(),
+            held: VecDeque::new(),
+            is_stalled: false,
+            timers: BTreeSet::new(),
+            expire_offsets_at: 0,
+            clock: None,
+            deleted_topics: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn term(&self) -> Term {
+        self.effects.term
+    }
+
+    /// What its groups see of an event. `clock` is the coordinator's.
+    pub(super) fn env<'a>(
+        &mut self,
+        now: Now,
+        clock: &Clock,
+        metadata: &'a MetadataCache,
+        config: &'a GroupConfig,
+    ) -> Env<'a> {
+        let time = self.clock.get_or_insert_with(|| clock.restarted(now)).read(now);
+        Env {
+            now,
+            time,
+            metadata,
+            config,
+        }
+    }
+
+    pub(super) fn clock_stepped(&mut self, now: Now) {
+        if let Some(clock) = &mut self.clock {
+            clock.observe(now);
+        }
+    }
+
+    pub(super) fn group_count(&self) -> usize {
+        self.groups.len()
+    }
+
+    pub(super) fn set_max_batch_bytes(&mut self, bytes: usize) {
+        self.effects.max_batch_bytes = bytes;
+    }
+
+    pub(super) fn topic_deleted(&mut self, topic: TopicId) {
+        self.deleted_topics.insert(topic);
+    }
+
+    pub(super) fn fail_waiting(&mut self, error: GroupError, out: &mut Responses) {
+        let parked = self.groups.values_mut().flat_map(Group::take_parked);
+        let tickets = self.held.drain(..).map(|held| held.ticket).chain(parked);
+        out.extend(tickets.map(|ticket| (ticket, Err(error))));
+    }
+
+    pub(super) fn handle(&mut self, env: Env<'_>, ticket: Ticket, call: GroupCall, out: &mut Responses) {
+        let GroupCall {
+            group: id,
+            client,
+            request,
+            ..
+        } = call;
+        match request {
+            // Java's consumer takes any other error for fatal; Kafka responds alike.
+            GroupRequest::Heartbeat(_) if self.loader.is_some() => {
+                out.push((ticket, Ok(GroupResponse::Done)));
+            }
+            _ if self.loader.is_some() => out.push((ticket, Err(GroupError::LOAD_IN_PROGRESS))),
+            // It writes nothing, so stable groups outlive a full disk.
+            GroupRequest::Heartbeat(request) => {
+                let group = self.groups.get_mut(&id).ok_or(GroupError::UNKNOWN_MEMBER);
+                out.push((ticket, group.and_then(|group| group.heartbeat(env, &request))));
+            }
+            GroupRequest::List => {
+                let listed = self.groups.values().map(Group::listed).collect();
+                out.push((ticket, Ok(GroupResponse::Listed(listed))));
+            }
+            _ if self.is_stalled => out.push((ticket, Err(GroupError::NOT_AVAILABLE))),
+            request => {
+                let may_create = self.groups.len() < env.config.max_groups;
+                self.update(env, &id, |group, effects| {
+                    group.handle(env, effects, (ticket, &client), request, may_create);
+                });
+                self.release(out);
+            }
+        }
+    }
+
+    /// Lets a group, which need not exist before or after, handle an event, and carries out what it decides.
+    fn update(&mut self, env: Env<'_>, id: &str, event: impl FnOnce(&mut Group, &mut Effects)) {
+        let group = self
+            .groups
+            .entry(id.to_owned())
+            .or_insert_with(|| Group::new(id.to_owned()));
+        event(group, &mut self.effects);
+        if let Some((old, new)) = group.rearm() {
+            old.map(|old| self.timers.remove(&(old, id.to_owned())));
+            self.timers.extend(new.map(|new| (new, id.to_owned())));
+        }
+        if !group.exists() {
+            self.groups.remove(id);
+        }
+        self.log.push(
+            std::mem::take(&mut self.effects.records),
+            self.effects.max_batch_bytes,
+        );
+        let (position, deadline) = (self.log.pushed(), env.now.after_ms(env.config.commit_timeout_ms));
+        let responses = self.effects.responses.drain(..);
+        self.held.extend(responses.map(|(ticket, result)| Held {
+            position,
+            deadline,
+            ticket,
+            result,
+        }));
+    }
+
+    fn update_all(&mut self, env: Env<'_>, event: impl Fn(&mut Group, &mut Effects)) {
+        for id in self.groups.keys().cloned().collect::<Vec<_>>() {
+            self.update(env, &id, &event);
+        }
+    }
+
+    fn release(&mut self, out: &mut Responses) {
+        let is_ready =
+            |held: &&Held| self.log.is_committed(held.position) || Mutant::GroupRespondsBeforeCommit.is_on();
+        let ready = self.held.iter().take_while(is_ready).count();
+        out.extend(self.held.drain(..ready).map(|held| (held.ticket, held.result)));
+    }
+
+    pub(super) fn next_wake(&self) -> Option<u64> {
+        match &self.loader {
+            Some(loader) => loader.next_wake(),
+            None if self.is_stalled => self.log.next_wake(),
+            None if !self.deleted_topics.is_empty() || self.snapshots.is_ready(&self.log) => Some(0),
+            None => {
+                let timer = self.timers.first().map(|(at, _)| *at);
+                let timeout = self.held.front().map(|held| held.deadline);
+                [self.log.next_wake(), timer, timeout, Some(self.expire_offsets_at)]
+                    .into_iter()
+                    .flatten()
+                    .min()
+            }
+        }
+    }
+
+    pub(super) fn poll(&mut self, env: Env<'_>, out: &mut Responses) -> Option<LogOperation> {
+        if let Some(loader) = &mut self.loader {
+            return Some(loader.next_read());
+        }
+        if self
+            .held
+            .front()
+            .is_some_and(|held| held.deadline <= env.now.mono)
+        {
+            self.stall(WireError::RequestTimedOut, out);
+        }
+        let max_bytes = self.effects.max_batch_bytes;
+        if !self.is_stalled {
+            self.fire_timers(env);
+            self.release(out);
+            if let Some(start) = self
+                .snapshots
+                .advance(env.config, &self.groups, &mut self.log, max_bytes)
+            {
+                return Some(LogOperation::Trim(start));
+            }
+        }
+        self.log.next_batch(env.now, max_bytes).map(LogOperation::Append)
+    }
+
+    fn fire_timers(&mut self, env: Env<'_>) {
+        let due = self.timers.iter().take_while(|(at, _)| *at <= env.now.mono);
+        for (_, id) in due.cloned().collect::<Vec<_>>() {
+            self.update(env, &id, |group, effects| group.tick(env, effects));
+        }
+        let deleted = std::mem::take(&mut self.deleted_topics);
+        if !deleted.is_empty() {
+            self.update_all(env, |group, effects| group.forget_topics(env, effects, &deleted));
+        }
+        if self.expire_offsets_at <= env.now.mono {
+            self.expire_offsets_at = env.now.after_ms(env.config.retention_check_ms);
+            self.update_all(env, |group, effects| group.expire_offsets(env, effects));
+            if let Some(correction) = self.clock.as_mut().and_then(|clock| clock.settle(env.now)) {
+                self.update_all(env, |group, effects| {
+                    group.correct_times(env, effects, &correction);
+                });
+            }
+        }
+    }
+
+    fn stall(&mut self, error: WireError, out: &mut Responses) {
+        if !std::mem::replace(&mut self.is_stalled, true) {
+            let partition = self.term().partition.index;
+            tracing::warn!(partition, %error, "cannot write to __consumer_offsets; commits and rebalances are refused until it works");
+            self.fail_waiting(GroupError::NOT_AVAILABLE, out);
+        }
+    }
+
+    pub(super) fn complete(&mut self, env: Env<'_>, result: LogResult, out: &mut Responses) {
+        match (&mut self.loader, result) {
+            (Some(loader), result) => {
+                if let Some(log) = loader.complete(env, result, &mut self.groups) {
+                    (self.loader, self.log) = (None, log);
+                    self.snapshots = Snapshots::new(&self.groups);
+                    self.expire_offsets_at = env.now.after_ms(env.config.retention_check_ms);
+                    self.update_all(env, |group, _| group.renew_sessions(env));
+                }
+            }
+            (None, LogResult::Appended { base }) => {
+                self.log.appended(base);
+                self.release(out);
+                if std::mem::take(&mut self.is_stalled) {
+                    self.update_all(env, |group, _| group.renew_sessions(env));
+                }
+            }
+            // The log will never take it: go back to what the log has.
+            (None, LogResult::Failed(error @ WireError::MessageTooLarge)) => {
+                self.stall(error, out);
+                *self = OffsetsPartition::new(self.term(), self.effects.max_batch_bytes);
+            }
+            (None, LogResult::Failed(error)) => {
+                self.log.refused(env.now);
+                self.stall(error, out);
+            }
+            (None, LogResult::Read { .. }) => {}
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! The records of `__consumer_offsets`, in Kafka's formats so that its tools and lag monitors read them.
+#![allow(unreachable_pub, reason = "the macro also defines public messages")]
+
+use ringfence_engine::types::TopicId;
+
+use crate::protocol::kafka::groups::Assignment;
+use crate::protocol::kafka::wire::{Blob, DecodeError, Field, Reader, Shape, Writer, messages};
+
+/// Upper bound of what a batch and a record in it add to key and value.
+pub(super) const BATCH_OVERHEAD: usize = 61;
+pub(super) const RECORD_OVERHEAD: usize = 20;
+
+/// A record without a value is a tombstone.
+#[derive(Debug)]
+pub(super) struct Record {
+    pub(super) key: Vec<u8>,
+    pub(super) value: Option<Vec<u8>>,
+}
+
+impl Record {
+    pub(super) fn size(&self) -> usize {
+        RECORD_OVERHEAD + self.key.len() + self.value.as_ref().map_or(0, Vec::len)
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RecordError {
+    #[error("record type or version {0} is unknown; a newer release wrote it")]
+    Unknown(i16),
+    #[error(transparent)]
+    Decode(#[from] DecodeError),
+    #[error(transparent)]
+    Batch(#[from] ringfence_engine::batch::BatchError),
+}
+
+/// What a record says about its group.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Key {
+    Offset(String, i32),
+    Classic,
+    Epoch,
+    Member(String),
+    TargetEpoch,
+    Target(String),
+    Current(String),
+}
+
+impl Key {
+    pub(super) fn record(&self, group: &String, value: Option<Vec<u8>>) -> Record {
+        let (kind, rest): (i16, &[&dyn Field]) = match self {
+            Key::Offset(topic, partition) => (1, &[topic, partition]),
+            Key::Classic => (2, &[]),
+            Key::Epoch => (3, &[]),
+            Key::Member(member) => (5, &[member]),
+            Key::TargetEpoch => (6, &[]),
+            Key::Target(member) => (7, &[member]),
+            Key::Current(member) => (8, &[member]),
+        };
+        let mut out = Writer::new(Shape::PLAIN);
+        kind.put(&mut out);
+        group.put(&mut out);
+        rest.iter().for_each(|field| field.put(&mut out));
+        Record {
+            key: out.into_bytes(),
+            value,
+        }
+    }
+
+    /// The group and the key.
+    pub(super) fn decode(bytes: &[u8]) -> Result<(String, Key), RecordError> {
+        let input = &mut Reader::of_bytes(bytes, Shape::PLAIN);
+        let (kind, group) = (i16::take(input)?, String::take(input)?);
+        let key = match kind {
+            1 => Key::Offset(Field::take(input)?, Field::take(input)?),
+            2 => Key::Classic,
+            3 => Key::Epoch,
+            5 => Key::Member(Field::take(input)?),
+            6 => Key::TargetEpoch,
+            7 => Key::Target(Field::take(input)?),
+            8 => Key::Current(Field::take(input)?),
+            _ => return Err(RecordError::Unknown(kind)),
+        };
+        Ok((group, key))
+    }
+}
+
+/// A record's value: a version, then a message.
+pub(super) trait Value: Field + Sized {
+    const LATEST: i16 = 0;
+    const FIRST_FLEXIBLE: i16 = 0;
+
+    fn version(&self) -> i16 {
+        Self::LATEST
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let version = self.version();
+        let mut out = Writer::new(Shape {
+            version,
+            flexible: version >= Self::FIRST_FLEXIBLE,
+        });
+        version.put(&mut out);
+        self.put(&mut out);
+        out.into_bytes()
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
+        let mut input = Reader::of_bytes(bytes, Shape::PLAIN);
+        let version = i16::take(&mut input)?;
+        if !(0..=Self::LATEST).contains(&version) {
+            return Err(RecordError::Unknown(version));
+        }
+        input.shape = Shape {
+            version,
+            flexible: version >= Self::FIRST_FLEXIBLE,
+        };
+        Ok(Self::take(&mut input)?)
+    }
+}
+
+impl Value for OffsetValue {
+    const LATEST: i16 = 4;
+    const FIRST_FLEXIBLE: i16 = 4;
+
+    fn version(&self) -> i16 {
+        // Only version 1 has room for the expiry that old clients may choose.
+        if self.expire_ms == -1 { Self::LATEST } else { 1 }
+    }
+}
+
+impl Value for ClassicValue {
+    const LATEST: i16 = 3;
+    const FIRST_FLEXIBLE: i16 = 4;
+}
+
+impl Value for EpochValue {}
+impl Value for MemberValue {}
+impl Value for Assignment {}
+impl Value for CurrentValue {}
+
+messages! {
+    struct OffsetValue {
+        offset: i64 [0..],
+        leader_epoch: i32 [3..] = -1,
+        metadata: String [0..],
+        commit_ms: i64 [0..],
+        expire_ms: i64 [1..=1] = -1,
+        @tagged {
+            0 => topic_id: TopicId [4..],
+        }
+    }
+
+    struct ClassicValue {
+        protocol_type: String [0..],
+        generation: i32 [0..],
+        protocol: Option<String> [0..],
+        leader: Option<String> [0..],
+        state_since_ms: i64 [2..] = -1,
+        members: Vec<ClassicMemberValue> [0..],
+    }
+
+    struct ClassicMemberValue {
+        member: String [0..],
+        instance: Option<String> [3..],
+        client_id: String [0..],
+        client_host: String [0..],
+        rebalance_timeout_ms: i32 [1..],
+        session_timeout_ms: i32 [0..],
+        subscription: Blob [0..],
+        assignment: Blob [0..],
+    }
+
+    /// The group epoch, or that of the target assignment.
+    struct EpochValue {
+        epoch: i32 [0..],
+        @tagged {
+            /// Of the subscribed topics; only with the group epoch.
+            0 => metadata_hash: i64 [0..],
+        }
+    }
+
+    #[derive(PartialEq)]
+    struct MemberValue {
+        instance: Option<String> [0..],
+        rack: Option<String> [0..],
+        client_id: String [0..],
+        client_host: String [0..],
+        topics: Vec<String> [0..],
+        regex: Option<String> [0..] = Some(String::new()),
+        rebalance_timeout_ms: i32 [0..],
+        assignor: Option<String> [0..],
+    }
+
+    struct CurrentValue {
+        epoch: i32 [0..],
+        previous_epoch: i32 [0..],
+        /// 0 stable, 1 has partitions to revoke, 2 waits for partitions.
+        state: i8 [0..],
+        assigned: Vec<HeldTopic> [0..],
+        revoking: Vec<HeldTopic> [0..],
+    }
+
+    struct HeldTopic {
+        id: TopicId [0..],
+        partitions: Vec<i32> [0..],
+        @tagged {
+            /// The member epoch at which each partition was assigned.
+            0 => epochs: Vec<i32> [0..],
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! The internal topic that stores groups and their offsets.
+
+use ringfence_engine::types::PartitionId;
+
+use crate::canary::Mutant;
+use crate::core::metadata::catalog::Topic;
+use crate::protocol::native::{CreateTopic, Setting};
+use crate::settings::{TopicNameError, check_topic_name};
+
+pub(crate) const NAME: &str = "__consumer_offsets";
+
+pub(crate) const PARTITIONS: u32 = 50;
+
+/// Stored with the topic, so that no broker's defaults apply.
+pub(crate) const SETTINGS: [(&str, &str); 9] = [
+    ("durability", "sync"),
+    ("unclean.leader.election.enable", "false"),
+    ("deletion.protection", "true"),
+    ("retention.ms", "-1"),
+    ("retention.bytes", "-1"),
+    ("segment.bytes", "4194304"),
+    ("message.timestamp.type", "CreateTime"),
+    ("message.timestamp.before.max.ms", "9223372036854775807"),
+    ("message.timestamp.after.max.ms", "9223372036854775807"),
+];
+
+pub(crate) fn creation(replication_factor: u16) -> CreateTopic {
+    let settings = SETTINGS.map(|(key, value)| Setting {
+        key: key.to_owned(),
+        value: value.to_owned(),
+    });
+    CreateTopic {
+        name: NAME.to_owned(),
+        partitions: PARTITIONS,
+        replication_factor,
+        assignment: Vec::new(),
+        settings: settings.into(),
+        validate_only: false,
+    }
+}
+
+/// The coordinator applies `max.message.bytes` to new records. Its snapshots and tombstones repeat stored ones, which may be larger.
+pub(crate) fn limits_itself(topic: &Topic) -> bool {
+    topic.name == NAME && !Mutant::LimitAppliesToStoredGroups.is_on()
+}
+
+/// The name check of the metadata stores, which hold this topic too. The frontend keeps clients from creating it.
+pub(crate) fn check_stored_name(name: &str) -> Result<(), TopicNameError> {
+    if name == NAME {
+        Ok(())
+    } else {
+        check_topic_name(name)
+    }
+}
+
+/// Kafka's mapping: Java's string hash, without its sign.
+pub(crate) fn partition_of(topic: &Topic, group: &str) -> PartitionId {
+    let hash = group
+        .encode_utf16()
+        .fold(0i32, |hash, unit| hash.wrapping_mul(31).wrapping_add(unit.into()));
+    let hash = hash.checked_abs().unwrap_or(0).cast_unsigned();
+    PartitionId {
+        topic: topic.id,
+        index: hash % topic.partitions.len().max(1) as u32,
+    }
+}

@@ -1,0 +1,874 @@
+//! Operations on the cluster id, boots, topics and producer ids. Each is one guarded transaction.
+//!
+//! Absence from the metadata deletes nothing: only a tombstone with the topic's id does. The tombstone is removed once
+//! every shard has made the deletion durable. A topic is identified by its id, so its name can be reused at once.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use ringfence_engine::limits::MAX_BATCH_BYTES;
+use ringfence_engine::types::{LeaderEpoch, TopicId};
+use thiserror::Error;
+
+use super::assignment::check_added;
+use super::records::{
+    BOOT, BootRecord, CHUNK, CLEAN_SHUTDOWN, CLUSTER, CleanShutdownRecord, ClusterRecord, FOLLOWED,
+    FollowedRecord, PRODUCER_IDS, PartitionChunk, PartitionRecord, ProducerIdRecord, TOMBSTONES, TOPICS,
+    Tombstone, TopicRecord, decode, encode, fetch, partitions_key, partitions_prefix, tombstone_key,
+    topic_id, topic_key,
+};
+use super::{Commit, MetadataError, MetadataStore, Transaction, Version};
+use crate::core::group::topic::check_stored_name;
+use crate::protocol::error::WireError;
+use crate::protocol::native::{AddPartitions, Refusal};
+use crate::settings::{TopicConfig, TopicConfigError, TopicNameError, TopicSettings};
+
+/// The broker count of a single node.
+const NODES: u16 = 1;
+
+/// Producer ids in one durable block.
+pub const PRODUCER_BLOCK: i64 = 1000;
+
+/// A topic's metadata. It is immutable: a change replaces the whole value.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Topic {
+    /// The topic id.
+    pub id: TopicId,
+    /// The topic name.
+    pub name: String,
+    /// The topic's config overrides.
+    pub config: TopicConfig,
+    /// The effective settings on this node.
+    pub settings: TopicSettings,
+    /// State of each partition, by index.
+    pub partitions: Vec<PartitionRecord>,
+}
+
+impl Topic {
+    /// The smallest replica count of any partition once its reassignment completes. It bounds `min.insync.replicas`.
+    #[must_use]
+    pub fn replication_factor(&self) -> u16 {
+        self.copies().min().unwrap_or(0)
+    }
+
+    /// The replica count for added partitions: the largest of any partition. Otherwise a partition added while the
+    /// replication factor is being raised would keep the old factor.
+    #[must_use]
+    pub(crate) fn max_replica_count(&self) -> u16 {
+        self.copies().max().unwrap_or(0)
+    }
+
+    /// Whether a partition has fewer replicas than the topic's goal requires with this many brokers.
+    pub(crate) fn lacks_replicas(&self, index: u32, brokers: usize) -> bool {
+        let record = self.config.goal.zip(self.partitions.get(index as usize));
+        record.is_some_and(|(goal, record)| record.replicas.len() - record.adding.len() < goal.due(brokers))
+    }
+
+    /// The target replica count of each partition, skipping those whose record this broker has not received yet.
+    fn copies(&self) -> impl Iterator<Item = u16> {
+        let copies = self.partitions.iter().map(PartitionRecord::copies);
+        copies.filter(|count| *count > 0)
+    }
+}
+
+/// The broker's limits on topics.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TopicLimits {
+    /// The maximum partition count.
+    pub partitions: u32,
+    /// The maximum size of a record batch, which is the most that a journal accepts in one append.
+    pub message_bytes: usize,
+    /// `delete.topic.enable`.
+    pub deletion: bool,
+}
+
+impl Default for TopicLimits {
+    fn default() -> TopicLimits {
+        TopicLimits {
+            partitions: 100_000,
+            message_bytes: MAX_BATCH_BYTES,
+            deletion: true,
+        }
+    }
+}
+
+impl TopicLimits {
+    pub(crate) fn check_partitions(self, asked: u32) -> Result<(), TopicError> {
+        let most = self.partitions;
+        match (1..=most).contains(&asked) {
+            true => Ok(()),
+            false => Err(TopicError::Partitions { asked, most }),
+        }
+    }
+
+    pub(crate) fn check_deletion(self) -> Result<(), TopicError> {
+        match self.deletion {
+            true => Ok(()),
+            false => Err(TopicError::NoDeletion),
+        }
+    }
+
+    /// Checks only the topic's overrides, because a default may exceed the limit of a small journal.
+    pub(crate) fn check_settings(self, config: &TopicConfig) -> Result<(), TopicError> {
+        self.check_change(&TopicConfig::default(), config)
+    }
+
+    /// Checks a change from the overrides `stored`. Stored values stay valid when the journal shrinks.
+    pub(crate) fn check_change(self, stored: &TopicConfig, config: &TopicConfig) -> Result<(), TopicError> {
+        config.check_lags()?;
+        let own_limit = |config: &TopicConfig| {
+            let is_set = config.overrides().any(|(key, _)| key == "max.message.bytes");
+            is_set.then(|| config.over(&TopicSettings::default()).max_message_bytes)
+        };
+        let most = self.message_bytes;
+        match own_limit(config) {
+            Some(asked) if asked > most && Some(asked) > own_limit(stored) => {
+                Err(TopicError::MessageBytes { asked, most })
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Refuses the deletion of a topic that has `deletion.protection`. ACLs are checked by the frontend.
+pub(crate) fn authorize_deletion(topic: &Topic) -> Result<(), TopicError> {
+    match topic.settings.protected {
+        true => Err(TopicError::Protected(topic.name.clone())),
+        false => Ok(()),
+    }
+}
+
+/// Why a topic command was refused; nothing was changed.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum TopicError {
+    #[error(transparent)]
+    Name(#[from] TopicNameError),
+    #[error(transparent)]
+    Config(#[from] TopicConfigError),
+    #[error("topic '{0}' exists already")]
+    Exists(String),
+    #[error("there is no topic '{0}'")]
+    Unknown(String),
+    #[error("topic '{name}' has id {found}, not {wanted}")]
+    OtherId {
+        name: String,
+        wanted: TopicId,
+        found: TopicId,
+    },
+    #[error("{asked} partitions are outside 1..={most}")]
+    Partitions { asked: u32, most: u32 },
+    #[error(
+        "max.message.bytes {asked} exceeds the journal's batch limit ({most}); start the broker with a larger --journal-bytes"
+    )]
+    MessageBytes { asked: usize, most: usize },
+    #[error("the topic has {present} partitions; {asked} is not more")]
+    FewerPartitions { present: u32, asked: u32 },
+    #[error("replication factor {asked} is outside 1..={nodes}, the number of nodes")]
+    ReplicationFactor { asked: u16, nodes: u16 },
+    #[error(
+        "no broker can take partitions now: each is starting, stopping or failed; `ringfence cluster` shows them"
+    )]
+    NoBroker,
+    #[error("min.insync.replicas {min} is above the replication factor {factor}")]
+    MinInsync { min: u32, factor: u16 },
+    #[error("{0}")]
+    Assignment(String),
+    #[error("a replica assignment already determines partition count and replication factor; omit those")]
+    Counted,
+    #[error("topic deletion is disabled (delete.topic.enable=false)")]
+    NoDeletion,
+    #[error("topic '{0}' is protected: set its deletion.protection to false first")]
+    Protected(String),
+    /// Another writer changed the same records concurrently.
+    #[error("the topic was changed concurrently; retry")]
+    Conflict,
+    #[error(transparent)]
+    Store(#[from] MetadataError),
+}
+
+impl TopicError {
+    /// The error and message for the client.
+    #[must_use]
+    pub fn refusal(&self) -> Refusal {
+        let kind = match self {
+            TopicError::Name(_) => WireError::InvalidTopic,
+            TopicError::Config(_) | TopicError::MinInsync { .. } | TopicError::MessageBytes { .. } => {
+                WireError::InvalidConfig
+            }
+            TopicError::Exists(_) => WireError::TopicAlreadyExists,
+            TopicError::Unknown(_) => WireError::UnknownTopicOrPartition,
+            TopicError::OtherId { .. } => WireError::UnknownTopicId,
+            TopicError::Partitions { .. } | TopicError::FewerPartitions { .. } => {
+                WireError::InvalidPartitions
+            }
+            TopicError::ReplicationFactor { .. } | TopicError::NoBroker => {
+                WireError::InvalidReplicationFactor
+            }
+            TopicError::Assignment(_) => WireError::InvalidReplicaAssignment,
+            TopicError::NoDeletion | TopicError::Protected(_) => WireError::TopicDeletionDisabled,
+            TopicError::Counted => WireError::InvalidRequest,
+            TopicError::Conflict => WireError::NotController,
+            TopicError::Store(_) => WireError::StorageError,
+        };
+        Refusal::because(kind, self.to_string())
+    }
+}
+
+/// A topic to create.
+#[derive(Debug, Clone)]
+pub struct NewTopic<'a> {
+    /// The topic name.
+    pub name: &'a str,
+    /// A fresh random id.
+    pub id: TopicId,
+    /// Number of partitions.
+    pub partitions: u32,
+    /// Replicas per partition.
+    pub replication_factor: u16,
+    /// The topic's config overrides.
+    pub config: TopicConfig,
+}
+
+/// The catalog of a single node.
+#[derive(Debug)]
+pub struct Catalog<S> {
+    store: S,
+    node: u32,
+    epoch: LeaderEpoch,
+    defaults: TopicSettings,
+    limits: TopicLimits,
+}
+
+/// The result of [`boot`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Boot {
+    /// The cluster id; new if the store was empty.
+    pub cluster_id: [u8; 16],
+    /// The number of this start, from 1. It is the leader epoch of every partition that this node leads.
+    pub epoch: LeaderEpoch,
+    /// When the store was created, in milliseconds since 1970.
+    pub created_ms: i64,
+    /// See [`BootRecord::rebooted`].
+    pub rebooted: bool,
+    /// See [`BootRecord::lives`]; the last one is the current incarnation.
+    pub lives: Vec<u64>,
+}
+
+/// The inputs of [`boot`].
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Start<'a> {
+    /// A random cluster id, used if the store has none.
+    pub fresh_id: [u8; 16],
+    /// A random id for this incarnation.
+    pub life: u64,
+    /// The kernel's boot id; empty if unknown.
+    pub machine: &'a str,
+    /// Milliseconds since 1970.
+    pub now_ms: i64,
+}
+
+impl Boot {
+    /// A number that rises with every incarnation of the node, even across a replaced disk.
+    #[must_use]
+    pub fn generation(&self) -> u64 {
+        // The result stays below 2^53, so JSON readers do not round it.
+        const STARTS: u64 = 1 << 20;
+        self.created_ms.unsigned_abs() / 1000 * STARTS + u64::from(self.epoch.0)
+    }
+}
+
+/// Returns the cluster id, if the store has one.
+///
+/// # Errors
+/// When the store fails or the record is damaged.
+pub fn cluster_id(store: &impl MetadataStore) -> Result<Option<[u8; 16]>, MetadataError> {
+    match fetch::<ClusterRecord>(store, CLUSTER)? {
+        Some((record, _)) => Ok(Some(topic_id(CLUSTER, &record.cluster_id)?.0)),
+        None => Ok(None),
+    }
+}
+
+/// Durably increments the boot counter, and reads or creates the cluster id.
+///
+/// # Errors
+/// When the store fails, a record is damaged, or the counter is exhausted.
+pub fn boot(store: &mut impl MetadataStore, start: Start<'_>) -> Result<Boot, MetadataError> {
+    let Start { fresh_id, now_ms, .. } = start;
+    let mut transaction = Transaction::default();
+    let cluster_id = match cluster_id(store)? {
+        Some(known) => known,
+        None => {
+            transaction.guard(CLUSTER, Version(0));
+            let cluster_id = TopicId(fresh_id).to_string();
+            transaction.put(
+                CLUSTER,
+                encode(ClusterRecord {
+                    cluster_id,
+                    created_ms: now_ms,
+                }),
+            );
+            fresh_id
+        }
+    };
+    let created_ms = fetch::<ClusterRecord>(store, CLUSTER)?.map_or(now_ms, |(record, _)| record.created_ms);
+    let (mut record, version) = fetch::<BootRecord>(store, BOOT)?.unwrap_or_default();
+    if record.starts >= i32::MAX as u32 {
+        return Err(MetadataError::Damaged {
+            key: BOOT.to_owned(),
+            reason: format!("boot counter {} is used up", record.starts),
+        });
+    }
+    let shutdown = fetch::<CleanShutdownRecord>(store, CLEAN_SHUTDOWN)?;
+    let was_clean = shutdown.is_some_and(|(shutdown, _)| shutdown.starts == record.starts);
+    record.restart(start.life, start.machine, was_clean);
+    transaction.guard(BOOT, version);
+    transaction.put(BOOT, encode(&record));
+    match store.commit(transaction)? {
+        Commit::Applied(_) => Ok(Boot {
+            cluster_id,
+            epoch: LeaderEpoch(record.starts),
+            created_ms,
+            rebooted: record.rebooted,
+            lives: record.lives,
+        }),
+        // This process holds the store exclusively, so a conflict indicates damage.
+        Commit::Conflict { key } => Err(MetadataError::Damaged {
+            key,
+            reason: "it changed during start-up".to_owned(),
+        }),
+    }
+}
+
+impl<S: MetadataStore> Catalog<S> {
+    /// Creates a catalog over `store` for `node`, whose boot counter is `epoch`.
+    pub fn new(
+        store: S,
+        node: u32,
+        epoch: LeaderEpoch,
+        defaults: TopicSettings,
+        limits: TopicLimits,
+    ) -> Catalog<S> {
+        Catalog {
+            store,
+            node,
+            epoch,
+            defaults,
+            limits,
+        }
+    }
+
+    pub(crate) fn store_mut(&mut self) -> &mut S {
+        &mut self.store
+    }
+
+    /// The node's defaults of topic settings.
+    #[must_use]
+    pub fn defaults(&self) -> &TopicSettings {
+        &self.defaults
+    }
+
+    /// Every topic.
+    ///
+    /// # Errors
+    /// When the store fails or a record is damaged.
+    pub fn topics(&self) -> Result<Vec<Arc<Topic>>, MetadataError> {
+        self.store
+            .list(TOPICS)?
+            .into_iter()
+            .map(|(key, found)| {
+                let name = key.strip_prefix(TOPICS).unwrap_or(&key);
+                self.assemble(name, decode(&key, &found.value)?).map(Arc::new)
+            })
+            .collect()
+    }
+
+    /// One topic.
+    ///
+    /// # Errors
+    /// When it does not exist, the store fails or a record is damaged.
+    pub fn topic(&self, name: &str) -> Result<Arc<Topic>, TopicError> {
+        let (record, _) = self.record(name)?;
+        Ok(Arc::new(self.assemble(name, record)?))
+    }
+
+    /// Topics whose deletion was accepted but is not known to be finished on every shard.
+    ///
+    /// # Errors
+    /// When the store fails or a record is damaged.
+    pub fn tombstones(&self) -> Result<Vec<(TopicId, Tombstone)>, MetadataError> {
+        self.store
+            .list(TOMBSTONES)?
+            .into_iter()
+            .map(|(key, found)| {
+                let id = topic_id(&key, key.strip_prefix(TOMBSTONES).unwrap_or(&key))?;
+                Ok((id, decode(&key, &found.value)?))
+            })
+            .collect()
+    }
+
+    /// Creates a topic; with `validate_only`, only validates the request.
+    ///
+    /// # Errors
+    /// See [`TopicError`].
+    pub fn create(
+        &mut self,
+        new: NewTopic<'_>,
+        now_ms: i64,
+        validate_only: bool,
+    ) -> Result<Arc<Topic>, TopicError> {
+        check_stored_name(new.name)?;
+        self.limits.check_partitions(new.partitions)?;
+        let settings = new.config.over(&self.defaults);
+        self.limits.check_settings(&new.config)?;
+        check_replicas(&settings, new.replication_factor, NODES)?;
+        let key = topic_key(new.name);
+        if self.store.read(&key)?.is_some() {
+            return Err(TopicError::Exists(new.name.to_owned()));
+        }
+        let record = TopicRecord {
+            id: new.id.to_string(),
+            partitions: new.partitions,
+            settings: new.config,
+            created_ms: now_ms,
+        };
+        let states = vec![PartitionRecord::single(self.node, self.epoch); new.partitions as usize];
+        if !validate_only {
+            let mut transaction = Transaction::default();
+            transaction.guard(&key, Version(0));
+            transaction.put(&key, encode(&record));
+            put_chunks(&mut transaction, new.id, &states, 0);
+            self.apply(transaction)?;
+        }
+        Ok(Arc::new(self.build(new.name, new.id, record, states)))
+    }
+
+    /// Deletes a topic. Its name is free at once, and a tombstone causes the shards to delete its files.
+    ///
+    /// # Errors
+    /// See [`TopicError`].
+    pub fn delete(
+        &mut self,
+        name: &str,
+        wanted: Option<TopicId>,
+        now_ms: i64,
+    ) -> Result<Arc<Topic>, TopicError> {
+        self.limits.check_deletion()?;
+        let (record, version) = self.record(name)?;
+        let topic = self.assemble(name, record)?;
+        authorize_deletion(&topic)?;
+        if let Some(wanted) = wanted.filter(|wanted| *wanted != topic.id) {
+            return Err(TopicError::OtherId {
+                name: name.to_owned(),
+                wanted,
+                found: topic.id,
+            });
+        }
+        let partitions = topic.partitions.len() as u32;
+        let mut transaction = Transaction::default();
+        transaction.guard(topic_key(name), version);
+        transaction.remove(topic_key(name));
+        for chunk in 0..partitions.div_ceil(CHUNK) {
+            transaction.remove(partitions_key(topic.id, chunk));
+        }
+        transaction.put(
+            tombstone_key(topic.id),
+            encode(Tombstone {
+                name: name.to_owned(),
+                partitions,
+                deleted_ms: now_ms,
+                replicas: Vec::new(),
+            }),
+        );
+        self.apply(transaction)?;
+        Ok(Arc::new(topic))
+    }
+
+    /// Removes the tombstone of a deletion that every shard has made durable.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub fn deletion_finished(&mut self, id: TopicId) -> Result<(), TopicError> {
+        let mut transaction = Transaction::default();
+        transaction.remove(tombstone_key(id));
+        self.apply(transaction)
+    }
+
+    /// Changes settings of a topic.
+    ///
+    /// # Errors
+    /// See [`TopicError`].
+    pub fn alter<'a>(
+        &mut self,
+        name: &str,
+        set: impl IntoIterator<Item = (&'a str, &'a str)>,
+        unset: impl IntoIterator<Item = &'a str>,
+    ) -> Result<Arc<Topic>, TopicError> {
+        let (mut record, version) = self.record(name)?;
+        let stored = record.settings.clone();
+        for key in unset {
+            record.settings.unset(key)?;
+        }
+        for (key, value) in set {
+            record.settings.set(key, value)?;
+        }
+        self.limits.check_change(&stored, &record.settings)?;
+        let topic = self.assemble(name, record.clone())?;
+        check_replicas(&topic.settings, topic.replication_factor(), NODES)?;
+        let mut transaction = Transaction::default();
+        transaction.guard(topic_key(name), version);
+        transaction.put(topic_key(name), encode(&record));
+        self.apply(transaction)?;
+        Ok(Arc::new(topic))
+    }
+
+    /// Raises a topic's number of partitions.
+    ///
+    /// # Errors
+    /// See [`TopicError`].
+    pub fn add_partitions(&mut self, request: &AddPartitions) -> Result<Arc<Topic>, TopicError> {
+        let (name, total) = (&*request.name, request.total);
+        let (mut record, version) = self.record(name)?;
+        self.limits.check_partitions(total)?;
+        if total <= record.partitions {
+            return Err(TopicError::FewerPartitions {
+                present: record.partitions,
+                asked: total,
+            });
+        }
+        let mut topic = self.assemble(name, record.clone())?;
+        let added = total - record.partitions;
+        check_added(
+            &request.assignment,
+            added,
+            topic.max_replica_count(),
+            &[self.node],
+        )?;
+        let first_changed = record.partitions / CHUNK;
+        if request.validate_only {
+            return Ok(Arc::new(topic));
+        }
+        topic
+            .partitions
+            .resize(total as usize, PartitionRecord::single(self.node, self.epoch));
+        record.partitions = total;
+        let mut transaction = Transaction::default();
+        transaction.guard(topic_key(name), version);
+        transaction.put(topic_key(name), encode(&record));
+        put_chunks(&mut transaction, topic.id, &topic.partitions, first_changed);
+        self.apply(transaction)?;
+        Ok(Arc::new(topic))
+    }
+
+    /// The next block of this directory's counter, durable before it is returned. [`ProducerIds`](super::producer_ids::ProducerIds) maps it
+    /// to ids.
+    ///
+    /// # Errors
+    /// When the store fails, another writer took a block concurrently, or the ids are exhausted.
+    pub fn producer_block(&mut self) -> Result<Range<i64>, TopicError> {
+        let found = fetch::<ProducerIdRecord>(&self.store, PRODUCER_IDS)?;
+        let (first, version) = found.map_or((0, Version(0)), |(record, version)| (record.next, version));
+        let next = first
+            .checked_add(PRODUCER_BLOCK)
+            .filter(|_| first >= 0)
+            .ok_or_else(|| MetadataError::Damaged {
+                key: PRODUCER_IDS.to_owned(),
+                reason: format!("next id {first} leaves no room for a block"),
+            })?;
+        let mut transaction = Transaction::default();
+        transaction.guard(PRODUCER_IDS, version);
+        transaction.put(PRODUCER_IDS, encode(ProducerIdRecord { next }));
+        self.apply(transaction)?;
+        Ok(first..next)
+    }
+
+    /// Returns the controller epoch and store revision that this data directory last followed.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub fn followed(&self) -> Result<FollowedRecord, MetadataError> {
+        let found = fetch::<FollowedRecord>(&self.store, FOLLOWED)?;
+        Ok(found.map_or_else(FollowedRecord::default, |(record, _)| record))
+    }
+
+    /// Durably records the controller epoch and store revision that this data directory follows.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub fn follow(&mut self, followed: FollowedRecord) -> Result<(), MetadataError> {
+        self.put_record(FOLLOWED, encode(followed))
+    }
+
+    /// Records that the cluster has verified this node's replicas ([`BootRecord::settle`]).
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub fn settle(&mut self) -> Result<(), MetadataError> {
+        let Some((mut record, _)) = fetch::<BootRecord>(&self.store, BOOT)? else {
+            return Ok(());
+        };
+        record.settle();
+        self.put_record(BOOT, encode(record))
+    }
+
+    /// Records that this incarnation acknowledges nothing more: a copy of the directory that has this record is complete.
+    pub(crate) fn record_clean_shutdown(&mut self) -> Result<(), MetadataError> {
+        let starts = self.epoch.0;
+        self.put_record(CLEAN_SHUTDOWN, encode(CleanShutdownRecord { starts }))
+    }
+
+    fn put_record(&mut self, key: &str, value: Vec<u8>) -> Result<(), MetadataError> {
+        let mut transaction = Transaction::default();
+        transaction.put(key, value);
+        self.store.commit(transaction).map(|_| ())
+    }
+
+    fn apply(&mut self, transaction: Transaction) -> Result<(), TopicError> {
+        match self.store.commit(transaction)? {
+            Commit::Applied(_) => Ok(()),
+            Commit::Conflict { .. } => Err(TopicError::Conflict),
+        }
+    }
+
+    fn record(&self, name: &str) -> Result<(TopicRecord, Version), TopicError> {
+        check_stored_name(name)?;
+        fetch(&self.store, &topic_key(name))?.ok_or_else(|| TopicError::Unknown(name.to_owned()))
+    }
+
+    /// Reads a topic's partition records and combines them with its topic record.
+    fn assemble(&self, name: &str, record: TopicRecord) -> Result<Topic, MetadataError> {
+        let id = topic_id(name, &record.id)?;
+        let mut states = Vec::new();
+        for (key, found) in self.store.list(&partitions_prefix(id))? {
+            states.extend(decode::<PartitionChunk>(&key, &found.value)?.partitions);
+        }
+        if states.len() != record.partitions as usize {
+            return Err(MetadataError::Damaged {
+                key: topic_key(name),
+                reason: format!(
+                    "{} partitions expected, {} found",
+                    record.partitions,
+                    states.len()
+                ),
+            });
+        }
+        Ok(self.build(name, id, record, states))
+    }
+
+    fn build(&self, name: &str, id: TopicId, record: TopicRecord, mut states: Vec<PartitionRecord>) -> Topic {
+        for state in states.iter_mut().filter(|state| state.leader == Some(self.node)) {
+            state.leader_epoch = state.leader_epoch.max(self.epoch.0);
+        }
+        Topic {
+            id,
+            name: name.to_owned(),
+            settings: record.settings.over(&self.defaults),
+            config: record.settings,
+            partitions: states,
+        }
+    }
+}
+
+/// Checks that `nodes` brokers can hold `factor` replicas, and that these satisfy `min.insync.replicas`.
+pub(crate) fn check_replicas(settings: &TopicSettings, factor: u16, nodes: u16) -> Result<(), TopicError> {
+    if nodes == 0 {
+        return Err(TopicError::NoBroker);
+    }
+    if !(1..=nodes).contains(&factor) {
+        return Err(TopicError::ReplicationFactor { asked: factor, nodes });
+    }
+    if settings.min_insync_replicas > u32::from(factor) {
+        return Err(TopicError::MinInsync {
+            min: settings.min_insync_replicas,
+            factor,
+        });
+    }
+    Ok(())
+}
+
+fn put_chunks(transaction: &mut Transaction, id: TopicId, states: &[PartitionRecord], first: u32) {
+    for (chunk, partitions) in (0u32..).zip(states.chunks(CHUNK as usize)).skip(first as usize) {
+        transaction.put(
+            partitions_key(id, chunk),
+            encode(PartitionChunk {
+                partitions: partitions.to_vec(),
+            }),
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::native::NodeId;
+    use crate::server::store::embedded::Embedded;
+
+    fn new(name: &str, id: u8, partitions: u32) -> NewTopic<'_> {
+        NewTopic {
+            name,
+            id: TopicId([id; 16]),
+            partitions,
+            replication_factor: 1,
+            config: TopicConfig::default(),
+        }
+    }
+
+    fn grown(name: &str, total: u32) -> AddPartitions {
+        AddPartitions {
+            name: name.to_owned(),
+            total,
+            assignment: Vec::new(),
+            validate_only: false,
+        }
+    }
+
+    /// The id and partition count of each unfinished deletion.
+    fn deletions(catalog: &Catalog<Embedded>) -> Vec<(TopicId, u32)> {
+        let tombstones = catalog.tombstones().unwrap().into_iter();
+        tombstones
+            .map(|(id, tombstone)| (id, tombstone.partitions))
+            .collect()
+    }
+
+    fn start(path: &std::path::Path) -> (Boot, Catalog<Embedded>) {
+        let mut store = Embedded::open(path).unwrap();
+        let fresh = Start {
+            fresh_id: [7; 16],
+            now_ms: 5,
+            ..Start::default()
+        };
+        let boot = boot(&mut store, fresh).unwrap();
+        let epoch = boot.epoch;
+        let limits = TopicLimits {
+            partitions: 20_000,
+            message_bytes: 5 << 20,
+            deletion: true,
+        };
+        (
+            boot,
+            Catalog::new(store, 1, epoch, TopicSettings::default(), limits),
+        )
+    }
+
+    #[test]
+    fn everything_is_there_after_a_restart_and_the_epoch_is_higher() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("metadata.redb");
+        let (boot, mut catalog) = start(&path);
+        assert_eq!((boot.cluster_id, boot.epoch), ([7; 16], LeaderEpoch(1)));
+        let made = catalog.create(new("orders", 1, 300), 5, false).unwrap();
+        assert_eq!(made.partitions.len(), 300);
+        catalog.create(new("gone", 2, 3), 5, false).unwrap();
+        catalog.alter("orders", [("retention.ms", "9")], []).unwrap();
+        catalog.add_partitions(&grown("orders", 310)).unwrap();
+        catalog.delete("gone", None, 6).unwrap();
+        assert_eq!(catalog.producer_block().unwrap(), 0..1000);
+        drop(catalog);
+
+        let (boot, mut catalog) = start(&path);
+        assert_eq!((boot.cluster_id, boot.epoch), ([7; 16], LeaderEpoch(2)));
+        let topics = catalog.topics().unwrap();
+        assert_eq!(topics.len(), 1);
+        let orders = &topics[0];
+        assert_eq!((orders.name.as_str(), orders.id), ("orders", TopicId([1; 16])));
+        assert_eq!(orders.partitions.len(), 310);
+        assert!(
+            orders
+                .partitions
+                .iter()
+                .all(|state| state.leader_epoch == 2 && state.isr == [1])
+        );
+        assert_eq!(orders.settings.retention_ms, Some(9));
+        assert_eq!(deletions(&catalog), [(TopicId([2; 16]), 3)]);
+        catalog.deletion_finished(TopicId([2; 16])).unwrap();
+        assert_eq!(deletions(&catalog), []);
+        assert_eq!(catalog.producer_block().unwrap(), 1000..2000);
+    }
+
+    #[test]
+    fn a_topic_can_be_altered_after_the_journal_has_shrunk_below_its_batches() {
+        let dir = tempfile::tempdir().unwrap();
+        let (_, mut catalog) = start(&dir.path().join("metadata.redb"));
+        catalog.create(new("a", 1, 1), 0, false).unwrap();
+        catalog.alter("a", [("max.message.bytes", "90000")], []).unwrap();
+        catalog.limits.message_bytes = 1_000;
+        catalog.alter("a", [("retention.ms", "1")], []).unwrap();
+        catalog.alter("a", [("max.message.bytes", "80000")], []).unwrap();
+        assert!(catalog.alter("a", [("max.message.bytes", "80001")], []).is_err());
+    }
+
+    #[test]
+    fn refused_commands_change_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let (_, mut catalog) = start(&dir.path().join("metadata.redb"));
+        catalog.create(new("a", 1, 2), 0, false).unwrap();
+        let before = catalog.topics().unwrap();
+        let min_two = NewTopic {
+            config: TopicConfig::new([("min.insync.replicas", "2")]).unwrap(),
+            ..new("b", 2, 1)
+        };
+        let heavy = NewTopic {
+            config: TopicConfig::new([("max.message.bytes", "6000000")]).unwrap(),
+            ..new("b", 2, 1)
+        };
+        let wide = NewTopic {
+            replication_factor: 3,
+            ..new("b", 2, 1)
+        };
+        let id = TopicId([9; 16]);
+        let refused = [
+            catalog.create(new("a", 2, 1), 0, false),
+            catalog.create(new("..", 2, 1), 0, false),
+            catalog.create(new("b", 2, 0), 0, false),
+            catalog.create(new("b", 2, 20_001), 0, false),
+            catalog.create(min_two, 0, false),
+            catalog.create(wide, 0, false),
+            catalog.create(heavy, 0, false),
+            catalog.delete("b", None, 0),
+            catalog.delete("a", Some(id), 0),
+            catalog.alter("a", [("retention.ms", "1"), ("nope", "1")], []),
+            catalog.alter("a", [], ["nope"]),
+            catalog.alter("a", [("max.message.bytes", "6000000")], []),
+            catalog.add_partitions(&grown("a", 2)),
+            catalog.add_partitions(&grown("a", 20_001)),
+            catalog.add_partitions(&AddPartitions {
+                assignment: vec![vec![NodeId(2)]],
+                ..grown("a", 3)
+            }),
+        ];
+        for (at, result) in refused.iter().enumerate() {
+            assert!(result.is_err(), "command {at}");
+        }
+        catalog.create(new("b", 2, 1), 0, true).unwrap();
+        assert_eq!(catalog.topics().unwrap(), before);
+        assert_eq!(deletions(&catalog), []);
+    }
+
+    #[test]
+    fn topics_stay_where_deletion_is_disabled() {
+        let dir = tempfile::tempdir().unwrap();
+        let (_, mut catalog) = start(&dir.path().join("metadata.redb"));
+        catalog.create(new("a", 1, 1), 0, false).unwrap();
+        catalog.limits.deletion = false;
+        let refused = catalog.delete("a", None, 0).unwrap_err().refusal();
+        assert_eq!(refused.error, Some(WireError::TopicDeletionDisabled));
+        catalog.limits.deletion = true;
+        let protect = |value| ("deletion.protection", value);
+        catalog.alter("a", [protect("true")], []).unwrap();
+        let refused = catalog.delete("a", None, 0).unwrap_err().refusal();
+        assert_eq!(refused.error, Some(WireError::TopicDeletionDisabled));
+        assert_eq!(catalog.topics().unwrap().len(), 1);
+        catalog.alter("a", [protect("false")], []).unwrap();
+        catalog.delete("a", None, 0).unwrap();
+    }
+
+    #[test]
+    fn a_name_is_free_at_once_under_another_id() {
+        let dir = tempfile::tempdir().unwrap();
+        let (_, mut catalog) = start(&dir.path().join("metadata.redb"));
+        catalog.create(new("a", 1, 200), 0, false).unwrap();
+        catalog.delete("a", Some(TopicId([1; 16])), 0).unwrap();
+        let again = catalog.create(new("a", 2, 1), 0, false).unwrap();
+        assert_eq!((again.id, again.partitions.len()), (TopicId([2; 16]), 1));
+        assert_eq!(deletions(&catalog), [(TopicId([1; 16]), 200)]);
+    }
+}

@@ -1,0 +1,265 @@
+//! A broker's own durable copy of the cluster's topics, from which the controller rebuilds an etcd that was restored or lost.
+//!
+//! The copy is written before the broker applies an update. It omits leaders and ISRs, because logs are compared after
+//! a restore. A failover therefore rewrites only the stamp.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use ringfence_engine::types::TopicId;
+use serde::{Deserialize, Serialize};
+
+use super::catalog::Topic;
+use super::records::{PartitionRecord, TopicRecord, decode, encode, fetch};
+use super::stamp::{Stamp, carried, carrier_id};
+use super::{MetadataError, MetadataStore, Transaction};
+use crate::core::metadata::view::{Records, Update};
+use crate::protocol::error::WireError;
+use crate::protocol::native::{PartitionsDropped, SessionRequest};
+
+const HEAD: &str = "copy/head";
+const DELETED: &str = "copy/deleted";
+const TOPICS: &str = "copy/topics/";
+/// Marks the entry of a heartbeat's `dropped` that holds a compressed copy.
+const CARRIER: [u8; 8] = *b"rf-copy.";
+/// Deletions to remember. A topic deleted before these returns, empty, if a backup that has it is restored.
+const MAX_DELETED: usize = 1_000;
+const MAX_UNPACKED_BYTES: usize = 1 << 30;
+
+/// A partition's replica assignment.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Assignment {
+    pub(crate) replicas: Vec<u32>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) adding: Vec<u32>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) removing: Vec<u32>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) dropping: Vec<u32>,
+}
+
+impl Assignment {
+    fn of(record: &PartitionRecord) -> Assignment {
+        Assignment {
+            replicas: record.replicas.clone(),
+            adding: record.adding.clone(),
+            removing: record.removing.clone(),
+            dropping: record.dropping.clone(),
+        }
+    }
+
+    pub(crate) fn matches(&self, record: &PartitionRecord) -> bool {
+        (&self.replicas, &self.adding, &self.removing, &self.dropping)
+            == (
+                &record.replicas,
+                &record.adding,
+                &record.removing,
+                &record.dropping,
+            )
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CopiedTopic {
+    pub(crate) name: String,
+    pub(crate) record: TopicRecord,
+    pub(crate) partitions: Vec<Assignment>,
+}
+
+impl CopiedTopic {
+    fn of(topic: &Topic) -> CopiedTopic {
+        let mut settings = topic.config.clone();
+        settings.is_suspended = false;
+        CopiedTopic {
+            name: topic.name.clone(),
+            record: TopicRecord {
+                id: topic.id.to_string(),
+                partitions: topic.partitions.len() as u32,
+                settings,
+                created_ms: 0,
+            },
+            partitions: topic.partitions.iter().map(Assignment::of).collect(),
+        }
+    }
+
+    fn matches(&self, topic: &Topic) -> bool {
+        let own = &self.record.settings;
+        self.name == topic.name
+            && (own.goal == topic.config.goal && own.overrides().eq(topic.config.overrides()))
+            && self.partitions.len() == topic.partitions.len()
+            && std::iter::zip(&self.partitions, &topic.partitions).all(|(own, record)| own.matches(record))
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Head {
+    pub(crate) stamp: Stamp,
+    /// No partition had a higher leader epoch.
+    pub(crate) leader_epoch: u32,
+    /// The copy was rebuilt from one broker's logs, so it lacks topic settings and the other replicas.
+    pub(crate) is_partial: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Deleted {
+    ids: VecDeque<String>,
+}
+
+/// A broker's copy of the cluster's topics; see the module documentation.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct MetadataCopy {
+    pub(crate) head: Head,
+    /// By id.
+    topics: BTreeMap<String, CopiedTopic>,
+    deleted: Deleted,
+    /// Writes that are not committed to the store yet.
+    #[serde(skip)]
+    unsaved: BTreeMap<String, Option<Vec<u8>>>,
+}
+
+impl MetadataCopy {
+    /// The controller refuses a heartbeat with this error to request the copy in the next one.
+    pub const WANTED: WireError = WireError::StaleBrokerEpoch;
+
+    /// The copy in a broker's own store; empty if there is none.
+    ///
+    /// # Errors
+    /// When the store fails or a record is damaged.
+    pub fn load(store: &impl MetadataStore) -> Result<MetadataCopy, MetadataError> {
+        let mut copy = MetadataCopy {
+            head: fetch(store, HEAD)?.unwrap_or_default().0,
+            deleted: fetch(store, DELETED)?.unwrap_or_default().0,
+            ..MetadataCopy::default()
+        };
+        for (key, found) in store.list(TOPICS)? {
+            let topic: CopiedTopic = decode(&key, &found.value)?;
+            copy.topics.insert(topic.record.id.clone(), topic);
+        }
+        Ok(copy)
+    }
+
+    /// Whether the broker has ever had metadata of a cluster.
+    pub(crate) fn exists(&self) -> bool {
+        self.head.stamp != Stamp::default()
+    }
+
+    /// Returns the transaction that stores a copy of topics that did not come from a controller.
+    pub(crate) fn import<'a>(head: Head, topics: impl Iterator<Item = &'a Topic>) -> Transaction {
+        let mut copy = MetadataCopy::default();
+        topics.for_each(|topic| copy.put(topic));
+        copy.set_head(Head {
+            leader_epoch: head.leader_epoch.max(copy.head.leader_epoch),
+            ..head
+        });
+        copy.transaction()
+    }
+
+    /// Durably applies an update that `records` has just produced.
+    ///
+    /// # Errors
+    /// When the store fails. The copy in memory is current then, and the next call writes what is missing.
+    pub fn save(
+        &mut self,
+        store: &mut impl MetadataStore,
+        records: &Records,
+        update: &Update,
+    ) -> Result<(), MetadataError> {
+        let before = self.head.clone();
+        update.topics.iter().for_each(|topic| self.put(topic));
+        update.gone.iter().for_each(|gone| self.note_deleted(gone.id));
+        let absent = self
+            .topics()
+            .map(|(id, _)| id)
+            .filter(|id| records.topic(*id).is_none());
+        for id in absent.map(|id| id.to_string()).collect::<Vec<_>>() {
+            self.topics.remove(&id);
+            self.unsaved.insert(format!("{TOPICS}{id}"), None);
+        }
+        (self.head.stamp, self.head.is_partial) = (records.stamp(), false);
+        if self.head != before {
+            self.set_head(self.head.clone());
+        }
+        if !self.unsaved.is_empty() {
+            let _applied = store.commit(self.transaction())?;
+            self.unsaved.clear();
+        }
+        Ok(())
+    }
+
+    fn put(&mut self, topic: &Topic) {
+        let epochs = topic.partitions.iter().map(|record| record.leader_epoch);
+        self.head.leader_epoch = epochs.fold(self.head.leader_epoch, u32::max);
+        let id = topic.id.to_string();
+        if !self.topics.get(&id).is_some_and(|known| known.matches(topic)) {
+            let copied = CopiedTopic::of(topic);
+            self.unsaved
+                .insert(format!("{TOPICS}{id}"), Some(encode(&copied)));
+            self.topics.insert(id, copied);
+        }
+    }
+
+    fn note_deleted(&mut self, id: TopicId) {
+        if !self.is_deleted(id) {
+            let ids = &mut self.deleted.ids;
+            ids.push_front(id.to_string());
+            ids.truncate(MAX_DELETED);
+            self.unsaved
+                .insert(DELETED.to_owned(), Some(encode(&self.deleted)));
+        }
+    }
+
+    fn set_head(&mut self, head: Head) {
+        self.unsaved.insert(HEAD.to_owned(), Some(encode(&head)));
+        self.head = head;
+    }
+
+    fn transaction(&self) -> Transaction {
+        Transaction {
+            guards: Vec::new(),
+            writes: self.unsaved.clone().into_iter().collect(),
+        }
+    }
+
+    pub(crate) fn topics(&self) -> impl Iterator<Item = (TopicId, &CopiedTopic)> {
+        let topics = self.topics.iter();
+        topics.filter_map(|(id, topic)| Some((TopicId::parse(id)?, topic)))
+    }
+
+    pub(crate) fn is_deleted(&self, id: TopicId) -> bool {
+        self.deleted.ids.contains(&id.to_string())
+    }
+
+    /// Adds the stamp to a heartbeat, and the whole copy if the controller [requested](MetadataCopy::WANTED) it.
+    pub fn attach(&self, request: &mut SessionRequest, is_wanted: bool) {
+        request.ends.push(self.head.stamp.carrier());
+        if is_wanted {
+            request.dropped.extend(self.pack());
+        }
+    }
+
+    fn pack(&self) -> Option<PartitionsDropped> {
+        let mut bytes = snap::raw::Encoder::new().compress_vec(&encode(self)).ok()?;
+        let topic = carrier_id(CARRIER, bytes.len() as u64);
+        bytes.resize(bytes.len().next_multiple_of(4), 0);
+        let partitions = bytes
+            .as_chunks()
+            .0
+            .iter()
+            .map(|word| u32::from_le_bytes(*word))
+            .collect();
+        Some(PartitionsDropped { topic, partitions })
+    }
+
+    /// The copy in a heartbeat, if it has one that can be read.
+    pub(crate) fn attached(request: &SessionRequest) -> Option<MetadataCopy> {
+        let mut entries = request.dropped.iter();
+        let (len, words) =
+            entries.find_map(|entry| Some((carried(CARRIER, entry.topic)?, &entry.partitions)))?;
+        let bytes: Vec<u8> = words.iter().flat_map(|word| word.to_le_bytes()).collect();
+        let packed = bytes.get(..len as usize)?;
+        snap::raw::decompress_len(packed)
+            .ok()
+            .filter(|len| *len <= MAX_UNPACKED_BYTES)?;
+        decode(HEAD, &snap::raw::Decoder::new().decompress_vec(packed).ok()?).ok()
+    }
+}

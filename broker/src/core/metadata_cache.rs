@@ -1,0 +1,202 @@
+//! What a shard knows about its node, the cluster's brokers and its topics.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use ringfence_engine::types::{PartitionId, TopicId};
+
+use crate::core::metadata::catalog::Topic;
+use crate::core::metadata::records::PartitionRecord;
+use crate::core::security::SecurityState;
+use crate::core::space::DiskSpace;
+use crate::core::table::Map;
+use crate::protocol::native::{BrokerInfo, ClusterId, NodeId};
+use crate::settings::HostPort;
+use crate::settings::listeners::shard_listener_names;
+use crate::settings::security::needs_state;
+
+/// What a shard knows about its node.
+#[derive(Debug, Clone, Default)]
+pub struct NodeInfo {
+    /// The cluster id.
+    pub cluster: ClusterId,
+    /// The node id.
+    pub node: NodeId,
+    /// The node's boot generation.
+    pub generation: u64,
+    /// The advertised host.
+    pub host: String,
+    /// The advertised native port.
+    pub port: u16,
+    /// Shards of the node.
+    pub shards: u16,
+    /// The advertised Kafka address, if the node has a Kafka listener.
+    pub kafka: Option<HostPort>,
+    /// The node's rack; may be empty.
+    pub rack: String,
+    /// Whether a missing topic is created automatically when a Kafka client requests it.
+    pub creates_topics: bool,
+    /// The path of the data directory, for display.
+    pub data_dir: String,
+    /// Total and free space of the data directory.
+    pub space: Arc<DiskSpace>,
+    /// The settings that were configured explicitly.
+    pub settings: Arc<BTreeMap<String, String>>,
+}
+
+#[derive(Debug)]
+pub(crate) struct MetadataCache {
+    node: NodeInfo,
+    /// Names of the shard's listeners, by index.
+    listener_names: Vec<String>,
+    /// `None` while a node that needs users and ACLs has not loaded them yet.
+    security: Option<Arc<SecurityState>>,
+    by_id: Map<TopicId, Arc<Topic>>,
+    /// Clients choose the names, so the hash is keyed. Its order is random, and is never used.
+    by_name: std::collections::HashMap<String, TopicId>,
+    topics_version: u64,
+    brokers: BTreeMap<u32, BrokerInfo>,
+    controller: NodeId,
+    is_clustered: bool,
+    /// Total bytes of the names looked up. Tests use it to check that a request cannot amplify this work.
+    #[cfg(test)]
+    pub(crate) looked_up: std::cell::Cell<usize>,
+    throttle: u64,
+}
+
+impl MetadataCache {
+    pub(crate) fn new(node: NodeInfo) -> MetadataCache {
+        MetadataCache {
+            controller: node.node,
+            listener_names: shard_listener_names(&node.settings),
+            security: (!needs_state(&node.settings)).then(Arc::default),
+            node,
+            by_id: Map::default(),
+            by_name: Default::default(),
+            topics_version: 0,
+            brokers: BTreeMap::new(),
+            is_clustered: false,
+            #[cfg(test)]
+            looked_up: std::cell::Cell::default(),
+            throttle: 0,
+        }
+    }
+
+    pub(crate) fn security(&self) -> Option<&SecurityState> {
+        self.security.as_deref()
+    }
+
+    pub(crate) fn set_security(&mut self, state: Arc<SecurityState>) {
+        self.security = Some(state);
+    }
+
+    /// Returns the address of `broker` for clients of one of this shard's listeners.
+    pub(crate) fn endpoint<'a>(&'a self, broker: &'a BrokerInfo, listener: u16) -> Option<(&'a str, u16)> {
+        match usize::from(listener) {
+            0 => Some((&broker.host, broker.port)),
+            1 => (broker.kafka_port != 0).then_some((&broker.kafka_host, broker.kafka_port)),
+            index => {
+                let (host, port) = self
+                    .security()?
+                    .listeners(broker.node.0)?
+                    .addresses
+                    .get(self.listener_names.get(index)?)?;
+                Some((host, *port))
+            }
+        }
+    }
+
+    pub(crate) fn node(&self) -> &NodeInfo {
+        &self.node
+    }
+
+    pub(crate) fn topic(&self, id: TopicId) -> Option<&Arc<Topic>> {
+        self.by_id.get(&id)
+    }
+
+    pub(crate) fn named(&self, name: &str) -> Option<&Arc<Topic>> {
+        #[cfg(test)]
+        self.looked_up.set(self.looked_up.get() + name.len());
+        self.by_id.get(self.by_name.get(name)?)
+    }
+
+    pub(crate) fn topics(&self) -> impl Iterator<Item = &Arc<Topic>> {
+        self.by_id.values()
+    }
+
+    pub(crate) fn partition(&self, at: PartitionId) -> Option<&PartitionRecord> {
+        self.topic(at.topic)?.partitions.get(at.index as usize)
+    }
+
+    /// Changes when a topic is created, grown or deleted.
+    pub(crate) fn topics_version(&self) -> u64 {
+        self.topics_version
+    }
+
+    /// Inserts or replaces a topic. Each partition keeps its newest record, even if updates arrive out of order.
+    pub(crate) fn put_topic(&mut self, mut topic: Arc<Topic>) {
+        let version = |record: &PartitionRecord| (record.leader_epoch, record.partition_epoch);
+        let known = self
+            .by_id
+            .get(&topic.id)
+            .map_or(&[][..], |known| &known.partitions);
+        for (index, old) in known.iter().enumerate().take(topic.partitions.len()) {
+            if version(old) > version(&topic.partitions[index]) {
+                Arc::make_mut(&mut topic).partitions[index] = old.clone();
+            }
+        }
+        self.topics_version += u64::from(known.len() != topic.partitions.len());
+        self.by_name.insert(topic.name.clone(), topic.id);
+        self.by_id.insert(topic.id, topic);
+    }
+
+    pub(crate) fn remove_topic(&mut self, id: TopicId) {
+        self.topics_version += 1;
+        if let Some(topic) = self.by_id.remove(&id)
+            && self.by_name.get(&topic.name) == Some(&id)
+        {
+            self.by_name.remove(&topic.name);
+        }
+    }
+
+    /// The live brokers by node; none on a single node.
+    pub(crate) fn brokers(&self) -> &BTreeMap<u32, BrokerInfo> {
+        &self.brokers
+    }
+
+    pub(crate) fn set_brokers(&mut self, brokers: BTreeMap<u32, BrokerInfo>) {
+        self.brokers = brokers;
+    }
+
+    /// The number of shards of a partition's leader; this node's when that is unknown.
+    pub(crate) fn shards_of(&self, leader: Option<u32>) -> u16 {
+        let broker = leader.and_then(|leader| self.brokers.get(&leader));
+        broker.map_or(self.node.shards, |broker| broker.shards)
+    }
+
+    pub(crate) fn controller(&self) -> NodeId {
+        self.controller
+    }
+
+    pub(crate) fn set_controller(&mut self, controller: NodeId) {
+        self.controller = controller;
+    }
+
+    /// The cluster-wide replication throttle in bytes per second; 0 leaves it to each broker.
+    pub(crate) fn throttle(&self) -> u64 {
+        self.throttle
+    }
+
+    pub(crate) fn set_throttle(&mut self, rate: u64) {
+        self.throttle = rate;
+    }
+
+    pub(crate) fn set_clustered(&mut self) {
+        self.is_clustered = true;
+    }
+
+    /// Whether the node belongs to a cluster and has no metadata yet. It must not report topics as missing meanwhile.
+    pub(crate) fn is_joining(&self) -> bool {
+        self.is_clustered && self.brokers.is_empty()
+    }
+}

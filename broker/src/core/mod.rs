@@ -1,0 +1,20 @@
+//! The sans-IO state machines. The server drives them with io_uring, and the simulator with simulated time and faults.
+
+pub(crate) mod admin;
+pub(crate) mod controller;
+pub(crate) mod event;
+pub(crate) mod fault;
+pub(crate) mod features;
+pub(crate) mod frontend;
+pub(crate) mod group;
+pub(crate) mod listener;
+pub(crate) mod message;
+pub(crate) mod metadata;
+pub(crate) mod metadata_cache;
+pub(crate) mod replica;
+pub(crate) mod security;
+pub(crate) mod shard;
+pub(crate) mod space;
+pub(crate) mod stats;
+pub(crate) mod table;
+pub(crate) mod timeline;

@@ -1,0 +1,367 @@
+//! The follower's state machine: decides how to apply each fetch response.
+//!
+//! The follower fetches from its log end and sends the epoch of its last record. If the leader reports a divergence,
+//! the follower truncates and fetches again until the logs agree. It truncates only as instructed by the leader of its
+//! current epoch, never to its high watermark (`docs/internals/replication.md`). An ISR member that is told to truncate
+//! committed records stops instead, unless the election was unclean.
+
+use ringfence_engine::store::PartitionView;
+use ringfence_engine::types::{LeaderEpoch, Offset};
+
+use crate::canary::{self, Canary};
+use crate::core::metadata::records::PartitionRecord;
+use crate::protocol::error::WireError;
+use crate::protocol::native::FetchedPartition;
+
+/// The follower's fetch state. Only [`Follower::enter`] changes it.
+///
+/// | State | Legal predecessors |
+/// |---|---|
+/// | `Ready` | Initial, or any; `Stopped` only after a newer partition record |
+/// | `Asking` | `Ready` |
+/// | `Busy` | Initial, or `Asking` |
+/// | `Resting` | Any but `Stopped` |
+/// | `Stopped` | `Asking` |
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Stage {
+    /// The follower may send the next fetch.
+    Ready,
+    /// A fetch from this offset is in flight.
+    Asking(Offset),
+    /// The store is appending the fetched batches, or truncating.
+    Busy,
+    /// Backing off until this monotonic time.
+    Resting(u64),
+    /// Following would truncate committed records. Needs an operator, unless a newer partition record allows the
+    /// truncation.
+    Stopped,
+}
+
+/// The action that a fetch response calls for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Step {
+    /// Append the response's batches and fetch again.
+    Take,
+    /// Truncate the log to this offset, then fetch again.
+    Cut(Offset),
+    /// Full resync: discard the log and restart it at this offset.
+    StartAt(Offset),
+    /// The response is stale: fetch again.
+    Again,
+    /// The leader does not serve the partition, or not yet: fetch again after a backoff.
+    Rest,
+    /// Stop replicating the partition.
+    Stop,
+}
+
+/// A replica's state as a follower in one leader epoch.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Follower {
+    leader: Option<u32>,
+    epoch: LeaderEpoch,
+    partition_epoch: u32,
+    in_sync: bool,
+    eligible: bool,
+    unclean: bool,
+    high_watermark: Offset,
+    /// The leader's high watermark, which may be beyond the local log end.
+    leader_high_watermark: Offset,
+    stage: Stage,
+}
+
+impl Follower {
+    /// Makes node `me` a follower of the leader in `record`. All offsets below `high_watermark` are known to be
+    /// committed.
+    ///
+    /// `busy` means that writes of an earlier epoch are still pending in the store. The follower does not fetch until
+    /// they finish. Otherwise they would be appended after the log comparison and pass for the new leader's records.
+    #[must_use]
+    pub fn new(me: u32, record: &PartitionRecord, high_watermark: Offset, busy: bool) -> Follower {
+        Follower {
+            leader: record.leader,
+            epoch: LeaderEpoch(record.leader_epoch),
+            partition_epoch: record.partition_epoch,
+            in_sync: record.isr.contains(&me),
+            eligible: record.eligible.contains(&me),
+            unclean: record.unclean,
+            high_watermark,
+            leader_high_watermark: high_watermark,
+            stage: if busy { Stage::Busy } else { Stage::Ready },
+        }
+    }
+
+    /// The leader's node id, if the partition has a leader.
+    #[must_use]
+    pub fn leader(&self) -> Option<u32> {
+        self.leader
+    }
+
+    /// The leader epoch.
+    #[must_use]
+    pub fn epoch(&self) -> LeaderEpoch {
+        self.epoch
+    }
+
+    /// Whether this replica is in the ISR, according to the partition record.
+    #[must_use]
+    pub fn is_in_sync(&self) -> bool {
+        self.in_sync
+    }
+
+    /// Whether this replica is outside the ISR but may still win a clean election.
+    pub(crate) fn is_eligible(&self) -> bool {
+        self.eligible
+    }
+
+    /// Whether the follower may truncate below the divergence point when its log is unreadable there. That is safe only
+    /// if no clean election can choose it.
+    ///
+    /// Otherwise: nodes 1 and 2 are in the ISR. Node 2 has lost the segment that holds the truncation point, and
+    /// truncates to 0. Node 1 dies, node 2 is elected, and committed records are silently lost. If node 2 keeps the
+    /// damaged log, it repairs it when node 1 returns.
+    #[must_use]
+    pub fn may_cut_deeper(&self) -> bool {
+        !(self.in_sync || self.eligible) || canary::has(Canary::DeepCutInSync)
+    }
+
+    /// The partition epoch of the last applied partition record.
+    #[must_use]
+    pub fn partition_epoch(&self) -> u32 {
+        self.partition_epoch
+    }
+
+    /// The offset below which this follower knows all records to be committed.
+    #[must_use]
+    pub fn high_watermark(&self) -> Offset {
+        self.high_watermark
+    }
+
+    /// The current fetch state.
+    #[must_use]
+    pub fn stage(&self) -> Stage {
+        self.stage
+    }
+
+    /// Applies a newer partition record of the same leader epoch.
+    pub fn update(&mut self, me: u32, record: &PartitionRecord) {
+        self.partition_epoch = record.partition_epoch;
+        self.in_sync = record.isr.contains(&me);
+        self.eligible = record.eligible.contains(&me);
+        self.unclean = record.unclean;
+        if self.stage == Stage::Stopped && (self.unclean || !self.in_sync) {
+            self.enter(Stage::Ready);
+        }
+    }
+
+    /// Moves to `stage`. Panics on an illegal transition.
+    pub fn enter(&mut self, stage: Stage) {
+        let legal = match stage {
+            Stage::Ready => self.stage != Stage::Stopped || self.unclean || !self.in_sync,
+            Stage::Asking(_) => self.stage == Stage::Ready,
+            Stage::Busy | Stage::Stopped => matches!(self.stage, Stage::Asking(_)),
+            Stage::Resting(_) => self.stage != Stage::Stopped,
+        };
+        assert!(legal, "a follower may not go from {:?} to {stage:?}", self.stage);
+        self.stage = stage;
+    }
+
+    /// Records the leader's high watermark `leader_high_watermark`. The local log ends at `log_end`.
+    pub fn heard(&mut self, leader_high_watermark: Offset, log_end: Offset) {
+        self.leader_high_watermark = self.leader_high_watermark.max(leader_high_watermark);
+        self.grew(log_end);
+    }
+
+    /// Records that the local log matches the leader's and ends at `log_end`.
+    pub fn grew(&mut self, log_end: Offset) {
+        self.high_watermark = self.high_watermark.max(self.leader_high_watermark.min(log_end));
+    }
+
+    /// Records a truncation to `offset` and caps the high watermark there. After an unclean election the new leader's
+    /// log may be shorter. Without the cap, its new records below the old high watermark would count as committed.
+    pub fn cut(&mut self, offset: Offset) {
+        self.enter(Stage::Busy);
+        if canary::has(Canary::WatermarkOutlivesCut) {
+            return;
+        }
+        self.shrank(offset);
+    }
+
+    /// Records that the log is cleared and restarts at `start`, whether or not a fetch is in flight.
+    pub(crate) fn clear(&mut self, start: Offset) {
+        if self.stage == Stage::Ready {
+            self.enter(Stage::Asking(start));
+        }
+        self.cut(start);
+    }
+
+    /// Caps the high watermark at `log_end`, which may be below the requested truncation point.
+    pub fn shrank(&mut self, log_end: Offset) {
+        self.high_watermark = self.high_watermark.min(log_end);
+        self.leader_high_watermark = self.leader_high_watermark.min(log_end);
+    }
+
+    /// Decides how to apply a fetch response to the local log `own`. `end_of` returns the largest local epoch that is
+    /// not above its argument, and that epoch's end offset.
+    pub fn judge<B>(
+        &self,
+        response: &FetchedPartition<B>,
+        own: &PartitionView,
+        end_of: impl Fn(LeaderEpoch) -> Option<(LeaderEpoch, Offset)>,
+    ) -> Step {
+        if self.stage != Stage::Asking(own.log_end) {
+            // The log end has moved since the fetch was sent, so the response is stale.
+            return Step::Again;
+        }
+        match response.error {
+            Some(WireError::OffsetOutOfRange) if response.epoch.is_none_or(|epoch| epoch == self.epoch) => {
+                return self.on_out_of_range(response.log_start, own);
+            }
+            // The leader's metadata may lag and its epoch begin shortly, or the next partition record names another
+            // leader.
+            Some(_) => return Step::Rest,
+            None => {}
+        }
+        if response.epoch != Some(self.epoch) && !canary::has(Canary::UnfencedFetch) {
+            return Step::Again;
+        }
+        let (Some(epoch), Some(end)) = (response.diverging_epoch, response.diverging_end) else {
+            return Step::Take;
+        };
+        let own_end = end_of(epoch).map_or(own.log_start, |(_, end)| end);
+        let truncate_to = end.min(own_end);
+        if truncate_to < self.high_watermark && self.in_sync && !self.unclean {
+            return Step::Stop;
+        }
+        match truncate_to < own.log_start && !canary::has(Canary::GapBelowStart) {
+            // The logs diverge below the local log start, so resync. Example: the log starts at 200, and an unclean
+            // election picks a leader whose log ends at 150. A plain truncation would continue at 200 and miss the new
+            // 150..200.
+            true => response.log_start.map_or(Step::Rest, Step::StartAt),
+            false => Step::Cut(truncate_to.max(own.log_start)),
+        }
+    }
+
+    /// Handles `OffsetOutOfRange`: resyncs if the leader's log starts after the local log end.
+    fn on_out_of_range(&self, leader_log_start: Option<Offset>, own: &PartitionView) -> Step {
+        match leader_log_start.filter(|start| *start > own.log_end) {
+            None => Step::Rest,
+            // The leader deletes only records that the whole ISR has, so this replica is about to learn that it has
+            // left the ISR.
+            Some(_) if self.in_sync && !self.unclean => Step::Rest,
+            Some(start) => Step::StartAt(start),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn following(isr: &[u32], high_watermark: u64) -> Follower {
+        let record = PartitionRecord {
+            leader: Some(1),
+            replicas: vec![1, 2],
+            isr: isr.to_vec(),
+            ..PartitionRecord::single(1, LeaderEpoch(7))
+        };
+        let mut follower = Follower::new(2, &record, Offset(high_watermark), false);
+        follower.enter(Stage::Asking(Offset(300)));
+        follower
+    }
+
+    fn own(log_start: u64, log_end: u64) -> PartitionView {
+        PartitionView {
+            log_start: Offset(log_start),
+            log_end: Offset(log_end),
+            durable_end: Offset(log_end),
+            high_watermark: Offset(log_start),
+            epoch: LeaderEpoch(2),
+            fenced: None,
+        }
+    }
+
+    fn response(diverging: Option<(u32, u64)>) -> FetchedPartition<Vec<u8>> {
+        FetchedPartition {
+            partition: ringfence_engine::types::PartitionId::default(),
+            error: None,
+            epoch: Some(LeaderEpoch(7)),
+            high_watermark: Some(Offset(250)),
+            log_start: Some(Offset(0)),
+            log_end: Some(Offset(300)),
+            diverging_epoch: diverging.map(|(epoch, _)| LeaderEpoch(epoch)),
+            diverging_end: diverging.map(|(_, end)| Offset(end)),
+            records: Vec::new(),
+        }
+    }
+
+    /// Looks an epoch up in the table 0@0 1@100 2@250.
+    fn end_of(epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
+        let ends = [(0, 100), (1, 250), (2, 300)];
+        let found = ends.iter().rev().find(|(own, _)| *own <= epoch.0)?;
+        Some((LeaderEpoch(found.0), Offset(found.1)))
+    }
+
+    #[test]
+    fn logs_are_cut_where_they_part() {
+        let follower = following(&[1], 100);
+        let judge = |diverging| follower.judge(&response(diverging), &own(0, 300), end_of);
+        assert_eq!(judge(None), Step::Take);
+        assert_eq!(judge(Some((2, 280))), Step::Cut(Offset(280)));
+        // The leader never had epoch 2: truncate to the local end of the last common epoch.
+        assert_eq!(judge(Some((1, 270))), Step::Cut(Offset(250)));
+        assert_eq!(judge(Some((1, 120))), Step::Cut(Offset(120)));
+    }
+
+    #[test]
+    fn who_is_in_sync_lets_go_of_nothing_committed() {
+        let in_sync = following(&[1, 2], 260);
+        let judge = |follower: &Follower, at| follower.judge(&response(Some((2, at))), &own(0, 300), end_of);
+        assert_eq!(judge(&in_sync, 260), Step::Cut(Offset(260)));
+        assert_eq!(judge(&in_sync, 259), Step::Stop);
+        assert_eq!(judge(&following(&[1], 260), 259), Step::Cut(Offset(259)));
+        let unclean = Follower {
+            unclean: true,
+            ..in_sync
+        };
+        assert_eq!(judge(&unclean, 259), Step::Cut(Offset(259)));
+    }
+
+    #[test]
+    fn what_is_cut_is_committed_no_more() {
+        let mut follower = following(&[1], 260);
+        follower.heard(Offset(290), Offset(300));
+        follower.cut(Offset(240));
+        assert_eq!(follower.high_watermark(), Offset(240));
+        follower.grew(Offset(280));
+        assert_eq!(
+            follower.high_watermark(),
+            Offset(240),
+            "by another leader's word only"
+        );
+        follower.heard(Offset(270), Offset(280));
+        assert_eq!(follower.high_watermark(), Offset(270));
+    }
+
+    #[test]
+    fn far_behind_it_begins_anew_unless_it_is_in_sync() {
+        let gone = FetchedPartition {
+            error: Some(WireError::OffsetOutOfRange),
+            log_start: Some(Offset(400)),
+            ..response(None)
+        };
+        let judge = |follower: Follower| follower.judge(&gone, &own(0, 300), end_of);
+        assert_eq!(judge(following(&[1], 0)), Step::StartAt(Offset(400)));
+        assert_eq!(judge(following(&[1, 2], 0)), Step::Rest);
+    }
+
+    #[test]
+    fn answers_to_other_questions_are_dropped() {
+        let follower = following(&[1], 0);
+        assert_eq!(follower.judge(&response(None), &own(0, 299), end_of), Step::Again);
+        let old = FetchedPartition {
+            epoch: Some(LeaderEpoch(6)),
+            ..response(Some((1, 0)))
+        };
+        assert_eq!(follower.judge(&old, &own(0, 300), end_of), Step::Again);
+    }
+}

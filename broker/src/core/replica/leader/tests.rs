@@ -1,0 +1,371 @@
+//! Tests of the leader's state machine on scripted event sequences.
+
+use super::*;
+
+fn settings(durability: Durability, min_insync_replicas: u32) -> TopicSettings {
+    TopicSettings {
+        durability,
+        min_insync_replicas,
+        ..TopicSettings::default()
+    }
+}
+
+#[test]
+fn the_watermark_follows_what_is_synced() {
+    let mut leader = Leader::new(
+        LeaderEpoch(3),
+        Offset(10),
+        Offset(8),
+        &settings(Durability::Sync, 1),
+    );
+    assert_eq!(leader.high_watermark(), Offset(8));
+    assert!(!leader.accepted(Offset(20)));
+    assert!(leader.durable(Offset(15)));
+    assert!(!leader.durable(Offset(12)));
+    let ends = [Acks::None, Acks::Leader, Acks::All].map(|acks| leader.acknowledged(acks));
+    assert_eq!(ends, [Offset(20), Offset(15), Offset(15)]);
+}
+
+#[test]
+fn memory_topics_count_what_is_accepted_and_never_move_back() {
+    let mut leader = Leader::new(
+        LeaderEpoch(3),
+        Offset(0),
+        Offset(0),
+        &settings(Durability::Memory, 1),
+    );
+    assert!(leader.accepted(Offset(5)));
+    assert!(!leader.alter(&settings(Durability::Sync, 1)));
+    assert_eq!(leader.high_watermark(), Offset(5));
+    assert_eq!(leader.acknowledged(Acks::Leader), Offset(0));
+    assert!(!leader.durable(Offset(4)));
+    assert!(leader.durable(Offset(6)));
+}
+
+#[test]
+fn too_few_replicas_freeze_the_watermark_and_refuse_acks_all() {
+    let mut leader = Leader::new(
+        LeaderEpoch(3),
+        Offset(5),
+        Offset(5),
+        &settings(Durability::Sync, 2),
+    );
+    assert_eq!(leader.admit(Acks::All), Err(WireError::NotEnoughReplicas));
+    assert_eq!(leader.admit(Acks::Leader), Ok(()));
+    assert!(!leader.durable(Offset(9)));
+    assert_eq!(leader.acknowledged(Acks::Leader), Offset(9));
+    assert!(leader.alter(&settings(Durability::Sync, 1)));
+    assert_eq!(leader.high_watermark(), Offset(9));
+}
+
+/// The new disk's first boot had an earlier clock than the old disk's, so its generations are lower.
+#[test]
+fn a_new_disk_counts_though_its_lives_have_lower_numbers() {
+    let record = PartitionRecord {
+        replicas: vec![1, 2],
+        ..PartitionRecord::single(1, LeaderEpoch(3))
+    };
+    let settings = settings(Durability::Sync, 1);
+    let leader = Leader::new(LeaderEpoch(3), Offset(10), Offset(10), &settings);
+    let mut leader = leader.among(0, 1, &record, Offset(10));
+    let asker = |generation, session| FollowerIdentity {
+        node: 2,
+        generation,
+        session,
+    };
+    leader.fetched(1, asker(9, 1), Offset(10), Offset(10));
+    leader.fetched(2, asker(5, 2), Offset(10), Offset(10));
+    assert_eq!(leader.generation(2), 9, "it may be a late word");
+    assert!(leader.replaced(2, 5) && !leader.replaced(2, 5));
+    leader.fetched(3, asker(5, 2), Offset(10), Offset(10));
+    assert_eq!(leader.generation(2), 5);
+}
+
+#[test]
+fn epochs_are_fenced_both_ways() {
+    let leader = Leader::new(
+        LeaderEpoch(3),
+        Offset(0),
+        Offset(0),
+        &settings(Durability::Sync, 1),
+    );
+    assert_eq!(leader.check_epoch(None), Ok(()));
+    assert_eq!(leader.check_epoch(Some(LeaderEpoch(3))), Ok(()));
+    assert_eq!(
+        leader.check_epoch(Some(LeaderEpoch(2))),
+        Err(WireError::FencedLeaderEpoch)
+    );
+    assert_eq!(
+        leader.check_epoch(Some(LeaderEpoch(4))),
+        Err(WireError::UnknownLeaderEpoch)
+    );
+}
+
+#[test]
+fn logs_part_where_the_epoch_or_its_end_differs() {
+    let own = (LeaderEpoch(3), Offset(10));
+    assert_eq!(divergence(LeaderEpoch(3), Offset(10), own), None);
+    assert_eq!(divergence(LeaderEpoch(3), Offset(11), own), Some(own));
+    assert_eq!(divergence(LeaderEpoch(4), Offset(5), own), Some(own));
+}
+
+const SECOND: u64 = 1_000_000_000;
+const LAG: u64 = 10 * SECOND;
+
+fn record(partition_epoch: u32, isr: &[u32]) -> PartitionRecord {
+    PartitionRecord {
+        partition_epoch,
+        replicas: vec![1, 2, 3],
+        isr: isr.to_vec(),
+        ..PartitionRecord::single(1, LeaderEpoch(5))
+    }
+}
+
+fn asker(node: u32) -> FollowerIdentity {
+    FollowerIdentity {
+        node,
+        generation: 1,
+        session: u64::from(node),
+    }
+}
+
+/// Node 1 leads epoch 5 with 100 records, of which 90 are committed.
+fn among_three(isr: &[u32]) -> Leader {
+    let settings = settings(Durability::Sync, 2);
+    Leader::new(LeaderEpoch(5), Offset(100), Offset(100), &settings).among(0, 1, &record(1, isr), Offset(90))
+}
+
+#[test]
+fn the_watermark_waits_for_all_in_sync_replicas() {
+    let mut leader = among_three(&[1, 2, 3]);
+    assert_eq!(leader.high_watermark(), Offset(90));
+    assert!(!leader.fetched(1, asker(2), Offset(100), Offset(100)));
+    assert!(leader.fetched(1, asker(3), Offset(95), Offset(95)));
+    assert_eq!(leader.high_watermark(), Offset(95));
+    // Sent records are not yet synced, and synced records count only as far as they were sent or matched.
+    leader.shipped(asker(3), Offset(98));
+    assert_eq!(leader.high_watermark(), Offset(95));
+    assert!(leader.acked(2, asker(3), LeaderEpoch(5), Offset(100)));
+    assert_eq!(leader.high_watermark(), Offset(98));
+}
+
+#[test]
+fn late_words_of_other_epochs_and_sessions_move_nothing() {
+    let mut leader = among_three(&[1, 2]);
+    let old = FollowerIdentity {
+        session: 77,
+        ..asker(2)
+    };
+    assert!(!leader.acked(1, old, LeaderEpoch(5), Offset(100)));
+    leader.fetched(1, old, Offset(92), Offset(92));
+    assert!(!leader.acked(1, old, LeaderEpoch(4), Offset(100)));
+    // On a new connection the log must be matched again.
+    assert!(!leader.fetched(2, asker(2), Offset(91), Offset(91)));
+    leader.shipped(old, Offset(100));
+    assert!(!leader.acked(3, old, LeaderEpoch(5), Offset(100)));
+    assert_eq!(leader.high_watermark(), Offset(92));
+    let earlier = FollowerIdentity {
+        generation: 0,
+        ..asker(2)
+    };
+    assert!(!leader.fetched(4, earlier, Offset(100), Offset(100)));
+}
+
+#[test]
+fn who_falls_behind_leaves_and_comes_back_only_with_everything() {
+    let mut leader = among_three(&[1, 2, 3]);
+    leader.fetched(0, asker(2), Offset(100), Offset(100));
+    leader.fetched(0, asker(3), Offset(95), Offset(95));
+    assert_eq!(leader.review(LAG, LAG), None);
+    leader.fetched(LAG, asker(2), Offset(100), Offset(100));
+    assert_eq!(leader.review(LAG + 1, LAG), Some(vec![1, 2]));
+    assert_eq!(leader.review(LAG + 2, LAG), None, "it was just asked for");
+    // The old ISR counts until the controller decides.
+    leader.durable(Offset(110));
+    leader.fetched(LAG + 3, asker(2), Offset(110), Offset(110));
+    assert_eq!(leader.high_watermark(), Offset(95));
+    assert!(leader.update(LAG + 4, &record(2, &[1, 2])));
+    assert_eq!(leader.high_watermark(), Offset(110));
+    // The follower joins once it reaches the high watermark, and the proposed ISR counts at once.
+    leader.fetched(LAG + 5, asker(3), Offset(109), Offset(109));
+    assert_eq!(leader.review(LAG + 6, LAG), None);
+    leader.fetched(LAG + 7, asker(3), Offset(110), Offset(110));
+    assert_eq!(leader.review(LAG + 8, LAG), Some(vec![1, 2, 3]));
+    leader.durable(Offset(120));
+    leader.fetched(LAG + 9, asker(2), Offset(120), Offset(120));
+    assert_eq!(leader.high_watermark(), Offset(110));
+}
+
+/// Otherwise every acknowledgement would wait for a follower that stopped just as it was proposed for the ISR.
+#[test]
+fn who_is_refused_is_waited_for_no_more() {
+    let mut leader = among_three(&[1, 2]);
+    for node in [2, 3] {
+        leader.fetched(1, asker(node), Offset(100), Offset(100));
+    }
+    assert_eq!(leader.review(2, LAG), Some(vec![1, 2, 3]));
+    leader.durable(Offset(110));
+    assert!(!leader.fetched(3, asker(2), Offset(110), Offset(110)));
+    assert!(leader.update(4, &record(2, &[1, 2])), "node 3 is refused");
+    assert_eq!(leader.high_watermark(), Offset(110));
+    leader.fetched(5, asker(3), Offset(110), Offset(110));
+    assert_eq!(leader.review(6, LAG), None);
+    let next_life = FollowerIdentity {
+        generation: 2,
+        ..asker(3)
+    };
+    leader.fetched(7, next_life, Offset(110), Offset(110));
+    assert_eq!(leader.review(8, LAG), Some(vec![1, 2, 3]));
+}
+
+/// The follower may have another disk by now, so the progress of an earlier incarnation must not bring it into the ISR.
+#[test]
+fn who_left_joins_by_what_it_says_afterwards() {
+    let mut leader = among_three(&[1, 2, 3]);
+    for node in [2, 3] {
+        leader.fetched(1, asker(node), Offset(100), Offset(100));
+    }
+    assert_eq!(leader.generation(2), 1);
+    leader.update(2, &record(2, &[1, 3]));
+    assert_eq!((leader.review(3, LAG), leader.generation(2)), (None, 0));
+    let wiped = FollowerIdentity {
+        generation: 2,
+        session: 9,
+        ..asker(2)
+    };
+    leader.fetched(4, wiped, Offset(0), Offset(0));
+    assert_eq!(leader.review(5, LAG), None);
+    leader.fetched(6, wiped, Offset(100), Offset(100));
+    assert_eq!(leader.review(7, LAG), Some(vec![1, 2, 3]));
+    assert_eq!(leader.generation(2), 2);
+}
+
+/// A damaged replica is deleted and resynced on the same connection.
+#[test]
+fn a_copy_that_begins_anew_is_not_taken_for_the_last_one() {
+    let mut leader = among_three(&[1, 2]);
+    for node in [2, 3] {
+        leader.fetched(1, asker(node), Offset(100), Offset(100));
+    }
+    leader.fetched(2, asker(3), Offset(0), Offset(0));
+    assert_eq!(leader.review(3, LAG), None);
+    leader.shipped(asker(3), Offset(60));
+    leader.acked(4, asker(3), LeaderEpoch(5), Offset(60));
+    assert_eq!(leader.review(5, LAG), None);
+    leader.shipped(asker(3), Offset(100));
+    leader.acked(6, asker(3), LeaderEpoch(5), Offset(100));
+    assert_eq!(leader.review(7, LAG), Some(vec![1, 2, 3]));
+}
+
+/// KAFKA-7152: an idle partition lost followers that were caught up.
+#[test]
+fn who_has_everything_stays_in_sync_while_nothing_is_written() {
+    let mut leader = among_three(&[1, 2, 3]);
+    for turn in 1..20 {
+        let now = turn * LAG / 2;
+        leader.fetched(now, asker(2), Offset(100), Offset(100));
+        leader.fetched(now, asker(3), Offset(100), Offset(100));
+        assert_eq!(leader.review(now + LAG / 4, LAG), None);
+    }
+    // The first record after the idle period does not shrink the ISR either.
+    leader.durable(Offset(101));
+    assert_eq!(leader.review(10 * LAG, LAG), None);
+}
+
+#[test]
+fn who_is_behind_is_told_since_when() {
+    let mut leader = among_three(&[1, 2, 3]);
+    leader.fetched(SECOND, asker(2), Offset(100), Offset(100));
+    leader.fetched(SECOND, asker(3), Offset(95), Offset(95));
+    let behind = |leader: &Leader, second| {
+        let all = leader.behind(second * SECOND);
+        all.map(|b| (b.node, b.end.0, b.lasts / SECOND))
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(behind(&leader, 3), [(3, 95, 3)]);
+    leader.durable(Offset(110));
+    assert_eq!(behind(&leader, 4), [(2, 100, 3), (3, 95, 4)]);
+    // A removed follower keeps its lag metrics, and its later fetches do not make the lag older.
+    leader.update(5 * SECOND, &record(2, &[1, 3]));
+    assert_eq!(behind(&leader, 6)[0], (2, 100, 5));
+    leader.fetched(7 * SECOND, asker(2), Offset(50), Offset(50));
+    assert_eq!(behind(&leader, 8)[0], (2, 50, 7));
+    leader.fetched(9 * SECOND, asker(2), Offset(110), Offset(110));
+    assert_eq!(behind(&leader, 9), [(3, 95, 9)]);
+}
+
+/// An idle follower sends nothing about the partition. An active session keeps it in the ISR, also at the first record
+/// after the idle period.
+#[test]
+fn who_listens_stays_in_sync() {
+    let mut leader = among_three(&[1, 2, 3]);
+    for node in [2, 3] {
+        leader.fetched(1, asker(node), Offset(100), Offset(100));
+    }
+    let later = 5 * LAG;
+    leader.listens(|asker| (asker.node == 2).then_some(later));
+    assert_eq!(leader.clone().review(later + 1, LAG), Some(vec![1, 2]));
+    leader.listens(|_| Some(later));
+    leader.durable(Offset(101));
+    assert_eq!(leader.review(later + LAG, LAG), None);
+    assert_eq!(leader.review(later + LAG + 1, LAG), Some(vec![1]));
+}
+
+#[test]
+fn nobody_joins_below_the_start_of_the_epoch() {
+    let mut leader = among_three(&[1, 2]);
+    leader.fetched(1, asker(2), Offset(95), Offset(95));
+    leader.fetched(1, asker(3), Offset(99), Offset(99));
+    assert_eq!(leader.high_watermark(), Offset(95));
+    assert_eq!(leader.review(2, LAG), None, "the epoch began at 100");
+    leader.fetched(3, asker(3), Offset(100), Offset(100));
+    assert_eq!(leader.review(4, LAG), Some(vec![1, 2, 3]));
+}
+
+#[test]
+fn a_follower_that_flaps_has_to_keep_up_for_a_while() {
+    let mut leader = among_three(&[1, 2, 3]);
+    let mut version = 1;
+    for round in 0..FLAP_SHRINKS as u64 {
+        version += 2;
+        leader.update(round, &record(version - 1, &[1, 2]));
+        leader.update(round, &record(version, &[1, 2, 3]));
+    }
+    leader.update(10, &record(version + 1, &[1, 2]));
+    leader.fetched(SECOND, asker(2), Offset(100), Offset(100));
+    leader.fetched(SECOND, asker(3), Offset(100), Offset(100));
+    assert_eq!(leader.review(SECOND, LAG), None);
+    for second in 2..=31 {
+        leader.fetched(second * SECOND, asker(2), Offset(100), Offset(100));
+        leader.fetched(second * SECOND, asker(3), Offset(100), Offset(100));
+        let asked = leader.review(second * SECOND, LAG);
+        assert_eq!(asked.is_some(), second == 31, "{second}");
+    }
+}
+
+#[test]
+fn who_flaps_is_welcome_where_too_few_are_in_sync() {
+    let mut leader = among_three(&[1, 2]);
+    for round in 0..=FLAP_SHRINKS as u32 {
+        leader.update(round.into(), &record(2 * round + 2, &[1, 2]));
+        leader.update(round.into(), &record(2 * round + 3, &[1]));
+    }
+    assert!(!leader.has_enough());
+    leader.fetched(SECOND, asker(2), Offset(100), Offset(100));
+    leader.review(SECOND, LAG);
+    leader.fetched(2 * SECOND, asker(2), Offset(100), Offset(100));
+    let asked = leader.proposals.last().cloned();
+    assert_eq!(asked, Some(vec![1, 2]));
+}
+
+#[test]
+fn below_the_minimum_the_watermark_is_frozen() {
+    let mut leader = among_three(&[1]);
+    leader.durable(Offset(200));
+    assert_eq!(leader.high_watermark(), Offset(90));
+    assert_eq!(leader.admit(Acks::All), Err(WireError::NotEnoughReplicas));
+    assert_eq!(leader.admit(Acks::Leader), Ok(()));
+    assert!(!leader.update(1, &record(2, &[1, 3])));
+    assert!(leader.fetched(2, asker(3), Offset(150), Offset(150)));
+    assert_eq!(leader.high_watermark(), Offset(150));
+}

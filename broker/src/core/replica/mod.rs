@@ -1,0 +1,11 @@
+//! The replication rules for the leader and the followers of a partition.
+
+pub(crate) mod acceptance;
+pub(crate) mod failed;
+pub(crate) mod follower;
+pub(crate) mod horizon;
+pub(crate) mod leader;
+pub(crate) mod log_start;
+pub(crate) mod resync;
+pub(crate) mod throttle;
+pub(crate) mod unknown_producers;

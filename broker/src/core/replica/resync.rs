@@ -1,0 +1,289 @@
+//! Decides when a failed replica may be deleted for a resync.
+//!
+//! A failed replica still serves repair reads, and the leader may have damage that nobody has found yet. If the leader
+//! is alone in the ISR, deleting the replica could therefore destroy the only intact copy of committed records. The
+//! replica first reads those records from the leader. That makes the leader find its damage and repair it.
+//!
+//! A failed replica does not fetch, so no leader learns its offset while it waits.
+
+use std::collections::BTreeMap;
+
+use ringfence_engine::batch;
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::store::PartitionView;
+use ringfence_engine::types::{Now, Offset, PartitionId, TopicId};
+
+use crate::canary::Mutant;
+use crate::core::metadata::records::PartitionRecord;
+use crate::core::replica::failed::is_replaceable;
+use crate::protocol::error::WireError;
+use crate::protocol::native::FetchedPartition;
+
+/// Timeout of a read from the leader, and the backoff after one has failed.
+const REQUEST_TIMEOUT_MS: u64 = 5_000;
+const BACKOFF_MS: u64 = 500;
+
+/// What the shard must do for a deferred deletion.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum ResyncStep {
+    Wait,
+    /// Send a repair read to the leader.
+    Read {
+        leader: u32,
+        offset: Offset,
+    },
+    /// Delete the replica for these control commands.
+    Delete(Vec<u64>),
+    /// Complete these control commands without deleting anything.
+    Cancel(Vec<u64>),
+}
+
+/// How far a leader has been read.
+#[derive(Debug)]
+struct Verification {
+    leader: u32,
+    next: Offset,
+    /// Monotonic time of the next read.
+    due: u64,
+    has_failed: bool,
+}
+
+#[derive(Debug, Default)]
+struct Deferred {
+    commands: Vec<u64>,
+    /// A deletion arrives before the metadata that caused it.
+    has_metadata: bool,
+    verification: Option<Verification>,
+}
+
+/// The failed replicas of a shard whose deletion has been requested.
+#[derive(Debug, Default)]
+pub(crate) struct ResyncGuard {
+    deferred: BTreeMap<PartitionId, Deferred>,
+}
+
+impl ResyncGuard {
+    /// Defers the deletion that a control command requests.
+    pub(crate) fn defer(&mut self, id: PartitionId, command: u64) {
+        let deferred = self.deferred.entry(id).or_default();
+        deferred.commands.push(command);
+        deferred.has_metadata = false;
+    }
+
+    /// Notes that a topic's metadata was replaced or removed.
+    pub(crate) fn on_metadata(&mut self, topic: TopicId) {
+        let of_topic = self.deferred.iter_mut().filter(|(id, _)| id.topic == topic);
+        of_topic.for_each(|(_, deferred)| deferred.has_metadata = true);
+    }
+
+    pub(crate) fn partitions(&self) -> Vec<PartitionId> {
+        self.deferred.keys().copied().collect()
+    }
+
+    /// Decides the next step for the replica of node `me`.
+    pub(crate) fn poll(
+        &mut self,
+        now: Now,
+        (id, me): (PartitionId, u32),
+        record: Option<&PartitionRecord>,
+        view: Option<PartitionView>,
+    ) -> ResyncStep {
+        let Some(deferred) = self.deferred.get_mut(&id).filter(|it| it.has_metadata) else {
+            return ResyncStep::Wait;
+        };
+        let step = deferred.next_step(now, me, record, view);
+        if matches!(step, ResyncStep::Delete(_) | ResyncStep::Cancel(_)) {
+            self.deferred.remove(&id);
+        }
+        step
+    }
+
+    /// Handles the response to a [`ResyncStep::Read`].
+    pub(crate) fn on_response(&mut self, now: Now, from: u32, part: &FetchedPartition<BufSlice>) {
+        let deferred = self.deferred.get_mut(&part.partition);
+        let verification = deferred.and_then(|deferred| deferred.verification.as_mut());
+        let Some(verification) = verification.filter(|it| it.leader == from) else {
+            return;
+        };
+        if let Some(next) = verified_end(part, verification.next) {
+            (verification.next, verification.due) = (next, 0);
+            return;
+        }
+        verification.due = now.after_ms(BACKOFF_MS);
+        if part.error == Some(WireError::DamagedRange)
+            && !std::mem::replace(&mut verification.has_failed, true)
+        {
+            tracing::warn!(
+                partition = %part.partition, leader = from, offset = verification.next.0,
+                "keeping a failed replica until its leader has repaired damaged records"
+            );
+        }
+    }
+}
+
+impl Deferred {
+    fn next_step(
+        &mut self,
+        now: Now,
+        me: u32,
+        record: Option<&PartitionRecord>,
+        view: Option<PartitionView>,
+    ) -> ResyncStep {
+        let commands = &mut self.commands;
+        // A deleted topic has a command of its own, and an unknown one keeps its files.
+        let Some(record) = record else {
+            return ResyncStep::Cancel(std::mem::take(commands));
+        };
+        let Some(view) = view.filter(|_| record.replicas.contains(&me)) else {
+            return ResyncStep::Delete(std::mem::take(commands));
+        };
+        if view.fenced.is_none() {
+            return ResyncStep::Cancel(std::mem::take(commands));
+        }
+        let Some(leader) = record.leader.filter(|_| is_replaceable(record, me)) else {
+            return ResyncStep::Wait;
+        };
+        let current = self.verification.take().filter(|it| it.leader == leader);
+        let verification = self.verification.insert(current.unwrap_or(Verification {
+            leader,
+            next: view.log_start,
+            due: 0,
+            has_failed: false,
+        }));
+        let is_needed = record.isr.len() < 2 && verification.next < view.log_end;
+        if !is_needed || Mutant::ResyncTrustsLoneLeader.is_on() {
+            return ResyncStep::Delete(std::mem::take(commands));
+        }
+        if verification.due > now.mono {
+            return ResyncStep::Wait;
+        }
+        verification.due = now.after_ms(REQUEST_TIMEOUT_MS);
+        let offset = verification.next;
+        ResyncStep::Read { leader, offset }
+    }
+}
+
+/// The offset up to which a response shows the leader's log to be readable, if that is beyond `next`.
+fn verified_end(part: &FetchedPartition<BufSlice>, next: Offset) -> Option<Offset> {
+    match part.error {
+        None => {
+            let batches =
+                || batch::batches(part.records.first().map_or(&[], |piece| piece)).map_while(Result::ok);
+            let covers = batches().next()?.0.base_offset <= next;
+            Some(batches().last()?.0.next_offset()).filter(|end| covers && *end > next)
+        }
+        Some(WireError::OffsetOutOfRange) => match (part.log_start, part.high_watermark) {
+            (Some(start), _) if start > next => Some(start),
+            // The response to an earlier read.
+            (_, Some(committed)) if committed > next => None,
+            // No committed record is left. Leaders before 0.2.0 send neither offset.
+            _ => Some(Offset(u64::MAX)),
+        },
+        Some(_) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ringfence_engine::error::FenceReason;
+    use ringfence_engine::types::LeaderEpoch;
+
+    use super::*;
+
+    const ID: PartitionId = PartitionId {
+        topic: TopicId([7; 16]),
+        index: 0,
+    };
+    const FAILED: PartitionView = PartitionView {
+        log_start: Offset(10),
+        log_end: Offset(50),
+        durable_end: Offset(50),
+        high_watermark: Offset(50),
+        epoch: LeaderEpoch(1),
+        fenced: Some(FenceReason::Damaged),
+    };
+
+    fn at(ms: u64) -> Now {
+        Now {
+            mono: ms * 1_000_000,
+            wall_ms: 0,
+        }
+    }
+
+    fn record(isr: &[u32]) -> PartitionRecord {
+        PartitionRecord {
+            leader: isr.first().copied(),
+            replicas: vec![1, 2, 3],
+            isr: isr.to_vec(),
+            ..PartitionRecord::single(1, LeaderEpoch(2))
+        }
+    }
+
+    fn guard() -> ResyncGuard {
+        let mut guard = ResyncGuard::default();
+        guard.defer(ID, 9);
+        assert_eq!(poll(&mut guard, 0, &[1, 2]), ResyncStep::Wait);
+        guard.on_metadata(ID.topic);
+        guard
+    }
+
+    fn poll(guard: &mut ResyncGuard, ms: u64, isr: &[u32]) -> ResyncStep {
+        guard.poll(at(ms), (ID, 3), Some(&record(isr)), Some(FAILED))
+    }
+
+    fn read(leader: u32, offset: u64) -> ResyncStep {
+        let offset = Offset(offset);
+        ResyncStep::Read { leader, offset }
+    }
+
+    fn out_of_range(start: u64, committed: u64) -> FetchedPartition<BufSlice> {
+        FetchedPartition {
+            log_start: Some(Offset(start)),
+            high_watermark: Some(Offset(committed)),
+            ..FetchedPartition::failed(ID, WireError::OffsetOutOfRange)
+        }
+    }
+
+    #[test]
+    fn a_second_isr_member_allows_the_deletion_at_once() {
+        let mut guard = guard();
+        assert_eq!(poll(&mut guard, 0, &[1, 2]), ResyncStep::Delete(vec![9]));
+        assert!(guard.partitions().is_empty());
+    }
+
+    #[test]
+    fn a_lone_leader_is_read_until_no_committed_record_is_left() {
+        let mut guard = guard();
+        assert_eq!(poll(&mut guard, 0, &[1]), read(1, 10));
+        guard.on_response(at(1), 1, &FetchedPartition::failed(ID, WireError::DamagedRange));
+        assert_eq!(poll(&mut guard, 1, &[1]), ResyncStep::Wait);
+        assert_eq!(poll(&mut guard, 1 + BACKOFF_MS, &[1]), read(1, 10));
+        guard.on_response(at(600), 1, &out_of_range(30, 30));
+        assert_eq!(poll(&mut guard, 600, &[1]), read(1, 30));
+        guard.on_response(at(601), 1, &out_of_range(30, 30));
+        assert_eq!(poll(&mut guard, 601, &[1]), ResyncStep::Delete(vec![9]));
+    }
+
+    #[test]
+    fn a_new_leader_is_read_from_the_start() {
+        let mut guard = guard();
+        assert_eq!(poll(&mut guard, 0, &[1]), read(1, 10));
+        guard.on_response(at(1), 1, &out_of_range(30, 40));
+        assert_eq!(poll(&mut guard, 1, &[]), ResyncStep::Wait);
+        assert_eq!(poll(&mut guard, 2, &[2]), read(2, 10));
+        guard.on_response(at(3), 1, &out_of_range(0, 0));
+        assert_eq!(poll(&mut guard, 3, &[2]), ResyncStep::Wait);
+    }
+
+    #[test]
+    fn a_repaired_replica_and_an_unknown_topic_are_kept() {
+        let repaired = PartitionView {
+            fenced: None,
+            ..FAILED
+        };
+        for (record, view) in [(Some(record(&[1, 2])), repaired), (None, FAILED)] {
+            let step = guard().poll(at(0), (ID, 3), record.as_ref(), Some(view));
+            assert_eq!(step, ResyncStep::Cancel(vec![9]));
+        }
+    }
+}

@@ -1,0 +1,351 @@
+//! The ACL and credential APIs: what a request writes, and its response once that is durable.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::acl::{Acl, MAX_TEXT_BYTES};
+use super::sasl::Mechanism;
+use super::scram::{Hash, ITERATIONS, Verifier};
+use super::state::{Write, write_acl, write_user};
+use super::{Access, AclOperation, CLUSTER_AUTHORIZATION_FAILED, SecurityState};
+use crate::protocol::kafka::security::*;
+use crate::protocol::kafka::wire::Field;
+
+const INVALID_REQUEST: i16 = 42;
+/// Each filter is compared with every ACL.
+const MAX_FILTERS: usize = 10_000;
+
+/// Kafka's error code, and a message.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Failure(i16, &'static str);
+
+pub(crate) const STORE_FAILED: Failure = Failure(
+    7,
+    "the metadata store failed, see the broker's log; the change may be partly applied, so repeat it",
+);
+const DISABLED: Failure = Failure(
+    54,
+    "no authorizer is configured; set authorizer.class.name=StandardAuthorizer on the brokers",
+);
+const FULL: Failure = Failure(
+    44,
+    "there can be at most 100000 users and ACLs; remove some, or use prefixed patterns",
+);
+const NOT_FOUND: Failure = Failure(91, "the user has no such credential");
+const DUPLICATE: Failure = Failure(92, "the user is named twice in this request");
+const UNKNOWN_MECHANISM: Failure = Failure(33, "the SCRAM mechanism is unknown");
+const BAD_NAME: Failure = Failure(93, "a user name has 1 to 1024 bytes");
+const BAD_CREDENTIAL: Failure = Failure(
+    93,
+    "a credential needs 4096 to 16384 iterations, a salt of at most 1024 bytes, and a salted password of the hash's length",
+);
+
+fn status<T>(result: &Result<T, Failure>) -> (i16, Option<String>) {
+    result
+        .as_ref()
+        .err()
+        .map_or((0, None), |failure| (failure.0, Some(failure.1.to_owned())))
+}
+
+fn invalid(message: &'static str) -> Failure {
+    Failure(INVALID_REQUEST, message)
+}
+
+#[derive(Debug)]
+pub(crate) enum AdminRequest {
+    DescribeAcls(AclFilter),
+    CreateAcls(CreateAclsRequest),
+    DeleteAcls(DeleteAclsRequest),
+    DescribeUsers(DescribeUsersRequest),
+    AlterUsers(AlterUsersRequest),
+}
+
+/// The current state, or why the whole request fails.
+type Given<'a> = Result<&'a SecurityState, Failure>;
+
+impl AdminRequest {
+    pub(crate) fn authorize(&self, access: &Access) -> Result<(), Failure> {
+        let (operation, message) = match self {
+            AdminRequest::DescribeAcls(_) | AdminRequest::DescribeUsers(_) => (
+                AclOperation::Describe,
+                "not authorized: this needs DESCRIBE on the cluster",
+            ),
+            _ => (
+                AclOperation::Alter,
+                "not authorized: this needs ALTER on the cluster",
+            ),
+        };
+        match self {
+            _ if !access.cluster(operation) => Err(Failure(CLUSTER_AUTHORIZATION_FAILED, message)),
+            AdminRequest::DescribeUsers(_) | AdminRequest::AlterUsers(_) => Ok(()),
+            _ if !access.is_enforced() => Err(DISABLED),
+            AdminRequest::DeleteAcls(request) if request.filters.len() > MAX_FILTERS => {
+                Err(invalid("send at most 10000 filters at once"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn execute(&self, state: Given<'_>, writes: &mut Vec<Write>) -> Box<dyn Field> {
+        match self {
+            AdminRequest::DescribeAcls(filter) => Box::new(describe_acls(state, filter)),
+            AdminRequest::CreateAcls(request) => Box::new(create_acls(state, request, writes)),
+            AdminRequest::DeleteAcls(request) => Box::new(delete_acls(state, request, writes)),
+            AdminRequest::DescribeUsers(request) => Box::new(describe_users(state, request)),
+            AdminRequest::AlterUsers(request) => Box::new(alter_users(state, request, writes)),
+        }
+    }
+
+    /// A request sets one credential of a user, and the other may still have the old password.
+    pub(crate) fn warn_of_remaining_credentials(&self, state: &SecurityState) {
+        let AdminRequest::AlterUsers(request) = self else {
+            return;
+        };
+        for set in &request.upsertions {
+            let hash = Hash::from_code(set.mechanism);
+            if let Some(other) = hash.and_then(|hash| state.other_credential(&set.name, hash)) {
+                let mechanism = Mechanism::Scram(other.hash).name();
+                tracing::warn!(user = ?set.name, "the user's {mechanism} credential remains and keeps its password; set or delete it too");
+            }
+        }
+    }
+
+    pub(crate) fn refuse(&self, failure: Failure) -> Box<dyn Field> {
+        self.execute(Err(failure), &mut Vec::new())
+    }
+}
+
+fn select<'a>(state: Given<'a>, filter: &AclFilter) -> Result<Vec<&'a Acl>, Failure> {
+    let acls = state?.acls().iter().map(|acl| &**acl);
+    filter.check().map_err(invalid)?;
+    Ok(acls.filter(|acl| filter.selects(acl)).collect())
+}
+
+fn describe_acls(state: Given<'_>, filter: &AclFilter) -> DescribeAclsResponse {
+    let selected = select(state, filter);
+    let (error, message) = status(&selected);
+    let selected = selected.unwrap_or_default();
+    let entry = |acl: &&Acl| AclEntry {
+        principal: acl.principal.clone(),
+        host: acl.host.clone(),
+        operation: acl.operation,
+        permission: acl.permission,
+    };
+    let resources = selected
+        .chunk_by(|a, b| {
+            (a.resource_type, &a.name, a.pattern_type) == (b.resource_type, &b.name, b.pattern_type)
+        })
+        .map(|acls| AclResource {
+            resource_type: acls[0].resource_type,
+            name: acls[0].name.clone(),
+            pattern_type: acls[0].pattern_type,
+            acls: acls.iter().map(entry).collect(),
+        });
+    DescribeAclsResponse {
+        throttle_ms: 0,
+        error,
+        message,
+        resources: resources.collect(),
+    }
+}
+
+fn push(state: &SecurityState, writes: &mut Vec<Write>, write: Write, is_new: bool) -> Result<(), Failure> {
+    (!is_new || writes.len() < state.room())
+        .then(|| writes.push(write))
+        .ok_or(FULL)
+}
+
+fn create_acls(state: Given<'_>, request: &CreateAclsRequest, writes: &mut Vec<Write>) -> CreateAclsResponse {
+    let results = request.acls.iter().map(|binding| {
+        let (error, message) = status(&state.and_then(|state| {
+            let acl = Acl::try_from(binding.clone()).map_err(invalid)?;
+            push(state, writes, write_acl(&acl, true), !state.acls().contains(&acl))
+        }));
+        AclResult { error, message }
+    });
+    CreateAclsResponse {
+        throttle_ms: 0,
+        results: results.collect(),
+    }
+}
+
+fn delete_acls(state: Given<'_>, request: &DeleteAclsRequest, writes: &mut Vec<Write>) -> DeleteAclsResponse {
+    let (mut deleted, mut room) = (BTreeSet::new(), super::state::MAX_RECORDS);
+    let results = request.filters.iter().map(|filter| {
+        let selected = select(state, filter).and_then(|acls| {
+            room = room
+                .checked_sub(acls.len())
+                .ok_or(invalid("the filters match too many ACLs; send fewer"))?;
+            Ok(acls)
+        });
+        let (error, message) = status(&selected);
+        let acls = selected.into_iter().flatten().map(|acl| {
+            deleted.insert(acl);
+            let Acl {
+                resource_type,
+                name,
+                pattern_type,
+                principal,
+                host,
+                operation,
+                permission,
+            } = acl.clone();
+            DeletedAcl {
+                error: 0,
+                message: None,
+                resource_type,
+                name,
+                pattern_type,
+                principal,
+                host,
+                operation,
+                permission,
+            }
+        });
+        FilterResult {
+            error,
+            message,
+            acls: acls.collect(),
+        }
+    });
+    let results = results.collect();
+    writes.extend(deleted.into_iter().map(|acl| write_acl(acl, false)));
+    DeleteAclsResponse {
+        throttle_ms: 0,
+        results,
+    }
+}
+
+/// Each user's item, or an error if it has several.
+fn by_user<'a, T>(items: impl Iterator<Item = (&'a String, T)>) -> BTreeMap<&'a String, Result<T, Failure>> {
+    let mut users = BTreeMap::new();
+    for (name, item) in items {
+        users
+            .entry(name)
+            .and_modify(|known| *known = Err(DUPLICATE))
+            .or_insert(Ok(item));
+    }
+    users
+}
+
+fn describe_users(state: Given<'_>, request: &DescribeUsersRequest) -> DescribeUsersResponse {
+    let (error, message) = status(&state);
+    let users = state.into_iter().flat_map(|state| {
+        let wanted = match request.users.as_deref().unwrap_or_default() {
+            [] => by_user(state.users().keys().map(|name| (name, ()))),
+            named => by_user(named.iter().map(|user| (&user.name, ()))),
+        };
+        wanted.into_iter().map(|(name, once)| {
+            let found = once.and_then(|()| state.users().get(name).ok_or(NOT_FOUND));
+            let (error, message) = status(&found);
+            let credentials = found
+                .into_iter()
+                .flatten()
+                .map(|(hash, verifier)| CredentialInfo {
+                    mechanism: *hash as i8,
+                    iterations: verifier.iterations.cast_signed(),
+                });
+            DescribedUser {
+                name: name.clone(),
+                error,
+                message,
+                credentials: credentials.collect(),
+            }
+        })
+    });
+    DescribeUsersResponse {
+        throttle_ms: 0,
+        error,
+        message,
+        users: users.collect(),
+    }
+}
+
+fn alter_users(state: Given<'_>, request: &AlterUsersRequest, writes: &mut Vec<Write>) -> AlterUsersResponse {
+    let deletions = request
+        .deletions
+        .iter()
+        .map(|item| (&item.name, (item.mechanism, None)));
+    let upsertions = request
+        .upsertions
+        .iter()
+        .map(|item| (&item.name, (item.mechanism, Some(item))));
+    let changes = deletions.chain(upsertions);
+    let first: BTreeMap<_, _> = changes.clone().rev().collect();
+    let users = by_user(changes).into_iter().map(|(name, change)| {
+        let (error, message) = status(&state.and_then(|state| {
+            // As in Kafka, a fault of the first item takes precedence over the repetition.
+            let write = alter_user(state, name, first[name])?;
+            let (mechanism, new) = change?;
+            push(state, writes, write, !state.users().contains_key(name))?;
+            let set = Hash::from_code(mechanism).filter(|_| new.is_some());
+            writes.extend(set.and_then(|hash| state.supersede(name, hash)));
+            Ok(())
+        }));
+        AlteredUser {
+            name: name.clone(),
+            error,
+            message,
+        }
+    });
+    AlterUsersResponse {
+        throttle_ms: 0,
+        users: users.collect(),
+    }
+}
+
+fn alter_user(
+    state: &SecurityState,
+    name: &str,
+    (mechanism, new): (i8, Option<&CredentialUpsertion>),
+) -> Result<Write, Failure> {
+    if !(1..=MAX_TEXT_BYTES).contains(&name.len()) {
+        return Err(BAD_NAME);
+    }
+    let hash = Hash::from_code(mechanism).ok_or(UNKNOWN_MECHANISM)?;
+    let Some(new) = new else {
+        let exists = state.users().get(name).is_some_and(|own| own.contains_key(&hash));
+        return exists.then(|| write_user(name, hash, None)).ok_or(NOT_FOUND);
+    };
+    let iterations = new.iterations.cast_unsigned();
+    if !ITERATIONS.contains(&iterations)
+        || new.salt.0.len() > MAX_TEXT_BYTES
+        || new.salted_password.0.len() != hash.output_len()
+    {
+        return Err(BAD_CREDENTIAL);
+    }
+    Ok(write_user(
+        name,
+        hash,
+        Some(Verifier::new(
+            hash,
+            new.salt.0.clone(),
+            iterations,
+            &new.salted_password.0,
+        )),
+    ))
+}
+
+/// There are no quotas, but `kafka-configs` asks for them when it describes users.
+pub(crate) fn describe_quotas(access: &Access, request: &DescribeQuotasRequest) -> DescribeQuotasResponse {
+    let entries = if !access.cluster(AclOperation::DescribeConfigs) {
+        Err(Failure(
+            CLUSTER_AUTHORIZATION_FAILED,
+            "not authorized: this needs DESCRIBE_CONFIGS on the cluster",
+        ))
+    } else if request
+        .components
+        .iter()
+        .any(|component| !(0..=2).contains(&component.match_type))
+    {
+        Err(invalid("the match type is unknown"))
+    } else {
+        Ok(Vec::new())
+    };
+    let (error, message) = status(&entries);
+    DescribeQuotasResponse {
+        throttle_ms: 0,
+        error,
+        message,
+        entries: entries.ok(),
+    }
+}

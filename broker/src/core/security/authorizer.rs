@@ -1,0 +1,274 @@
+//! The one authorizer of all ports. A decision costs a few lookups, however many ACLs there are.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use super::acl::{ALLOW, Acl, CLUSTER_NAME, LITERAL, PREFIXED, WILDCARD};
+use super::{AclOperation, LogBudget, ResourceType, SecurityState};
+use crate::core::stats::ShardStats;
+use crate::settings::security::{flag, has_authorizer};
+
+const EVERYBODY: &str = "User:*";
+
+/// The other end of a connection.
+#[derive(Debug, Clone)]
+pub(crate) struct Caller {
+    pub(crate) principal: String,
+    pub(crate) address: IpAddr,
+    /// Index among the shard's listeners.
+    pub(crate) listener: u16,
+    pub(crate) is_broker: bool,
+}
+
+impl Caller {
+    /// `host` is the wildcard, an address or a CIDR range.
+    fn is_at(&self, host: &str) -> bool {
+        host == WILDCARD
+            || host
+                .parse::<IpAddr>()
+                .is_ok_and(|host| host.to_canonical() == self.address)
+            || host
+                .parse::<ipnet::IpNet>()
+                .is_ok_and(|range| range.contains(&self.address))
+    }
+
+    pub(crate) fn principal_of(name: Option<&str>) -> String {
+        format!("User:{}", name.unwrap_or("ANONYMOUS"))
+    }
+}
+
+/// ACLs by principal.
+#[derive(Debug, Default)]
+struct Rules(HashMap<String, Vec<Arc<Acl>>>);
+
+impl Rules {
+    fn add(&mut self, acl: &Arc<Acl>) {
+        self.0
+            .entry(acl.principal.clone())
+            .or_default()
+            .push(Arc::clone(acl));
+    }
+
+    fn deciding(&self, caller: &Caller, operation: AclOperation) -> impl Iterator<Item = &Arc<Acl>> {
+        let own = [&*caller.principal, EVERYBODY]
+            .into_iter()
+            .filter_map(|principal| self.0.get(principal));
+        own.flatten()
+            .filter(move |acl| acl.covers(operation) && caller.is_at(&acl.host))
+    }
+}
+
+/// The ACLs of one resource type.
+#[derive(Debug, Default)]
+pub(super) struct Patterns {
+    literal: HashMap<String, Rules>,
+    prefixed: HashMap<String, Rules>,
+    prefix_lengths: BTreeSet<usize>,
+    all: Rules,
+}
+
+impl Patterns {
+    pub(super) fn add(&mut self, acl: &Arc<Acl>) {
+        self.all.add(acl);
+        self.prefix_lengths
+            .extend((acl.pattern_type == PREFIXED).then_some(acl.name.len()));
+        let names = if acl.pattern_type == PREFIXED {
+            &mut self.prefixed
+        } else {
+            &mut self.literal
+        };
+        names.entry(acl.name.clone()).or_default().add(acl);
+    }
+
+    /// The prefixed and wildcard rules that match every name starting with `name`.
+    fn covering(&self, name: &str) -> impl Iterator<Item = &Rules> {
+        let prefixes = self
+            .prefix_lengths
+            .range(..=name.len())
+            .filter_map(|length| self.prefixed.get(name.get(..*length)?));
+        prefixes.chain(self.literal.get(WILDCARD))
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Authorizer {
+    super_users: BTreeSet<String>,
+    allows_unlisted: bool,
+    state: Option<Arc<SecurityState>>,
+    log: Arc<LogBudget>,
+    stats: Arc<ShardStats>,
+}
+
+impl Authorizer {
+    /// `None` if no authorizer is configured. Until it has a state, only superusers and brokers are allowed.
+    pub(crate) fn new(
+        settings: &BTreeMap<String, String>,
+        stats: Arc<ShardStats>,
+    ) -> Option<Arc<Authorizer>> {
+        let super_users = settings
+            .get("super.users")
+            .into_iter()
+            .flat_map(|users| users.split(';'));
+        has_authorizer(settings).then(|| {
+            Arc::new(Authorizer {
+                super_users: super_users.map(|user| user.trim().to_owned()).collect(),
+                allows_unlisted: flag(settings, "allow.everyone.if.no.acl.found"),
+                state: None,
+                log: Arc::default(),
+                stats,
+            })
+        })
+    }
+
+    pub(crate) fn update(self: &mut Arc<Self>, state: &Arc<SecurityState>) {
+        Arc::make_mut(self).state = Some(Arc::clone(state));
+    }
+
+    /// Whether the operation is allowed. With a prefixed `pattern`: for at least some of the names that start with
+    /// `name`.
+    fn decide(
+        &self,
+        caller: &Caller,
+        operation: AclOperation,
+        kind: ResourceType,
+        (pattern, name): (i8, &str),
+    ) -> bool {
+        if caller.is_broker || self.super_users.contains(&caller.principal) {
+            return true;
+        }
+        let Some(state) = &self.state else { return false };
+        let Some(patterns) = state.patterns(kind) else {
+            return self.allows_unlisted;
+        };
+        let (mut is_listed, mut is_allowed) = (false, false);
+        for rules in patterns
+            .covering(name)
+            .chain(patterns.literal.get(name).filter(|_| pattern == LITERAL))
+        {
+            is_listed = true;
+            for acl in rules.deciding(caller, operation) {
+                if acl.permission != ALLOW {
+                    return false;
+                }
+                is_allowed = true;
+            }
+        }
+        is_allowed || (self.allows_unlisted && !is_listed)
+    }
+}
+
+/// The rights of one caller, for one request.
+#[derive(Debug, Clone)]
+pub(crate) struct Access {
+    authorizer: Option<Arc<Authorizer>>,
+    caller: Arc<Caller>,
+    now: u64,
+}
+
+impl Access {
+    pub(crate) fn new(authorizer: Option<&Arc<Authorizer>>, caller: &Arc<Caller>, now: u64) -> Access {
+        Access {
+            authorizer: authorizer.cloned(),
+            caller: Arc::clone(caller),
+            now,
+        }
+    }
+
+    /// Returns an access that allows every item if the caller has `operation` on the cluster.
+    pub(crate) fn unless_cluster_allows(&self, operation: AclOperation) -> Access {
+        let authorizer = self
+            .authorizer
+            .as_ref()
+            .filter(|_| !self.allows_cluster(operation));
+        Access::new(authorizer, &self.caller, self.now)
+    }
+
+    pub(crate) fn caller(&self) -> &Caller {
+        &self.caller
+    }
+
+    pub(crate) fn is_enforced(&self) -> bool {
+        self.authorizer.is_some()
+    }
+
+    /// For filtering: a denial is neither counted nor logged.
+    pub(crate) fn allows(&self, operation: AclOperation, kind: ResourceType, name: &str) -> bool {
+        self.authorizer
+            .as_ref()
+            .is_none_or(|authorizer| authorizer.decide(&self.caller, operation, kind, (LITERAL, name)))
+    }
+
+    pub(crate) fn allows_cluster(&self, operation: AclOperation) -> bool {
+        self.allows(operation, ResourceType::Cluster, CLUSTER_NAME)
+    }
+
+    pub(crate) fn sees(&self, topic: &str) -> bool {
+        self.allows(AclOperation::Describe, ResourceType::Topic, topic)
+    }
+
+    pub(crate) fn check(&self, operation: AclOperation, kind: ResourceType, name: &str) -> bool {
+        let is_allowed = self.allows(operation, kind, name);
+        if let Some(authorizer) = self.authorizer.as_ref().filter(|_| !is_allowed) {
+            authorizer.stats.private().authorization_denials.add(1);
+            if authorizer.log.take(self.now) {
+                let (
+                    Caller {
+                        principal, address, ..
+                    },
+                    name,
+                ) = (&*self.caller, format!("{name:.255}"));
+                tracing::warn!(?principal, %address, ?operation, resource = ?kind, ?name, "access denied (this message is rate-limited)");
+            }
+        }
+        is_allowed
+    }
+
+    pub(crate) fn topic(&self, operation: AclOperation, name: &str) -> bool {
+        self.check(operation, ResourceType::Topic, name)
+    }
+
+    pub(crate) fn cluster(&self, operation: AclOperation) -> bool {
+        self.check(operation, ResourceType::Cluster, CLUSTER_NAME)
+    }
+
+    pub(crate) fn may_create(&self, topic: &str) -> bool {
+        self.allows_cluster(AclOperation::Create) || self.topic(AclOperation::Create, topic)
+    }
+
+    /// Any caller that may write to some topic may get a producer id.
+    pub(crate) fn may_get_producer_id(&self) -> bool {
+        let Some(authorizer) = &self.authorizer else {
+            return true;
+        };
+        let patterns = authorizer
+            .state
+            .as_ref()
+            .and_then(|state| state.patterns(ResourceType::Topic));
+        let own = patterns
+            .into_iter()
+            .flat_map(|patterns| patterns.all.deciding(&self.caller, AclOperation::Write));
+        let mut candidates =
+            std::iter::once((PREFIXED, "")).chain(own.map(|acl| (acl.pattern_type, &*acl.name)));
+        candidates
+            .any(|pattern| authorizer.decide(&self.caller, AclOperation::Write, ResourceType::Topic, pattern))
+            || self.cluster(AclOperation::IdempotentWrite)
+    }
+
+    /// Kafka's bit field of authorized operations.
+    pub(crate) fn operations(&self, kind: ResourceType, name: &str) -> i32 {
+        kind.operations()
+            .iter()
+            .filter(|operation| self.allows(**operation, kind, name))
+            .map(|operation| 1 << *operation as i32)
+            .sum()
+    }
+
+    pub(crate) fn cluster_operations(&self) -> i32 {
+        if self.allows_cluster(AclOperation::Describe) {
+            self.operations(ResourceType::Cluster, CLUSTER_NAME)
+        } else {
+            0
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! EpochEnd and ListOffsets on the owning shard.
+
+use ringfence_engine::epochs::EpochOf;
+use ringfence_engine::error::ReadError;
+use ringfence_engine::store::Unread;
+use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
+
+use super::epochs::EpochLookupWaiter;
+use super::{Shard, StoreCall, Task};
+use crate::core::event::{CallRef, Outbox, WorkResult};
+use crate::protocol::error::WireError;
+use crate::protocol::native::{
+    EpochEnd, EpochLookup, OffsetFound, OffsetLookup, TIMESTAMP_EARLIEST, TIMESTAMP_LATEST, TIMESTAMP_NEWEST,
+};
+
+/// The offset lookups of one ListOffsets request.
+#[derive(Debug)]
+pub(super) struct LookupTask {
+    call: CallRef,
+    /// Parts without a result.
+    left: usize,
+    /// (index in the request, result).
+    parts: Vec<(u32, OffsetFound)>,
+}
+
+impl Shard {
+    pub(super) fn answer_epoch_ends(
+        &mut self,
+        now: Now,
+        call: CallRef,
+        lookups: Vec<(u32, EpochLookup)>,
+        failed: Vec<(PartitionId, WireError)>,
+        out: &mut Outbox,
+    ) {
+        let is_unread = |lookup: &EpochLookup| {
+            let partition = lookup.partition;
+            self.leading(partition, lookup.current).is_ok()
+                && self.store.end_offset_for(partition, lookup.epoch).is_err()
+                && !failed.iter().any(|(id, _)| *id == partition)
+        };
+        let unread = lookups.iter().find(|(_, lookup)| is_unread(lookup));
+        if let Some(EpochLookup { partition, epoch, .. }) = unread.map(|(_, lookup)| lookup.clone()) {
+            let waiter = EpochLookupWaiter::Client {
+                call,
+                lookups,
+                failed,
+            };
+            self.read_epochs(now, partition, EpochOf::End(epoch), waiter, out);
+            return;
+        }
+        let responses = lookups
+            .into_iter()
+            .map(|(index, lookup)| {
+                let partition = lookup.partition;
+                let why = failed.iter().find(|(id, _)| *id == partition);
+                let why = why.map_or(WireError::StorageError, |(_, error)| *error);
+                let found = self.leading(partition, lookup.current).and_then(|_| {
+                    let end = self.store.end_offset_for(partition, lookup.epoch);
+                    end.map_err(|Unread| why)
+                });
+                let response = EpochEnd {
+                    partition,
+                    error: found.as_ref().err().copied(),
+                    epoch: found.ok().flatten().map(|(epoch, _)| epoch),
+                    end: found.ok().flatten().map(|(_, end)| end),
+                };
+                (index, response)
+            })
+            .collect();
+        self.finish(now, call, WorkResult::EpochEnd(responses), out);
+    }
+
+    pub(super) fn begin_lookup(
+        &mut self,
+        now: Now,
+        call: CallRef,
+        lookups: Vec<(u32, OffsetLookup)>,
+        out: &mut Outbox,
+    ) {
+        let parts = lookups
+            .iter()
+            .map(|(index, lookup)| {
+                let blank = OffsetFound {
+                    partition: lookup.partition,
+                    error: None,
+                    timestamp: -1,
+                    offset: None,
+                    epoch: None,
+                };
+                (*index, blank)
+            })
+            .collect();
+        let key = self.tasks.insert(Task::Lookup(LookupTask {
+            call,
+            left: lookups.len(),
+            parts,
+        }));
+        for (part, (_, lookup)) in (0u32..).zip(lookups) {
+            self.begin_part_lookup(now, key, part, &lookup, out);
+        }
+    }
+
+    fn begin_part_lookup(&mut self, now: Now, task: u64, part: u32, lookup: &OffsetLookup, out: &mut Outbox) {
+        let id = lookup.partition;
+        let known = self.leading(id, lookup.current).and_then(|state| {
+            let leader = state.leader().ok_or(WireError::LeaderNotAvailable)?;
+            let view = self.store.view(id).ok_or(WireError::UnknownTopicOrPartition)?;
+            if lookup.timestamp == TIMESTAMP_LATEST && !leader.knows_committed() {
+                return Err(WireError::OffsetNotAvailable);
+            }
+            Ok((leader.epoch(), leader.high_watermark(), view.log_start))
+        });
+        match known {
+            Err(error) => self.settle_lookup(now, task, part, Err(error), None, out),
+            Ok((epoch, high_watermark, log_start)) => {
+                let at_once = match lookup.timestamp {
+                    TIMESTAMP_LATEST => Some(high_watermark),
+                    TIMESTAMP_EARLIEST => Some(log_start),
+                    _ => None,
+                };
+                if let Some(offset) = at_once {
+                    self.settle_lookup(now, task, part, Ok(Some((offset, -1))), Some(epoch), out);
+                    return;
+                }
+                let token = self.store_calls.insert(StoreCall::Time { task, part });
+                let (store, disk) = (&mut self.store, &mut out.disk);
+                match lookup.timestamp {
+                    TIMESTAMP_NEWEST => store.offset_of_max_timestamp(now, token, id, high_watermark, disk),
+                    timestamp => store.offset_for_time(now, token, id, timestamp, high_watermark, disk),
+                }
+            }
+        }
+    }
+
+    pub(super) fn on_time_found(
+        &mut self,
+        now: Now,
+        token: u64,
+        partition: PartitionId,
+        result: Result<Option<(Offset, i64)>, ReadError>,
+        out: &mut Outbox,
+    ) {
+        let Some(StoreCall::Time { task, part }) = self.store_calls.remove(token) else {
+            return;
+        };
+        let leader = self.partitions.get(&partition).and_then(|state| state.leader());
+        let epoch = leader.map(|leader| leader.epoch());
+        let result = match result {
+            // The record may exist but not yet be known as committed.
+            Ok(None) if leader.is_some_and(|leader| !leader.knows_committed()) => {
+                Err(WireError::OffsetNotAvailable)
+            }
+            Ok(found) => Ok(found),
+            Err(error) => Err(WireError::from(&error)),
+        };
+        self.settle_lookup(now, task, part, result, epoch, out);
+    }
+
+    fn settle_lookup(
+        &mut self,
+        now: Now,
+        key: u64,
+        part: u32,
+        result: Result<Option<(Offset, i64)>, WireError>,
+        epoch: Option<LeaderEpoch>,
+        out: &mut Outbox,
+    ) {
+        let Some(Task::Lookup(task)) = self.tasks.get_mut(key) else {
+            return;
+        };
+        let Some((_, response)) = task.parts.get_mut(part as usize) else {
+            return;
+        };
+        response.error = result.err();
+        response.offset = result.ok().flatten().map(|(offset, _)| offset);
+        let own = response
+            .offset
+            .and_then(|offset| self.store.epoch_at(response.partition, offset));
+        response.timestamp = result.ok().flatten().map_or(-1, |(_, timestamp)| timestamp);
+        response.epoch = own.or(epoch);
+        task.left -= 1;
+        if task.left == 0
+            && let Some(Task::Lookup(task)) = self.tasks.remove(key)
+        {
+            self.finish(now, task.call, WorkResult::ListOffsets(task.parts), out);
+        }
+    }
+}

@@ -1,0 +1,235 @@
+//! A partition's state on its shard: the role, the leader or follower state, and parked produces.
+
+use std::collections::VecDeque;
+
+use ringfence_engine::types::{LeaderEpoch, Offset};
+
+use crate::core::replica::follower::Follower;
+use crate::core::replica::leader::Leader;
+use crate::core::replica::log_start::LastReport;
+use crate::protocol::native::Acks;
+
+/// The shard's role for a partition. Only [`Partition::enter`] changes it.
+///
+/// `Opening` is the initial role, and follows any but `Dropping` when a newer epoch is assigned. `Leading` and `Failed`
+/// follow `Opening`. `Following` follows any but `Dropping`. `Dropping` follows any.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Role {
+    /// Becoming the leader: the new epoch is being written to the journal.
+    Opening,
+    /// The leader epoch is durable, and the partition is served.
+    Leading,
+    /// The leader epoch could not be made durable.
+    Failed,
+    /// Another node is the leader, or there is no leader.
+    Following,
+    /// The replica's deletion is being written to the journal.
+    Dropping,
+}
+
+/// Bounds of the exponential backoff after a rejected fetch. They are low because a new leader rejects fetches until
+/// its epoch is durable, and its acknowledgements then wait for the followers.
+const MIN_BACKOFF_MS: u64 = 2;
+const MAX_BACKOFF_MS: u64 = 100;
+
+/// A batch that awaits acknowledgement: (end offset, produce task, part index).
+type Parked = (Offset, u64, u32);
+
+/// A partition of this shard.
+#[derive(Debug)]
+pub(super) struct Partition {
+    slot: u32,
+    role: Role,
+    /// The newest leader epoch assigned by the controller.
+    assigned_epoch: LeaderEpoch,
+    leader: Option<Leader>,
+    follower: Option<Follower>,
+    /// The number of appends, replicated batches and truncations pending in the store, and whether one of the latter
+    /// two failed.
+    pub(super) pending: u32,
+    pub(super) failed: bool,
+    /// The last truncation failed because the log was unreadable at the truncation point.
+    pub(super) truncation_unreadable: bool,
+    /// The log start last reported to the leader.
+    pub(super) last_report: LastReport,
+    /// The backoff after the next rejected fetch.
+    backoff_ms: u64,
+    /// Waiting for the leader's own counted end (acks=1), by end.
+    on_leader: VecDeque<Parked>,
+    /// Waiting for the high watermark (acks=all), by end.
+    on_all: VecDeque<Parked>,
+}
+
+impl Partition {
+    /// Creates a partition whose leader epoch is not yet durable.
+    pub(super) fn opening(slot: u32) -> Partition {
+        Partition {
+            slot,
+            role: Role::Opening,
+            assigned_epoch: LeaderEpoch(0),
+            leader: None,
+            follower: None,
+            pending: 0,
+            failed: false,
+            truncation_unreadable: false,
+            last_report: LastReport::default(),
+            backoff_ms: MIN_BACKOFF_MS,
+            on_leader: VecDeque::new(),
+            on_all: VecDeque::new(),
+        }
+    }
+
+    /// The number by which parked fetches refer to this partition.
+    pub(super) fn slot(&self) -> u32 {
+        self.slot
+    }
+
+    pub(super) fn role(&self) -> Role {
+        self.role
+    }
+
+    pub(super) fn leader(&self) -> Option<&Leader> {
+        self.leader.as_ref()
+    }
+
+    pub(super) fn leader_mut(&mut self) -> Option<&mut Leader> {
+        self.leader.as_mut()
+    }
+
+    /// Moves to another role.
+    pub(super) fn enter(&mut self, role: Role) {
+        let legal = matches!(
+            (self.role, role),
+            (Role::Opening, Role::Leading | Role::Failed)
+                | (
+                    Role::Opening | Role::Leading | Role::Failed | Role::Following,
+                    Role::Opening | Role::Following
+                )
+                | (_, Role::Dropping)
+        );
+        assert!(legal, "partition may not go from {:?} to {role:?}", self.role);
+        self.role = role;
+    }
+
+    /// The newest leader epoch assigned by the controller.
+    pub(super) fn assigned_epoch(&self) -> LeaderEpoch {
+        self.assigned_epoch
+    }
+
+    /// Starts becoming the leader of `epoch`, which is not yet durable.
+    pub(super) fn open(&mut self, epoch: LeaderEpoch) {
+        self.enter(Role::Opening);
+        self.assigned_epoch = epoch;
+    }
+
+    /// Becomes the leader, once the epoch is durable.
+    pub(super) fn lead(&mut self, leader: Leader) {
+        self.enter(Role::Leading);
+        self.leader = Some(leader);
+        self.follower = None;
+    }
+
+    /// Becomes a follower, possibly without a leader.
+    pub(super) fn follow(&mut self, follower: Follower) {
+        self.enter(Role::Following);
+        self.assigned_epoch = follower.epoch();
+        self.leader = None;
+        self.follower = Some(follower);
+        self.last_report.invalidate();
+        self.backoff_ms = MIN_BACKOFF_MS;
+    }
+
+    /// Returns the backoff in milliseconds after a rejected fetch, and doubles the next one.
+    pub(super) fn refused(&mut self) -> u64 {
+        let pause = self.backoff_ms;
+        self.backoff_ms = (2 * pause).min(MAX_BACKOFF_MS);
+        pause
+    }
+
+    /// Resets the backoff after a successful fetch.
+    pub(super) fn served(&mut self) {
+        self.backoff_ms = MIN_BACKOFF_MS;
+    }
+
+    pub(super) fn follower(&self) -> Option<&Follower> {
+        self.follower.as_ref()
+    }
+
+    pub(super) fn follower_mut(&mut self) -> Option<&mut Follower> {
+        self.follower.as_mut()
+    }
+
+    /// Removes and returns every batch that waits for the high watermark.
+    pub(super) fn take_uncommitted(&mut self) -> Vec<(u64, u32)> {
+        self.on_all
+            .drain(..)
+            .map(|(_, task, part)| (task, part))
+            .collect()
+    }
+
+    /// Parks a batch that ends at `end` until it may be acknowledged.
+    pub(super) fn park(&mut self, acks: Acks, end: Offset, task: u64, part: u32) {
+        let queue = match acks {
+            Acks::All => &mut self.on_all,
+            Acks::Leader | Acks::None => &mut self.on_leader,
+        };
+        // End offsets arrive in order, except for retries of batches that are still parked.
+        let at = queue.partition_point(|(other, ..)| *other <= end);
+        queue.insert(at, (end, task, part));
+    }
+
+    /// Removes and returns every batch that may now be acknowledged.
+    pub(super) fn acknowledge(&mut self) -> Vec<(u64, u32)> {
+        let Some(leader) = &self.leader else {
+            return Vec::new();
+        };
+        let mut due = Vec::new();
+        for (acks, queue) in [(Acks::Leader, &mut self.on_leader), (Acks::All, &mut self.on_all)] {
+            let end = leader.acknowledged(acks);
+            let count = queue.partition_point(|(waiting, ..)| *waiting <= end);
+            due.extend(queue.drain(..count).map(|(_, task, part)| (task, part)));
+        }
+        due
+    }
+
+    /// Removes and returns every parked batch.
+    pub(super) fn take_parked(&mut self) -> Vec<(u64, u32)> {
+        let all = self.on_leader.drain(..).chain(self.on_all.drain(..));
+        all.map(|(_, task, part)| (task, part)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::TopicSettings;
+
+    #[test]
+    fn batches_are_acknowledged_by_their_end_not_by_their_arrival() {
+        let mut partition = Partition::opening(0);
+        partition.lead(Leader::new(
+            LeaderEpoch(1),
+            Offset(0),
+            Offset(0),
+            &TopicSettings::default(),
+        ));
+        partition.park(Acks::All, Offset(5), 1, 0);
+        partition.park(Acks::All, Offset(9), 2, 0);
+        partition.park(Acks::All, Offset(5), 3, 1);
+        partition.park(Acks::Leader, Offset(7), 4, 0);
+        assert!(partition.acknowledge().is_empty());
+        partition.leader_mut().unwrap().durable(Offset(5));
+        assert_eq!(partition.acknowledge(), [(1, 0), (3, 1)]);
+        partition.leader_mut().unwrap().durable(Offset(8));
+        assert_eq!(partition.acknowledge(), [(4, 0)]);
+        assert_eq!(partition.take_parked(), [(2, 0)]);
+    }
+
+    #[test]
+    #[should_panic(expected = "may not go")]
+    fn a_dropped_partition_never_leads_again() {
+        let mut partition = Partition::opening(0);
+        partition.enter(Role::Dropping);
+        partition.enter(Role::Leading);
+    }
+}

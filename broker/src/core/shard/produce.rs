@@ -1,0 +1,432 @@
+//! Produce on the owning shard: validate, append, wait for the requested acks, respond.
+
+use ringfence_engine::batch;
+use ringfence_engine::error::AppendError;
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::store::{AppendRequest, Appended};
+use ringfence_engine::types::{LeaderEpoch, Now, PartitionId};
+use ringfence_engine::validation::{Outcome, Rejection, Rules};
+
+use super::session::SESSION_EXPIRED;
+use super::{Shard, StoreCall, Task};
+use crate::core::event::{CallRef, Outbox, WorkResult};
+use crate::protocol::error::WireError;
+use crate::protocol::native::{Acks, ProduceBatch, ProducedPartition};
+
+/// Batches of one request that are appended here.
+#[derive(Debug)]
+pub(super) struct ProduceTask {
+    call: CallRef,
+    acks: Acks,
+    deadline: u64,
+    /// Parts without a result.
+    left: usize,
+    parts: Vec<ProducePart>,
+}
+
+#[derive(Debug)]
+struct ProducePart {
+    /// Index in the request.
+    index: u32,
+    partition: PartitionId,
+    /// Producer and sequence of an idempotent batch.
+    producer: Option<(i64, i32)>,
+    bytes: usize,
+    appended: Option<Appended>,
+    result: Option<ProducedPartition>,
+}
+
+impl ProduceTask {
+    /// Sets a part's result unless it has one. Returns whether that completed the task.
+    fn settle(&mut self, part: u32, result: ProducedPartition) -> bool {
+        let Some(part) = self
+            .parts
+            .get_mut(part as usize)
+            .filter(|part| part.result.is_none())
+        else {
+            return false;
+        };
+        part.result = Some(result);
+        self.left -= 1;
+        self.left == 0
+    }
+}
+
+/// Producer and sequence of an idempotent batch.
+fn producer_of(records: &[u8]) -> Option<(i64, i32)> {
+    let header = batch::peek(records).filter(batch::BatchHeader::has_producer)?;
+    Some((header.producer_id, header.base_sequence))
+}
+
+fn refused(partition: PartitionId, error: WireError, message: String) -> ProducedPartition {
+    ProducedPartition {
+        partition,
+        error: Some(error),
+        base_offset: None,
+        log_append_time: -1,
+        log_start: None,
+        message,
+    }
+}
+
+fn rejection_code(rejection: &Rejection) -> WireError {
+    match rejection {
+        Rejection::Invalid(error) => error.into(),
+        Rejection::Timestamp { .. } | Rejection::TimestampType => WireError::InvalidTimestamp,
+        Rejection::ExpandsTooFar | Rejection::TooLargeToCompact | Rejection::TooLargeRecompressed { .. } => {
+            WireError::MessageTooLarge
+        }
+        Rejection::Busy => WireError::Overloaded,
+        _ => WireError::InvalidRecord,
+    }
+}
+
+impl Shard {
+    pub(super) fn begin_produce(
+        &mut self,
+        now: Now,
+        call: CallRef,
+        deadline: u64,
+        acks: Acks,
+        batches: Vec<(u32, ProduceBatch<BufSlice>)>,
+        out: &mut Outbox,
+    ) {
+        let parts = batches
+            .iter()
+            .map(|(index, batch)| ProducePart {
+                index: *index,
+                partition: batch.partition,
+                producer: producer_of(&batch.records),
+                bytes: batch.records.len(),
+                appended: None,
+                result: None,
+            })
+            .collect();
+        let key = self.tasks.insert(Task::Produce(ProduceTask {
+            call,
+            acks,
+            deadline,
+            left: batches.len(),
+            parts,
+        }));
+        self.deadlines.insert((deadline, key));
+        for (part, (_, batch)) in (0u32..).zip(batches) {
+            self.begin_append(now, key, part, acks, batch, out);
+        }
+    }
+
+    fn begin_append(
+        &mut self,
+        now: Now,
+        task: u64,
+        part: u32,
+        acks: Acks,
+        batch: ProduceBatch<BufSlice>,
+        out: &mut Outbox,
+    ) {
+        let partition = batch.partition;
+        match self.admit(now, acks, &batch) {
+            Ok(epoch) => {
+                let token = self.store_calls.insert(StoreCall::Append { task, part, epoch });
+                let producer = producer_of(&batch.records);
+                let request = AppendRequest {
+                    token,
+                    partition,
+                    epoch,
+                    batch: batch.records,
+                    begins_anywhere: producer.is_some_and(|producer| {
+                        self.unknown_producers.may_begin(now.mono, partition, producer)
+                    }),
+                    is_awaited: true,
+                };
+                self.validate(now, request, out);
+            }
+            Err((error, why)) => {
+                let response = refused(partition, error, why.to_owned());
+                self.settle_produce(now, task, part, response, out);
+            }
+        }
+    }
+
+    /// Returns the leader epoch in which to append the batch, or an error with an optional message.
+    fn admit(
+        &self,
+        now: Now,
+        acks: Acks,
+        batch: &ProduceBatch<BufSlice>,
+    ) -> Result<LeaderEpoch, (WireError, &'static str)> {
+        let plain = |error| (error, "");
+        let at = batch.partition;
+        let state = self.leading(at, batch.epoch).map_err(plain)?;
+        let leader = state.leader().ok_or(plain(WireError::LeaderNotAvailable))?;
+        leader.admit(acks).map_err(plain)?;
+        if self.may_be_deposed(now, at, leader) {
+            return Err((WireError::NotLeaderOrFollower, SESSION_EXPIRED));
+        }
+        Ok(leader.epoch())
+    }
+
+    fn validation_rules(&mut self, now: Now, partition: PartitionId) -> Rules {
+        let time = self.store.wall_time(now);
+        let mut rules = Rules::default();
+        rules.decompress = self.validates_compressed;
+        if let Some(topic) = self.metadata.topic(partition.topic) {
+            let (before, after) = topic.settings.timestamp_bounds;
+            rules.codec = topic.config.codec();
+            rules.is_compacted = topic.config.cleanup().compacts;
+            rules.max_recompressed_bytes = topic.settings.max_message_bytes;
+            rules.timestamp_type = topic.settings.timestamp_type;
+            rules.timestamps = time.earliest().saturating_sub(before)..=time.stamp().saturating_add(after);
+        }
+        rules
+    }
+
+    fn validate(&mut self, now: Now, request: AppendRequest, out: &mut Outbox) {
+        if let Err(error) = self.store.check_append(&request) {
+            let response = self.not_appended(request.partition, (&error).into(), error.to_string());
+            return self.cancel_append(now, request.token, response, out);
+        }
+        let rules = self.validation_rules(now, request.partition);
+        if let Some(outcome) = self.validator.submit(request, rules) {
+            self.on_validated(now, outcome, out);
+        }
+    }
+
+    /// Does one turn's slice of validation and appends the batches that passed.
+    pub(super) fn pump_validation(&mut self, now: Now, out: &mut Outbox) {
+        for outcome in self.validator.run() {
+            let Some(&mut StoreCall::Append { epoch, .. }) = self.store_calls.get_mut(outcome.token) else {
+                continue;
+            };
+            // Check leadership again. The store would still take the batch, because a follower's log keeps its epoch
+            // until it replicates a newer one.
+            if self.leading(outcome.partition, Some(epoch)).is_ok() {
+                self.on_validated(now, outcome, out);
+            } else {
+                let response = refused(outcome.partition, WireError::NotLeaderOrFollower, String::new());
+                self.cancel_append(now, outcome.token, response, out);
+            }
+        }
+    }
+
+    fn on_validated(&mut self, now: Now, outcome: Outcome, out: &mut Outbox) {
+        match outcome.result {
+            Ok(validated) => {
+                self.count_pending(outcome.partition);
+                self.store.append_validated(now, validated, &mut out.disk);
+            }
+            Err(why) => {
+                let response = self.not_appended(outcome.partition, rejection_code(&why), why.to_string());
+                self.cancel_append(now, outcome.token, response, out);
+            }
+        }
+    }
+
+    /// Responds for a batch that did not reach the store.
+    fn cancel_append(&mut self, now: Now, token: u64, response: ProducedPartition, out: &mut Outbox) {
+        if let Some(StoreCall::Append { task, part, .. }) = self.store_calls.remove(token) {
+            self.settle_produce(now, task, part, response, out);
+        }
+    }
+
+    pub(super) fn on_appended(
+        &mut self,
+        now: Now,
+        token: u64,
+        partition: PartitionId,
+        result: Result<Appended, AppendError>,
+        out: &mut Outbox,
+    ) {
+        let (task, part, epoch) = match self.store_calls.remove(token) {
+            Some(StoreCall::Append { task, part, epoch }) => (task, part, epoch),
+            Some(StoreCall::Copy) => return self.on_copied(now, partition, &result, out),
+            _ => return,
+        };
+        let deposed = self.partitions.get_mut(&partition).is_some_and(|state| {
+            state.pending -= 1;
+            state.leader().is_none_or(|leader| leader.epoch() != epoch)
+        });
+        if deposed {
+            // Leadership changed while the batch was pending in the store. The new leader's log decides whether it
+            // survives.
+            let response = refused(partition, WireError::NotLeaderOrFollower, String::new());
+            self.settle_produce(now, task, part, response, out);
+            self.fetch_when_idle(now, partition);
+            return;
+        }
+        let appended = match result {
+            Ok(appended) => appended,
+            Err(error) => {
+                let response = self.not_appended(partition, (&error).into(), error.to_string());
+                self.settle_produce(now, task, part, response, out);
+                return;
+            }
+        };
+        let moved = self
+            .partitions
+            .get_mut(&partition)
+            .and_then(|state| state.leader_mut())
+            .is_some_and(|leader| leader.accepted(appended.end));
+        self.count_append(task, part, appended);
+        self.await_ack(now, task, part, partition, appended, out);
+        self.advanced(now, partition, moved, out);
+        self.wake_followers(partition);
+    }
+
+    fn not_appended(&self, partition: PartitionId, error: WireError, message: String) -> ProducedPartition {
+        ProducedPartition {
+            // Kafka clients use the log start to distinguish expired producer state from lost records.
+            log_start: self.store.view(partition).map(|view| view.log_start),
+            ..refused(partition, error, message)
+        }
+    }
+
+    fn count_append(&mut self, task: u64, part: u32, appended: Appended) {
+        if appended.duplicate {
+            self.stats.produced_duplicates.add(1);
+            return;
+        }
+        self.stats.produced_batches.add(1);
+        if let Some(Task::Produce(task)) = self.tasks.get_mut(task)
+            && let Some(part) = task.parts.get(part as usize)
+        {
+            self.stats.produced_bytes.add(part.bytes as u64);
+        }
+    }
+
+    /// Parks a batch until its acks are satisfied, which may already be the case.
+    fn await_ack(
+        &mut self,
+        now: Now,
+        key: u64,
+        part: u32,
+        partition: PartitionId,
+        appended: Appended,
+        out: &mut Outbox,
+    ) {
+        let Some(Task::Produce(task)) = self.tasks.get_mut(key) else {
+            return;
+        };
+        if let Some(part) = task.parts.get_mut(part as usize) {
+            part.appended = Some(appended);
+        }
+        let acks = task.acks;
+        match self.partitions.get_mut(&partition) {
+            _ if acks == Acks::None => self.acknowledged(now, key, part, out),
+            Some(state) => {
+                state.park(acks, appended.end, key, part);
+                self.stats.parked_produces.add(1);
+                let short = acks == Acks::All && state.leader().is_some_and(|leader| !leader.has_enough());
+                for (task, part) in state.acknowledge() {
+                    self.acknowledged(now, task, part, out);
+                }
+                if short {
+                    // The ISR shrank while the batch was pending in the store. Batches parked earlier have already
+                    // failed.
+                    self.fail_uncommitted(now, partition, WireError::NotEnoughReplicasAfterAppend, out);
+                }
+            }
+            None => {
+                let response = refused(partition, WireError::UnknownTopicId, String::new());
+                self.settle_produce(now, key, part, response, out);
+            }
+        }
+    }
+
+    /// Completes a batch whose acks are satisfied, unless this leader may have been deposed.
+    pub(super) fn acknowledged(&mut self, now: Now, key: u64, part: u32, out: &mut Outbox) {
+        let Some(Task::Produce(task)) = self.tasks.get_mut(key) else {
+            self.stats.parked_produces.sub(1);
+            return;
+        };
+        let acks = task.acks;
+        if acks != Acks::None {
+            self.stats.parked_produces.sub(1);
+        }
+        let Some((partition, Some(appended))) = task
+            .parts
+            .get(part as usize)
+            .map(|part| (part.partition, part.appended))
+        else {
+            return;
+        };
+        if self.is_ack_unsafe(now, partition, acks) {
+            let response = refused(
+                partition,
+                WireError::NotLeaderOrFollower,
+                SESSION_EXPIRED.to_owned(),
+            );
+            return self.settle_produce(now, key, part, response, out);
+        }
+        let response = ProducedPartition {
+            partition,
+            error: None,
+            base_offset: Some(appended.base),
+            log_append_time: appended.log_append_time,
+            log_start: self.store.view(partition).map(|view| view.log_start),
+            message: String::new(),
+        };
+        self.settle_produce(now, key, part, response, out);
+    }
+
+    /// Fails every parked batch of the partition with `error`.
+    pub(super) fn fail_parked(&mut self, now: Now, id: PartitionId, error: WireError, out: &mut Outbox) {
+        let Some(partition) = self.partitions.get_mut(&id) else {
+            return;
+        };
+        for (task, part) in partition.take_parked() {
+            self.stats.parked_produces.sub(1);
+            self.settle_produce(now, task, part, refused(id, error, String::new()), out);
+        }
+    }
+
+    /// Fails every batch that waits for the high watermark with `error`. The batches stay in the log.
+    pub(super) fn fail_uncommitted(&mut self, now: Now, id: PartitionId, error: WireError, out: &mut Outbox) {
+        let Some(partition) = self.partitions.get_mut(&id) else {
+            return;
+        };
+        for (task, part) in partition.take_uncommitted() {
+            self.stats.parked_produces.sub(1);
+            self.settle_produce(now, task, part, refused(id, error, String::new()), out);
+        }
+    }
+
+    /// Fails the unfinished parts with a timeout. Their batches may still become durable.
+    pub(super) fn produce_timed_out(&mut self, now: Now, key: u64, out: &mut Outbox) {
+        let Some(Task::Produce(task)) = self.tasks.get_mut(key) else {
+            return;
+        };
+        for part in task.parts.iter_mut().filter(|part| part.result.is_none()) {
+            self.stats.timed_out_produces.add(1);
+            part.result = Some(refused(part.partition, WireError::RequestTimedOut, String::new()));
+        }
+        self.finish_produce(now, key, out);
+    }
+
+    fn settle_produce(&mut self, now: Now, key: u64, part: u32, result: ProducedPartition, out: &mut Outbox) {
+        let Some(Task::Produce(task)) = self.tasks.get_mut(key) else {
+            return;
+        };
+        let producer = task.parts.get(part as usize).and_then(|part| part.producer);
+        if let (Some(producer), Some(_)) = (producer, result.error) {
+            self.unknown_producers
+                .refused(now.mono, result.partition, producer);
+        }
+        if task.settle(part, result) {
+            self.finish_produce(now, key, out);
+        }
+    }
+
+    fn finish_produce(&mut self, now: Now, key: u64, out: &mut Outbox) {
+        let Some(Task::Produce(task)) = self.tasks.remove(key) else {
+            return;
+        };
+        self.deadlines.remove(&(task.deadline, key));
+        let results = task
+            .parts
+            .into_iter()
+            .filter_map(|part| Some((part.index, part.result?)))
+            .collect();
+        self.finish(now, task.call, WorkResult::Produce(results), out);
+    }
+}

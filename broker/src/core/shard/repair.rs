@@ -1,0 +1,449 @@
+//! The operator's Inspect and Repair requests on the owning shard: report damage, and give up lost records.
+//!
+//! A repair first reads the batches around each loss, so that the operator sees which timestamps and producers are
+//! affected. Only a confirmed repair changes anything. The response is sent once the change is durable, and the report
+//! is logged.
+
+use std::ops::Range;
+
+use ringfence_engine::batch;
+use ringfence_engine::damage::{Cause, Damage};
+use ringfence_engine::error::{CommandError, FenceReason, ReadError};
+use ringfence_engine::store::{ReadBytes, ReadRequest};
+use ringfence_engine::types::{Now, Offset, PartitionId};
+
+use super::{Shard, StoreCall, Task};
+use crate::core::event::{CallRef, Mail, Outbox, Peer, ShardEvent, WorkResult};
+use crate::protocol::error::WireError;
+use crate::protocol::native::{
+    Inspected, Inspection, Loss, LossReport, Neighbour, RepairCommand, RepairKind, Repaired,
+};
+
+/// Maximum damaged ranges reported per partition.
+const MAX_REPORTED_RANGES: usize = 1000;
+/// Maximum ranges per repair whose neighbouring batches are read.
+const MAX_RANGES_WITH_NEIGHBOURS: usize = 32;
+
+/// The repairs of one request.
+#[derive(Debug)]
+pub(super) struct RepairTask {
+    call: CallRef,
+    /// Pending reads, and later pending store commands.
+    left: usize,
+    carried_out: bool,
+    parts: Vec<(u32, RepairCommand, Repaired)>,
+}
+
+/// Identifies a neighbouring batch by its loss and its side (`behind` means after the loss).
+#[derive(Debug, Clone, Copy)]
+pub(super) struct NeighbourPosition {
+    task: u64,
+    part: u32,
+    loss: u32,
+    behind: bool,
+}
+
+impl Loss {
+    fn of(damage: &Damage) -> Loss {
+        Loss {
+            first: Offset(damage.offsets.start),
+            next: Offset(damage.offsets.end),
+            bytes: damage.bytes.end.saturating_sub(damage.bytes.start),
+            since_ms: damage.since_ms,
+            given_up: damage.cause == Cause::GivenUp,
+            cause: damage.cause.to_string(),
+        }
+    }
+}
+
+impl Shard {
+    pub(super) fn answer_inspection(
+        &mut self,
+        now: Now,
+        call: CallRef,
+        inspection: Inspection,
+        since_ms: i64,
+        parts: Vec<(u32, PartitionId)>,
+        out: &mut Outbox,
+    ) {
+        let since_ms = if since_ms < 0 {
+            self.store.wall_time(now).steady()
+        } else {
+            since_ms
+        };
+        let responses = parts
+            .into_iter()
+            .map(|(index, partition)| (index, self.inspect(partition, inspection, since_ms)))
+            .collect();
+        self.finish(now, call, WorkResult::Inspect(responses), out);
+    }
+
+    fn inspect(&mut self, partition: PartitionId, inspection: Inspection, since_ms: i64) -> Inspected {
+        let view = match inspection {
+            Inspection::Tell => self.store.scrub_view(partition, since_ms),
+            Inspection::Scrub => self.store.scrub(partition, since_ms),
+        };
+        let Some(view) = view else {
+            return Inspected::failed(partition, WireError::UnknownTopicOrPartition);
+        };
+        let losses = self.store.losses(partition);
+        Inspected {
+            partition,
+            error: None,
+            since_ms,
+            scrubbed: view.done,
+            bytes: view.bytes,
+            total: view.total,
+            unnamed_bytes: self.store.unnamed_loss(partition),
+            ranges: losses.len() as u32,
+            losses: losses.iter().take(MAX_REPORTED_RANGES).map(Loss::of).collect(),
+        }
+    }
+
+    pub(super) fn begin_repair(
+        &mut self,
+        now: Now,
+        call: CallRef,
+        orders: Vec<(u32, RepairCommand)>,
+        out: &mut Outbox,
+    ) {
+        let parts = orders
+            .into_iter()
+            .map(|(index, order)| {
+                let response = self.to_be_repaired(&order);
+                (index, order, response)
+            })
+            .collect();
+        let key = self.tasks.insert(Task::Repair(RepairTask {
+            call,
+            left: 0,
+            carried_out: false,
+            parts,
+        }));
+        for (position, request) in self.neighbours(key) {
+            let token = self.store_calls.insert(StoreCall::Neighbour(position));
+            self.store
+                .read(now, ReadRequest { token, ..request }, &mut out.disk);
+        }
+        self.advance_repair(now, key, out);
+    }
+
+    /// Returns the records that the repair would give up, or the reason for rejecting it.
+    fn to_be_repaired(&self, order: &RepairCommand) -> Repaired {
+        let partition = order.partition;
+        let Some(view) = self.store.view(partition) else {
+            return Repaired::failed(partition, WireError::UnknownTopicOrPartition);
+        };
+        let follower = self.partitions.get(&partition).and_then(|state| state.follower());
+        if let Some(follower) = follower.filter(|_| !matches!(order.kind, RepairKind::LogEnd)) {
+            let leader = follower
+                .leader()
+                .map_or("nobody".to_owned(), |node| format!("node {node}"));
+            let message =
+                format!("{leader} leads this partition: run the repair there, and followers will apply it");
+            return Repaired {
+                message,
+                ..Repaired::failed(partition, WireError::NotLeaderOrFollower)
+            };
+        }
+        let asked = order.first.0..order.next.0;
+        let within = |d: &Damage| asked.start <= d.offsets.start && d.offsets.end <= asked.end;
+        let all = self.store.losses(partition).into_iter();
+        let damaged = all.filter(|damage| damage.cause != Cause::GivenUp);
+        let (refused, losses): (Option<CommandError>, Vec<Damage>) = match order.kind {
+            RepairKind::Range => (
+                self.store.check_give_up(partition, &asked).err(),
+                damaged.filter(within).collect(),
+            ),
+            RepairKind::Damaged => {
+                let damaged: Vec<Damage> = damaged.collect();
+                let nothing = damaged.is_empty().then(|| CommandError::NotDamaged {
+                    asked: view.log_start.0..view.log_end.0,
+                    damaged: Vec::new(),
+                });
+                (nothing, damaged)
+            }
+            RepairKind::LogEnd => {
+                let fenced = view.fenced == Some(FenceReason::Damaged);
+                ((!fenced).then_some(CommandError::NotFenced), Vec::new())
+            }
+        };
+        let losses = if refused.is_some() { Vec::new() } else { losses };
+        Repaired {
+            partition,
+            error: refused.as_ref().map(WireError::from),
+            message: refused.map_or_else(String::new, |error| error.to_string()),
+            done: false,
+            log_end: view.log_end,
+            unnamed_bytes: self.store.unnamed_loss(partition),
+            losses: losses
+                .iter()
+                .map(|damage| LossReport {
+                    loss: Loss::of(damage),
+                    before: Vec::new(),
+                    behind: Vec::new(),
+                })
+                .collect(),
+        }
+    }
+
+    /// Builds the reads of the batches around a task's losses.
+    fn neighbours(&mut self, key: u64) -> Vec<(NeighbourPosition, ReadRequest)> {
+        let Some(Task::Repair(task)) = self.tasks.get_mut(key) else {
+            return Vec::new();
+        };
+        let mut reads = Vec::new();
+        for (part, (_, order, response)) in (0u32..).zip(&task.parts) {
+            let Some(view) = self.store.view(order.partition) else {
+                continue;
+            };
+            for (loss, report) in (0u32..).zip(&response.losses).take(MAX_RANGES_WITH_NEIGHBOURS) {
+                let (first, next) = (report.loss.first, report.loss.next);
+                let sides = [(false, first.0.checked_sub(1).map(Offset)), (true, Some(next))];
+                for (behind, offset) in sides {
+                    let in_log = |offset: &Offset| (view.log_start..view.log_end).contains(offset);
+                    let Some(offset) = offset.filter(in_log) else {
+                        continue;
+                    };
+                    let position = NeighbourPosition {
+                        task: key,
+                        part,
+                        loss,
+                        behind,
+                    };
+                    let request = ReadRequest {
+                        token: 0,
+                        partition: order.partition,
+                        offset,
+                        limit: view.log_end,
+                        max_bytes: 1,
+                    };
+                    reads.push((position, request));
+                }
+            }
+        }
+        task.left = reads.len();
+        reads
+    }
+
+    pub(super) fn on_neighbour(
+        &mut self,
+        now: Now,
+        position: NeighbourPosition,
+        result: Result<ReadBytes, ReadError>,
+        out: &mut Outbox,
+    ) {
+        let Some(Task::Repair(task)) = self.tasks.get_mut(position.task) else {
+            return;
+        };
+        task.left -= 1;
+        let report = task
+            .parts
+            .get_mut(position.part as usize)
+            .and_then(|(_, _, response)| response.losses.get_mut(position.loss as usize));
+        // An unreadable neighbour is left out of the report.
+        if let (Some(report), Ok(read)) = (report, result) {
+            let side = match position.behind {
+                true => &mut report.behind,
+                false => &mut report.before,
+            };
+            side.extend(neighbour(&read, position.behind));
+        }
+        self.advance_repair(now, position.task, out);
+    }
+
+    /// Advances a task that has nothing pending: first executes the confirmed repairs, then responds.
+    fn advance_repair(&mut self, now: Now, key: u64, out: &mut Outbox) {
+        let Some(Task::Repair(task)) = self.tasks.get_mut(key) else {
+            return;
+        };
+        if task.left > 0 {
+            return;
+        }
+        if !std::mem::replace(&mut task.carried_out, true) {
+            let confirmed = (0u32..).zip(&task.parts);
+            let confirmed: Vec<(u32, RepairKind, PartitionId, Vec<Range<u64>>)> = confirmed
+                .filter(|(_, (_, order, response))| order.confirmed && response.error.is_none())
+                .map(|(part, (_, order, response))| {
+                    (part, order.kind, order.partition, ranges(order, response))
+                })
+                .collect();
+            task.left = confirmed.iter().map(|(_, _, _, ranges)| ranges.len()).sum();
+            if task.left > 0 {
+                self.carry_out(now, key, confirmed, out);
+                return;
+            }
+        }
+        let Some(Task::Repair(task)) = self.tasks.remove(key) else {
+            return;
+        };
+        let mut responses = Vec::with_capacity(task.parts.len());
+        for (index, order, mut response) in task.parts {
+            response.done = order.confirmed && response.error.is_none();
+            if response.done {
+                self.log_repair(&response);
+            }
+            responses.push((index, response));
+        }
+        self.finish(now, task.call, WorkResult::Repair(responses), out);
+    }
+
+    fn carry_out(
+        &mut self,
+        now: Now,
+        task: u64,
+        confirmed: Vec<(u32, RepairKind, PartitionId, Vec<Range<u64>>)>,
+        out: &mut Outbox,
+    ) {
+        for (part, kind, partition, ranges) in confirmed {
+            for range in ranges {
+                let token = self.store_calls.insert(StoreCall::Repair { task, part });
+                match kind {
+                    RepairKind::LogEnd => self.store.accept_loss(now, token, partition, &mut out.disk),
+                    RepairKind::Range | RepairKind::Damaged => {
+                        self.store.give_up(now, token, partition, range, &mut out.disk);
+                    }
+                }
+            }
+        }
+    }
+
+    pub(super) fn on_repaired(
+        &mut self,
+        now: Now,
+        key: u64,
+        part: u32,
+        result: Result<(), CommandError>,
+        out: &mut Outbox,
+    ) {
+        let Some(Task::Repair(task)) = self.tasks.get_mut(key) else {
+            return;
+        };
+        task.left -= 1;
+        match (task.parts.get_mut(part as usize), result) {
+            (Some((_, _, response)), Err(error)) => {
+                response.error = Some(WireError::from(&error));
+                response.message = error.to_string();
+            }
+            (Some((_, order, _)), Ok(())) if order.kind == RepairKind::LogEnd => {
+                let news = ShardEvent::Sound(order.partition);
+                out.mail.push((Peer::Control, Mail::News(news)));
+            }
+            _ => {}
+        }
+        self.advance_repair(now, key, out);
+    }
+
+    /// Logs the records that were given up.
+    fn log_repair(&self, response: &Repaired) {
+        let topic = self.metadata.topic(response.partition.topic);
+        let topic = topic.map_or("", |topic| topic.name.as_str());
+        let partition = response.partition.index;
+        for report in &response.losses {
+            let Loss {
+                first,
+                next,
+                bytes,
+                cause,
+                ..
+            } = &report.loss;
+            let records = next.0 - first.0;
+            let (before, behind) = (
+                describe_neighbour(&report.before),
+                describe_neighbour(&report.behind),
+            );
+            tracing::warn!(topic, partition, %first, %next, records, bytes, cause, before, behind,
+                "offsets given up by the operator: permanently lost");
+        }
+        if response.losses.is_empty() {
+            let (log_end, bytes) = (response.log_end, response.unnamed_bytes);
+            tracing::warn!(topic, partition, %log_end, bytes,
+                "the operator accepted the loss after the log end: the partition is writable again");
+        }
+    }
+}
+
+/// The ranges to give up: the requested one, or each damaged one.
+fn ranges(order: &RepairCommand, response: &Repaired) -> Vec<Range<u64>> {
+    match order.kind {
+        RepairKind::Damaged => {
+            let losses = response.losses.iter().map(|report| &report.loss);
+            losses.map(|loss| loss.first.0..loss.next.0).collect()
+        }
+        RepairKind::Range | RepairKind::LogEnd => std::iter::once(order.first.0..order.next.0).collect(),
+    }
+}
+
+/// The last batch of a read before a loss, or the first of a read after it. `None` if that batch has no records.
+fn neighbour(read: &ReadBytes, behind: bool) -> Option<Neighbour> {
+    let bytes: Vec<u8> = read
+        .batches
+        .iter()
+        .flat_map(|piece| piece.iter().copied())
+        .collect();
+    let mut headers = batch::batches(&bytes)
+        .map_while(Result::ok)
+        .map(|(header, _)| header);
+    let header = match behind {
+        true => headers.next(),
+        false => headers.last(),
+    };
+    header.filter(|header| header.count > 0).map(|header| Neighbour {
+        first: header.base_offset,
+        next: header.next_offset(),
+        timestamp: header.max_timestamp,
+        producer_id: header.producer_id,
+        first_sequence: header.base_sequence.into(),
+        last_sequence: header.last_sequence().into(),
+    })
+}
+
+/// Formats a neighbouring batch for the log message.
+fn describe_neighbour(side: &[Neighbour]) -> String {
+    let Some(batch) = side.first() else {
+        return "not known".to_owned();
+    };
+    let Neighbour {
+        first,
+        next,
+        timestamp,
+        producer_id,
+        first_sequence,
+        last_sequence,
+    } = batch;
+    let sent_by = match producer_id {
+        0.. => format!(", producer {producer_id}, sequences {first_sequence} to {last_sequence}"),
+        _ => String::new(),
+    };
+    format!("offsets {first}..{next}, time {timestamp}{sent_by}")
+}
+
+impl Inspected {
+    pub(crate) fn failed(partition: PartitionId, error: WireError) -> Inspected {
+        Inspected {
+            partition,
+            error: Some(error),
+            since_ms: -1,
+            scrubbed: false,
+            bytes: 0,
+            total: 0,
+            unnamed_bytes: 0,
+            ranges: 0,
+            losses: Vec::new(),
+        }
+    }
+}
+
+impl Repaired {
+    pub(crate) fn failed(partition: PartitionId, error: WireError) -> Repaired {
+        Repaired {
+            partition,
+            error: Some(error),
+            message: String::new(),
+            done: false,
+            log_end: Offset(0),
+            unnamed_bytes: 0,
+            losses: Vec::new(),
+        }
+    }
+}

@@ -1,0 +1,441 @@
+//! Applies a leader's fetch response to the follower's log: appends, truncations, the log start.
+
+use ringfence_engine::batch;
+use ringfence_engine::compaction::{Horizon, MustResync};
+use ringfence_engine::epochs::EpochOf;
+use ringfence_engine::error::{AppendError, CommandError};
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::store::{Appended, Unread};
+use ringfence_engine::types::{Now, Offset, PartitionId};
+
+use super::STORE_ERROR_BACKOFF_MS;
+use crate::canary::Mutant;
+use crate::core::event::{Mail, Outbox, Peer, ShardEvent};
+use crate::core::replica::follower::{Follower, Stage, Step};
+use crate::core::replica::horizon;
+use crate::core::replica::log_start::is_copied_whole;
+use crate::core::shard::epochs::EpochLookupWaiter;
+use crate::core::shard::{Shard, StoreCall};
+use crate::core::stats::TruncationKind;
+use crate::core::timeline::TruncationCause;
+use crate::protocol::native::FetchedPartition;
+
+/// The request with which an eligible replica gives up its eligibility, so that it may truncate below damage or be
+/// resynced.
+pub(super) fn withdrawal(partition: PartitionId, follower: &Follower) -> Option<(Peer, Mail)> {
+    let is_needed = follower.is_eligible() && !Mutant::DamagedStaysEligible.is_on();
+    is_needed.then(|| step_down(partition, follower))
+}
+
+/// Builds an `AlterIsr` with an empty ISR. From a follower, that removes it from the ISR, or else from the eligible
+/// set.
+fn step_down(partition: PartitionId, follower: &Follower) -> (Peer, Mail) {
+    let request = ShardEvent::AlterIsr {
+        partition,
+        leader_epoch: follower.epoch(),
+        partition_epoch: follower.partition_epoch(),
+        isr: Vec::new(),
+    };
+    (Peer::Control, Mail::News(request))
+}
+
+impl Shard {
+    pub(in crate::core::shard) fn on_fetched(
+        &mut self,
+        now: Now,
+        from: u32,
+        part: FetchedPartition<BufSlice>,
+        out: &mut Outbox,
+    ) {
+        let id = part.partition;
+        let Some(view) = self.store.view(id) else { return };
+        let store = &self.store;
+        let follower = self.partitions.get(&id).and_then(|state| state.follower());
+        let Some(follower) = follower.filter(|follower| {
+            follower.leader() == Some(from) && matches!(follower.stage(), Stage::Asking(_))
+        }) else {
+            return;
+        };
+        let own_end = part
+            .diverging_epoch
+            .map(|epoch| (epoch, store.end_offset_for(id, epoch)));
+        if let Some((epoch, Err(Unread))) = own_end {
+            let response = Box::new(part);
+            self.read_epochs(
+                now,
+                id,
+                EpochOf::End(epoch),
+                EpochLookupWaiter::Diverged { from, response },
+                out,
+            );
+            return;
+        }
+        let own_end = own_end.and_then(|(_, end)| end.ok().flatten());
+        let mut step = follower.judge(&part, &view, |_| own_end);
+        // If the leader's records are older than the newest local epoch, that epoch is empty. Truncating at the log end
+        // removes it.
+        let oldest = part
+            .records
+            .first()
+            .and_then(|piece| batch::peek(piece)?.leader_epoch);
+        if step == Step::Take && oldest.is_some_and(|epoch| epoch < view.epoch) {
+            step = Step::Cut(view.log_end);
+        }
+        if step == Step::Take && !part.records.is_empty() {
+            let (epoch, source) = (follower.epoch(), horizon::of_leader(&part));
+            if self.must_resync(now, id, source, out) {
+                return;
+            }
+            if self.store.inherit_horizon(now, id, epoch, source).is_err() {
+                step = Step::Rest;
+            }
+        }
+        self.apply_step(now, from, step, part, out);
+    }
+
+    /// Takes the high watermark from a response whose fetch was already ended by a late error for an older epoch. The
+    /// leader does not send that value again. It is safe to use, because a successful fetch in this epoch shows that
+    /// the whole local log matches.
+    pub(super) fn on_late_response(&mut self, from: u32, part: &FetchedPartition<BufSlice>) {
+        let id = part.partition;
+        let follower = self
+            .partitions
+            .get_mut(&id)
+            .and_then(|state| state.follower_mut());
+        if let (Some(follower), Some(view)) = (follower, self.store.view(id))
+            && let (None, None, Some(leader_high_watermark)) =
+                (part.error, part.diverging_epoch, part.high_watermark)
+            && (follower.leader(), part.epoch) == (Some(from), Some(follower.epoch()))
+            && matches!(follower.stage(), Stage::Ready | Stage::Resting(_))
+        {
+            follower.heard(leader_high_watermark, view.log_end);
+            self.store.set_high_watermark(id, follower.high_watermark());
+        }
+    }
+
+    /// Returns whether the log needs a full resync because it cannot continue with batches that the leader read at
+    /// horizon `source`. If so, clears the log once no clean election can choose this replica.
+    pub(super) fn must_resync(
+        &mut self,
+        now: Now,
+        id: PartitionId,
+        source: Horizon,
+        out: &mut Outbox,
+    ) -> bool {
+        let follower = self.partitions.get(&id).and_then(|state| state.follower());
+        let (Some(follower), Some(view)) = (follower, self.store.view(id)) else {
+            return false;
+        };
+        let reason = match self.store.check_source(id, follower.epoch(), source) {
+            Err(MustResync::MissedTombstones) if Mutant::FollowerMissesTombstones.is_on() => return false,
+            Err(reason) => reason,
+            Ok(()) => return false,
+        };
+        if !follower.may_cut_deeper() || !matches!(follower.stage(), Stage::Ready | Stage::Asking(_)) {
+            out.mail.extend(withdrawal(id, follower));
+            self.fetch_later(now, id);
+            return true;
+        }
+        let bytes = self.store.bytes_between(id, view.log_start, view.log_end);
+        tracing::info!(partition = %id, from = view.log_end.0, to = view.log_start.0, bytes, cause = TruncationKind::BegunAnew.name(), "{reason}; truncating fully and resyncing");
+        self.stats.cut(TruncationKind::BegunAnew, bytes);
+        self.record_truncation(
+            now,
+            id,
+            view.log_start,
+            TruncationCause::Compacted {
+                reason: reason.to_string(),
+            },
+        );
+        if let Some(state) = self.partitions.get_mut(&id) {
+            state.last_report.invalidate();
+            state
+                .follower_mut()
+                .into_iter()
+                .for_each(|follower| follower.clear(view.log_start));
+        }
+        let token = self.begin_log_change(id);
+        self.store.clear(now, token, id, &mut out.disk);
+        true
+    }
+
+    /// Carries out the `step` that [`Follower::judge`] chose for a response.
+    fn apply_step(
+        &mut self,
+        now: Now,
+        from: u32,
+        step: Step,
+        part: FetchedPartition<BufSlice>,
+        out: &mut Outbox,
+    ) {
+        let id = part.partition;
+        let (Some(view), Some(state)) = (self.store.view(id), self.partitions.get_mut(&id)) else {
+            return;
+        };
+        if step != Step::Take {
+            state.last_report.invalidate();
+        }
+        let Some(follower) = state.follower_mut() else {
+            return;
+        };
+        match step {
+            Step::Take => {
+                follower.heard(part.high_watermark.unwrap_or(Offset(0)), view.log_end);
+                let high_watermark = follower.high_watermark();
+                follower.enter(Stage::Busy);
+                state.served();
+                self.store.set_high_watermark(id, high_watermark);
+                self.append_fetched(now, id, part, out);
+            }
+            Step::Cut(offset) => {
+                let (epoch, common) = (follower.epoch().0, part.diverging_epoch.map(|epoch| epoch.0));
+                follower.cut(offset);
+                let may_go_deeper = follower.may_cut_deeper();
+                let withdrawal = withdrawal(id, follower);
+                let is_unreadable = std::mem::take(&mut state.truncation_unreadable);
+                let goes_deeper = is_unreadable && may_go_deeper;
+                out.mail.extend(withdrawal.filter(|_| is_unreadable));
+                let bytes = self.store.bytes_between(id, offset, view.log_end);
+                let cause = match offset < view.log_end {
+                    true => TruncationKind::Diverged,
+                    false => TruncationKind::EmptyEpoch,
+                };
+                tracing::info!(
+                    partition = %id, from = view.log_end.0, to = offset.0, bytes, own_epoch = view.epoch.0, common_epoch = common,
+                    epoch, leader = from, cause = cause.name(), "log diverges from the leader; truncating"
+                );
+                self.stats.cut(cause, bytes);
+                self.record_truncation(now, id, offset, TruncationCause::Diverged);
+                let token = self.begin_log_change(id);
+                if goes_deeper {
+                    tracing::warn!(partition = %id, to = offset.0, "truncation point is unreadable; truncating to an earlier offset");
+                    self.store
+                        .truncate_to_readable(now, token, id, offset, &mut out.disk);
+                } else {
+                    self.store.truncate(now, token, id, offset, &mut out.disk);
+                }
+            }
+            Step::StartAt(offset) => {
+                let (epoch, bytes) = (
+                    follower.epoch().0,
+                    self.store.bytes_between(id, view.log_start, view.log_end),
+                );
+                tracing::info!(
+                    partition = %id, from = view.log_end.0, to = offset.0, bytes, own_epoch = view.epoch.0, epoch, leader = from,
+                    cause = TruncationKind::BegunAnew.name(),
+                    "no overlap with the leader's log; truncating fully and resyncing"
+                );
+                follower.cut(offset);
+                self.stats.cut(TruncationKind::BegunAnew, bytes);
+                let cause = match part.diverging_epoch {
+                    Some(_) => TruncationCause::DivergedBelowStart,
+                    None => TruncationCause::BehindLogStart {
+                        leader_start: offset.0,
+                    },
+                };
+                self.record_truncation(now, id, view.log_start, cause);
+                let token = self.begin_log_change(id);
+                self.store.start_at(now, token, id, offset, &mut out.disk);
+            }
+            Step::Again => {
+                follower.enter(Stage::Ready);
+                self.queue_fetch(id);
+            }
+            Step::Rest => {
+                let pause = state.refused();
+                self.back_off(now, id, pause);
+            }
+            Step::Stop => {
+                tracing::error!(partition = %id, leader = from, "the leader lacks committed records; refusing to truncate, replication stopped");
+                self.stats.replicas_stopped.add(1);
+                follower.enter(Stage::Stopped);
+            }
+        }
+    }
+
+    /// Counts a pending truncation, log start change or epoch start, and returns the token for its store command.
+    fn begin_log_change(&mut self, id: PartitionId) -> u64 {
+        self.count_pending(id);
+        self.store_calls.insert(StoreCall::LogChange)
+    }
+
+    /// Moves the log start as a response demands; returns the offset at which its batches continue the log.
+    fn follow_log_start(
+        &mut self,
+        now: Now,
+        part: &FetchedPartition<BufSlice>,
+        out: &mut Outbox,
+    ) -> Option<Offset> {
+        let id = part.partition;
+        let view = self.store.view(id)?;
+        let first = part.records.first().and_then(|piece| batch::peek(piece));
+        let first = first.filter(is_copied_whole);
+        let base = first.map_or(view.log_end, |header| header.base_offset);
+        // The leader's log starts inside a batch. Batches are copied whole, so the empty log restarts at its base (as in KAFKA-6975); the next
+        // response raises the start again.
+        if base < view.log_start && view.log_start == view.log_end && !Mutant::StartInsideBatchIgnored.is_on()
+        {
+            self.partitions.get_mut(&id)?.follower_mut()?.shrank(base);
+            let token = self.begin_log_change(id);
+            self.store.start_at(now, token, id, base, &mut out.disk);
+            return Some(base);
+        }
+        if let Some(start) = part.log_start
+            && start > self.store.durable_log_start(id)?
+            && start <= view.high_watermark
+        {
+            let token = self.begin_log_change(id);
+            self.store.set_log_start(now, token, id, start, &mut out.disk);
+        }
+        Some(view.log_end)
+    }
+
+    /// Journals the leader's epoch when no batch will carry it, because both logs end at the same offset. See
+    /// [`crate::core::replica::acceptance`].
+    fn accept_epoch(&mut self, now: Now, part: &FetchedPartition<BufSlice>, out: &mut Outbox) {
+        let id = part.partition;
+        let (Some(epoch), Some(view)) = (part.epoch, self.store.view(id)) else {
+            return;
+        };
+        let is_matched = part.records.is_empty() && part.log_end == Some(view.log_end);
+        if is_matched
+            && view.epoch != epoch
+            && view.log_end > Offset(0)
+            && !Mutant::FollowersSkipEmptyEpochs.is_on()
+        {
+            let token = self.begin_log_change(id);
+            self.store.begin_epoch(now, token, id, epoch, &mut out.disk);
+        }
+    }
+
+    /// Appends a response's batches. The log start moves first, so that no unverified records remain below the
+    /// leader's.
+    fn append_fetched(
+        &mut self,
+        now: Now,
+        id: PartitionId,
+        part: FetchedPartition<BufSlice>,
+        out: &mut Outbox,
+    ) {
+        let next = self.follow_log_start(now, &part, out);
+        self.accept_epoch(now, &part, out);
+        // Acknowledgements wait for in-sync replicas only.
+        let state = self.partitions.get_mut(&id);
+        let is_awaited = state
+            .and_then(|state| state.follower_mut())
+            .is_none_or(|f| f.is_in_sync());
+        let mut taken = part.records.is_empty();
+        for piece in &part.records {
+            let mut at = 0;
+            for (header, bytes) in batch::batches(piece).map_while(Result::ok) {
+                let end = at + bytes.len();
+                let batch = next.and_then(|next| match header.base_offset >= next {
+                    true => Some(piece.slice(at..end)),
+                    // The local log ends inside a run of batches that the leader has compacted away.
+                    false => {
+                        batch::clip(&header, next, header.next_offset()).map(|rest| BufSlice::copy_of(&rest))
+                    }
+                });
+                if let Some(batch) = batch {
+                    taken = true;
+                    self.count_pending(id);
+                    let token = self.store_calls.insert(StoreCall::Copy);
+                    self.store.copy(now, token, id, batch, is_awaited, &mut out.disk);
+                }
+                at = end;
+            }
+        }
+        // No batch continued the log. Back off, or the leader would resend the same batch in a tight loop.
+        if let Some(state) = self.partitions.get_mut(&id).filter(|_| !taken) {
+            state.failed = true;
+        }
+        self.fetch_when_idle(now, id);
+    }
+
+    pub(in crate::core::shard) fn count_pending(&mut self, id: PartitionId) {
+        if let Some(state) = self.partitions.get_mut(&id) {
+            state.pending += 1;
+        }
+    }
+
+    /// Handles the result of appending a replicated batch.
+    pub(in crate::core::shard) fn on_copied(
+        &mut self,
+        now: Now,
+        id: PartitionId,
+        result: &Result<Appended, AppendError>,
+        out: &mut Outbox,
+    ) {
+        let Some(state) = self.partitions.get_mut(&id) else {
+            return;
+        };
+        state.pending -= 1;
+        match result {
+            Ok(appended) => {
+                if let Some(follower) = state.follower_mut() {
+                    follower.grew(appended.end);
+                    let high_watermark = follower.high_watermark();
+                    self.store.set_high_watermark(id, high_watermark);
+                }
+            }
+            Err(error) => {
+                if matches!(error, AppendError::NoSpace | AppendError::Place(_)) && !state.failed {
+                    let in_sync = state.follower().filter(|follower| follower.is_in_sync());
+                    out.mail.extend(in_sync.map(|follower| step_down(id, follower)));
+                }
+                // Log only the first failure: the batches after it fail because of the gap.
+                if !state.failed {
+                    tracing::debug!(partition = %id, %error, "cannot append a batch from the leader");
+                }
+                state.failed = true;
+            }
+        }
+        self.fetch_when_idle(now, id);
+    }
+
+    /// Handles the result of a truncation, a log start change or an accepted epoch.
+    pub(in crate::core::shard) fn on_log_changed(
+        &mut self,
+        now: Now,
+        id: PartitionId,
+        result: &Result<(), CommandError>,
+        out: &mut Outbox,
+    ) {
+        let Some(state) = self.partitions.get_mut(&id) else {
+            return;
+        };
+        state.pending -= 1;
+        if *result == Err(CommandError::NoSpace) {
+            let in_sync = state.follower().filter(|follower| follower.is_in_sync());
+            out.mail.extend(in_sync.map(|follower| step_down(id, follower)));
+        }
+        state.failed |= result.is_err();
+        state.truncation_unreadable = matches!(result, Err(CommandError::Unreadable(_)));
+        // Lower the high watermark only if it is beyond the log end. After a log start change, batches may still be
+        // pending, and the leader does not resend the high watermark that came with them.
+        if let (Some(follower), Some(view)) = (state.follower_mut(), self.store.view(id))
+            && view.log_end < follower.high_watermark()
+        {
+            follower.shrank(view.log_end);
+        }
+        self.fetch_when_idle(now, id);
+    }
+
+    /// Fetches again once the store has completed all operations on the partition, with a backoff if one failed.
+    pub(in crate::core::shard) fn fetch_when_idle(&mut self, now: Now, id: PartitionId) {
+        let Some(state) = self.partitions.get_mut(&id).filter(|state| state.pending == 0) else {
+            return;
+        };
+        let failed = std::mem::take(&mut state.failed);
+        let busy = |follower: &&mut Follower| follower.stage() == Stage::Busy;
+        let Some(follower) = state.follower_mut().filter(busy) else {
+            return;
+        };
+        if failed {
+            self.back_off(now, id, STORE_ERROR_BACKOFF_MS);
+        } else {
+            follower.enter(Stage::Ready);
+            self.queue_fetch(id);
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! Fences a leader whose controller session has expired, because another broker may have been elected.
+
+use ringfence_engine::types::{LeaderEpoch, Now, PartitionId};
+
+use super::Shard;
+use super::partition::Partition;
+use crate::canary::{self, Canary};
+use crate::core::replica::leader::Leader;
+use crate::protocol::native::Acks;
+
+/// An active follower sends a request within this many nanoseconds.
+const FOLLOWER_CONTACT_NS: u64 = 1_000_000_000;
+
+/// The error message of a leader that may have been replaced.
+pub(super) const SESSION_EXPIRED: &str =
+    "the controller session has expired, so another broker may lead by now";
+
+impl Shard {
+    /// The leader state of a partition that this node leads in `epoch`, unless another node may have taken over.
+    pub(super) fn undisputed_leader(
+        &self,
+        now: Now,
+        at: PartitionId,
+        epoch: Option<LeaderEpoch>,
+    ) -> Option<&Leader> {
+        let leader = self.leading(at, epoch).ok()?.leader();
+        leader.filter(|leader| !self.may_be_deposed(now, at, leader))
+    }
+
+    /// Whether the controller has not responded for a session timeout, and so may have elected other leaders.
+    pub(super) fn is_session_expired(&self, now: Now) -> bool {
+        self.session_expires_at.is_some_and(|until| now.mono > until)
+    }
+
+    /// Whether another broker may lead the partition by now, so that records synced only here could be lost.
+    ///
+    /// That requires an expired controller session, and either a topic that allows unclean elections or an ISR member
+    /// that has been silent for [`FOLLOWER_CONTACT_NS`]. Active followers send several requests in that time.
+    pub(super) fn may_be_deposed(&self, now: Now, at: PartitionId, leader: &Leader) -> bool {
+        let since = now.mono.saturating_sub(FOLLOWER_CONTACT_NS);
+        self.is_session_expired(now)
+            && (self.may_be_deposed_uncleanly(now, at, leader)
+                || !leader.is_in_touch(since, |follower_id| self.follower_sessions.heard_at(follower_id)))
+    }
+
+    /// Whether an unclean election may have chosen another leader. Fetches from the ISR then prove nothing, and the new
+    /// leader may lack records that are committed here.
+    pub(super) fn may_be_deposed_uncleanly(&self, now: Now, at: PartitionId, leader: &Leader) -> bool {
+        let topic = self.metadata.topic(at.topic);
+        self.is_session_expired(now)
+            && leader.has_followers()
+            && topic.is_some_and(|topic| topic.settings.unclean)
+    }
+
+    /// Whether records that now satisfy `acks` must not be acknowledged, although this node was the leader when it
+    /// appended them.
+    ///
+    /// The session can expire during a slow sync, and the new leader may never have had the records. Records on the
+    /// whole ISR survive any clean election.
+    pub(super) fn is_ack_unsafe(&self, now: Now, at: PartitionId, acks: Acks) -> bool {
+        if !self.is_session_expired(now) || canary::has(Canary::AckPastSession) {
+            return false;
+        }
+        let leader = self.partitions.get(&at).and_then(Partition::leader);
+        leader.is_some_and(|leader| match acks {
+            Acks::None => false,
+            Acks::Leader => self.may_be_deposed(now, at, leader),
+            Acks::All => self.may_be_deposed_uncleanly(now, at, leader),
+        })
+    }
+}

@@ -1,0 +1,305 @@
+//! Repair of one replica's disk damage from the other replicas.
+
+use ringfence_engine::batch;
+use ringfence_engine::io::sim::{SimConfig, SimDisk};
+use ringfence_engine::types::Offset;
+
+use super::replicas::{Nodes, partition};
+use super::rig::MS;
+use crate::core::event::{WorkKind, WorkResult};
+use crate::protocol::error::WireError;
+use crate::protocol::native::{RecordDeletion, RepairCommand, RepairKind};
+
+/// Path and position of the middle of a record's batch in its segment file.
+fn place_of(disk: &SimDisk, offset: u64) -> (String, u64) {
+    let dir = format!("logs/{}", partition().dir_name());
+    for name in disk.names(&dir).expect("a directory") {
+        let path = format!("{dir}/{}", name.name);
+        let bytes = disk.peek(&path).expect("a file");
+        let mut at = 0;
+        let is_log = name.name.ends_with(".log");
+        for (header, batch) in batch::batches(&bytes).map_while(Result::ok).filter(|_| is_log) {
+            if header.base_offset.0 == offset {
+                return (path, at + batch.len() as u64 / 2);
+            }
+            at += batch.len() as u64;
+        }
+    }
+    panic!("offset {offset} is in no file");
+}
+
+fn rot(disk: &mut SimDisk, offset: u64) {
+    let (path, pos) = place_of(disk, offset);
+    assert!(disk.flip_bit(&path, pos, 3));
+}
+
+/// Makes the sector in the middle of the record's batch unreadable.
+fn spoil(disk: &mut SimDisk, offset: u64) {
+    let (path, pos) = place_of(disk, offset);
+    disk.spoil(&path, pos);
+}
+
+/// Deletes the segment file that holds a record.
+fn lose_file(disk: &mut SimDisk, offset: u64) {
+    let (path, _) = place_of(disk, offset);
+    disk.lose_file(&path);
+}
+
+impl Nodes {
+    /// Three replicas with sixty records, on disk everywhere; node 1 leads.
+    fn with_records() -> Nodes {
+        Nodes::with_copies(3)
+    }
+
+    fn with_copies(count: u32) -> Nodes {
+        let mut nodes = Nodes::new(count);
+        let all: Vec<u32> = (1..=count).collect();
+        nodes.lead(1, 1, &all, &all);
+        nodes.write(1, 60, 5_000);
+        for node in 1..=count {
+            nodes.run_until("everybody has it", |n| n.log_end(node) == Offset(60));
+            nodes.store(node).request_checkpoint();
+        }
+        nodes.run(1_000 * MS);
+        nodes
+    }
+
+    fn damaged(&mut self, node: u32) -> Vec<u64> {
+        let losses = self.store(node).losses(partition()).into_iter();
+        losses.flat_map(|damage| damage.offsets).collect()
+    }
+
+    /// Scrubs the node's whole log.
+    fn scrub(&mut self, node: u32) {
+        let since = self.now().wall_ms;
+        self.run_until("the scrub is done", |n| {
+            n.store(node)
+                .scrub(partition(), since)
+                .expect("it has a replica")
+                .done
+        });
+    }
+
+    fn restored(&mut self, node: u32) -> u64 {
+        self.store(node).stats().restored_ranges
+    }
+}
+
+/// A new replica fetches the whole log, which makes the leader find its own damage.
+#[test]
+fn a_leader_heals_itself_and_its_followers_go_on() {
+    let mut nodes = Nodes::with_records();
+    nodes.restart(1, |disk| {
+        [3, 4, 30, 59].iter().for_each(|offset| rot(disk, *offset));
+    });
+    nodes.lead(1, 2, &[1, 2], &[1, 2]);
+    nodes.restart(3, |disk| *disk = SimDisk::new(77, SimConfig::default()));
+    nodes.tell(3);
+    nodes.run_until("the new replica has it", |n| n.log_end(3) == Offset(60));
+    assert!(nodes.restored(1) > 0);
+    nodes.scrub(1);
+    nodes.run_until("nothing is damaged", |n| n.damaged(1).is_empty());
+    assert_eq!(batch::batches(&nodes.compare()).count(), 60);
+}
+
+#[test]
+fn a_follower_heals_what_the_scrub_finds() {
+    let mut nodes = Nodes::with_records();
+    nodes.restart(2, |disk| (10..20).for_each(|offset| rot(disk, offset)));
+    nodes.scrub(2);
+    nodes.run_until("nothing is damaged", |n| n.damaged(2).is_empty());
+    assert!(nodes.restored(2) > 0);
+    nodes.compare();
+    nodes.restart(2, |_| ());
+    nodes.scrub(2);
+    assert_eq!((nodes.damaged(2), nodes.restored(2)), (vec![], 0));
+    nodes.compare();
+}
+
+#[test]
+fn who_has_it_damaged_too_says_so_and_another_is_asked() {
+    let mut nodes = Nodes::with_records();
+    for node in [1, 2] {
+        nodes.restart(node, |disk| rot(disk, 25));
+    }
+    nodes.lead(1, 2, &[1, 2, 3], &[1, 2, 3]);
+    for node in [1, 2] {
+        nodes.scrub(node);
+        nodes.run_until("nothing is damaged", |n| n.damaged(node).is_empty());
+    }
+    nodes.compare();
+}
+
+#[test]
+fn what_nobody_has_stays_damaged() {
+    let mut nodes = Nodes::with_records();
+    for node in [1, 2, 3] {
+        nodes.restart(node, |disk| rot(disk, 25));
+    }
+    nodes.lead(2, 2, &[1, 2, 3], &[1, 2, 3]);
+    for node in [1, 2, 3] {
+        nodes.scrub(node);
+    }
+    nodes.run(5_000 * MS);
+    for node in [1, 2, 3] {
+        assert_eq!((nodes.damaged(node), nodes.restored(node)), (vec![25], 0));
+    }
+    nodes.write(2, 1, 100);
+    nodes.run_until("the log goes on", |n| n.log_end(3) == Offset(61));
+    // The operator gives up the range on the leader, and the followers do the same.
+    let order = RepairCommand {
+        partition: partition(),
+        kind: RepairKind::Range,
+        first: Offset(25),
+        next: Offset(26),
+        confirmed: true,
+    };
+    for (node, refused) in [(3, Some(WireError::NotLeaderOrFollower)), (2, None)] {
+        match nodes.work(node, WorkKind::Repair(vec![(0, order.clone())])) {
+            WorkResult::Repair(parts) => {
+                assert_eq!((parts[0].1.error, parts[0].1.done), (refused, refused.is_none()));
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+    for node in [1, 3] {
+        nodes.run_until("it is given up", |n| n.store(node).wounded().is_empty());
+    }
+    assert_eq!(batch::batches(&nodes.compare()).count(), 61);
+}
+
+/// A missing file, unreadable sectors and adjacent bit rot, on a follower and on the leader.
+#[test]
+fn a_segment_file_is_written_anew_from_others() {
+    let harms: [fn(&mut SimDisk); 4] = [
+        |disk| lose_file(disk, 0),
+        |disk| [25, 59].iter().for_each(|offset| lose_file(disk, *offset)),
+        |disk| [1, 26].iter().for_each(|offset| spoil(disk, *offset)),
+        |disk| {
+            spoil(disk, 3);
+            rot(disk, 5);
+        },
+    ];
+    for (case, harm) in harms.into_iter().enumerate() {
+        for node in [1, 2] {
+            let mut nodes = Nodes::with_records();
+            nodes.restart(node, harm);
+            nodes.lead(1, 2, &[1, 2, 3], &[1, 2, 3]);
+            nodes.scrub(node);
+            nodes.run_until("nothing is damaged", |n| n.damaged(node).is_empty());
+            assert!(nodes.restored(node) > 0, "case {case}, node {node}");
+            // Until a snapshot records the repair, recovery rejects the file again.
+            nodes.run(100 * MS);
+            nodes.write(1, 3, 100);
+            nodes.restart(node, |_| ());
+            nodes.lead(1, 3, &[1, 2, 3], &[1, 2, 3]);
+            nodes.scrub(node);
+            assert_eq!(
+                (nodes.damaged(node), nodes.restored(node)),
+                (vec![], 0),
+                "case {case}"
+            );
+            nodes.run_until("everybody has it", |n| {
+                (1..=3).all(|node| n.log_end(node) == Offset(63))
+            });
+            assert_eq!(
+                batch::batches(&nodes.compare()).count(),
+                63,
+                "case {case}, node {node}"
+            );
+        }
+    }
+}
+
+/// Neither disk can read the whole segment, but together they have all of it.
+#[test]
+fn two_disks_that_fail_in_different_places_make_each_other_whole() {
+    let mut nodes = Nodes::with_copies(2);
+    nodes.restart(1, |disk| spoil(disk, 1));
+    nodes.restart(2, |disk| spoil(disk, 9));
+    nodes.lead(1, 2, &[1, 2], &[1, 2]);
+    for node in [1, 2] {
+        nodes.scrub(node);
+    }
+    for node in [1, 2] {
+        nodes.run_until("nothing is damaged", |n| n.damaged(node).is_empty());
+    }
+    assert_eq!(batch::batches(&nodes.compare()).count(), 60);
+}
+
+#[test]
+fn what_nobody_can_heal_holds_up_nothing_else() {
+    let mut nodes = Nodes::with_records();
+    for node in [1, 2, 3] {
+        nodes.restart(node, |disk| rot(disk, 5));
+    }
+    nodes.restart(2, |disk| {
+        [20, 40].iter().for_each(|offset| rot(disk, *offset));
+        lose_file(disk, 30);
+    });
+    nodes.lead(1, 2, &[1, 2, 3], &[1, 2, 3]);
+    nodes.scrub(2);
+    assert!(nodes.damaged(2).len() > 3);
+    nodes.run_until("the rest is healed", |n| n.damaged(2) == [5]);
+}
+
+/// No replica serves the part of the damaged range below the log start.
+#[test]
+fn damage_around_the_log_start_is_repaired() {
+    let faults: [fn(&mut SimDisk); 3] = [
+        |disk| (13..18).for_each(|offset| rot(disk, offset)),
+        |disk| spoil(disk, 17),
+        |disk| lose_file(disk, 17),
+    ];
+    for fault in faults {
+        let mut nodes = Nodes::with_records();
+        let cut = RecordDeletion {
+            partition: partition(),
+            before: Some(Offset(15)),
+        };
+        let deleted = nodes.work(1, WorkKind::DeleteRecords(vec![(0, cut)]));
+        assert!(matches!(&deleted, WorkResult::DeleteRecords(parts) if parts[0].1.error.is_none()));
+        nodes.restart(2, fault);
+        nodes.scrub(2);
+        nodes.run_until("it is repaired", |n| n.restored(2) > 0 && n.damaged(2).is_empty());
+        nodes.run(1_000 * MS);
+        assert_eq!(batch::batches(&nodes.compare()).count(), 45);
+    }
+}
+
+#[test]
+fn a_bad_sector_is_replaced_though_its_records_are_deleted_first() {
+    let mut nodes = Nodes::with_records();
+    nodes.restart(2, |disk| spoil(disk, 12));
+    let since = nodes.now().wall_ms;
+    nodes.store(2).scrub(partition(), since);
+    nodes.run_until("the scrub finds it", |n| !n.damaged(2).is_empty());
+    let cut = RecordDeletion {
+        partition: partition(),
+        before: Some(Offset(21)),
+    };
+    nodes.work(1, WorkKind::DeleteRecords(vec![(0, cut)]));
+    assert_eq!((nodes.restored(2), nodes.damaged(2)), (0, Vec::new()));
+    nodes.run_until("the segment is replaced", |n| n.restored(2) > 0);
+    nodes.run(1_000 * MS);
+    assert_eq!(batch::batches(&nodes.compare()).count(), 39);
+}
+
+/// The follower has the committed part, but has restarted and knows an older high watermark. Its fetches end in the damage.
+#[test]
+fn the_committed_part_of_a_damaged_tail_is_repaired() {
+    let mut nodes = Nodes::with_copies(2);
+    nodes.write(1, 2, 5_000);
+    nodes.run_until("it is committed", |n| {
+        n.store(1).view(partition()).unwrap().high_watermark == Offset(62)
+    });
+    nodes.lead(1, 2, &[1, 2], &[1]);
+    nodes.write(1, 2, 5_000);
+    nodes.store(1).request_checkpoint();
+    nodes.run(1_000 * MS);
+    nodes.restart(1, |disk| [61, 62].iter().for_each(|offset| rot(disk, *offset)));
+    nodes.restart(2, |_| ());
+    nodes.lead(1, 3, &[1, 2], &[1, 2]);
+    nodes.scrub(1);
+    nodes.run_until("only the uncommitted record is damaged", |n| n.damaged(1) == [62]);
+}

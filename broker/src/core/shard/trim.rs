@@ -1,0 +1,238 @@
+//! DeleteRecords and DescribeProducers on the owning shard.
+//!
+//! As in Kafka (KIP-107), a deletion is acknowledged when the low watermark, the lowest log start of the live replicas,
+//! has reached its offset. Replicas that a clean election may choose count even while they are down. A timeout leaves
+//! the outcome open.
+
+use ringfence_engine::error::CommandError;
+use ringfence_engine::types::{Now, Offset, PartitionId};
+
+use super::{Shard, StoreCall, Task};
+use crate::canary::Mutant;
+use crate::core::event::{CallRef, Outbox, WorkResult};
+use crate::protocol::error::WireError;
+use crate::protocol::native::{PartitionProducers, ProducerStatus, RecordDeletion, RecordsDeleted};
+
+/// The deletions of one request.
+#[derive(Debug)]
+pub(super) struct TrimTask {
+    call: CallRef,
+    deadline: u64,
+    left: usize,
+    parts: Vec<TrimPart>,
+}
+
+#[derive(Debug)]
+struct TrimPart {
+    /// Index in the request.
+    index: u32,
+    /// The low watermark to wait for.
+    target: Offset,
+    /// A timeout error until the part completes.
+    result: RecordsDeleted,
+}
+
+impl Shard {
+    pub(super) fn begin_trim(
+        &mut self,
+        now: Now,
+        call: CallRef,
+        deadline: u64,
+        deletions: Vec<(u32, RecordDeletion)>,
+        out: &mut Outbox,
+    ) {
+        let targets: Vec<_> = deletions
+            .iter()
+            .map(|(_, deletion)| self.trim_target(deletion))
+            .collect();
+        let parts = deletions
+            .iter()
+            .zip(&targets)
+            .map(|((index, deletion), target)| TrimPart {
+                index: *index,
+                target: target.unwrap_or_default(),
+                result: RecordsDeleted::failed(deletion.partition, WireError::RequestTimedOut),
+            });
+        let task = self.tasks.insert(Task::Trim(TrimTask {
+            call,
+            deadline,
+            left: deletions.len(),
+            parts: parts.collect(),
+        }));
+        self.deadlines.insert((deadline, task));
+        for (part, ((_, deletion), target)) in (0u32..).zip(deletions.into_iter().zip(targets)) {
+            match target {
+                Ok(target) => {
+                    let token = self.store_calls.insert(StoreCall::Trim { task, part });
+                    self.store
+                        .set_log_start(now, token, deletion.partition, target, &mut out.disk);
+                }
+                Err(error) => self.settle_trim(now, task, part, Err(error), out),
+            }
+        }
+    }
+
+    fn trim_target(&self, deletion: &RecordDeletion) -> Result<Offset, WireError> {
+        let state = self.leading(deletion.partition, None)?;
+        let leader = state.leader().ok_or(WireError::LeaderNotAvailable)?;
+        Ok(deletion.before.unwrap_or(leader.high_watermark()))
+    }
+
+    fn trim_part(&self, task: u64, part: u32) -> Option<&TrimPart> {
+        match self.tasks.get(task)? {
+            Task::Trim(task) => task.parts.get(part as usize),
+            _ => None,
+        }
+    }
+
+    /// Handles the result of raising the leader's own log start.
+    pub(super) fn on_trimmed(
+        &mut self,
+        now: Now,
+        (task, part): (u64, u32),
+        result: Result<(), CommandError>,
+        out: &mut Outbox,
+    ) {
+        if let Err(error) = result {
+            return self.settle_trim(now, task, part, Err(WireError::from(&error)), out);
+        }
+        if let Some(id) = self.trim_part(task, part).map(|part| part.result.partition) {
+            self.follower_sessions.parked_trims.insert((id, task, part));
+            self.check_trim(now, (id, task, part), out);
+        }
+    }
+
+    /// Checks a partition's parked deletions after a follower reported its log start.
+    pub(super) fn wake_trims(&mut self, now: Now, id: PartitionId, out: &mut Outbox) {
+        let parked = self
+            .follower_sessions
+            .parked_trims
+            .range((id, 0, 0)..=(id, u64::MAX, u32::MAX));
+        for parked in parked.copied().collect::<Vec<_>>() {
+            self.check_trim(now, parked, out);
+        }
+    }
+
+    /// Checks all parked deletions for other ends of their wait: a dead follower, a leader change, a deleted topic, a
+    /// shutdown.
+    pub(super) fn review_trims(&mut self, now: Now, out: &mut Outbox) {
+        for parked in self.follower_sessions.parked_trims.clone() {
+            self.check_trim(now, parked, out);
+        }
+    }
+
+    fn check_trim(&mut self, now: Now, (id, task, part): (PartitionId, u64, u32), out: &mut Outbox) {
+        let Some(target) = self.trim_part(task, part).map(|part| part.target) else {
+            return;
+        };
+        let result = match self.low_watermark(id) {
+            // During shutdown the followers' reports are rejected, so the wait could not end.
+            Ok(low) if low < target && self.is_stopping() => Err(WireError::NotLeaderOrFollower),
+            Ok(low) if low < target => return,
+            result => result,
+        };
+        if self.follower_sessions.parked_trims.remove(&(id, task, part)) {
+            self.settle_trim(now, task, part, result, out);
+        }
+    }
+
+    fn low_watermark(&self, id: PartitionId) -> Result<Offset, WireError> {
+        let leader = self.leading(id, None)?.leader();
+        let topic = self.metadata.topic(id.topic);
+        let record = topic.and_then(|topic| topic.partitions.get(id.index as usize));
+        let (Some(leader), Some(record), Some(own)) = (leader, record, self.store.durable_log_start(id))
+        else {
+            return Err(WireError::UnknownTopicOrPartition);
+        };
+        if Mutant::TrimAckedByLeaderAlone.is_on() {
+            return Ok(own);
+        }
+        let start_of = |node: &u32| match leader.waits_for(*node) || record.eligible.contains(node) {
+            true => Some(leader.log_starts.of(*node)),
+            false => self
+                .metadata
+                .brokers()
+                .get(node)
+                .map(|_| leader.log_starts.deleted_by(*node)),
+        };
+        let followers = record
+            .replicas
+            .iter()
+            .filter(|node| **node != self.metadata.node().node.0);
+        let starts = followers.filter_map(start_of);
+        Ok(starts.fold(own, Offset::min))
+    }
+
+    fn settle_trim(
+        &mut self,
+        now: Now,
+        key: u64,
+        part: u32,
+        low: Result<Offset, WireError>,
+        out: &mut Outbox,
+    ) {
+        let Some(Task::Trim(task)) = self.tasks.get_mut(key) else {
+            return;
+        };
+        let Some(TrimPart { result, .. }) = task.parts.get_mut(part as usize) else {
+            return;
+        };
+        let own = self.store.view(result.partition).map(|view| view.log_start);
+        (result.error, result.log_start) = (low.err(), low.ok().or(own));
+        task.left -= 1;
+        if task.left == 0 {
+            self.finish_trim(now, key, out);
+        }
+    }
+
+    /// Responds; partitions without a result have timed out.
+    pub(super) fn finish_trim(&mut self, now: Now, key: u64, out: &mut Outbox) {
+        let Some(Task::Trim(task)) = self.tasks.remove(key) else {
+            return;
+        };
+        self.deadlines.remove(&(task.deadline, key));
+        for (number, part) in (0u32..).zip(&task.parts) {
+            self.follower_sessions
+                .parked_trims
+                .remove(&(part.result.partition, key, number));
+        }
+        let results = task.parts.into_iter().map(|part| (part.index, part.result));
+        self.finish(now, task.call, WorkResult::DeleteRecords(results.collect()), out);
+    }
+
+    pub(super) fn answer_producers(
+        &mut self,
+        now: Now,
+        call: CallRef,
+        partitions: Vec<(u32, PartitionId)>,
+        out: &mut Outbox,
+    ) {
+        let responses = partitions.into_iter().map(|(index, partition)| {
+            let response = match self.leading(partition, None) {
+                Err(error) => PartitionProducers::failed(partition, error),
+                Ok(_) => PartitionProducers {
+                    partition,
+                    error: None,
+                    producers: self.producer_standings(partition),
+                },
+            };
+            (index, response)
+        });
+        let responses = responses.collect();
+        self.finish(now, call, WorkResult::Producers(responses), out);
+    }
+
+    fn producer_standings(&self, partition: PartitionId) -> Vec<ProducerStatus> {
+        let known = self.store.producers(partition);
+        let mut known: Vec<ProducerStatus> = known
+            .map(|(id, producer)| ProducerStatus {
+                producer_id: id,
+                producer_epoch: producer.epoch,
+                last_sequence: producer.batches().last().map_or(-1, |batch| batch.last_sequence),
+                last_ms: producer.last_ms,
+            })
+            .collect();
+        known.sort_unstable_by_key(|producer| producer.producer_id);
+        known
+    }
+}

@@ -1,0 +1,81 @@
+//! Watches on the idle partitions of consumer fetch sessions, kept by the owning shard. A watch fires once, and costs
+//! nothing until then.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ringfence_engine::types::PartitionId;
+
+use super::Map;
+use crate::core::message::{Seen, Watcher};
+
+#[derive(Debug, Default)]
+pub(super) struct Watches {
+    by_partition: Map<PartitionId, BTreeMap<Watcher, Seen>>,
+    by_watcher: BTreeMap<Watcher, BTreeSet<PartitionId>>,
+    /// Watched partitions that may have changed.
+    touched: Vec<PartitionId>,
+}
+
+impl Watches {
+    pub(super) fn watch(&mut self, watcher: Watcher, partitions: Vec<(PartitionId, Seen)>) {
+        for (at, seen) in partitions {
+            self.by_partition.entry(at).or_default().insert(watcher, seen);
+            self.by_watcher.entry(watcher).or_default().insert(at);
+            // The partition may have changed while the message was in transit.
+            self.touched.push(at);
+        }
+    }
+
+    pub(super) fn unwatch(&mut self, watcher: Watcher) {
+        for at in self.by_watcher.remove(&watcher).unwrap_or_default() {
+            self.remove(watcher, at);
+        }
+    }
+
+    fn remove(&mut self, watcher: Watcher, at: PartitionId) {
+        if let Some(partitions) = self.by_watcher.get_mut(&watcher) {
+            partitions.remove(&at);
+        }
+        if let Some(watchers) = self.by_partition.get_mut(&at)
+            && watchers.remove(&watcher).is_some()
+            && watchers.is_empty()
+        {
+            self.by_partition.remove(&at);
+        }
+    }
+
+    pub(super) fn touch(&mut self, at: PartitionId) {
+        if self.by_partition.contains_key(&at) {
+            self.touched.push(at);
+        }
+    }
+
+    pub(super) fn touch_all(&mut self) {
+        self.touched = self.by_partition.keys().copied().collect();
+    }
+
+    pub(super) fn is_touched(&self) -> bool {
+        !self.touched.is_empty()
+    }
+
+    /// Removes and returns the watches on touched partitions that have changed since the watcher saw them.
+    pub(super) fn fire(
+        &mut self,
+        is_as_seen: impl Fn(PartitionId, &Seen) -> bool,
+    ) -> BTreeMap<Watcher, Vec<PartitionId>> {
+        let mut fired: BTreeMap<Watcher, Vec<PartitionId>> = BTreeMap::new();
+        for at in std::mem::take(&mut self.touched) {
+            let stale = self
+                .by_partition
+                .get(&at)
+                .into_iter()
+                .flatten()
+                .filter(|(_, seen)| !is_as_seen(at, seen));
+            for watcher in stale.map(|(watcher, _)| *watcher).collect::<Vec<_>>() {
+                self.remove(watcher, at);
+                fired.entry(watcher).or_default().push(at);
+            }
+        }
+        fired
+    }
+}

@@ -1,0 +1,207 @@
+//! SASL, ACLs, SCRAM credentials and quotas.
+
+#![allow(unreachable_pub, reason = "the macro also defines public messages")]
+
+use ringfence_engine::types::TopicId;
+
+use super::topics::CreatedTopicConfig;
+use super::wire::{Blob, messages};
+
+messages! {
+    /// As `CreateTopicsResponse`, which is public and so cannot gain a field.
+    struct CreatedTopics {
+        throttle_ms: i32 [2..],
+        topics: Vec<CreatedTopic> [0..],
+    }
+
+    struct CreatedTopic {
+        name: String [0..],
+        id: TopicId [7..],
+        error: i16 [0..],
+        message: Option<String> [1..],
+        partitions: i32 [5..] = -1,
+        replication_factor: i16 [5..] = -1,
+        settings: Option<Vec<CreatedTopicConfig>> [5..],
+        @tagged {
+            /// Why `settings` is missing.
+            0 => settings_error: i16 [5..],
+        }
+    }
+
+    struct SaslHandshakeRequest {
+        mechanism: String [0..],
+    }
+
+    struct SaslHandshakeResponse {
+        error: i16 [0..],
+        mechanisms: Vec<String> [0..],
+    }
+
+    struct SaslAuthenticateRequest {
+        token: Blob [0..],
+    }
+
+    struct SaslAuthenticateResponse {
+        error: i16 [0..],
+        message: Option<String> [0..],
+        token: Blob [0..],
+        session_lifetime_ms: i64 [1..],
+    }
+
+    struct AclBinding {
+        resource_type: i8 [0..],
+        name: String [0..],
+        pattern_type: i8 [0..],
+        principal: String [0..],
+        host: String [0..],
+        operation: i8 [0..],
+        permission: i8 [0..],
+    }
+
+    struct AclFilter {
+        resource_type: i8 [0..],
+        name: Option<String> [0..],
+        pattern_type: i8 [0..],
+        principal: Option<String> [0..],
+        host: Option<String> [0..],
+        operation: i8 [0..],
+        permission: i8 [0..],
+    }
+
+    struct DescribeAclsResponse {
+        throttle_ms: i32 [0..],
+        error: i16 [0..],
+        message: Option<String> [0..],
+        resources: Vec<AclResource> [0..],
+    }
+
+    struct AclResource {
+        resource_type: i8 [0..],
+        name: String [0..],
+        pattern_type: i8 [0..],
+        acls: Vec<AclEntry> [0..],
+    }
+
+    struct AclEntry {
+        principal: String [0..],
+        host: String [0..],
+        operation: i8 [0..],
+        permission: i8 [0..],
+    }
+
+    struct CreateAclsRequest {
+        acls: Vec<AclBinding> [0..],
+    }
+
+    struct CreateAclsResponse {
+        throttle_ms: i32 [0..],
+        results: Vec<AclResult> [0..],
+    }
+
+    struct AclResult {
+        error: i16 [0..],
+        message: Option<String> [0..],
+    }
+
+    struct DeleteAclsRequest {
+        filters: Vec<AclFilter> [0..],
+    }
+
+    struct DeleteAclsResponse {
+        throttle_ms: i32 [0..],
+        results: Vec<FilterResult> [0..],
+    }
+
+    struct FilterResult {
+        error: i16 [0..],
+        message: Option<String> [0..],
+        acls: Vec<DeletedAcl> [0..],
+    }
+
+    struct DeletedAcl {
+        error: i16 [0..],
+        message: Option<String> [0..],
+        resource_type: i8 [0..],
+        name: String [0..],
+        pattern_type: i8 [0..],
+        principal: String [0..],
+        host: String [0..],
+        operation: i8 [0..],
+        permission: i8 [0..],
+    }
+
+    struct DescribeUsersRequest {
+        users: Option<Vec<UserName>> [0..],
+    }
+
+    struct UserName {
+        name: String [0..],
+    }
+
+    struct DescribeUsersResponse {
+        throttle_ms: i32 [0..],
+        error: i16 [0..],
+        message: Option<String> [0..],
+        users: Vec<DescribedUser> [0..],
+    }
+
+    struct DescribedUser {
+        name: String [0..],
+        error: i16 [0..],
+        message: Option<String> [0..],
+        credentials: Vec<CredentialInfo> [0..],
+    }
+
+    struct CredentialInfo {
+        mechanism: i8 [0..],
+        iterations: i32 [0..],
+    }
+
+    struct AlterUsersRequest {
+        deletions: Vec<CredentialDeletion> [0..],
+        upsertions: Vec<CredentialUpsertion> [0..],
+    }
+
+    struct CredentialDeletion {
+        name: String [0..],
+        mechanism: i8 [0..],
+    }
+
+    struct CredentialUpsertion {
+        name: String [0..],
+        mechanism: i8 [0..],
+        iterations: i32 [0..],
+        salt: Blob [0..],
+        salted_password: Blob [0..],
+    }
+
+    struct AlterUsersResponse {
+        throttle_ms: i32 [0..],
+        users: Vec<AlteredUser> [0..],
+    }
+
+    struct AlteredUser {
+        name: String [0..],
+        error: i16 [0..],
+        message: Option<String> [0..],
+    }
+
+    struct DescribeQuotasRequest {
+        components: Vec<QuotaComponent> [0..],
+        strict: bool [0..],
+    }
+
+    struct QuotaComponent {
+        entity_type: String [0..],
+        match_type: i8 [0..],
+        name: Option<String> [0..],
+    }
+
+    struct DescribeQuotasResponse {
+        throttle_ms: i32 [0..],
+        error: i16 [0..],
+        message: Option<String> [0..],
+        /// Always empty or null, so the entries' layout is not defined.
+        entries: Option<Vec<Blob>> [0..],
+    }
+}

@@ -1,0 +1,567 @@
+//! Kafka's big-endian wire encoding. From a version that differs by API, a message is *flexible*: lengths are varints,
+//! and each structure ends with tagged fields, of which unknown ones are skipped.
+//!
+//! Decoding allocates at most a small multiple of the input, whatever its lengths and counts claim: items count against
+//! [`MAX_ITEMS`], and nothing is reserved that the rest of the message could not fill. Records are never copied in
+//! either direction, but stay slices of the frame.
+
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::types::TopicId;
+use thiserror::Error;
+
+/// The maximum total number of list items in one message, such as partitions, topics and settings.
+pub const MAX_ITEMS: usize = 1 << 20;
+
+/// Why a message cannot be decoded. The connection is closed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+pub enum DecodeError {
+    #[error("the message ends inside a value")]
+    Short,
+    #[error("invalid length or count {0}")]
+    Length(i64),
+    #[error("more than {MAX_ITEMS} items in one message")]
+    TooMany,
+    #[error("text that is not UTF-8")]
+    Text,
+    #[error("null in a non-nullable field")]
+    Null,
+    #[error("a varint of more than 32 bits")]
+    Varint,
+}
+
+type Result<T> = std::result::Result<T, DecodeError>;
+
+/// The version and encoding of a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Shape {
+    /// Version of the api.
+    pub version: i16,
+    /// Whether lengths are varints and tagged fields follow.
+    pub flexible: bool,
+}
+
+impl Shape {
+    /// Version 0, not flexible.
+    pub(crate) const PLAIN: Shape = Shape {
+        version: 0,
+        flexible: false,
+    };
+}
+
+/// Decodes values from a message.
+#[derive(Debug)]
+pub struct Reader<'a> {
+    frame: &'a [u8],
+    /// The same bytes as a shared buffer, so that records can be sliced without copying.
+    shared: Option<&'a BufSlice>,
+    at: usize,
+    items: usize,
+    /// See [`Shape`].
+    pub shape: Shape,
+}
+
+impl<'a> Reader<'a> {
+    /// Starts reading `frame` at the position `at`.
+    #[must_use]
+    pub fn new(frame: &'a BufSlice, at: usize, shape: Shape) -> Reader<'a> {
+        Reader {
+            frame,
+            shared: Some(frame),
+            at,
+            items: 0,
+            shape,
+        }
+    }
+
+    pub(crate) fn of_bytes(frame: &'a [u8], shape: Shape) -> Reader<'a> {
+        Reader {
+            frame,
+            shared: None,
+            at: 0,
+            items: 0,
+            shape,
+        }
+    }
+
+    /// Where the next value begins.
+    #[must_use]
+    pub fn position(&self) -> usize {
+        self.at
+    }
+
+    /// Items of all lists so far.
+    #[must_use]
+    pub fn items(&self) -> usize {
+        self.items
+    }
+
+    fn left(&self) -> usize {
+        self.frame.len() - self.at
+    }
+
+    fn bytes(&mut self, len: usize) -> Result<&'a [u8]> {
+        if len > self.left() {
+            return Err(DecodeError::Short);
+        }
+        let bytes = &self.frame[self.at..self.at + len];
+        self.at += len;
+        Ok(bytes)
+    }
+
+    fn array<const N: usize>(&mut self) -> Result<[u8; N]> {
+        let mut array = [0; N];
+        array.copy_from_slice(self.bytes(N)?);
+        Ok(array)
+    }
+
+    /// A varint of up to 32 bits.
+    ///
+    /// # Errors
+    /// When it is longer or truncated.
+    pub fn varint(&mut self) -> Result<u32> {
+        let mut value = 0u64;
+        for shift in (0..35).step_by(7) {
+            let [byte] = self.array()?;
+            value |= u64::from(byte & 0x7f) << shift;
+            if byte & 0x80 == 0 {
+                return u32::try_from(value).map_err(|_| DecodeError::Varint);
+            }
+        }
+        Err(DecodeError::Varint)
+    }
+
+    /// A length or count in the flexible shape; `None` is null.
+    fn compact(&mut self) -> Result<Option<usize>> {
+        Ok((self.varint()? as usize).checked_sub(1))
+    }
+
+    fn length(&mut self, plain: impl FnOnce(&mut Self) -> Result<i64>) -> Result<Option<usize>> {
+        if self.shape.flexible {
+            return self.compact();
+        }
+        match plain(self)? {
+            -1 => Ok(None),
+            length => usize::try_from(length)
+                .map(Some)
+                .map_err(|_| DecodeError::Length(length)),
+        }
+    }
+
+    /// Reads a nullable string in the non-flexible encoding, which headers always use.
+    ///
+    /// # Errors
+    /// When it is truncated or not UTF-8.
+    pub fn old_text(&mut self) -> Result<Option<String>> {
+        match i64::from(i16::take(self)?) {
+            -1 => Ok(None),
+            length => {
+                let length = usize::try_from(length).map_err(|_| DecodeError::Length(length))?;
+                self.text(length).map(Some)
+            }
+        }
+    }
+
+    fn text(&mut self, length: usize) -> Result<String> {
+        let text = std::str::from_utf8(self.bytes(length)?).map_err(|_| DecodeError::Text)?;
+        Ok(text.to_owned())
+    }
+
+    /// Skips the tagged fields.
+    ///
+    /// # Errors
+    /// When they are truncated.
+    pub fn skip_tagged(&mut self) -> Result<()> {
+        self.tagged(|_, _| Ok(false))
+    }
+
+    /// Calls `take` with the tag of each tagged field, and skips whatever it does not read.
+    pub(crate) fn tagged(&mut self, mut take: impl FnMut(&mut Self, u32) -> Result<bool>) -> Result<()> {
+        for _ in 0..self.varint()? {
+            let (tag, length) = (self.varint()?, self.varint()? as usize);
+            if length > self.left() {
+                return Err(DecodeError::Short);
+            }
+            let end = self.at + length;
+            take(self, tag)?;
+            if self.at > end {
+                return Err(DecodeError::Length(length as i64));
+            }
+            self.at = end;
+        }
+        Ok(())
+    }
+}
+
+/// Encodes a message as pieces: written bytes, with references to records between them.
+#[derive(Debug)]
+pub struct Writer {
+    done: Vec<BufSlice>,
+    bytes: Vec<u8>,
+    /// See [`Shape`].
+    pub shape: Shape,
+}
+
+impl Writer {
+    /// An empty writer.
+    #[must_use]
+    pub fn new(shape: Shape) -> Writer {
+        Writer {
+            done: Vec::new(),
+            bytes: Vec::new(),
+            shape,
+        }
+    }
+
+    pub(super) fn put(&mut self, bytes: &[u8]) {
+        self.bytes.extend_from_slice(bytes);
+    }
+
+    pub(super) fn varint(&mut self, mut value: u32) {
+        while value >= 0x80 {
+            self.bytes.push(value as u8 | 0x80);
+            value >>= 7;
+        }
+        self.bytes.push(value as u8);
+    }
+
+    fn length(&mut self, length: Option<usize>, plain: impl FnOnce(&mut Self, i32)) {
+        let length = length.map(|length| i32::try_from(length).expect("an answer is far below 2 GiB"));
+        match (self.shape.flexible, length) {
+            (true, length) => self.varint(length.map_or(0, |length| length.unsigned_abs() + 1)),
+            (false, length) => plain(self, length.unwrap_or(-1)),
+        }
+    }
+
+    /// Writes the tagged fields that are present. They must be in ascending order of tag.
+    pub(crate) fn tagged(&mut self, fields: &[(u32, Option<&dyn Field>)]) {
+        let there = fields.iter().filter_map(|(tag, field)| Some((*tag, (*field)?)));
+        self.varint(there.clone().count() as u32);
+        for (tag, field) in there {
+            let mut value = Writer::new(self.shape);
+            field.put(&mut value);
+            self.varint(tag);
+            self.varint(value.bytes.len() as u32);
+            self.put(&value.bytes);
+        }
+    }
+
+    /// A message without records, and without a length in front.
+    pub(crate) fn into_bytes(self) -> Vec<u8> {
+        self.bytes
+    }
+
+    /// Returns the frame in pieces, starting with its length.
+    #[must_use]
+    pub fn finish(mut self) -> Vec<BufSlice> {
+        let length: usize = self.done.iter().map(|piece| piece.len()).sum::<usize>() + self.bytes.len();
+        let length = i32::try_from(length).expect("an answer is far below 2 GiB");
+        if self.done.is_empty() {
+            self.bytes.splice(0..0, length.to_be_bytes());
+            return vec![BufSlice::copy_of(&self.bytes)];
+        }
+        let mut pieces = vec![BufSlice::copy_of(&length.to_be_bytes())];
+        pieces.append(&mut self.done);
+        if !self.bytes.is_empty() {
+            pieces.push(BufSlice::copy_of(&self.bytes));
+        }
+        pieces
+    }
+}
+
+/// A value in a message.
+pub trait Field {
+    /// Decodes the value.
+    ///
+    /// # Errors
+    /// When the bytes are not a valid value.
+    fn take(input: &mut Reader<'_>) -> Result<Self>
+    where
+        Self: Sized;
+
+    /// Encodes the value.
+    fn put(&self, out: &mut Writer);
+}
+
+macro_rules! numbers {
+    ($($type:ty),*) => {
+        $(impl Field for $type {
+            fn take(input: &mut Reader<'_>) -> Result<$type> {
+                input.array().map(<$type>::from_be_bytes)
+            }
+
+            fn put(&self, out: &mut Writer) {
+                out.put(&self.to_be_bytes());
+            }
+        })*
+    };
+}
+
+numbers!(i8, i16, i32, i64);
+
+impl Field for bool {
+    fn take(input: &mut Reader<'_>) -> Result<bool> {
+        Ok(i8::take(input)? != 0)
+    }
+
+    fn put(&self, out: &mut Writer) {
+        i8::from(*self).put(out);
+    }
+}
+
+impl Field for TopicId {
+    fn take(input: &mut Reader<'_>) -> Result<TopicId> {
+        input.array().map(TopicId)
+    }
+
+    fn put(&self, out: &mut Writer) {
+        out.put(&self.0);
+    }
+}
+
+impl Field for Option<String> {
+    fn take(input: &mut Reader<'_>) -> Result<Option<String>> {
+        let length = input.length(|input| i16::take(input).map(i64::from))?;
+        // Kafka refuses longer strings, although the flexible encoding could express them.
+        match length {
+            Some(length) if length > i16::MAX as usize => Err(DecodeError::Length(length as i64)),
+            length => length.map(|length| input.text(length)).transpose(),
+        }
+    }
+
+    fn put(&self, out: &mut Writer) {
+        let text = self.as_deref().map(shortened);
+        out.length(text.map(str::len), |out, length| (length as i16).put(out));
+        out.put(text.unwrap_or_default().as_bytes());
+    }
+}
+
+/// Truncates free text, such as an error message, to the maximum string length.
+fn shortened(text: &str) -> &str {
+    let mut end = text.len().min(i16::MAX as usize);
+    while !text.is_char_boundary(end) {
+        end -= 1;
+    }
+    &text[..end]
+}
+
+impl Field for String {
+    fn take(input: &mut Reader<'_>) -> Result<String> {
+        <Option<String> as Field>::take(input)?.ok_or(DecodeError::Null)
+    }
+
+    fn put(&self, out: &mut Writer) {
+        out.length(Some(self.len()), |out, length| (length as i16).put(out));
+        out.put(self.as_bytes());
+    }
+}
+
+impl<T: Field> Field for Option<Vec<T>> {
+    fn take(input: &mut Reader<'_>) -> Result<Option<Vec<T>>> {
+        let Some(count) = input.length(|input| i32::take(input).map(i64::from))? else {
+            return Ok(None);
+        };
+        if count > input.left() {
+            return Err(DecodeError::Short);
+        }
+        input.items += count;
+        if input.items > MAX_ITEMS {
+            return Err(DecodeError::TooMany);
+        }
+        let mut items = Vec::with_capacity(count.min(input.left() / size_of::<T>().max(1)));
+        for _ in 0..count {
+            items.push(T::take(input)?);
+        }
+        Ok(Some(items))
+    }
+
+    fn put(&self, out: &mut Writer) {
+        out.length(self.as_ref().map(Vec::len), |out, length| length.put(out));
+        self.iter().flatten().for_each(|item| item.put(out));
+    }
+}
+
+impl<T: Field> Field for Vec<T> {
+    fn take(input: &mut Reader<'_>) -> Result<Vec<T>> {
+        // Some clients send null for an empty list.
+        Ok(<Option<Vec<T>> as Field>::take(input)?.unwrap_or_default())
+    }
+
+    fn put(&self, out: &mut Writer) {
+        out.length(Some(self.len()), |out, length| length.put(out));
+        self.iter().for_each(|item| item.put(out));
+    }
+}
+
+/// Opaque bytes. They are copied, as a slice would keep its whole frame alive.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Blob(pub(crate) Vec<u8>);
+
+impl Blob {
+    /// Reads the message that the bytes begin with.
+    pub(crate) fn decode<T: Field>(&self) -> Result<T> {
+        T::take(&mut Reader::of_bytes(&self.0, Shape::PLAIN))
+    }
+}
+
+impl Field for Blob {
+    fn take(input: &mut Reader<'_>) -> Result<Blob> {
+        let length = input.length(|input| i32::take(input).map(i64::from))?;
+        Ok(Blob(input.bytes(length.unwrap_or(0))?.to_vec()))
+    }
+
+    fn put(&self, out: &mut Writer) {
+        out.length(Some(self.0.len()), |out, length| length.put(out));
+        out.put(&self.0);
+    }
+}
+
+/// A structure that may be null.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Nullable<T>(pub(crate) Option<T>);
+
+impl<T: Field> Field for Nullable<T> {
+    fn take(input: &mut Reader<'_>) -> Result<Nullable<T>> {
+        (i8::take(input)? >= 0)
+            .then(|| T::take(input))
+            .transpose()
+            .map(Nullable)
+    }
+
+    fn put(&self, out: &mut Writer) {
+        self.0.as_ref().map_or(-1i8, |_| 1).put(out);
+        self.0.iter().for_each(|value| value.put(out));
+    }
+}
+
+/// Record batches, as slices of the buffers that hold them.
+#[derive(Debug, Clone, Default)]
+pub struct Records(pub Vec<BufSlice>);
+
+impl Records {
+    /// The total size in bytes.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.0.iter().map(|piece| piece.len()).sum()
+    }
+
+    /// Whether there are none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+}
+
+impl Field for Records {
+    fn take(input: &mut Reader<'_>) -> Result<Records> {
+        let length = input.length(|input| i32::take(input).map(i64::from))?;
+        let start = input.at;
+        input.bytes(length.unwrap_or(0))?;
+        let piece = (start < input.at).then(|| match input.shared {
+            Some(frame) => frame.slice(start..input.at),
+            None => BufSlice::copy_of(&input.frame[start..input.at]),
+        });
+        Ok(Records(piece.into_iter().collect()))
+    }
+
+    fn put(&self, out: &mut Writer) {
+        // No records are written as length 0, never null, because some clients treat null as an error.
+        out.length(Some(self.len()), |out, length| length.put(out));
+        if !self.is_empty() {
+            let before = std::mem::take(&mut out.bytes);
+            out.done.push(BufSlice::copy_of(&before));
+            out.done
+                .extend(self.0.iter().filter(|piece| !piece.is_empty()).cloned());
+        }
+    }
+}
+
+/// Defines structures by their fields in order, each with its version range. In other versions a field has its default,
+/// or the value after `=`. Tagged fields are written when present. `@unstored` fields were added after a public
+/// structure was released, which cannot gain members: they are written as constants and skipped when read.
+macro_rules! messages {
+    ($(
+        $(#[$doc:meta])*
+        struct $name:ident {
+            $($(#[$about:meta])* $field:ident: $type:ty [$($versions:tt)*] $(= $default:expr)?,)*
+            $(@unstored { $($unstored:ident: $unstored_type:ty [$($unstored_versions:tt)*] = $constant:expr,)* })?
+            $(@tagged { $($(#[$tag_about:meta])* $tag:literal => $tag_field:ident: $tag_type:ty [$($tag_versions:tt)*],)* })?
+        }
+    )*) => {
+        $(
+            $(#[$doc])*
+            #[derive(Debug, Clone)]
+            pub struct $name {
+                $($(#[$about])* pub $field: $type,)*
+                $($($(#[$tag_about])* pub $tag_field: Option<$tag_type>,)*)?
+            }
+
+            impl Default for $name {
+                fn default() -> $name {
+                    $name {
+                        $($field: messages!(@default $($default)?),)*
+                        $($($tag_field: None,)*)?
+                    }
+                }
+            }
+
+            impl $crate::protocol::kafka::wire::Field for $name {
+                fn take(
+                    input: &mut $crate::protocol::kafka::wire::Reader<'_>,
+                ) -> std::result::Result<$name, $crate::protocol::kafka::wire::DecodeError> {
+                    #[allow(unused_mut, reason = "some have nothing to be filled in")]
+                    let mut value = $name {
+                        $($field: match ($($versions)*).contains(&input.shape.version) {
+                            true => $crate::protocol::kafka::wire::Field::take(input)?,
+                            false => messages!(@default $($default)?),
+                        },)*
+                        $($($tag_field: None,)*)?
+                    };
+                    $($(if ($($unstored_versions)*).contains(&input.shape.version) {
+                        <$unstored_type as $crate::protocol::kafka::wire::Field>::take(input)?;
+                    })*)?
+                    if input.shape.flexible {
+                        input.tagged(|_input, _tag| {
+                            $($(if _tag == $tag {
+                                value.$tag_field = Some($crate::protocol::kafka::wire::Field::take(_input)?);
+                                return Ok(true);
+                            })*)?
+                            Ok(false)
+                        })?;
+                    }
+                    Ok(value)
+                }
+
+                fn put(&self, out: &mut $crate::protocol::kafka::wire::Writer) {
+                    $(if ($($versions)*).contains(&out.shape.version) {
+                        $crate::protocol::kafka::wire::Field::put(&self.$field, out);
+                    })*
+                    $($(if ($($unstored_versions)*).contains(&out.shape.version) {
+                        <$unstored_type as $crate::protocol::kafka::wire::Field>::put(&$constant, out);
+                    })*)?
+                    if out.shape.flexible {
+                        out.tagged(&[$($((
+                            $tag,
+                            self.$tag_field
+                                .as_ref()
+                                .filter(|_| ($($tag_versions)*).contains(&out.shape.version))
+                                .map(|field| field as &dyn $crate::protocol::kafka::wire::Field),
+                        ),)*)?]);
+                    }
+                }
+            }
+
+            #[cfg(test)]
+            impl $crate::protocol::kafka::tests::Sample for $name {
+                fn sample(from: &mut $crate::protocol::kafka::tests::Source) -> $name {
+                    $name {
+                        $($field: $crate::protocol::kafka::tests::Sample::sample(from),)*
+                        $($($tag_field: Some($crate::protocol::kafka::tests::Sample::sample(from)),)*)?
+                    }
+                }
+            }
+        )*
+    };
+    (@default) => { Default::default() };
+    (@default $default:expr) => { $default };
+}
+pub(crate) use messages;

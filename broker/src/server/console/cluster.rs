@@ -1,0 +1,204 @@
+//! The console's view of the cluster. All viewers share it, so the shards' work does not grow with their number.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use ringfence_engine::io::uring::now;
+use ringfence_engine::types::{ShardId, TopicId};
+use tokio::sync::Mutex;
+
+use super::OwnBroker;
+use super::api::ApiError;
+use crate::client::groups::{GroupClient, GroupLag, address};
+use crate::client::{Client, ClientConfig, ClusterView};
+use crate::protocol::native::{NodeId, PartitionStatus, ShardStatus, TopicSetting};
+
+/// How long a broker may take to respond.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
+const MIN_AGE: Duration = Duration::from_secs(1);
+/// Shards spend a few microseconds per partition on a snapshot; this keeps that below 1 % of their time.
+const AGE_PER_PARTITION: Duration = Duration::from_micros(1000);
+/// The same for consumer groups.
+const AGE_PER_GROUP: Duration = Duration::from_millis(10);
+/// No rate is computed from counters older than this.
+const MAX_RATE_INTERVAL: Duration = Duration::from_secs(120);
+
+type Shards = BTreeMap<(NodeId, ShardId), ShardStatus>;
+
+pub(super) struct Snapshot {
+    pub(super) client: Client,
+    pub(super) look: ClusterView,
+    pub(super) time_ms: i64,
+    taken: Instant,
+    names: HashMap<TopicId, String>,
+    settings: RefCell<HashMap<String, Rc<[TopicSetting]>>>,
+    /// The shards of the previous snapshot, and its age in seconds.
+    earlier: Option<(Shards, f64)>,
+}
+
+pub(super) fn metric(shard: &ShardStatus, name: &str) -> Option<u64> {
+    shard
+        .figures
+        .iter()
+        .find(|metric| metric.name == name)
+        .map(|metric| metric.value)
+}
+
+impl Snapshot {
+    fn new(client: Client, look: ClusterView, earlier: Option<&Snapshot>) -> Snapshot {
+        let earlier = earlier
+            .filter(|earlier| earlier.taken.elapsed() < MAX_RATE_INTERVAL)
+            .map(|earlier| {
+                let shards = earlier
+                    .look
+                    .info
+                    .shards
+                    .iter()
+                    .map(|shard| ((shard.node, shard.shard), shard.clone()));
+                (shards.collect(), earlier.taken.elapsed().as_secs_f64())
+            });
+        Snapshot {
+            names: look
+                .info
+                .topics
+                .iter()
+                .map(|topic| (topic.id, topic.name.clone()))
+                .collect(),
+            settings: RefCell::default(),
+            client,
+            look,
+            time_ms: now().wall_ms,
+            taken: Instant::now(),
+            earlier,
+        }
+    }
+
+    /// All partitions, with their topic names.
+    pub(super) fn partitions(&self) -> impl Iterator<Item = (&str, &PartitionStatus)> {
+        let partitions = self.look.info.partitions.iter();
+        partitions
+            .filter_map(|standing| Some((self.names.get(&standing.partition.topic)?.as_str(), standing)))
+    }
+
+    /// Brokers that have replicas and are not in the cluster.
+    pub(super) fn down(&self) -> BTreeSet<NodeId> {
+        let mut nodes: BTreeSet<NodeId> = self
+            .look
+            .info
+            .partitions
+            .iter()
+            .flat_map(|standing| &standing.replicas)
+            .copied()
+            .collect();
+        nodes.retain(|node| self.look.info.brokers.iter().all(|broker| broker.node != *node));
+        nodes
+    }
+
+    /// The shards on which a metric is not zero, and its value.
+    pub(super) fn nonzero(&self, name: &str) -> impl Iterator<Item = (&ShardStatus, u64)> {
+        let shards = self.look.info.shards.iter();
+        shards.filter_map(move |shard| Some((shard, metric(shard, name).filter(|value| *value > 0)?)))
+    }
+
+    /// A counter's rate per second; `None` for the first snapshot and after a broker restart.
+    pub(super) fn rate(&self, shard: &ShardStatus, counter: &str) -> Option<f64> {
+        let (shards, seconds) = self.earlier.as_ref()?;
+        let before = metric(shards.get(&(shard.node, shard.shard))?, counter)?;
+        Some((metric(shard, counter)?.checked_sub(before)? as f64 / seconds).round())
+    }
+
+    /// The response lists all partitions too, so it is requested once per snapshot.
+    pub(super) async fn settings(&self, topic: &str) -> Result<Rc<[TopicSetting]>, ApiError> {
+        if let Some(settings) = self.settings.borrow().get(topic) {
+            return Ok(Rc::clone(settings));
+        }
+        let settings: Rc<[TopicSetting]> = self.client.describe_topic(topic).await?.settings.into();
+        self.settings
+            .borrow_mut()
+            .insert(topic.to_owned(), Rc::clone(&settings));
+        Ok(settings)
+    }
+
+    pub(super) fn group_client(&self) -> GroupClient {
+        let responsive = self
+            .look
+            .info
+            .brokers
+            .iter()
+            .filter(|broker| !self.look.silent.contains(&broker.node));
+        let addresses = responsive.map(|broker| address(&broker.host, broker.port.into()));
+        GroupClient::new(addresses.collect(), self.client.transport())
+    }
+}
+
+/// A value that one caller at a time loads. The loader also returns its time to live.
+struct Cached<T>(Mutex<Option<(Instant, Rc<T>)>>);
+
+impl<T> Cached<T> {
+    async fn get(
+        &self,
+        load: impl AsyncFnOnce(Option<&T>) -> Result<(T, Duration), ApiError>,
+    ) -> Result<Rc<T>, ApiError> {
+        let mut cached = self.0.lock().await;
+        if let Some((_, value)) = cached.as_ref().filter(|(expires, _)| Instant::now() < *expires) {
+            return Ok(Rc::clone(value));
+        }
+        let (value, age) = load(cached.as_ref().map(|(_, value)| &**value)).await?;
+        Ok(Rc::clone(
+            &cached
+                .insert((Instant::now() + age.max(MIN_AGE), Rc::new(value)))
+                .1,
+        ))
+    }
+}
+
+pub(super) struct Cluster {
+    broker: OwnBroker,
+    snapshot: Cached<Snapshot>,
+    groups: Cached<Vec<GroupLag>>,
+}
+
+impl Cluster {
+    pub(super) fn new(broker: OwnBroker) -> Cluster {
+        Cluster {
+            broker,
+            snapshot: Cached(Mutex::default()),
+            groups: Cached(Mutex::default()),
+        }
+    }
+
+    pub(super) fn own_node(&self) -> u32 {
+        self.broker.node
+    }
+
+    /// A new client has current metadata and certificates, and no connection to a broker that has frozen since.
+    pub(super) async fn connect(&self) -> Result<Client, ApiError> {
+        let config = ClientConfig {
+            connect_timeout: REQUEST_TIMEOUT,
+            retry_deadline: REQUEST_TIMEOUT,
+            ..ClientConfig::new(&self.broker.address)
+        };
+        Ok(Client::connect_with(config, (self.broker.credentials)()).await?)
+    }
+
+    pub(super) async fn snapshot(&self) -> Result<Rc<Snapshot>, ApiError> {
+        let load = async |earlier: Option<&Snapshot>| {
+            let client = self.connect().await?;
+            let look = client.look(REQUEST_TIMEOUT).await?;
+            let age = AGE_PER_PARTITION.mul_f64(look.info.partitions.len() as f64);
+            Ok((Snapshot::new(client, look, earlier), age))
+        };
+        self.snapshot.get(load).await
+    }
+
+    pub(super) async fn groups(&self) -> Result<Rc<Vec<GroupLag>>, ApiError> {
+        let load = async |_: Option<&Vec<GroupLag>>| {
+            let groups = self.snapshot().await?.group_client().lags().await?;
+            let age = AGE_PER_GROUP.mul_f64(groups.len() as f64);
+            Ok((groups, age))
+        };
+        self.groups.get(load).await
+    }
+}

@@ -1,0 +1,282 @@
+//! The cluster's problems, each with its cause and remedy.
+
+use std::collections::BTreeMap;
+
+use ringfence_engine::clock::SETTLE_MS;
+use ringfence_engine::io::uring::now;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::api::ApiRequest;
+use super::cluster::{Cluster, Snapshot};
+use crate::cli::joined;
+use crate::core::security::Access;
+use crate::server::partition_state::{State, observed_state};
+
+const MAX_EXAMPLES: usize = 10;
+/// The threshold of the alert for slow syncs.
+const SLOW_SYNC_US: u64 = 100_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Severity {
+    Critical,
+    Warning,
+    Ok,
+}
+
+impl Severity {
+    pub(super) fn of(state: &State) -> Severity {
+        match state {
+            State::Offline { .. } | State::LeaderUnresponsive(_) | State::Fenced(_) => Severity::Critical,
+            State::UnderReplicated { .. } | State::Unclean => Severity::Warning,
+            State::Moving { .. } | State::Healthy => Severity::Ok,
+        }
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct Problem {
+    severity: Severity,
+    title: String,
+    detail: String,
+    partitions: Vec<Value>,
+}
+
+fn problem(severity: Severity, title: impl Into<String>, detail: impl Into<String>) -> Problem {
+    Problem {
+        severity,
+        title: title.into(),
+        detail: detail.into(),
+        partitions: Vec::new(),
+    }
+}
+
+fn count(number: u64, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+/// Responds even when the cluster is unreachable.
+pub(super) async fn get(cluster: &Cluster, request: &ApiRequest) -> Value {
+    let (node, snapshot) = (cluster.own_node(), cluster.snapshot().await);
+    let not_ready = request.not_ready.iter().map(|why| {
+        problem(
+            Severity::Critical,
+            format!("Broker {node} is not ready"),
+            why.trim(),
+        )
+    });
+    let blockers = request
+        .failover_blockers
+        .lines()
+        .map(|why| problem(Severity::Critical, "The cluster cannot fail over", why));
+    let mut problems: Vec<Problem> = not_ready.chain(blockers).collect();
+    match &snapshot {
+        Ok(snapshot) => {
+            problems.extend(of_brokers(snapshot));
+            problems.extend(of_partitions(snapshot, &request.access));
+            problems.extend(of_shards(snapshot));
+            problems.extend(of_metrics(snapshot));
+            problems.extend(of_clocks(snapshot));
+        }
+        Err(error) => problems.push(problem(
+            Severity::Critical,
+            "The state of the cluster is unknown",
+            error.to_string(),
+        )),
+    }
+    problems.sort_by_key(|problem| problem.severity);
+    let info = snapshot.as_ref().ok().map(|snapshot| &snapshot.look.info);
+    json!({
+        "status": problems.first().map_or(Severity::Ok, |problem| problem.severity),
+        "cluster": info.map(|info| info.cluster.to_string()),
+        "broker": node,
+        "version": env!("CARGO_PKG_VERSION"),
+        "controller": info.and_then(|info| info.controller).map(|node| node.0),
+        "time_ms": snapshot.as_ref().map_or_else(|_| now().wall_ms, |snapshot| snapshot.time_ms),
+        "counts": info.map(|info| json!({"brokers": info.brokers.len(), "topics": info.topics.len(), "partitions": info.partitions.len()})),
+        "problems": problems,
+    })
+}
+
+fn of_brokers(snapshot: &Snapshot) -> impl Iterator<Item = Problem> {
+    let down = snapshot.down().into_iter().map(|node| {
+        let detail = "It has replicas but is not in the cluster. Start it, or move its replicas with `ringfence reassign`.";
+        problem(Severity::Warning, format!("Broker {node} is down"), detail)
+    });
+    down.chain(snapshot.look.silent.iter().map(|node| {
+        let role = if snapshot.look.info.controller == Some(*node) {
+            ", the controller,"
+        } else {
+            ""
+        };
+        let detail = "It still counts as live. Check its process and the network to its native port.";
+        problem(
+            Severity::Critical,
+            format!("Broker {node}{role} does not respond"),
+            detail,
+        )
+    }))
+}
+
+fn of_clocks(snapshot: &Snapshot) -> impl Iterator<Item = Problem> {
+    let steps: BTreeMap<_, _> = snapshot
+        .nonzero("clock_step_seconds")
+        .map(|(shard, seconds)| (shard.node, seconds))
+        .collect();
+    steps.into_iter().map(|(node, seconds)| {
+        let minutes = SETTLE_MS / 60_000;
+        let detail = format!("Check the host's time. Nothing expires by it until it has lasted {minutes} minutes, or the broker restarts.");
+        problem(Severity::Warning, format!("The clock of broker {node} stepped by {seconds} s"), detail)
+    })
+}
+
+/// One problem per kind of state.
+fn of_partitions(snapshot: &Snapshot, access: &Access) -> Vec<Problem> {
+    let states = snapshot.partitions().map(|(topic, standing)| {
+        (
+            observed_state(standing, &snapshot.look.silent),
+            topic,
+            standing.partition.index,
+        )
+    });
+    let mut unhealthy: Vec<_> = states
+        .filter(|(state, ..)| Severity::of(state) != Severity::Ok)
+        .collect();
+    // Take the examples from as many topics as possible, user topics first.
+    unhealthy.sort_by_key(|(state, topic, index)| (state.rank(), *index, topic.starts_with("__"), *topic));
+    let kinds = unhealthy.chunk_by(|a, b| a.0.rank() == b.0.rank()).map(|kind| {
+        let (what, detail) = explain(&kind[0].0);
+        let examples = kind
+            .iter()
+            .filter(|(_, topic, _)| access.sees(topic))
+            .take(MAX_EXAMPLES);
+        Problem {
+            partitions: examples
+                .map(|(_, topic, index)| json!({"topic": topic, "partition": index}))
+                .collect(),
+            ..problem(
+                Severity::of(&kind[0].0),
+                format!("{} {what}", count(kind.len() as u64, "partition")),
+                detail,
+            )
+        }
+    });
+    kinds.collect()
+}
+
+fn explain(state: &State) -> (&'static str, String) {
+    match state {
+        State::Offline { .. } => (
+            "offline",
+            format!("Nothing can be read or written there. The first is {state}."),
+        ),
+        State::LeaderUnresponsive(leader) => (
+            "with an unresponsive leader",
+            format!(
+                "Broker {leader} leads the first. The controller elects another leader once the session expires."
+            ),
+        ),
+        State::Fenced(why) => (
+            "refusing writes",
+            format!("The first says: {why}. See its leader's log."),
+        ),
+        State::Unclean => (
+            "after an unclean election",
+            "Committed records may have been lost. The epoch timeline shows which.".to_owned(),
+        ),
+        State::UnderReplicated { without } => (
+            "under-replicated",
+            format!(
+                "Redundancy is reduced: the ISR of the first lacks broker {}. Its epoch timeline says why.",
+                joined(without)
+            ),
+        ),
+        State::Moving { .. } | State::Healthy => ("healthy", String::new()),
+    }
+}
+
+fn of_shards(snapshot: &Snapshot) -> impl Iterator<Item = Problem> {
+    let refusing = snapshot
+        .look
+        .info
+        .shards
+        .iter()
+        .filter(|shard| !shard.fenced.is_empty());
+    let refusing = refusing.map(|shard| {
+        problem(
+            Severity::Critical,
+            format!("Shard {} of broker {} refuses writes", shard.shard, shard.node),
+            &shard.fenced,
+        )
+    });
+    let slow = snapshot
+        .nonzero("journal_write_p99_us")
+        .filter(|(_, micros)| *micros > SLOW_SYNC_US);
+    refusing.chain(slow.map(|(shard, micros)| {
+        let detail = format!(
+            "Their p99 is {} ms. Check the device's load, and run `ringfence doctor` there.",
+            micros / 1000
+        );
+        problem(
+            Severity::Warning,
+            format!("Slow syncs on shard {} of broker {}", shard.shard, shard.node),
+            detail,
+        )
+    }))
+}
+
+/// Metric, severity, what it counts, the rest of the title, and the detail.
+const ALARMING: [(&str, Severity, &str, &str, &str); 6] = [
+    (
+        "partitions_under_min_isr",
+        Severity::Critical,
+        "partition",
+        "below min.insync.replicas",
+        "Produces with acks=all are refused there. Bring a missing replica back.",
+    ),
+    (
+        "damaged_ranges",
+        Severity::Critical,
+        "range",
+        "of offsets damaged",
+        "Other replicas repair them if they can. The operations page lists them; `ringfence repair` skips what is lost.",
+    ),
+    (
+        "replicas_stopped",
+        Severity::Critical,
+        "replica",
+        "stopped following",
+        "A leader lacked committed records, and the follower refused to truncate them. See the broker's log.",
+    ),
+    (
+        "partitions_fenced",
+        Severity::Warning,
+        "replica",
+        "fenced",
+        "A write failed or recovery found damage. They are resynced if another replica can lead.",
+    ),
+    (
+        "partitions_below_default_factor",
+        Severity::Warning,
+        "partition",
+        "below the default replication factor",
+        "Their topics were created while there were too few brokers. Replicas are added as brokers join.",
+    ),
+    (
+        "fault_rules",
+        Severity::Warning,
+        "injected fault rule",
+        "active",
+        "Rules count once per shard. The operations page lists them; `ringfence fault clear` removes them.",
+    ),
+];
+
+fn of_metrics(snapshot: &Snapshot) -> impl Iterator<Item = Problem> {
+    ALARMING
+        .into_iter()
+        .filter_map(|(name, severity, noun, what, detail)| {
+            let total: u64 = snapshot.nonzero(name).map(|(_, value)| value).sum();
+            (total > 0).then(|| problem(severity, format!("{} {what}", count(total, noun)), detail))
+        })
+}

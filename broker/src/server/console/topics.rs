@@ -1,0 +1,103 @@
+//! Topics, their partitions, and a partition's epoch timeline.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::api::{ApiError, Query};
+use super::cluster::{Cluster, REQUEST_TIMEOUT, Snapshot};
+use super::health::Severity;
+use crate::core::security::{Access, AclOperation, ResourceType};
+use crate::protocol::native::{NodeId, PartitionStatus};
+use crate::server::partition_state::{State, observed_state};
+
+#[derive(Debug, Default, Serialize)]
+struct Summary<'a> {
+    name: &'a str,
+    partitions: u32,
+    replicas: usize,
+    records: u64,
+    bytes: u64,
+    unhealthy: u32,
+}
+
+pub(super) fn ids(nodes: &[NodeId]) -> Vec<u32> {
+    nodes.iter().map(|node| node.0).collect()
+}
+
+/// The size of the leader's replica.
+fn bytes(snapshot: &Snapshot, standing: &PartitionStatus) -> u64 {
+    let leader = standing
+        .leader
+        .and_then(|leader| snapshot.look.replica(standing.partition, leader));
+    leader.map_or(0, |leader| leader.bytes)
+}
+
+pub(super) fn list(snapshot: &Snapshot, access: &Access, query: &Query) -> Result<Value, ApiError> {
+    let mut topics: BTreeMap<&str, Summary<'_>> = BTreeMap::new();
+    for (name, standing) in snapshot.partitions() {
+        let topic = topics.entry(name).or_default();
+        let offsets = standing.high_watermark.zip(standing.log_start);
+        topic.name = name;
+        topic.partitions += 1;
+        topic.replicas = topic
+            .replicas
+            .max(standing.replicas.len().saturating_sub(standing.adding.len()));
+        topic.records += offsets.map_or(0, |(end, start)| end.0.saturating_sub(start.0));
+        topic.bytes += bytes(snapshot, standing);
+        topic.unhealthy +=
+            u32::from(Severity::of(&observed_state(standing, &snapshot.look.silent)) != Severity::Ok);
+    }
+    let mut topics: Vec<_> = topics
+        .into_values()
+        .filter(|topic| query.matches(topic.name) && access.sees(topic.name))
+        .collect();
+    topics.sort_by_key(|topic| topic.unhealthy == 0);
+    Ok(json!({"total": topics.len(), "topics": query.page(&topics)?.collect::<Vec<_>>()}))
+}
+
+pub(super) async fn get(
+    snapshot: &Snapshot,
+    access: &Access,
+    name: &str,
+    query: &Query,
+) -> Result<Value, ApiError> {
+    let standings = snapshot.partitions().filter(|(topic, _)| *topic == name);
+    let mut partitions: Vec<_> = standings
+        .map(|(_, standing)| (observed_state(standing, &snapshot.look.silent), standing))
+        .collect();
+    partitions.sort_by_key(|(state, standing)| (state.rank(), standing.partition.index));
+    let page: Vec<Value> = query
+        .page(&partitions)?
+        .map(|(state, standing)| partition(snapshot, state, standing))
+        .collect();
+    let settings = snapshot.settings(name).await?;
+    let may_see_settings = access.allows(AclOperation::DescribeConfigs, ResourceType::Topic, name);
+    let settings = settings.iter().filter(|_| may_see_settings);
+    let settings: Vec<Value> = settings
+        .map(|setting| json!({"key": setting.key, "value": setting.value, "own": setting.own}))
+        .collect();
+    Ok(json!({"name": name, "total": partitions.len(), "settings": settings, "partitions": page}))
+}
+
+fn partition(snapshot: &Snapshot, state: &State, standing: &PartitionStatus) -> Value {
+    json!({
+        "partition": standing.partition.index,
+        "leader": standing.leader.map(|node| node.0),
+        "leader_epoch": standing.leader_epoch.0,
+        "replicas": ids(&standing.replicas),
+        "isr": ids(&standing.isr),
+        "log_start": standing.log_start.map(|offset| offset.0),
+        "high_watermark": standing.high_watermark.map(|offset| offset.0),
+        "log_end": standing.log_end.map(|offset| offset.0),
+        "bytes": bytes(snapshot, standing),
+        "severity": Severity::of(state),
+        "state": state.to_string(),
+    })
+}
+
+pub(super) async fn epochs(cluster: &Cluster, (topic, partition): (&str, u32)) -> Result<Value, ApiError> {
+    let client = cluster.connect().await?;
+    Ok(json!(client.timeline(topic, partition, REQUEST_TIMEOUT).await?))
+}

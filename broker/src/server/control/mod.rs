@@ -1,0 +1,785 @@
+//! The control thread: one tokio runtime for metadata, topic administration, admin HTTP and signals.
+//!
+//! It drives the [`desk`], which turns shard events into control commands. A metadata commit blocks the thread for the
+//! milliseconds of a synced write, but only admin requests wait for that, not the data path.
+
+pub(crate) mod broker_session;
+mod candidate;
+mod controller_watch;
+pub(crate) mod entry;
+pub(crate) mod faults;
+mod monitor;
+mod port;
+mod reachability;
+mod security;
+pub(crate) mod security_copy;
+
+use std::cell::Cell;
+use std::fs::File;
+use std::io::Read;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use ringfence_engine::io::mailbox::Endpoint;
+use ringfence_engine::io::uring::now;
+use ringfence_engine::names::{JOURNAL, LOGS};
+use ringfence_engine::types::{LeaderEpoch, ShardId};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::{Notify, oneshot};
+
+use super::console::{Console, OwnBroker};
+use super::datadir::layout;
+use super::http::{self, Health};
+use super::runtime::{Outgoing, Post, ServeError};
+use super::tls::Gateway;
+use crate::client::LocalDialer;
+use crate::client::executor;
+use crate::client::groups::GroupClient;
+use crate::client::transport::Transport;
+use crate::core::admin::{AdminService, Commands, RequestOrigin};
+use crate::core::controller;
+use crate::core::event::{ControlCommand, Mail, ShardEvent};
+use crate::core::fault::Plan;
+use crate::core::frontend::native::broker_info;
+use crate::core::message::{AdminCall, SecurityEvent};
+use crate::core::metadata::catalog::Catalog;
+use crate::core::security::admin::STORE_FAILED;
+use crate::core::security::state::ListenersRecord;
+use crate::core::shard::NodeInfo;
+use crate::core::stats::ShardStats;
+use crate::protocol::error::WireError;
+use crate::protocol::native::{DiskId, InSync, IsrProposal, NodeId, Refusal, Response};
+use crate::server::store::embedded::Embedded;
+use crate::server::store::etcd::Etcd;
+use crate::settings::HostPort;
+use crate::settings::etcd::EtcdConfig;
+use crate::settings::security::needs_state;
+use broker_session::{BrokerSession, SessionEvent, SessionSetup};
+use candidate::ControllerCandidate;
+use controller_watch::{ControllerIdentity, own_loopback};
+use faults::{FaultEffect, FaultService};
+use monitor::Monitor;
+use port::Port;
+use security::{SecurityService, Task};
+use tokio::sync::mpsc;
+
+/// The retry interval for messages to a full mailbox.
+const RETRY: Duration = Duration::from_millis(1);
+/// The longest wait for a controlled shutdown.
+const CONTROLLED_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a controlled shutdown checks whether it is complete.
+const SHUTDOWN_POLL: Duration = Duration::from_millis(10);
+/// How often the data directory's free space is measured.
+const SPACE_INTERVAL: Duration = Duration::from_secs(1);
+/// Between attempts to replace a failed metadata file.
+const RECOVER_EVERY: Duration = Duration::from_secs(1);
+
+/// What the control thread starts with.
+pub(crate) struct Setup {
+    pub(crate) catalog: Catalog<Embedded>,
+    pub(crate) node: NodeInfo,
+    pub(crate) epoch: LeaderEpoch,
+    pub(crate) default_partitions: u32,
+    pub(crate) endpoint: Endpoint<Post>,
+    pub(crate) stats: Vec<Arc<ShardStats>>,
+    /// The shards' listen addresses: the native one, then the Kafka one if it is enabled.
+    pub(crate) listeners: Vec<SocketAddr>,
+    pub(crate) advertised: ListenersRecord,
+    pub(crate) gateway: Arc<Gateway>,
+    /// Already bound.
+    pub(crate) admin: std::net::TcpListener,
+    /// `None` on a single node.
+    pub(crate) membership: Option<Membership>,
+    /// The fault plan that the shards started with; `None` without fault injection.
+    pub(crate) faults: Option<Plan>,
+    /// Completes when every shard has recovered.
+    pub(crate) recovered: oneshot::Receiver<()>,
+}
+
+/// What a node needs to be in a cluster.
+#[derive(Debug)]
+pub(crate) struct Membership {
+    pub(crate) metadata: EtcdConfig,
+    pub(crate) disk: DiskId,
+    /// See [`Boot`](crate::core::metadata::catalog::Boot).
+    pub(crate) rebooted: bool,
+    pub(crate) lives: Vec<u64>,
+    /// The control port, already bound, and its advertised address.
+    pub(crate) port: std::net::TcpListener,
+    pub(crate) address: HostPort,
+    /// Used if this node becomes the controller.
+    pub(crate) settings: controller::Settings,
+    /// Whether to hand over leadership before stopping.
+    pub(crate) polite: bool,
+}
+
+/// Runs the control thread until every shard has ended.
+///
+/// # Errors
+/// When the metadata cannot be read, a shard cannot listen, or the runtime's own set-up fails.
+pub(crate) fn run(setup: Setup) -> Result<(), ServeError> {
+    let ended = executor::run(Control::run(setup));
+    ended.map_err(|source| ServeError::Io {
+        what: "setting up the control thread",
+        source,
+    })?
+}
+
+/// The node's lifecycle.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// Shards open their topics.
+    Opening,
+    /// Shards bind their listeners; this many are outstanding.
+    Listening(usize),
+    /// The node waits for its first metadata from the controller.
+    Joining,
+    /// Serving.
+    Ready,
+    /// A controlled shutdown, with its deadline.
+    Leaving(Instant),
+    /// Shards are stopping.
+    Stopping,
+}
+
+/// Measures the data directory's free space periodically.
+async fn watch_space(node: NodeInfo) {
+    loop {
+        for (name, usage) in [(LOGS, &node.space.segments), (JOURNAL, &node.space.journal)] {
+            let data = node.data_dir.clone();
+            // On a network file system this can block for a long time.
+            let measure = move || rustix::fs::statvfs(layout::home_of(data.as_ref(), name));
+            if let Ok(Ok(stat)) = tokio::task::spawn_blocking(measure).await {
+                usage.update(name, &stat);
+            }
+        }
+        tokio::time::sleep(SPACE_INTERVAL).await;
+    }
+}
+
+type SecurityCall = (ShardId, Box<AdminCall>);
+
+/// Connects other threads to shard 0.
+fn local_dialer(tasks: UnboundedSender<Task>) -> LocalDialer {
+    Arc::new(move || {
+        let (own, other) = std::os::unix::net::UnixStream::pair()?;
+        own.set_nonblocking(true)?;
+        tasks
+            .send(Task::Connect(other.into()))
+            .map_err(|_| std::io::ErrorKind::BrokenPipe)?;
+        Ok(own)
+    })
+}
+
+fn own_broker(node: &NodeInfo, gateway: Arc<Gateway>, dialer: LocalDialer) -> OwnBroker {
+    let address = crate::client::groups::address(&node.host, node.port.into());
+    OwnBroker {
+        node: node.node.0,
+        address: address.clone(),
+        credentials: Arc::new(move || {
+            gateway
+                .credentials(None)
+                .with_local(address.clone(), Arc::clone(&dialer))
+        }),
+    }
+}
+
+struct Control {
+    gateway: Arc<Gateway>,
+    guard: Rc<http::Guard>,
+    /// Held until the metadata store is available.
+    security: Option<(SecurityService, mpsc::Receiver<SecurityCall>)>,
+    security_calls: mpsc::Sender<SecurityCall>,
+    /// Clients cannot be served before users and ACLs are loaded.
+    awaits_security: bool,
+    admin_service: AdminService<Embedded>,
+    faults: FaultService,
+    membership: Option<Membership>,
+    member: Option<BrokerSession>,
+    session_events: (UnboundedSender<SessionEvent>, UnboundedReceiver<SessionEvent>),
+    node: NodeInfo,
+    listeners: Vec<SocketAddr>,
+    admin: SocketAddr,
+    endpoint: Endpoint<Post>,
+    outgoing: Outgoing,
+    health: Rc<Health>,
+    phase: Phase,
+    /// Shards whose thread has not ended.
+    alive: u16,
+    /// Whether to hand over leadership before stopping.
+    polite: bool,
+    /// Why the cluster rejected this process.
+    expelled: Option<String>,
+    /// See [`ControllerCandidate::has_unacked_decisions`].
+    has_unacked_decisions: Rc<Cell<bool>>,
+}
+
+impl Control {
+    async fn run(setup: Setup) -> Result<(), ServeError> {
+        let io = |what: &'static str| move |source| ServeError::Io { what, source };
+        let mut terminate = signal(SignalKind::terminate()).map_err(io("waiting for SIGTERM"))?;
+        let mut interrupt = signal(SignalKind::interrupt()).map_err(io("waiting for SIGINT"))?;
+        let certificates = &setup.gateway.certificates;
+        tokio::task::spawn_local(Arc::clone(certificates).keep_fresh());
+        let health = Rc::new(
+            Health::new(setup.stats, Arc::clone(&setup.node.space)).with_collector(Arc::clone(certificates)),
+        );
+        let guard = Rc::new(http::Guard::new(&setup.node.settings, Arc::clone(&setup.gateway)));
+        let (to_loop, mut tasks) = unbounded_channel();
+        let (security_calls, calls) = mpsc::channel(security::MAX_WAITING_CALLS);
+        let admin = setup
+            .admin
+            .local_addr()
+            .map_err(io("asking for the admin address"))?;
+        let listener = listen(setup.admin)?;
+        let own = own_broker(
+            &setup.node,
+            Arc::clone(&setup.gateway),
+            local_dialer(to_loop.clone()),
+        );
+        let site = http::Site {
+            health: Rc::clone(&health),
+            guard: Rc::clone(&guard),
+            console: Console::new(own.clone()),
+        };
+        tokio::task::spawn_local(http::serve(listener, site));
+        tokio::task::spawn_local(watch_space(setup.node.clone()));
+        let interval = Duration::from_millis(crate::settings::number_or_default(
+            &setup.node.settings,
+            "group.lag.interval.ms",
+        ));
+        if !interval.is_zero() {
+            let client =
+                move || GroupClient::new(vec![own.address.clone()], Transport::new((own.credentials)()));
+            health
+                .measure_group_lag(client, interval)
+                .map_err(io("starting a thread"))?;
+        }
+        let rung = watch_bell(&setup.endpoint).map_err(io("watching the mailbox"))?;
+        // A closed channel means that the process is shutting down.
+        if setup.recovered.await.is_err() {
+            return Ok(());
+        }
+        let shards = setup.node.shards;
+        let mut control = Control {
+            gateway: setup.gateway,
+            guard,
+            security: Some((
+                SecurityService::new(to_loop, Arc::clone(&setup.node.settings), setup.advertised),
+                calls,
+            )),
+            security_calls,
+            awaits_security: needs_state(&setup.node.settings),
+            admin_service: AdminService::new(
+                setup.catalog,
+                setup.node.clone(),
+                setup.epoch,
+                setup.default_partitions,
+            ),
+            membership: setup.membership,
+            member: None,
+            session_events: unbounded_channel(),
+            faults: FaultService::new(setup.faults.as_ref(), shards),
+            node: setup.node,
+            listeners: setup.listeners,
+            admin,
+            outgoing: Outgoing::new(usize::from(shards) + 1),
+            endpoint: setup.endpoint,
+            health,
+            phase: Phase::Opening,
+            alive: shards,
+            polite: false,
+            expelled: None,
+            has_unacked_decisions: Rc::default(),
+        };
+        let mut commands = Commands::new();
+        control.admin_service.start(&mut commands)?;
+        control.send(commands);
+        if !control.is_in_cluster() {
+            control.start_security(None);
+        }
+        let mut recovery = tokio::time::interval(RECOVER_EVERY);
+        recovery.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        while control.alive > 0 {
+            let store_failed = control.publish_store_health();
+            if control.endpoint.begin_wait() {
+                let retry = control.outgoing.is_waiting();
+                tokio::select! {
+                    () = rung.notified() => {}
+                    Some(event) = control.session_events.1.recv() => control.on_session_event(event)?,
+                    Some(task) = tasks.recv() => control.on_task(task),
+                    _ = terminate.recv() => control.stop("SIGTERM"),
+                    _ = interrupt.recv() => control.stop("SIGINT"),
+                    _ = recovery.tick(), if store_failed => control.admin_service.store_mut().recover(),
+                    () = tokio::time::sleep(RETRY), if retry => {}
+                    () = tokio::time::sleep(SHUTDOWN_POLL), if matches!(control.phase, Phase::Leaving(_)) => {}
+                }
+            }
+            control.endpoint.end_wait();
+            while let Ok(task) = tasks.try_recv() {
+                control.on_task(task);
+            }
+            control.turn()?;
+        }
+        control.admin_service.shut_down();
+        match control.expelled {
+            Some(why) => Err(ServeError::Expelled(why)),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether the node's own metadata store has failed.
+    fn publish_store_health(&mut self) -> bool {
+        let failure = self.admin_service.store_mut().failure();
+        self.health.metadata.set_local_failure(failure.cloned());
+        failure.is_some()
+    }
+
+    fn turn(&mut self) -> Result<(), ServeError> {
+        let mut posts = Vec::new();
+        self.endpoint
+            .drain(|from, post| posts.push((ShardId(from as u16), post)));
+        let mut commands = Commands::new();
+        for (shard, post) in posts {
+            match post {
+                Post::Mail(Mail::News(ShardEvent::Admin { call, request }))
+                    if FaultService::takes(&request) =>
+                {
+                    let act = self.faults.on_request(RequestOrigin { shard, call }, *request);
+                    self.act(act);
+                }
+                Post::FaultCounts { token, counts } => {
+                    if let Some(act) = self.faults.on_counts(shard, token, &counts) {
+                        self.act(act);
+                    }
+                }
+                Post::Mail(Mail::News(news)) if self.is_in_cluster() && BrokerSession::takes(&news) => {
+                    self.on_cluster_event(shard, news);
+                }
+                Post::Mail(Mail::News(news)) => {
+                    let id = random_id().map_err(|source| ServeError::Io {
+                        what: "reading random bytes",
+                        source,
+                    })?;
+                    if matches!(news, ShardEvent::Report { .. }) {
+                        self.admin_service
+                            .set_blockers(self.health.metadata.blocker_metrics());
+                    }
+                    self.admin_service
+                        .on_shard_event(shard, news, id, now().wall_ms, &mut commands);
+                }
+                Post::Listening { address, result } => self.on_listening(address, result)?,
+                Post::Ended => self.alive -= 1,
+                Post::Security(call) => {
+                    if let Err(refused) = self.security_calls.try_send((shard, call)) {
+                        let (_, call) = refused.into_inner();
+                        self.on_task(Task::Respond(
+                            shard,
+                            security::response(&call, &*call.request.refuse(STORE_FAILED)),
+                        ));
+                    }
+                }
+                Post::Mail(mail) => {
+                    tracing::error!(?mail, "the control thread received a message meant for a shard");
+                }
+                Post::Envelope(_)
+                | Post::Local(_)
+                | Post::Listen(_)
+                | Post::StopListening
+                | Post::Fault { .. } => {}
+            }
+        }
+        self.send(commands);
+        if self.phase == Phase::Opening
+            && self.admin_service.is_serving()
+            && (self.is_in_cluster() || !self.awaits_security)
+        {
+            self.phase = Phase::Listening(usize::from(self.node.shards) * self.listeners.len());
+            if self.membership.is_some() {
+                let command = |shard| (ShardId(shard), ControlCommand::InSession { until: 0 });
+                self.send((0..self.node.shards).map(command).collect());
+            }
+            for shard in 0..usize::from(self.node.shards) {
+                for address in &self.listeners {
+                    self.outgoing
+                        .send(&mut self.endpoint, shard, Post::Listen(*address));
+                }
+            }
+        }
+        if self.phase == Phase::Joining && self.admin_service.has_joined() && !self.awaits_security {
+            self.announce();
+            self.phase = Phase::Ready;
+        }
+        self.report_to_controller();
+        if let Phase::Leaving(until) = self.phase
+            && (self.is_handover_complete() || Instant::now() >= until)
+        {
+            self.stop_shards();
+        }
+        if self.phase == Phase::Ready
+            && let Some(why) = self.admin_service.unhealthy()
+        {
+            self.health.not_ready(why);
+        }
+        self.outgoing.flush(&mut self.endpoint);
+        Ok(())
+    }
+
+    fn start_security(&mut self, etcd: Option<Etcd>) {
+        if let Some((service, calls)) = self.security.take() {
+            tokio::task::spawn_local(service.run(etcd, calls));
+        }
+    }
+
+    fn on_task(&mut self, task: Task) {
+        match task {
+            Task::Publish(state) => {
+                self.awaits_security = false;
+                self.guard.update(&state);
+                (0..self.node.shards).for_each(|shard| {
+                    self.on_task(Task::Respond(
+                        ShardId(shard),
+                        SecurityEvent::State(Arc::clone(&state)),
+                    ));
+                });
+            }
+            Task::Respond(shard, event) => {
+                self.outgoing
+                    .send(&mut self.endpoint, shard.0.into(), Post::Envelope(event.into()));
+            }
+            Task::WithStore(work) => work(self.admin_service.store_mut()),
+            Task::Connect(socket) => self.outgoing.send(&mut self.endpoint, 0, Post::Local(socket)),
+        }
+    }
+
+    fn send(&mut self, commands: Commands) {
+        for (shard, order) in commands {
+            let post = Post::Mail(Mail::Order(order));
+            self.outgoing.send(&mut self.endpoint, usize::from(shard.0), post);
+        }
+    }
+
+    fn act(&mut self, act: FaultEffect) {
+        match act {
+            FaultEffect::ControlCommand { token, order } => {
+                for shard in 0..usize::from(self.node.shards) {
+                    let order = order.clone();
+                    let post = Post::Fault { token, order };
+                    self.outgoing.send(&mut self.endpoint, shard, post);
+                }
+            }
+            FaultEffect::Answer { origin, response } => {
+                let RequestOrigin { shard, call } = origin;
+                let order = ControlCommand::Answer { call, response };
+                self.send(vec![(shard, order)]);
+            }
+        }
+    }
+
+    fn on_listening(&mut self, address: SocketAddr, result: std::io::Result<()>) -> Result<(), ServeError> {
+        result.map_err(|source| ServeError::Listen { address, source })?;
+        if let Phase::Listening(left) = self.phase {
+            self.phase = match (left, &self.membership) {
+                (1, None) => {
+                    self.announce();
+                    Phase::Ready
+                }
+                (1, Some(membership)) => {
+                    // The listeners are bound, so followers can fetch from this broker.
+                    self.admin_service.join()?;
+                    self.health.not_ready("waiting for the cluster");
+                    let (metadata, cluster) = (membership.metadata.clone(), self.node.cluster);
+                    let session_events = self.session_events.0.clone();
+                    tokio::task::spawn_local(async move {
+                        let entered = entry::enter(&metadata, cluster, |error| {
+                            let _ = session_events.send(SessionEvent::Waiting(error.to_string()));
+                        });
+                        let entered = entered.await;
+                        // Fails only while the thread shuts down.
+                        let _ = session_events.send(SessionEvent::EtcdConnected(entered));
+                    });
+                    Phase::Joining
+                }
+                _ => Phase::Listening(left - 1),
+            };
+        }
+        Ok(())
+    }
+
+    /// Joins the cluster once etcd is connected: starts the control port, the controller candidate and the session.
+    fn enter(&mut self, store: Etcd) -> Result<(), ServeError> {
+        let Some(membership) = self.membership.take() else {
+            return Ok(());
+        };
+        self.start_security(Some(store.clone()));
+        let controller_watch = controller_watch::follow(&store);
+        let inbox = port::ControllerInbox::default();
+        let port = Port {
+            gateway: Arc::clone(&self.gateway),
+            node: self.node.clone(),
+            controller_watch: controller_watch.clone(),
+            inbox: Rc::clone(&inbox),
+        };
+        let listener = listen(membership.port)?;
+        tokio::task::spawn_local(port::serve(listener, port));
+        let settings = &membership.settings;
+        let session_ms = settings.session_ms;
+        let mut profile =
+            crate::core::controller::defaults::report(&settings.defaults, settings.limits.message_bytes);
+        profile.extend(crate::core::controller::defaults::report_extras(
+            &self.node.settings,
+        ));
+        let last_response_at = Rc::new(Cell::new(Instant::now()));
+        self.health.not_ready("waiting for the cluster");
+        let session = Duration::from_millis(session_ms);
+        tokio::task::spawn_local(
+            Monitor::new(&store, &self.node, &self.health, &last_response_at, session).run(),
+        );
+        let candidate = ControllerCandidate {
+            store: store.clone(),
+            controller_watch: controller_watch.clone(),
+            inbox,
+            identity: ControllerIdentity {
+                node: self.node.node.0,
+                address: membership.address.to_string(),
+                loopback: own_loopback(),
+            },
+            settings: membership.settings,
+            cluster: self.node.cluster,
+            metrics: Arc::clone(&self.health.controller),
+            has_unacked_decisions: Rc::clone(&self.has_unacked_decisions),
+            yielded_at: Rc::default(),
+            last_response_at: Rc::clone(&last_response_at),
+        };
+        tokio::task::spawn_local(candidate.run());
+        let session_setup = SessionSetup {
+            gateway: Arc::clone(&self.gateway),
+            store,
+            controller_watch,
+            cluster: self.node.cluster,
+            broker: broker_info(&self.node),
+            disk: membership.disk,
+            followed: self.admin_service.followed(),
+            copy: self.admin_service.copy(),
+            rebooted: membership.rebooted,
+            lives: membership.lives,
+            profile,
+            session_ns: session_ms * 1_000_000,
+            last_response_at,
+        };
+        self.polite = membership.polite;
+        self.member = Some(BrokerSession::join(session_setup, self.session_events.0.clone()));
+        Ok(())
+    }
+
+    /// Passes the shards' state and deleted replicas to the session.
+    fn report_to_controller(&mut self) {
+        let dropped = self.admin_service.take_dropped();
+        if let Some(member) = &self.member {
+            if self.admin_service.is_verified() {
+                member.verified();
+            }
+            member.dropped(dropped);
+            member.suspect(self.admin_service.suspects());
+            member.fenced(
+                self.admin_service
+                    .fenced()
+                    .chain(self.health.impaired_shards())
+                    .collect(),
+            );
+        }
+    }
+
+    /// Whether the node belongs to a cluster, even before it has joined. Such a node never creates topics in its local
+    /// store.
+    fn is_in_cluster(&self) -> bool {
+        self.membership.is_some() || self.member.is_some()
+    }
+
+    /// Handles a shard event that concerns the cluster.
+    fn on_cluster_event(&mut self, from: ShardId, news: ShardEvent) {
+        let Some(member) = &self.member else {
+            if let ShardEvent::Admin { call, .. } = news {
+                let refusal = Refusal::because(WireError::NotController, "etcd does not respond yet; retry");
+                let response = Box::new(Response::Refused(refusal));
+                self.send(vec![(from, ControlCommand::Answer { call, response })]);
+            }
+            return;
+        };
+        match news {
+            ShardEvent::Dial { node, shard } => member.dial(from, node, shard),
+            ShardEvent::AlterIsr {
+                partition,
+                leader_epoch,
+                partition_epoch,
+                isr,
+            } => member.request_isr_change(IsrProposal {
+                partition,
+                leader_epoch,
+                partition_epoch,
+                isr: isr
+                    .into_iter()
+                    .map(|(node, generation)| InSync {
+                        node: NodeId(node),
+                        generation,
+                    })
+                    .collect(),
+            }),
+            ShardEvent::Admin { call, request } => {
+                member.forward(RequestOrigin { shard: from, call }, *request)
+            }
+            ShardEvent::Ends(ends) => member.ends(ends),
+            _ => {}
+        }
+    }
+
+    fn on_session_event(&mut self, event: SessionEvent) -> Result<(), ServeError> {
+        let mut commands = Commands::new();
+        match event {
+            SessionEvent::EtcdConnected(store) => self.enter(store.map_err(ServeError::Cluster)?)?,
+            SessionEvent::Metadata { controller, response } => {
+                if let Some(member) = &mut self.member {
+                    member.set_brokers(&response.brokers);
+                }
+                self.admin_service
+                    .on_records(controller, response, &mut commands)?;
+            }
+            SessionEvent::SessionEnded => self.admin_service.on_session_ended(),
+            SessionEvent::Waiting(why) if self.phase == Phase::Joining => {
+                self.health.not_ready(format!("waiting for the cluster: {why}"));
+            }
+            // A broker that is already serving stays ready.
+            SessionEvent::Waiting(_) => {}
+            SessionEvent::Expelled(why) => {
+                tracing::error!(why, "the cluster rejected this broker; exiting");
+                if self.phase != Phase::Stopping {
+                    self.stop_shards();
+                }
+                self.expelled = Some(why);
+            }
+            SessionEvent::InSession { until } => {
+                let order = |shard| (ShardId(shard), ControlCommand::InSession { until });
+                commands.extend((0..self.node.shards).map(order));
+            }
+            SessionEvent::Dialed {
+                origin,
+                node,
+                shard,
+                socket,
+            } => commands.push((origin, ControlCommand::Dialed { node, shard, socket })),
+            SessionEvent::AdminResponse { origin, response } => {
+                self.admin_service
+                    .on_controller_response(origin, *response, &mut commands);
+            }
+        }
+        self.send(commands);
+        Ok(())
+    }
+
+    fn announce(&self) {
+        self.health.ready();
+        if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
+            tracing::warn!(%error, "cannot notify systemd of readiness");
+        }
+        let (node, shards) = (self.node.node, self.node.shards);
+        let (native, admin) = (self.listeners[0], self.admin);
+        let kafka = self.listeners.get(1);
+        let kafka = kafka.map_or_else(|| "off".to_owned(), ToString::to_string);
+        tracing::info!(%node, shards, %native, kafka, %admin, "ready");
+        let tls = self
+            .gateway
+            .certificates
+            .server(crate::settings::listeners::ADMIN);
+        let scheme = if tls.is_some() { "https" } else { "http" };
+        println!(
+            "ringfence node {node} is ready: native {native}, kafka {kafka}, admin {scheme}://{admin}, {shards} shard(s)"
+        );
+    }
+
+    /// Whether a controlled shutdown has nothing left to wait for.
+    fn is_handover_complete(&self) -> bool {
+        self.admin_service.is_handover_complete() && !self.has_unacked_decisions.get()
+    }
+
+    fn stop(&mut self, why: &str) {
+        match (self.phase, &self.member) {
+            (Phase::Stopping, _) => {}
+            (Phase::Ready, Some(member)) if self.polite && !self.is_handover_complete() => {
+                tracing::info!(why, "controlled shutdown: handing over leadership");
+                self.health.not_ready("stopping");
+                member.leave();
+                let command = |shard| (ShardId(shard), ControlCommand::Leave);
+                self.send((0..self.node.shards).map(command).collect());
+                self.phase = Phase::Leaving(Instant::now() + CONTROLLED_SHUTDOWN_TIMEOUT);
+            }
+            // A second signal also cuts a controlled shutdown short.
+            _ => {
+                tracing::info!(why, "stopping");
+                self.stop_shards();
+            }
+        }
+    }
+
+    fn stop_shards(&mut self) {
+        self.phase = Phase::Stopping;
+        self.health.not_ready("stopping");
+        for shard in 0..usize::from(self.node.shards) {
+            self.outgoing.send(&mut self.endpoint, shard, Post::StopListening);
+            self.outgoing.send(
+                &mut self.endpoint,
+                shard,
+                Post::Mail(Mail::Order(ControlCommand::Stop)),
+            );
+        }
+    }
+}
+
+/// Registers a listening socket with this thread's runtime.
+fn listen(socket: std::net::TcpListener) -> Result<TcpListener, ServeError> {
+    let listener = socket
+        .set_nonblocking(true)
+        .and_then(|()| TcpListener::from_std(socket));
+    listener.map_err(|source| ServeError::Io {
+        what: "listening on the control thread",
+        source,
+    })
+}
+
+/// Turns wakeups on the mailbox's event descriptor into notifications.
+fn watch_bell(endpoint: &Endpoint<Post>) -> std::io::Result<Rc<Notify>> {
+    let bell = File::from(endpoint.event().try_clone_to_owned()?);
+    rustix::io::ioctl_fionbio(&bell, true)?;
+    #[expect(
+        deprecated,
+        reason = "its successor is unsafe, for types that may lose their descriptor; a File does not"
+    )]
+    let bell = AsyncFd::with_interest(bell, Interest::READABLE)?;
+    let rung = Rc::new(Notify::new());
+    let notify = Rc::clone(&rung);
+    tokio::task::spawn_local(async move {
+        loop {
+            let read = bell.async_io(Interest::READABLE, |mut bell| bell.read(&mut [0; 8]));
+            if let Err(error) = read.await {
+                tracing::error!(%error, "cannot read the control thread's wakeup descriptor");
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+            notify.notify_one();
+        }
+    });
+    Ok(rung)
+}
+
+/// Sixteen random bytes from the kernel, never all zero.
+pub(crate) fn random_id() -> std::io::Result<[u8; 16]> {
+    let mut id = [0; 16];
+    while id == [0; 16] {
+        rustix::rand::getrandom(&mut id, rustix::rand::GetRandomFlags::empty())?;
+    }
+    Ok(id)
+}

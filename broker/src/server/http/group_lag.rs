@@ -1,0 +1,71 @@
+//! The lag of the groups that this broker coordinates, for `/metrics`.
+//!
+//! Other brokers hold the log end offsets, so a thread queries them as a client. A scrape shows its last result.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use std::{fmt, io, thread};
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::gauge::ConstGauge;
+
+use crate::client::executor;
+use crate::client::groups::{GroupClient, GroupLag};
+use crate::core::stats::ShardStats;
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct GroupLags(Arc<Mutex<Vec<GroupLag>>>);
+
+impl GroupLags {
+    /// Measures until the process ends.
+    pub(super) fn start(
+        &self,
+        client: impl Fn() -> GroupClient + Send + 'static,
+        interval: Duration,
+        stats: Vec<Arc<ShardStats>>,
+    ) -> io::Result<()> {
+        let lags = self.clone();
+        let measure_for_ever = move || loop {
+            thread::sleep(interval);
+            let has_groups = stats.iter().any(|shard| shard.private().groups.get() > 0);
+            let measured = if has_groups {
+                measure(client())
+            } else {
+                Ok(Vec::new())
+            };
+            let measured =
+                measured.inspect_err(|error| tracing::warn!(%error, "cannot measure the lag of groups"));
+            *lags.0.lock().unwrap_or_else(PoisonError::into_inner) = measured.unwrap_or_default();
+        };
+        thread::Builder::new()
+            .name("group-lag".to_owned())
+            .spawn(measure_for_ever)
+            .map(drop)
+    }
+}
+
+fn measure(mut client: GroupClient) -> io::Result<Vec<GroupLag>> {
+    // The thread inherits the control thread's raised priority, which would delay a shard.
+    let _ = rustix::process::setpriority_process(None, 0);
+    executor::run(async move { client.lags().await })?.map_err(io::Error::other)
+}
+
+impl Collector for GroupLags {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let help = "Records of a topic behind a group's committed offsets, by group and topic, on the group's coordinator";
+        let mut family = encoder.encode_descriptor("group_lag_records", help, None, MetricType::Gauge)?;
+        for listed in self.0.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+            for (topic, lag) in listed
+                .topics
+                .iter()
+                .filter_map(|(topic, lag)| Some((topic, (*lag)?)))
+            {
+                let labels = [("group", &*listed.group.group), ("topic", topic)];
+                ConstGauge::new(lag).encode(family.encode_family(&labels)?)?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,126 @@
+//! Authentication and authorization on the admin port.
+
+use std::cell::RefCell;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use hyper::HeaderMap;
+use hyper::header::AUTHORIZATION;
+use ringfence_engine::io::uring::now;
+use tokio::net::TcpStream;
+use zeroize::Zeroizing;
+
+use super::hosts::KnownHosts;
+use crate::client::channel::Stream;
+use crate::core::security::sasl::{PasswordCheck, SaslError};
+use crate::core::security::{Access, Authorizer, Caller, Identity, SecurityState};
+use crate::server::tls::Gateway;
+use crate::settings::listeners::ADMIN;
+use crate::settings::security::{Policy, Settings};
+
+const USE_HTTPS: &[u8] =
+    b"HTTP/1.0 400 Bad Request\r\n\r\nthis port requires TLS, not plaintext; use https://\n";
+
+pub(crate) struct Guard {
+    policy: Policy,
+    hosts: KnownHosts,
+    /// Some Kafka or native listener serves authenticated clients only.
+    records_need_login: bool,
+    gateway: Arc<Gateway>,
+    state: RefCell<Arc<SecurityState>>,
+    authorizer: RefCell<Option<Arc<Authorizer>>>,
+}
+
+impl Guard {
+    pub(crate) fn new(settings: &Settings, gateway: Arc<Gateway>) -> Guard {
+        Guard {
+            policy: Policy::of(settings, ADMIN),
+            hosts: KnownHosts::new(settings),
+            records_need_login: Policy::of_shards(settings).iter().any(Policy::authenticates),
+            gateway,
+            state: RefCell::default(),
+            authorizer: Authorizer::new(settings, Arc::default()).into(),
+        }
+    }
+
+    pub(crate) fn update(&self, state: &Arc<SecurityState>) {
+        self.state.replace(Arc::clone(state));
+        self.authorizer
+            .borrow_mut()
+            .iter_mut()
+            .for_each(|authorizer| authorizer.update(state));
+    }
+
+    pub(super) async fn accept(
+        &self,
+        socket: TcpStream,
+        peer: SocketAddr,
+    ) -> io::Result<(Box<dyn Stream>, Identity)> {
+        self.gateway.accept(&self.policy, socket, peer, USE_HTTPS).await
+    }
+
+    /// Whether a request that was granted its [`Access`] is authenticated.
+    pub(super) fn authenticates(&self, identity: &Identity) -> bool {
+        self.policy.needs_login(identity.is_encrypted) || identity.subject.is_some()
+    }
+
+    /// Whether anonymous requests may get records if they are local. A proxy on this host makes any request look local.
+    pub(super) fn trusts_loopback(&self) -> bool {
+        !self.records_need_login
+    }
+
+    /// Blocks DNS rebinding. Such a page has no login and fails the certificate check, so only anonymous plaintext
+    /// needs the host list.
+    pub(super) fn serves_host(&self, identity: &Identity, headers: &HeaderMap) -> bool {
+        identity.is_encrypted || self.authenticates(identity) || self.hosts.allow(headers)
+    }
+
+    /// `None` when the request needs a login and has no valid one.
+    pub(super) async fn access(
+        &self,
+        address: IpAddr,
+        identity: &Identity,
+        headers: &HeaderMap,
+    ) -> Option<Access> {
+        let user = match self.policy.needs_login(identity.is_encrypted) {
+            true => Some(self.log_in(address, headers).await?),
+            false => identity.subject.clone(),
+        };
+        let caller = Caller {
+            principal: Caller::principal_of(user.as_deref()),
+            address: address.to_canonical(),
+            listener: 0,
+            is_broker: false,
+        };
+        Some(Access::new(
+            self.authorizer.borrow().as_ref(),
+            &Arc::new(caller),
+            now().mono,
+        ))
+    }
+
+    async fn log_in(&self, address: IpAddr, headers: &HeaderMap) -> Option<String> {
+        let (scheme, encoded) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+        let decoded = Zeroizing::new(
+            BASE64_STANDARD
+                .decode(encoded)
+                .ok()
+                .filter(|_| scheme.eq_ignore_ascii_case("basic"))?,
+        );
+        let (user, password) = std::str::from_utf8(&decoded).ok()?.split_once(':')?;
+        let check = PasswordCheck::new(&self.state.borrow(), user, password);
+        let (sender, user) = tokio::sync::oneshot::channel();
+        self.gateway
+            .passwords
+            .submit(address, || drop(sender.send(check.run())))
+            .ok()?;
+        let user = user.await.ok()?;
+        if user.is_none() {
+            self.gateway
+                .report(address, &io::Error::other(SaslError::Credentials));
+        }
+        user
+    }
+}

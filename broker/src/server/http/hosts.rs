@@ -1,0 +1,77 @@
+//! The host names under which the console's API serves anonymous plaintext requests.
+//!
+//! A web page can point its own name at this broker (DNS rebinding), and then read whatever is served under that name.
+
+use std::net::IpAddr;
+
+use hyper::HeaderMap;
+use hyper::header::HOST;
+use hyper::http::uri::Authority;
+
+use crate::settings::listeners;
+use crate::settings::security::{Settings, list};
+
+pub(super) const ALLOWED_HOSTS: &str = "admin.allowed.hosts";
+
+/// The host that a request asks for, in lower case and without port, brackets or final dot.
+pub(super) fn requested(headers: &HeaderMap) -> Option<String> {
+    let authority = Authority::try_from(headers.get(HOST)?.as_bytes()).ok()?;
+    Some(normal(authority.host()))
+}
+
+fn normal(host: &str) -> String {
+    host.trim_matches(['[', ']'])
+        .trim_end_matches('.')
+        .to_ascii_lowercase()
+}
+
+pub(super) struct KnownHosts(Vec<String>);
+
+impl KnownHosts {
+    pub(super) fn new(settings: &Settings) -> KnownHosts {
+        let allowed = settings
+            .get(ALLOWED_HOSTS)
+            .into_iter()
+            .flat_map(|names| list(names));
+        KnownHosts(allowed.chain(listeners::hosts(settings)).map(normal).collect())
+    }
+
+    pub(super) fn allow(&self, headers: &HeaderMap) -> bool {
+        let Some(host) = requested(headers) else {
+            // Browsers always send one.
+            return !headers.contains_key(HOST);
+        };
+        // An IP address or a name without a dot cannot be registered in public DNS.
+        host.parse::<IpAddr>().is_ok()
+            || !host.contains('.')
+            || self.0.iter().any(|known| *known == host || known == "*")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_names_that_no_stranger_can_own_are_known() {
+        let settings = [
+            (ALLOWED_HOSTS, "Console.example"),
+            ("advertised.listeners", "KAFKA://broker.example:9092"),
+        ];
+        let known = KnownHosts::new(&settings.map(|(key, value)| (key.into(), value.into())).into());
+        for (host, expected) in [
+            ("console.example:9644", true),
+            ("BROKER.example.", true),
+            ("192.0.2.1:9644", true),
+            ("[::1]:9644", true),
+            ("broker1", true),
+            ("stranger.example", false),
+            ("broker.example.stranger.example", false),
+            ("127.0.0.1.stranger.example", false),
+            ("not a host", false),
+        ] {
+            let headers = HeaderMap::from_iter([(HOST, host.parse().unwrap())]);
+            assert_eq!(known.allow(&headers), expected, "{host}");
+        }
+    }
+}

@@ -1,0 +1,33 @@
+//! The `request_seconds` histogram, summed over the shards. An API appears once it has been used, which keeps the page small.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::DescriptorEncoder;
+use prometheus_client::metrics::MetricType;
+
+use super::encode_histogram;
+use crate::core::stats::{Histogram, ShardStats};
+
+#[derive(Debug)]
+pub(super) struct RequestLatencyMetrics(pub(super) Vec<Arc<ShardStats>>);
+
+impl Collector for RequestLatencyMetrics {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let mut apis: BTreeMap<(&str, String), Vec<&Histogram>> = BTreeMap::new();
+        for stats in &self.0 {
+            for (protocol, api, histogram) in stats.private().request_latencies.used() {
+                apis.entry((protocol, api)).or_default().push(histogram);
+            }
+        }
+        let help = "Time from a complete request to its response, for each API that has been used";
+        let mut family = encoder.encode_descriptor("request_seconds", help, None, MetricType::Histogram)?;
+        for ((protocol, api), histograms) in apis {
+            let labels = [("protocol", protocol), ("api", api.as_str())];
+            encode_histogram(histograms.into_iter(), family.encode_family(&labels)?)?;
+        }
+        Ok(())
+    }
+}

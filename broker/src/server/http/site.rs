@@ -1,0 +1,162 @@
+//! Routes of the admin port, and who may use them.
+
+use std::net::IpAddr;
+use std::rc::Rc;
+
+use hyper::header::{self, HeaderValue};
+use hyper::http::request::Parts;
+use hyper::{Method, Response, StatusCode};
+
+use super::hosts::{self, ALLOWED_HOSTS};
+use super::{Guard, Health, TEXT};
+use crate::core::security::{Access, AclOperation, Identity};
+use crate::server::console::{API_PREFIX, ApiRequest, Console, asset};
+
+const JSON: &str = "application/json";
+/// Forbids external resources and inline scripts, so that markup injected through a record cannot run.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; \
+                      connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+
+/// Status, content type and body.
+type Page = (u16, &'static str, String);
+
+pub(crate) struct Site {
+    pub(crate) health: Rc<Health>,
+    pub(crate) guard: Rc<Guard>,
+    pub(crate) console: Console,
+}
+
+impl Site {
+    /// The response to GET; for HEAD, hyper leaves out the body.
+    pub(super) async fn respond(&self, request: Parts, peer: (IpAddr, &Identity)) -> Response<String> {
+        let (status, content_type, body) = self.page(&request, peer).await;
+        let fixed = [
+            (header::CONTENT_TYPE, content_type),
+            (header::ALLOW, "GET, HEAD"),
+            (header::CACHE_CONTROL, "no-store"),
+            (header::CONTENT_SECURITY_POLICY, POLICY),
+            (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        ];
+        let challenge = (status == 401).then_some((
+            header::WWW_AUTHENTICATE,
+            "Basic realm=\"ringfence\", charset=\"UTF-8\"",
+        ));
+        let (length, mut response) = (body.len(), Response::new(body));
+        *response.status_mut() = StatusCode::from_u16(status).expect("pages use standard status codes");
+        let headers = response.headers_mut();
+        headers.extend(
+            fixed
+                .into_iter()
+                .chain(challenge)
+                .map(|(name, value)| (name, HeaderValue::from_static(value))),
+        );
+        headers.insert(header::CONTENT_LENGTH, length.into());
+        response
+    }
+
+    async fn page(&self, request: &Parts, (address, identity): (IpAddr, &Identity)) -> Page {
+        let (path, text) = (request.uri.path(), |status, text: &str| {
+            (status, TEXT, text.to_owned())
+        });
+        if ![Method::GET, Method::HEAD].contains(&request.method) {
+            return text(405, "only GET and HEAD are served\n");
+        }
+        if ["/livez", "/readyz"].contains(&path) {
+            return self.health.page(path);
+        }
+        let Some(access) = self.guard.access(address, identity, &request.headers).await else {
+            return text(401, "this page needs a valid user name and password\n");
+        };
+        if let Some((content_type, body)) = asset(path) {
+            return (200, content_type, body.to_owned());
+        }
+        if let Some(route) = path.strip_prefix(API_PREFIX) {
+            if !self.guard.serves_host(identity, &request.headers) {
+                return failure(
+                    403,
+                    &format!(
+                        "this host name is not the broker's; add it to {ALLOWED_HOSTS}, or use an IP address"
+                    ),
+                );
+            }
+            let may_view_records = self.guard.authenticates(identity)
+                || (self.guard.trusts_loopback() && is_local(address, request));
+            return self.api(route, request, access, may_view_records).await;
+        }
+        match access.cluster(AclOperation::Describe) {
+            true => self.health.page(path),
+            false => text(403, "not authorized: this page needs DESCRIBE on the cluster\n"),
+        }
+    }
+
+    async fn api(&self, route: &str, request: &Parts, access: Access, may_view_records: bool) -> Page {
+        let (status, why) = self.health.readiness();
+        let request = ApiRequest {
+            route: route.to_owned(),
+            query: request.uri.query().unwrap_or_default().to_owned(),
+            access,
+            may_view_records,
+            not_ready: (status != 200).then_some(why),
+            failover_blockers: self.health.metadata.warnings(),
+        };
+        match self.console.call(request).await {
+            Ok(body) => (200, JSON, body),
+            Err(error) => failure(error.status(), &error.to_string()),
+        }
+    }
+}
+
+fn failure(status: u16, message: &str) -> Page {
+    (status, JSON, serde_json::json!({ "error": message }).to_string())
+}
+
+/// The peer's address is not enough: a web page can point its own name at loopback, and a proxy may run there.
+fn is_local(peer: IpAddr, request: &Parts) -> bool {
+    let is_loopback = |address: IpAddr| address.to_canonical().is_loopback();
+    let names_loopback = hosts::requested(&request.headers)
+        .is_some_and(|name| name == "localhost" || name.parse().is_ok_and(is_loopback));
+    let is_forwarded = [
+        "forwarded",
+        "x-forwarded-for",
+        "x-forwarded-host",
+        "x-real-ip",
+        "via",
+    ]
+    .iter()
+    .any(|name| request.headers.contains_key(*name));
+    is_loopback(peer) && names_loopback && !is_forwarded
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_direct_requests_from_and_for_loopback_are_local() {
+        for (peer, headers, expected) in [
+            ("127.0.0.1", &[("host", "LocalHost:9644")][..], true),
+            ("::ffff:127.0.0.1", &[("host", "127.3.2.1")], true),
+            ("::1", &[("host", "[::1]:9644")], true),
+            ("192.0.2.1", &[("host", "localhost")], false),
+            ("127.0.0.1", &[("host", "localhost.example")], false),
+            (
+                "127.0.0.1",
+                &[("host", "localhost"), ("x-forwarded-for", "192.0.2.1")],
+                false,
+            ),
+            ("127.0.0.1", &[], false),
+        ] {
+            let request = headers
+                .iter()
+                .fold(hyper::Request::builder(), |request, (name, value)| {
+                    request.header(*name, *value)
+                });
+            let request = request.body(()).unwrap().into_parts().0;
+            assert_eq!(
+                is_local(peer.parse().unwrap(), &request),
+                expected,
+                "{peer} {headers:?}"
+            );
+        }
+    }
+}

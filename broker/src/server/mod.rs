@@ -1,0 +1,13 @@
+//! The effects of a running broker: threads, rings, files, metadata stores, TLS and HTTP.
+
+mod console;
+pub(crate) mod control;
+pub(crate) mod datadir;
+pub(crate) mod http;
+pub(crate) mod partition_state;
+mod recovery;
+pub(crate) mod runtime;
+pub(crate) mod secrets;
+pub(crate) mod sizing;
+pub(crate) mod store;
+pub(crate) mod tls;

@@ -1,0 +1,200 @@
+//! A partition's health as one state with its reason. The most severe condition wins.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use crate::protocol::native::{NodeId, PartitionStatus};
+
+use crate::cli::joined;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum State {
+    /// There is no leader. The listed replicas have all acknowledged records, and one will lead when it returns.
+    Offline {
+        wait_for: Vec<NodeId>,
+    },
+    /// The leader does not respond, and no other leader has been elected yet.
+    LeaderUnresponsive(NodeId),
+    /// The leader refuses writes.
+    Fenced(String),
+    /// These replicas are not in the ISR.
+    UnderReplicated {
+        without: Vec<NodeId>,
+    },
+    /// A reassignment is in progress.
+    Moving {
+        to: Vec<NodeId>,
+        from: Vec<NodeId>,
+    },
+    /// The leader was elected although other replicas may have had more records.
+    Unclean,
+    Healthy,
+}
+
+impl State {
+    /// Sort key, most severe first.
+    pub(crate) fn rank(&self) -> u8 {
+        match self {
+            State::Offline { .. } => 0,
+            State::LeaderUnresponsive(_) => 1,
+            State::Fenced(_) => 2,
+            State::UnderReplicated { .. } => 3,
+            State::Moving { .. } => 4,
+            State::Unclean => 5,
+            State::Healthy => 6,
+        }
+    }
+}
+
+/// Like [`state`], but also reports a leader that is among the `silent` brokers.
+pub(crate) fn observed_state(standing: &PartitionStatus, silent: &BTreeSet<NodeId>) -> State {
+    let leader = standing.leader.filter(|leader| silent.contains(leader));
+    leader.map_or_else(|| state(standing), State::LeaderUnresponsive)
+}
+
+/// The state according to the partition's metadata and its leader's report.
+pub(crate) fn state(standing: &PartitionStatus) -> State {
+    if standing.leader.is_none() {
+        let mut wait_for = [standing.isr.as_slice(), &standing.eligible].concat();
+        wait_for.sort_unstable();
+        wait_for.dedup();
+        return State::Offline { wait_for };
+    }
+    if !standing.fenced.is_empty() {
+        return State::Fenced(standing.fenced.clone());
+    }
+    let without = out_of_sync(standing);
+    if !without.is_empty() {
+        return State::UnderReplicated { without };
+    }
+    let (to, from) = (standing.adding.clone(), standing.removing.clone());
+    match to.is_empty() && from.is_empty() {
+        true if standing.unclean => State::Unclean,
+        true => State::Healthy,
+        false => State::Moving { to, from },
+    }
+}
+
+/// Replicas outside the ISR, except those that a reassignment is adding.
+fn out_of_sync(standing: &PartitionStatus) -> Vec<NodeId> {
+    let there = |node: &&NodeId| !standing.isr.contains(node) && !standing.adding.contains(node);
+    standing.replicas.iter().filter(there).copied().collect()
+}
+
+/// Whether the partition is under-replicated, regardless of more severe conditions.
+pub(crate) fn is_under_replicated(standing: &PartitionStatus) -> bool {
+    !out_of_sync(standing).is_empty()
+}
+
+/// Whether a reassignment is in progress, regardless of more severe conditions.
+pub(crate) fn is_moving(standing: &PartitionStatus) -> bool {
+    !standing.adding.is_empty() || !standing.removing.is_empty()
+}
+
+impl fmt::Display for State {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            State::Offline { wait_for } if wait_for.is_empty() => f.write_str(
+                "offline, no replica is known to be complete: see `ringfence elect --type unclean`",
+            ),
+            State::Offline { wait_for } => write!(f, "offline, waits for {}", joined(wait_for)),
+            State::LeaderUnresponsive(leader) => write!(f, "its leader, {leader}, does not respond"),
+            State::Fenced(why) => f.write_str(why),
+            State::UnderReplicated { without } => write!(f, "without {}", joined(without)),
+            State::Moving { to, from } => {
+                let parts = [("to", to), ("away from", from)]
+                    .into_iter()
+                    .filter(|(_, nodes)| !nodes.is_empty());
+                let parts: Vec<String> = parts
+                    .map(|(word, nodes)| format!("{word} {}", joined(nodes)))
+                    .collect();
+                write!(f, "moves {}", parts.join(" and "))
+            }
+            State::Unclean => f.write_str("unclean election, records may be lost"),
+            State::Healthy => f.write_str("ok"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId, TopicId};
+
+    use super::*;
+
+    fn nodes(ids: &[u32]) -> Vec<NodeId> {
+        ids.iter().copied().map(NodeId).collect()
+    }
+
+    fn standing(leader: Option<u32>, replicas: &[u32], isr: &[u32]) -> PartitionStatus {
+        PartitionStatus {
+            partition: PartitionId {
+                topic: TopicId([1; 16]),
+                index: 0,
+            },
+            leader: leader.map(NodeId),
+            leader_epoch: LeaderEpoch(1),
+            partition_epoch: 1,
+            shard: ShardId(0),
+            replicas: nodes(replicas),
+            isr: nodes(isr),
+            eligible: Vec::new(),
+            unclean: false,
+            adding: Vec::new(),
+            removing: Vec::new(),
+            log_start: None,
+            high_watermark: None,
+            durable_end: None,
+            log_end: None,
+            bytes: 0,
+            fenced: String::new(),
+        }
+    }
+
+    #[test]
+    fn a_leader_that_does_not_answer_is_told() {
+        let whole = standing(Some(1), &[1, 2], &[1, 2]);
+        let told = |silent: &[u32]| observed_state(&whole, &nodes(silent).into_iter().collect()).to_string();
+        assert_eq!(told(&[2]), "ok");
+        assert_eq!(told(&[1]), "its leader, 1, does not respond");
+    }
+
+    #[test]
+    fn the_worst_is_told() {
+        let whole = standing(Some(1), &[1, 2], &[2, 1]);
+        let short = standing(Some(1), &[1, 2, 3], &[1]);
+        let moving = PartitionStatus {
+            adding: nodes(&[4]),
+            removing: nodes(&[2]),
+            ..standing(Some(1), &[1, 4, 2], &[1, 2])
+        };
+        let unclean = PartitionStatus {
+            unclean: true,
+            ..whole.clone()
+        };
+        let fenced = PartitionStatus {
+            fenced: "a write failed".to_owned(),
+            ..short.clone()
+        };
+        let offline = PartitionStatus {
+            eligible: nodes(&[2]),
+            ..standing(None, &[1, 2, 3], &[3])
+        };
+        let told = [
+            (&offline, "offline, waits for 2,3"),
+            (&fenced, "a write failed"),
+            (&short, "without 2,3"),
+            (&moving, "moves to 4 and away from 2"),
+            (&unclean, "unclean election, records may be lost"),
+            (&whole, "ok"),
+        ];
+        for (standing, text) in told {
+            assert_eq!(state(standing).to_string(), text);
+        }
+        assert!(
+            told.windows(2)
+                .all(|pair| state(pair[0].0).rank() < state(pair[1].0).rank())
+        );
+        assert!(is_moving(&moving) && !is_under_replicated(&moving) && is_under_replicated(&offline));
+    }
+}

@@ -1,0 +1,168 @@
+//! `serve --recover-metadata`: rebuilds the metadata of this directory's cluster in an empty etcd.
+//!
+//! The controller merges the brokers' [copies](crate::core::metadata::copy), as after a restore. If the directory has no
+//! copy, this module builds one: from the local topics of a single node, or else from the logs.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+
+use ringfence_engine::epochs::decode_checkpoint;
+use ringfence_engine::io::uring::now;
+use ringfence_engine::meta::PartitionMeta;
+use ringfence_engine::names::LOGS;
+use ringfence_engine::types::{LeaderEpoch, PartitionId, TopicId};
+
+use super::control::entry::{OnEmptyEtcd, create_or_join_cluster, other_cluster};
+use super::control::security_copy;
+use super::datadir::io_error;
+use super::runtime::ServeError;
+use crate::core::controller::restored::LEADER_EPOCH_STEP;
+use crate::core::group;
+use crate::core::metadata::catalog::{Boot, Catalog, Topic};
+use crate::core::metadata::copy::{Head, MetadataCopy};
+use crate::core::metadata::records::{FOLLOWED, PARTITIONS, PartitionRecord, TOPICS};
+use crate::core::metadata::stamp::Stamp;
+use crate::core::metadata::{MetadataStore, Transaction};
+use crate::protocol::native::ClusterId;
+use crate::server::store::embedded::Embedded;
+use crate::settings::etcd::EtcdConfig;
+use crate::settings::{TopicConfig, TopicSettings};
+
+/// Refuses to serve a member's directory as a single node, which would look empty and acknowledge records that the cluster never gets.
+pub(crate) fn refuse_member(data: &Path, store: &Embedded) -> Result<(), ServeError> {
+    let is_member = store.read(FOLLOWED)?.is_some() || MetadataCopy::load(store)?.exists();
+    // Earlier releases allowed this, and topics created that way must stay accessible.
+    if is_member && store.list(TOPICS)?.is_empty() {
+        return Err(ServeError::Cluster(format!(
+            "{} belongs to a cluster whose metadata is in etcd: start it with --metadata etcd://HOST:PORT, and add \
+             --recover-metadata if that etcd is lost",
+            data.display()
+        )));
+    }
+    Ok(())
+}
+
+/// Claims etcd for this directory's cluster, and ensures that the directory has a metadata copy.
+pub(crate) fn prepare(
+    data: &Path,
+    etcd: &EtcdConfig,
+    node: u32,
+    catalog: &mut Catalog<Embedded>,
+    boot: &Boot,
+) -> Result<(), ServeError> {
+    let own = ClusterId(boot.cluster_id);
+    let found = create_or_join_cluster(etcd, OnEmptyEtcd::Recover(own), now().wall_ms)
+        .map_err(ServeError::NoCluster)?;
+    if found != own {
+        return Err(ServeError::Cluster(other_cluster(found, own)));
+    }
+    if MetadataCopy::load(catalog.store_mut())?.exists() {
+        return Ok(());
+    }
+    let stamp = Stamp {
+        epoch: catalog.followed()?.epoch,
+        term: boot.lives.last().copied().unwrap_or(1),
+        revision: 0,
+    };
+    let transaction = match stamp.epoch {
+        0 => import_single_node(catalog, stamp, boot.epoch)?,
+        _ => import_logs(&data.join(LOGS), node, stamp)?,
+    };
+    if !transaction.writes.is_empty() {
+        let _applied = catalog.store_mut().commit(transaction)?;
+    }
+    Ok(())
+}
+
+fn import_single_node(
+    catalog: &mut Catalog<Embedded>,
+    stamp: Stamp,
+    epoch: LeaderEpoch,
+) -> Result<Transaction, ServeError> {
+    let topics = catalog.topics()?;
+    let mut transaction = Transaction::default();
+    if !topics.is_empty() {
+        tracing::warn!(
+            topics = topics.len(),
+            "moving this single node into a cluster; it cannot run alone afterwards"
+        );
+        let head = Head {
+            stamp,
+            leader_epoch: epoch.0,
+            is_partial: false,
+        };
+        transaction = MetadataCopy::import(head, topics.iter().map(|topic| &**topic));
+    }
+    let store = catalog.store_mut();
+    for (key, _) in store.list(TOPICS)?.into_iter().chain(store.list(PARTITIONS)?) {
+        transaction.remove(key);
+    }
+    transaction.writes.extend(security_copy::import(store)?);
+    Ok(transaction)
+}
+
+fn import_logs(logs: &Path, node: u32, stamp: Stamp) -> Result<Transaction, ServeError> {
+    let mut topics: BTreeMap<TopicId, Topic> = BTreeMap::new();
+    let entries = match logs.exists() {
+        true => fs::read_dir(logs)
+            .and_then(Iterator::collect)
+            .map_err(io_error("cannot read", logs))?,
+        false => Vec::new(),
+    };
+    for entry in entries {
+        let Some(at) = entry.file_name().to_str().and_then(PartitionId::parse_dir_name) else {
+            continue;
+        };
+        let topic = topics
+            .entry(at.topic)
+            .or_insert_with(|| found_topic(at.topic, &entry.path()));
+        let count = topic.partitions.len().max(at.index as usize + 1);
+        topic.partitions.resize(count, PartitionRecord::unled(Vec::new()));
+        topic.partitions[at.index as usize] = PartitionRecord::single(node, last_epoch(at, &entry.path()));
+    }
+    tracing::warn!(
+        topics = topics.len(),
+        "this directory is from a release that kept no copy of the metadata. Topic settings, users, ACLs and partitions that never had a \
+         record could not be recovered; retention is off. Start all brokers with --recover-metadata, then run `ringfence elect --type \
+         unclean` for each topic"
+    );
+    let epochs = topics
+        .values()
+        .flat_map(|topic| &topic.partitions)
+        .map(|record| record.leader_epoch);
+    let head = Head {
+        stamp,
+        // The epoch files lag behind the journal, perhaps by an earlier recovery.
+        leader_epoch: epochs.max().unwrap_or(0) + LEADER_EPOCH_STEP,
+        is_partial: true,
+    };
+    Ok(MetadataCopy::import(head, topics.values()))
+}
+
+/// The topic of the partition in `dir`, with settings that delete nothing.
+fn found_topic(id: TopicId, dir: &Path) -> Topic {
+    let meta = fs::read(dir.join("partition.meta")).ok();
+    let meta = meta.and_then(|file| PartitionMeta::decode(&file).ok());
+    let name = meta.map_or_else(|| format!("recovered-{id}"), |meta| meta.topic_name);
+    let (settings, partitions) = match name == group::topic::NAME {
+        true => (&group::topic::SETTINGS[..], group::topic::PARTITIONS),
+        false => (&[("retention.ms", "-1"), ("retention.bytes", "-1")][..], 0),
+    };
+    Topic {
+        id,
+        name,
+        config: TopicConfig::new(settings.iter().copied()).expect("these settings are valid"),
+        settings: TopicSettings::default(),
+        partitions: vec![PartitionRecord::unled(Vec::new()); partitions as usize],
+    }
+}
+
+fn last_epoch(at: PartitionId, dir: &Path) -> LeaderEpoch {
+    let file = fs::read(dir.join("leader-epoch-checkpoint")).unwrap_or_default();
+    decode_checkpoint(at, &file)
+        .entries
+        .last()
+        .map(|entry| entry.epoch)
+        .unwrap_or_default()
+}

@@ -1,0 +1,260 @@
+//! A shard's thread: recovers its store, then drives the core with its ring and mailbox.
+
+use super::{MAILBOX_RETRY_NS, Outgoing, Post, ServeError, ThreadEvent};
+use crate::core::event::{Event, Mail, Outbox, Peer, ShardEvent};
+use crate::core::fault::Plan;
+use crate::core::listener::ConnectionQuota;
+use crate::core::message::{SecurityCall, SecurityEvent};
+use crate::core::shard::{NodeInfo, Shard};
+use crate::core::stats::ShardStats;
+use crate::server::control::faults::{FaultCommand, execute_fault_command, numbered};
+use crate::server::tls::{Gateway, Input, TlsLayer};
+use ringfence_engine::config::StoreConfig;
+use ringfence_engine::error::Fatal;
+use ringfence_engine::io::mailbox::Endpoint;
+use ringfence_engine::io::uring::{Injector, IoEvent, Reactor, RingConfig, RingError, now};
+use ringfence_engine::scheduler::DeviceQueue;
+use ringfence_engine::store::Store;
+use ringfence_engine::types::ShardId;
+use std::sync::Arc;
+use std::sync::mpsc::Sender;
+use std::thread;
+
+pub(super) struct ShardSetup {
+    pub(super) connections: ConnectionQuota,
+    pub(super) device: DeviceQueue,
+    pub(super) gateway: Arc<Gateway>,
+    pub(super) id: ShardId,
+    /// The CPU affinity of the shard's thread.
+    pub(super) cores: Vec<usize>,
+    pub(super) ring: RingConfig,
+    pub(super) store: StoreConfig,
+    pub(super) node: NodeInfo,
+    pub(super) limits: crate::settings::Limits,
+    pub(super) endpoint: Endpoint<Post>,
+    pub(super) stats: Arc<ShardStats>,
+    pub(super) faults: Option<Plan>,
+}
+
+/// Creates a shard's fault injector with the startup rules.
+fn injector(shard: ShardId, plan: &Plan) -> Injector {
+    let mut injector = Injector::new(shard.0, plan.seed);
+    let order = FaultCommand::Add {
+        seed: None,
+        faults: numbered(&plan.faults),
+    };
+    execute_fault_command(&mut injector, shard, &order);
+    injector
+}
+
+/// A shard's thread.
+pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Result<(), ServeError> {
+    let id = setup.id;
+    affinity::set_thread_affinity(&setup.cores).map_err(|error| ServeError::Cores(error.to_string()))?;
+    let mut reactor = Reactor::new(&setup.ring).map_err(|source| ServeError::Ring { shard: id, source })?;
+    reactor.attach(&setup.endpoint);
+    reactor.report_eof();
+    if let Some(plan) = &setup.faults {
+        reactor.inject(injector(id, plan));
+    }
+    let (mut store, report) = Store::recover(&mut reactor, setup.store, now())
+        .map_err(|source| ServeError::Recover { shard: id, source })?;
+    store.check_files();
+    store.share_device(setup.device);
+    let shards = usize::from(setup.node.shards);
+    let mut driver = Driver {
+        tls: TlsLayer::new(
+            setup.gateway,
+            &setup.node.settings,
+            setup.endpoint.waker(),
+            Arc::clone(&setup.stats),
+        ),
+        shard: Shard::new(id, setup.node, setup.limits, store, Arc::clone(&setup.stats)),
+        id,
+        stats: setup.stats,
+        faults_published: 0,
+        reactor,
+        outgoing: Outgoing::new(shards + 1),
+        endpoint: setup.endpoint,
+        control: shards,
+        out: Outbox::default(),
+    };
+    driver.shard.share_connection_quota(setup.connections);
+    driver.publish_faults();
+    let suspects = driver.shard.suspects();
+    if !suspects.is_empty() {
+        let mail = Mail::News(ShardEvent::Suspect(suspects));
+        driver.out.mail.push((Peer::Control, mail));
+    }
+    if events.send(ThreadEvent::Recovered(id, report)).is_err() {
+        return Ok(());
+    }
+    let result = driver.run();
+    driver.send_ended();
+    result.map_err(|error| Fatal::Ring(format!("shard {id}: {error}")).into())
+}
+
+/// Connects a shard's state machine to its ring and mailbox.
+struct Driver {
+    tls: TlsLayer,
+    shard: Shard,
+    id: ShardId,
+    stats: Arc<ShardStats>,
+    /// Number of injected faults when the metrics were last published.
+    faults_published: u64,
+    reactor: Reactor,
+    endpoint: Endpoint<Post>,
+    outgoing: Outgoing,
+    /// The control thread's index in the mesh.
+    control: usize,
+    out: Outbox,
+}
+
+fn deliver_input(shard: &mut Shard, input: Input<'_>, out: &mut Outbox) {
+    match input {
+        Input::Net(event) => shard.step(now(), Event::Net(event), out),
+        Input::Security(event) => shard.deliver(now(), event.into(), out),
+    }
+}
+
+impl Driver {
+    fn run(&mut self) -> Result<(), RingError> {
+        while !self.shard.is_stopped() {
+            let mut mail = false;
+            let (shard, out) = (&mut self.shard, &mut self.out);
+            let mut wake = if self.tls.is_busy() {
+                Some(0)
+            } else {
+                shard.next_wake()
+            };
+            if self.outgoing.is_waiting() {
+                let retry = now().mono.saturating_add(MAILBOX_RETRY_NS);
+                wake = Some(wake.map_or(retry, |wake| wake.min(retry)));
+            }
+            self.reactor.turn(wake, &mut |event| match event {
+                IoEvent::Disk(completion) => shard.step(now(), Event::Disk(completion), out),
+                IoEvent::Net(event) => self
+                    .tls
+                    .on_event(event, &mut |input| deliver_input(shard, input, out)),
+                IoEvent::Mail => mail = true,
+            })?;
+            if mail {
+                self.tls.poll(&mut |input| deliver_input(shard, input, out));
+                self.read_mail();
+            }
+            let now = now();
+            if self.shard.next_wake().is_some_and(|due| due <= now.mono) {
+                self.shard.step(now, Event::Tick, &mut self.out);
+            }
+            self.shard.turn_end(now, &mut self.out);
+            self.flush();
+            self.stats.publish_ring(&self.reactor.stats());
+            if let Some(injector) = self.reactor.injector()
+                && injector.total() != self.faults_published
+            {
+                self.publish_faults();
+            }
+        }
+        Ok(())
+    }
+
+    /// Publishes the fault injection metrics.
+    fn publish_faults(&mut self) {
+        if let Some(injector) = self.reactor.injector() {
+            self.faults_published = injector.total();
+            self.stats.publish_faults(injector);
+        }
+    }
+
+    /// Applies a command of the fault service, which sends none unless fault injection is enabled.
+    fn change_faults(&mut self, token: u64, order: &FaultCommand) {
+        let id = self.id;
+        let counts = self
+            .reactor
+            .injector()
+            .map_or_else(Vec::new, |injector| execute_fault_command(injector, id, order));
+        self.publish_faults();
+        let post = Post::FaultCounts { token, counts };
+        self.outgoing.send(&mut self.endpoint, self.control, post);
+    }
+
+    fn read_mail(&mut self) {
+        let mut posts = Vec::new();
+        self.endpoint.drain(|from, post| posts.push((from, post)));
+        for (from, post) in posts {
+            let from = match from == self.control {
+                true => Peer::Control,
+                false => Peer::Shard(ShardId(from as u16)),
+            };
+            match post {
+                Post::Mail(mail) => self.shard.step(now(), Event::Mail { from, mail }, &mut self.out),
+                Post::Envelope(envelope) => self.shard.deliver(now(), envelope, &mut self.out),
+                Post::Listen(address) => {
+                    let result = self.reactor.listen(address).map(drop);
+                    let post = Post::Listening { address, result };
+                    self.outgoing.send(&mut self.endpoint, self.control, post);
+                }
+                Post::StopListening => self.reactor.stop_listening(),
+                Post::Fault { token, order } => self.change_faults(token, &order),
+                Post::Local(socket) => self.tls.adopt_local(socket),
+                Post::Security(_) | Post::Listening { .. } | Post::FaultCounts { .. } | Post::Ended => {}
+            }
+        }
+    }
+
+    /// Submits the state machine's output to the ring and the mailboxes.
+    fn flush(&mut self) {
+        for (op, disk_op) in self.out.disk.ops.drain(..) {
+            self.reactor.submit_disk(op, disk_op);
+        }
+        for call in self.shard.take_security_calls() {
+            match call {
+                SecurityCall::Check {
+                    conn,
+                    seq,
+                    address,
+                    header,
+                    check,
+                } => self
+                    .tls
+                    .check_password(conn, address, move || SecurityEvent::Checked {
+                        conn,
+                        seq,
+                        header,
+                        user: check.run(),
+                    }),
+                SecurityCall::Admin(call) => {
+                    self.outgoing
+                        .send(&mut self.endpoint, self.control, Post::Security(Box::new(call)));
+                }
+            }
+        }
+        self.out.net.drain(..).for_each(|op| self.tls.submit(op));
+        for op in self.tls.flush() {
+            self.reactor.submit_net(op);
+        }
+        self.outgoing.flush(&mut self.endpoint);
+        for (to, envelope) in self.shard.take_envelopes() {
+            self.outgoing
+                .send(&mut self.endpoint, to.0.into(), Post::Envelope(envelope));
+        }
+        for (peer, mail) in self.out.mail.drain(..) {
+            let to = match peer {
+                Peer::Shard(shard) => usize::from(shard.0),
+                Peer::Control => self.control,
+            };
+            self.outgoing.send(&mut self.endpoint, to, Post::Mail(mail));
+        }
+    }
+
+    /// Notifies the control thread of this thread's exit, after all other messages.
+    fn send_ended(&mut self) {
+        self.outgoing.send(&mut self.endpoint, self.control, Post::Ended);
+        while self.outgoing.is_waiting() {
+            thread::yield_now();
+            self.outgoing.flush(&mut self.endpoint);
+        }
+        // The wakeup is sent with the ring's next submission.
+        let _ = self.reactor.turn(Some(0), &mut |_| {});
+    }
+}

@@ -1,0 +1,827 @@
+//! `serve`: starts the threads of a node and supervises them until shutdown.
+//!
+//! Startup order: lock, host checks, layout, sizes, identity, metadata, boot counter, journal term. Then each shard
+//! recovers on its own pinned thread and loads its topics. Shards listen only once every new leader epoch is durable. A
+//! failure before that aborts startup with a message. A later failure of a shard ends the whole process with a distinct
+//! exit status, so a broker is never half alive.
+
+mod driver;
+
+use driver::{ShardSetup, run_shard};
+use std::any::Any;
+use std::collections::VecDeque;
+use std::io;
+use std::net::{SocketAddr, TcpListener};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::thread;
+use std::time::Duration;
+
+use ringfence_engine::config::StoreConfig;
+use ringfence_engine::error::Fatal;
+use ringfence_engine::io::Disk;
+use ringfence_engine::io::buf::limit_memory;
+use ringfence_engine::io::mailbox::{Endpoint, Full, mesh};
+use ringfence_engine::io::probe::{self, Finding, Needs, Verdict, raise_descriptor_limit};
+use ringfence_engine::io::uring::{Reactor, RingConfig, RingError, now};
+use ringfence_engine::meta::{JournalSet, NodeMeta};
+use ringfence_engine::recovery::{RecoverError, RecoveryReport, open_moved_set};
+use ringfence_engine::scheduler::DeviceQueue;
+use ringfence_engine::types::ShardId;
+use thiserror::Error;
+use tokio::sync::oneshot;
+
+use super::control::entry::{OnEmptyEtcd, create_or_join_cluster};
+use super::control::faults::{FaultCommand, RuleCount, numbered};
+use super::control::{self, Membership, random_id};
+use super::datadir::layout::{self, Journals, LayoutError, Ownership};
+use super::datadir::{DataDir, DataDirError};
+use super::recovery;
+use super::sizing::{JournalDisk, Machine, Sizes, default_shards, journal_for};
+use super::tls::Gateway;
+use crate::core::controller;
+use crate::core::event::Mail;
+use crate::core::fault::{self, Plan};
+use crate::core::listener::ConnectionQuota;
+use crate::core::message::AdminCall;
+use crate::core::metadata::MetadataError;
+use crate::core::metadata::catalog::{Boot, Catalog, Start, TopicLimits, boot, cluster_id};
+use crate::core::security::state::ListenersRecord;
+use crate::core::shard::NodeInfo;
+use crate::core::stats::ShardStats;
+use crate::protocol::native::{ClusterId, DiskId, NodeId};
+use crate::server::store::embedded::Embedded;
+use crate::settings::listeners::KafkaListener;
+use crate::settings::produce::set_producer_limits;
+use crate::settings::{Config, Cores, HostPort, MetadataChoice, is_loopback};
+
+/// Retries of a bind to an address in use.
+const BIND_TRIES: u32 = 20;
+const BIND_PAUSE: Duration = Duration::from_millis(100);
+
+/// Nice value of the control thread: it gets nine times a shard's CPU share when they compete for a core.
+const CONTROL_NICE: i32 = -10;
+
+/// Messages that fit into the mailbox of each directed pair; more wait at the sender.
+const MAILBOX_CAPACITY: usize = 1024;
+
+/// File descriptors needed besides connections: segments, indexes, journals, rings.
+const OTHER_DESCRIPTORS: u64 = 4096;
+
+/// Minimum number of file descriptors kept for uses other than segments.
+const MIN_OTHER_DESCRIPTORS: u64 = 256;
+
+/// Journal files are a multiple of this many bytes: the largest frame grain.
+const JOURNAL_STEP: u64 = 64 << 10;
+
+/// The engine's minimum number of files per journal.
+const MIN_JOURNAL_FILES: u64 = 5;
+/// If this many journal files can each take batches of [`USUAL_LARGEST_BATCH`], the files are not made smaller. Topics
+/// often raise `max.message.bytes` to 10 MiB.
+const ENOUGH_JOURNAL_FILES: u64 = 8;
+const USUAL_LARGEST_BATCH: u64 = 11 << 20;
+
+/// Nanoseconds before a send to a full mailbox is retried.
+const MAILBOX_RETRY_NS: u64 = 1_000_000;
+
+/// Why the node failed to start or stopped.
+#[derive(Debug, Error)]
+pub enum ServeError {
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
+    #[error(transparent)]
+    Metadata(#[from] MetadataError),
+    #[error("this host cannot run ringfence:{}", list(.0))]
+    Host(Vec<Finding>),
+    #[error("cores: {0}")]
+    Cores(String),
+    #[error("cannot listen on {address}: {source}; is another process using the address?")]
+    Listen { address: SocketAddr, source: io::Error },
+    #[error("shard {shard} cannot start: {source}")]
+    Ring { shard: ShardId, source: RingError },
+    #[error("shard {shard} cannot recover: {source}")]
+    Recover { shard: ShardId, source: RecoverError },
+    #[error("cannot read the cluster id from etcd: {0}; start it, or check --metadata")]
+    NoCluster(MetadataError),
+    #[error("{0}")]
+    Cluster(String),
+    #[error("the cluster rejected this broker: {0}")]
+    Expelled(String),
+    #[error(
+        "{path} holds topics of a single node, which cannot join a cluster: name another --data-dir, omit --metadata, or \
+         move them into a new cluster with --recover-metadata and an empty etcd"
+    )]
+    OwnTopics { path: PathBuf },
+    #[error("{what}: {source}")]
+    Io { what: &'static str, source: io::Error },
+    #[error(transparent)]
+    Fatal(#[from] Fatal),
+}
+
+impl ServeError {
+    /// Exit status of the process: 1 for a refused start, 70 and above for a fatal error or a rejection by the cluster.
+    #[must_use]
+    pub fn exit_status(&self) -> u8 {
+        match self {
+            ServeError::Fatal(Fatal::Ring(_)) => 70,
+            ServeError::Fatal(Fatal::Panic(_)) => 71,
+            ServeError::Fatal(Fatal::Identity(_))
+            | ServeError::Recover {
+                source: RecoverError::Damaged { .. },
+                ..
+            } => 72,
+            ServeError::Expelled(_) => 73,
+            _ => 1,
+        }
+    }
+}
+
+fn list(findings: &[Finding]) -> String {
+    findings
+        .iter()
+        .map(|finding| format!("\n  {}: {}; {}", finding.name, finding.found, finding.fix))
+        .collect()
+}
+
+/// A message between threads, for a state machine or for its driver.
+#[derive(Debug)]
+pub(crate) enum Post {
+    /// For the state machine.
+    Mail(Mail),
+    /// For the state machine, from another shard.
+    Envelope(crate::core::shard::Envelope),
+    /// To a shard: listen on this address.
+    Listen(SocketAddr),
+    /// To control: the result of `Listen`.
+    Listening {
+        address: SocketAddr,
+        result: io::Result<()>,
+    },
+    /// To control: a request about users or ACLs.
+    Security(Box<AdminCall>),
+    /// To a shard: a connection from this process itself.
+    Local(ringfence_engine::io::Socket),
+    /// To a shard: stop accepting connections.
+    StopListening,
+    /// To a shard's driver: change the injected disk faults.
+    Fault { token: u64, order: FaultCommand },
+    /// To control: the fault command was applied; carries the counts per rule.
+    FaultCounts { token: u64, counts: Vec<RuleCount> },
+    /// To control: the sender's thread is exiting.
+    Ended,
+}
+
+/// Messages waiting for a full mailbox, in order per receiver. Bounded by the state machines' limits on requests in
+/// flight.
+pub(crate) struct Outgoing(Vec<VecDeque<Post>>);
+
+impl Outgoing {
+    pub(crate) fn new(endpoints: usize) -> Outgoing {
+        Outgoing((0..endpoints).map(|_| VecDeque::new()).collect())
+    }
+
+    pub(crate) fn send(&mut self, endpoint: &mut Endpoint<Post>, to: usize, post: Post) {
+        if !self.0[to].is_empty() {
+            self.0[to].push_back(post);
+        } else if let Err(Full(post)) = endpoint.send(to, post) {
+            self.0[to].push_back(post);
+        }
+    }
+
+    /// Retries the waiting messages.
+    pub(crate) fn flush(&mut self, endpoint: &mut Endpoint<Post>) {
+        for (to, queue) in self.0.iter_mut().enumerate() {
+            while let Some(post) = queue.pop_front() {
+                if let Err(Full(post)) = endpoint.send(to, post) {
+                    queue.push_front(post);
+                    break;
+                }
+            }
+        }
+    }
+
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.0.iter().any(|queue| !queue.is_empty())
+    }
+}
+
+/// A thread's report to the main thread.
+enum ThreadEvent {
+    Recovered(ShardId, RecoveryReport),
+    Ended(String, Result<(), ServeError>),
+}
+
+/// Runs a node until SIGTERM or SIGINT. `faults` enables fault injection: the node damages its own data according to
+/// the plan, from shard recovery on, and accepts changes to the plan at run time.
+///
+/// # Errors
+/// When startup fails or a fatal error occurs; see [`ServeError::exit_status`].
+pub fn serve(config: &Config, faults: Option<Plan>) -> Result<(), ServeError> {
+    serve_with(config, faults, false)
+}
+
+/// [`serve`], which first [recovers](recovery) the cluster's metadata if asked to.
+pub(crate) fn serve_with(config: &Config, faults: Option<Plan>, recovers: bool) -> Result<(), ServeError> {
+    let gateway = open_gateway(config)?;
+    let data = DataDir::open(&config.data_dir)?;
+    let descriptors = raise_descriptor_limit().map_err(|source| ServeError::Io {
+        what: "raising the limit of open files",
+        source,
+    })?;
+    let machine = Machine::detect();
+    let cores = pick_cores(&config.cores, machine)?;
+    gateway.avoid_cores(&cores.concat());
+    let shards = cores.len() as u16;
+    check_host(&data, config, shards)?;
+    let _ownership = open_layout(&data, config)?;
+    let journals = Journals::find(data.path()).map_err(bad_layout)?;
+    let sizes = choose_sizes(config, machine, shards, &JournalDisk::of(data.path(), &journals))?;
+    let config = &Config {
+        memory_bytes: sizes.memory,
+        journal_bytes: Some(sizes.journal),
+        ..config.clone()
+    };
+    warn_of_small_journals(config);
+    let Bound { native, kafka, admin } = bind(config)?;
+    let (mut catalog, boot, disk) = open_metadata(&data, config, recovers)?;
+    if let (true, MetadataChoice::Etcd(etcd)) = (recovers, &config.metadata) {
+        recovery::prepare(data.path(), etcd, config.node_id, &mut catalog, &boot)?;
+    }
+    let membership = membership(&data, config, &catalog, (disk, &boot))?;
+    let set = open_journals(&data, config, shards, &journals, sizes)?;
+    let node = node_info(
+        config,
+        native,
+        kafka.first().map(|listener| listener.address),
+        shards,
+        &boot,
+    );
+    let mut endpoints = mesh(usize::from(shards) + 1, MAILBOX_CAPACITY).map_err(|source| ServeError::Io {
+        what: "creating the mailboxes",
+        source,
+    })?;
+    let stats: Vec<Arc<ShardStats>> = cores.iter().map(|_| Arc::default()).collect();
+    if let Some(plan) = &faults {
+        announce_faults(plan);
+    }
+    let (to_main, events) = channel();
+    let (recovered, await_recovery) = oneshot::channel();
+    let control = control::Setup {
+        catalog,
+        node: node.clone(),
+        epoch: boot.epoch,
+        default_partitions: config.num_partitions,
+        endpoint: endpoints.pop().expect("the mesh has one corner more than shards"),
+        stats: stats.clone(),
+        listeners: std::iter::once(native)
+            .chain(kafka.iter().map(|listener| listener.address))
+            .collect(),
+        advertised: further_listeners(config, &kafka),
+        gateway: Arc::clone(&gateway),
+        admin,
+        membership,
+        faults: faults.clone(),
+        recovered: await_recovery,
+    };
+    spawn("control".to_owned(), to_main.clone(), move || {
+        raise_thread_priority();
+        control::run(control)
+    })?;
+    let buffers = store_config(config, ShardId(0)).buffer_bytes() * u64::from(shards);
+    limit_memory(usize::try_from(buffers).unwrap_or(usize::MAX));
+    let ring = RingConfig::new(data.path());
+    let device = device_queue(config);
+    let connections = ConnectionQuota::new(config.limits.max_connections);
+    for (((cores, endpoint), stats), shard) in cores.into_iter().zip(endpoints).zip(stats).zip(0..) {
+        let id = ShardId(shard);
+        let setup = ShardSetup {
+            connections: connections.clone(),
+            device: device.clone(),
+            gateway: Arc::clone(&gateway),
+            id,
+            cores,
+            ring: ring.clone(),
+            store: StoreConfig {
+                generation: set.generation,
+                term: set.term,
+                scrub_bytes_per_second: config.scrub_bytes_per_second.div_ceil(shards.into()),
+                open_files: open_files(descriptors, shards),
+                ..store_config(config, id)
+            },
+            node: node.clone(),
+            limits: config.limits.clone(),
+            endpoint,
+            stats,
+            faults: faults.clone(),
+        };
+        let sender = to_main.clone();
+        spawn(format!("shard-{shard}"), to_main.clone(), move || {
+            run_shard(setup, &sender)
+        })?;
+    }
+    drop(to_main);
+    supervise(&events, shards, recovered, &data)
+}
+
+/// Waits for all threads to exit. The first failure stops the node.
+fn supervise(
+    events: &Receiver<ThreadEvent>,
+    shards: u16,
+    recovered: oneshot::Sender<()>,
+    data: &DataDir,
+) -> Result<(), ServeError> {
+    let mut left = shards;
+    let mut recovered = Some(recovered);
+    for item in events {
+        match item {
+            ThreadEvent::Recovered(shard, report) => {
+                tracing::info!(shard = shard.0, ?report, "shard recovered");
+                left -= 1;
+                if left == 0
+                    && let Some(sender) = recovered.take()
+                {
+                    // Before the node serves, so that no client's records take the space.
+                    data.keep_reserve();
+                    // The send fails only if the control thread failed, which that thread reports itself.
+                    let _ = sender.send(());
+                }
+            }
+            ThreadEvent::Ended(name, result) => {
+                tracing::info!(thread = %name, ok = result.is_ok(), "thread ended");
+                result?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn open_gateway(config: &Config) -> Result<Arc<Gateway>, ServeError> {
+    if let Some(warning) = config.plaintext_warning() {
+        tracing::warn!("{warning}; see listener.security.protocol.map");
+    }
+    Gateway::new(config)
+        .map(Arc::new)
+        .map_err(|error| ServeError::Io {
+            what: "TLS",
+            source: io::Error::other(error),
+        })
+}
+
+fn further_listeners(config: &Config, kafka: &[KafkaListener]) -> ListenersRecord {
+    let addresses = kafka.iter().skip(1).map(|listener| {
+        let HostPort { host, port } = advertised(listener.advertised.as_ref(), listener.address);
+        (listener.name.clone(), (host, port))
+    });
+    ListenersRecord {
+        node: config.node_id,
+        addresses: addresses.collect(),
+    }
+}
+
+fn bad_layout(error: LayoutError) -> ServeError {
+    match error {
+        LayoutError::DataDir(error) => error.into(),
+        other => ServeError::Io {
+            what: "data directory",
+            source: io::Error::other(other),
+        },
+    }
+}
+
+/// Checks and locks the linked and mounted parts of the data directory, and moves the journal to its configured
+/// directory.
+fn open_layout(data: &DataDir, config: &Config) -> Result<Ownership, ServeError> {
+    if data.has_identity() {
+        // Refuse another node's directory before anything is moved.
+        data.identity(config.node_id)?;
+    }
+    let ownership = layout::open(data, config.journal_dir()).map_err(bad_layout)?;
+    for dir in layout::other_file_systems(data.path(), ownership.external()) {
+        // Never fatal: the probe fails on a full disk, where a node must still start.
+        for finding in layout::examine(&dir).filter(|finding| finding.verdict != Verdict::Ok) {
+            tracing::warn!(what = finding.name, found = %finding.found, fix = %finding.fix, "host");
+        }
+    }
+    Ok(ownership)
+}
+
+fn choose_sizes(
+    config: &Config,
+    machine: Machine,
+    shards: u16,
+    disk: &JournalDisk,
+) -> Result<Sizes, ServeError> {
+    let sizes = Sizes::choose(config, machine, shards, disk).map_err(|error| ServeError::Io {
+        what: "no space for the journals",
+        source: io::Error::new(io::ErrorKind::StorageFull, error),
+    })?;
+    tracing::info!(
+        shards,
+        journal_bytes = sizes.journal,
+        memory_bytes = sizes.memory,
+        ?machine,
+        "sizes per shard"
+    );
+    Ok(sizes)
+}
+
+fn check_host(data: &DataDir, config: &Config, shards: u16) -> Result<(), ServeError> {
+    let needs = Needs {
+        descriptors: config.limits.max_connections as u64 + OTHER_DESCRIPTORS,
+    };
+    let findings = probe::examine_for_shards(data.path(), needs, shards);
+    for finding in findings.iter().filter(|finding| finding.verdict == Verdict::Warn) {
+        tracing::warn!(what = finding.name, found = %finding.found, fix = %finding.fix, "host");
+    }
+    let fatal: Vec<Finding> = findings
+        .into_iter()
+        .filter(|finding| finding.verdict == Verdict::Fail)
+        .collect();
+    match fatal.is_empty() {
+        true => Ok(()),
+        false => Err(ServeError::Host(fatal)),
+    }
+}
+
+/// Warns if the journal cannot take batches of `max.message.bytes`, because producers do not learn of the lower limit.
+fn warn_of_small_journals(config: &Config) {
+    let (most, usual) = (
+        topic_limits(config).message_bytes,
+        config.topic_defaults.max_message_bytes,
+    );
+    if most < usual {
+        tracing::warn!(
+            most,
+            usual,
+            "the journal is too small for batches of max.message.bytes, so larger ones are refused; raise --journal-bytes"
+        );
+    }
+}
+
+/// Open files allowed per shard. An eighth of the process's `descriptors` is kept for connections and other uses.
+fn open_files(descriptors: u64, shards: u16) -> usize {
+    let others = (descriptors / 8).max(MIN_OTHER_DESCRIPTORS).min(descriptors / 2);
+    usize::try_from((descriptors - others) / u64::from(shards)).unwrap_or(usize::MAX)
+}
+
+/// For each shard, the cores that it may run on.
+fn pick_cores(wanted: &Cores, machine: Machine) -> Result<Vec<Vec<usize>>, ServeError> {
+    let allowed = affinity::get_thread_affinity().map_err(|error| ServeError::Cores(error.to_string()))?;
+    let fitting = usize::from(default_shards(machine));
+    let picked = match wanted {
+        // Not pinned: all containers of a host would pick the same cores.
+        Cores::All if fitting < allowed.len() => return Ok(vec![allowed; fitting]),
+        Cores::All => allowed,
+        Cores::Count(count) if usize::from(*count) <= allowed.len() => {
+            allowed[..usize::from(*count)].to_vec()
+        }
+        Cores::Count(count) => {
+            let message = format!("{count} asked for, {} usable by this process", allowed.len());
+            return Err(ServeError::Cores(message));
+        }
+        Cores::List(list) => {
+            let list: Vec<usize> = list.iter().map(|core| usize::from(*core)).collect();
+            if let Some(core) = list.iter().find(|core| !allowed.contains(core)) {
+                let message = format!("core {core} is not usable by this process, which may use {allowed:?}");
+                return Err(ServeError::Cores(message));
+            }
+            list
+        }
+    };
+    Ok(picked.into_iter().map(|core| vec![core]).collect())
+}
+
+/// The shards' listen addresses, known to be free, and the admin listener.
+struct Bound {
+    native: SocketAddr,
+    kafka: Vec<KafkaListener>,
+    admin: TcpListener,
+}
+
+/// Binds each port once without SO_REUSEPORT. The shards use that option, which would let a second broker share their
+/// ports.
+///
+/// Binds are retried: a killed process keeps its listeners until the kernel has torn down its ring, which waits for the
+/// disk.
+fn bind(config: &Config) -> Result<Bound, ServeError> {
+    let admin = listen(config.admin)?;
+    // Hold all sockets until each has a port, so that no two get the same one.
+    let (mut native, mut kafka, mut held) = (config.native, config.kafka_listeners(), Vec::new());
+    for address in std::iter::once(&mut native).chain(kafka.iter_mut().map(|listener| &mut listener.address))
+    {
+        let socket = listen(*address)?;
+        *address = socket.local_addr().map_err(|source| ServeError::Listen {
+            address: *address,
+            source,
+        })?;
+        held.push(socket);
+    }
+    Ok(Bound { native, kafka, admin })
+}
+
+/// Listens as soon as the address is free.
+fn listen(address: SocketAddr) -> Result<TcpListener, ServeError> {
+    for _ in 0..BIND_TRIES {
+        match TcpListener::bind(address) {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => thread::sleep(BIND_PAUSE),
+            result => return result.map_err(|source| ServeError::Listen { address, source }),
+        }
+    }
+    TcpListener::bind(address).map_err(|source| ServeError::Listen { address, source })
+}
+
+fn random(what: &'static str) -> Result<[u8; 16], ServeError> {
+    random_id().map_err(|source| ServeError::Io { what, source })
+}
+
+/// Opens the metadata store, checks that it belongs to the directory, and increments the boot counter.
+fn open_metadata(
+    data: &DataDir,
+    config: &Config,
+    recovers: bool,
+) -> Result<(Catalog<Embedded>, Boot, DiskId), ServeError> {
+    let identity = data.identity(config.node_id)?;
+    if identity.is_some() && !Embedded::exists(&data.metadata()) {
+        return Err(data.lost_metadata().into());
+    }
+    let mut store = Embedded::open(&data.metadata())?;
+    match (&identity, cluster_id(&store)?) {
+        (Some(meta), Some(cluster)) if meta.cluster_id != cluster => {
+            return Err(data.foreign_metadata().into());
+        }
+        (Some(_), None) => return Err(data.lost_metadata().into()),
+        _ => {}
+    }
+    if matches!(config.metadata, MetadataChoice::Embedded) {
+        recovery::refuse_member(data.path(), &store)?;
+    }
+    store.keep_copy()?;
+    let founding = if recovers {
+        OnEmptyEtcd::Wait
+    } else {
+        OnEmptyEtcd::New
+    };
+    let fresh_id = match (&config.metadata, cluster_id(&store)?) {
+        (MetadataChoice::Etcd(etcd), None) => {
+            create_or_join_cluster(etcd, founding, now().wall_ms)
+                .map_err(ServeError::NoCluster)?
+                .0
+        }
+        _ => random("generating a cluster id")?,
+    };
+    let [a, b, c, d, e, f, ..]: [u8; 16] = random("generating an incarnation id")?;
+    let machine = std::fs::read_to_string(BOOT_ID_PATH).unwrap_or_default();
+    let start = Start {
+        fresh_id,
+        // 48 bits, so that every JSON parser reads the id exactly.
+        life: crate::core::features::incarnation_id(u64::from_be_bytes([0, 0, a, b, c, d, e, f])),
+        machine: machine.trim(),
+        now_ms: now().wall_ms,
+    };
+    let boot = boot(&mut store, start)?;
+    let identity = match identity {
+        Some(known) => known,
+        None => {
+            let fresh = NodeMeta {
+                cluster_id: boot.cluster_id,
+                node_id: config.node_id,
+                disk_id: random("generating a disk id")?,
+            };
+            data.set_identity(&fresh)?;
+            fresh
+        }
+    };
+    let catalog = Catalog::new(
+        store,
+        config.node_id,
+        boot.epoch,
+        config.topic_defaults.clone(),
+        topic_limits(config),
+    );
+    Ok((catalog, boot, DiskId(identity.disk_id)))
+}
+
+/// The id of the machine's current boot (`random(4)`).
+const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
+
+/// The node's cluster membership; `None` for a single node.
+fn membership(
+    data: &DataDir,
+    config: &Config,
+    catalog: &Catalog<Embedded>,
+    (disk, boot): (DiskId, &Boot),
+) -> Result<Option<Membership>, ServeError> {
+    let MetadataChoice::Etcd(metadata) = config.metadata.clone() else {
+        return Ok(None);
+    };
+    if !catalog.topics()?.is_empty() {
+        return Err(ServeError::OwnTopics {
+            path: data.path().to_path_buf(),
+        });
+    }
+    let cluster = &config.cluster;
+    let port = listen(cluster.control)?;
+    let own = port.local_addr().map_err(|source| ServeError::Listen {
+        address: cluster.control,
+        source,
+    })?;
+    Ok(Some(Membership {
+        metadata,
+        disk,
+        rebooted: boot.rebooted,
+        lives: boot.lives.clone(),
+        port,
+        address: advertised(cluster.advertised_control.as_ref(), own),
+        settings: controller::Settings {
+            session_ms: cluster.session_ms,
+            recovery_wait_ms: cluster.recovery_wait_ms,
+            defaults: config.topic_defaults.clone(),
+            partitions: config.num_partitions,
+            limits: topic_limits(config),
+            replication_factor: cluster.replication_factor,
+            rebalance_ms: if cluster.rebalance {
+                cluster.rebalance_s * 1000
+            } else {
+                0
+            },
+        },
+        polite: cluster.polite,
+    }))
+}
+
+/// The advertised address of a listener.
+fn advertised(configured: Option<&HostPort>, own: SocketAddr) -> HostPort {
+    configured.cloned().unwrap_or_else(|| HostPort {
+        host: own_host(own),
+        port: own.port(),
+    })
+}
+
+/// Durably raises the journal term before any journal is used. If the number of shards has changed since the last
+/// start, everything moves to new journals first.
+fn open_journals(
+    data: &DataDir,
+    config: &Config,
+    shards: u16,
+    found: &Journals,
+    sizes: Sizes,
+) -> Result<JournalSet, ServeError> {
+    let shard = ShardId(0);
+    let mut disk =
+        Reactor::new(&RingConfig::new(data.path())).map_err(|source| ServeError::Ring { shard, source })?;
+    let template = StoreConfig {
+        resize_journal: sizes.resize_journal,
+        ..store_config(config, shard)
+    };
+    let grain = found.grain.unwrap_or(disk.grain());
+    open_moved_set(&mut disk, &template, shards, grain, now())
+        .map_err(|source| ServeError::Recover { shard, source })
+}
+
+fn node_info(
+    config: &Config,
+    native: SocketAddr,
+    kafka: Option<SocketAddr>,
+    shards: u16,
+    boot: &Boot,
+) -> NodeInfo {
+    let advertised = advertised(config.advertised_native.as_ref(), native);
+    let kafka = kafka.map(|own| self::advertised(config.advertised_kafka.as_ref(), own));
+    if let Some(kafka) = kafka.as_ref().filter(|kafka| is_loopback(&kafka.to_string()))
+        && !is_loopback(&advertised.to_string())
+    {
+        tracing::warn!(%kafka, "the advertised Kafka address is loopback, which other hosts cannot reach; set --kafka or --advertised-kafka");
+    }
+    NodeInfo {
+        cluster: ClusterId(boot.cluster_id),
+        node: NodeId(config.node_id),
+        generation: match config.metadata {
+            MetadataChoice::Etcd(_) => boot.generation(),
+            MetadataChoice::Embedded => u64::from(boot.epoch.0),
+        },
+        host: advertised.host,
+        port: advertised.port,
+        shards,
+        kafka,
+        rack: config.cluster.rack.clone(),
+        creates_topics: config.creates_topics,
+        data_dir: config.data_dir.display().to_string(),
+        space: Arc::default(),
+        settings: Arc::new(config.given.clone()),
+    }
+}
+
+/// The default advertised host: the listener's address, or the host name for a wildcard address.
+fn own_host(native: SocketAddr) -> String {
+    if !native.ip().is_unspecified() {
+        return native.ip().to_string();
+    }
+    match std::fs::read_to_string("/proc/sys/kernel/hostname") {
+        Ok(name) if !name.trim().is_empty() => name.trim().to_owned(),
+        _ => "localhost".to_owned(),
+    }
+}
+
+fn device_queue(config: &Config) -> DeviceQueue {
+    DeviceQueue::new(crate::settings::number_or_default(
+        &config.given,
+        "log.io.queue.bytes",
+    ))
+}
+
+fn topic_limits(config: &Config) -> TopicLimits {
+    TopicLimits {
+        partitions: config.max_partitions_per_topic,
+        message_bytes: store_config(config, ShardId(0)).max_batch_bytes(JOURNAL_STEP as usize),
+        deletion: config.cluster.deletion,
+    }
+}
+
+fn store_config(config: &Config, shard: ShardId) -> StoreConfig {
+    let mut store = StoreConfig::new(config.node_id, shard);
+    store.linger_ns = config.linger_us.saturating_mul(1000);
+    store.stall_ns = config.stall_limit_ms.saturating_mul(1_000_000);
+    store.delete_delay_ms = config.delete_delay_ms;
+    set_producer_limits(&config.given, &mut store);
+    let check_ms = crate::settings::number_or_default(&config.given, "log.retention.check.interval.ms");
+    store.retention_check_ms = store.retention_check_ms.min(check_ms);
+    store.epoch_entries = config.epoch_entries;
+    store.scrub_interval_ms = config.scrub_interval_ms;
+    let bytes = config
+        .journal_bytes
+        .unwrap_or_else(|| journal_for(config.memory_bytes));
+    // Size files for eight batches of the maximum size, even if that means fewer files.
+    let files = |batch: u64| bytes / (8 * (batch + JOURNAL_STEP));
+    let most = match files(USUAL_LARGEST_BATCH) {
+        enough if enough >= ENOUGH_JOURNAL_FILES => enough.min(store.journal_files as u64),
+        _ => store.journal_files as u64,
+    };
+    let files = files(config.topic_defaults.max_message_bytes as u64).clamp(MIN_JOURNAL_FILES, most);
+    store.journal_files = files as usize;
+    store.journal_file_bytes = (bytes / files / JOURNAL_STEP * JOURNAL_STEP).max(JOURNAL_STEP);
+    store.checkpoint_bytes = store.checkpoint_bytes.min(bytes / 4);
+    if let Some(bytes) = config.memory_bytes {
+        // Code, receive buffers and requests in flight count too.
+        let bytes = bytes - (bytes / 4).min(64 << 20);
+        store.memory_bytes = bytes;
+        store.dirty_bytes = bytes / 8 * 3;
+    }
+    // Beyond this, the journal absorbs a burst no better than direct writes to segments.
+    let burst = (store.dirty_bytes / 4 * 3).min(store.journal_capacity(JOURNAL_STEP as usize) / 2);
+    store.burst_bytes = config.burst_bytes.unwrap_or(burst);
+    store.extent_bytes = config.extent_bytes;
+    store
+}
+
+/// Raises the control thread's priority. It has little work, but if shards starve it, this broker's session or its
+/// controller's lease expires. Needs CAP_SYS_NICE or a limit that allows it (systemd's `LimitNICE=`).
+fn raise_thread_priority() {
+    // On Linux "this process" is the calling thread (setpriority(2), differences to POSIX).
+    if let Err(error) = rustix::process::setpriority_process(None, CONTROL_NICE) {
+        tracing::info!(%error, "cannot raise the control thread's priority, so busy shards may delay heartbeats; grant CAP_SYS_NICE or LimitNICE=-10");
+    }
+}
+
+fn spawn(
+    name: String,
+    events: Sender<ThreadEvent>,
+    body: impl FnOnce() -> Result<(), ServeError> + Send + 'static,
+) -> Result<(), ServeError> {
+    let thread = move || {
+        let name = thread::current().name().unwrap_or_default().to_owned();
+        let result = catch_unwind(AssertUnwindSafe(body))
+            .unwrap_or_else(|panic| Err(Fatal::Panic(format!("{name}: {}", panic_text(&*panic))).into()));
+        // The receiver is gone only when the process is already exiting.
+        let _ = events.send(ThreadEvent::Ended(name, result));
+    };
+    thread::Builder::new()
+        .name(name)
+        .spawn(thread)
+        .map(drop)
+        .map_err(|source| ServeError::Io {
+            what: "starting a thread",
+            source,
+        })
+}
+
+fn panic_text(panic: &(dyn Any + Send)) -> &str {
+    panic
+        .downcast_ref::<&str>()
+        .copied()
+        .or_else(|| panic.downcast_ref::<String>().map(String::as_str))
+        .unwrap_or("no message")
+}
+
+fn announce_faults(plan: &Plan) {
+    let (seed, rules) = (plan.seed, plan.faults.len());
+    tracing::warn!(
+        seed,
+        rules,
+        "fault injection is on: this broker damages its own data as its fault plan says"
+    );
+    for (number, planned) in numbered(&plan.faults).iter() {
+        tracing::warn!(rule = number, fault = %fault::sentence(&planned.rule), "fault rule loaded at startup");
+    }
+}

@@ -1,0 +1,231 @@
+//! Defaults that fit the machine: the number of shards, and the memory and journal of each. Explicit settings always win.
+
+mod machine;
+
+use std::path::{Path, PathBuf};
+
+use ringfence_engine::names::{JOURNAL, LOGS};
+use thiserror::Error;
+
+use super::datadir::layout::{self, Journals};
+use crate::settings::Config;
+pub(crate) use machine::{Machine, cgroup_directories};
+
+/// Peak buffer memory of a shard with the engine's defaults.
+const FULL_MEMORY: u64 = 1280 << 20;
+/// Minimum memory per shard, which limits the default number of shards.
+const MIN_MEMORY: u64 = 128 << 20;
+const FULL_JOURNAL: u64 = 1 << 30;
+/// The smallest default journal: it takes batches of the usual size.
+const MIN_JOURNAL: u64 = 64 << 20;
+/// The three snapshot files of a shard.
+const SNAPSHOT_BYTES: u64 = 6 << 20;
+
+/// New journals do not fit.
+#[derive(Debug, Error)]
+#[error(
+    "{shards} journals of {} MiB need {} MiB, but {path} has {} MiB of free space; lower --cores or --journal-bytes, name a \
+     larger disk with --journal-dir, or free space",
+    .each >> 20, .needed >> 20, .free >> 20
+)]
+pub(crate) struct NoSpace {
+    path: PathBuf,
+    shards: u16,
+    each: u64,
+    needed: u64,
+    free: u64,
+}
+
+/// The file system of the journals.
+#[derive(Debug)]
+pub(crate) struct JournalDisk {
+    path: PathBuf,
+    free: u64,
+    holds_segments: bool,
+    /// Number of shards and bytes per shard of the journals in use.
+    existing: Option<(u16, u64)>,
+}
+
+impl JournalDisk {
+    pub(crate) fn of(data: &Path, journals: &Journals) -> JournalDisk {
+        let path = layout::home_of(data, JOURNAL);
+        JournalDisk {
+            free: layout::space(&path)
+                .map_or(u64::MAX, |(_, free)| free.saturating_add(journals.reclaimable)),
+            holds_segments: layout::device(&path) == layout::device(&layout::home_of(data, LOGS)),
+            existing: journals.complete.filter(|(_, bytes)| *bytes > 0),
+            path,
+        }
+    }
+
+    /// The maximum size of a default journal. Even on a dedicated disk, journals need room for a second generation.
+    fn share(&self, shards: u16) -> u64 {
+        let parts = if self.holds_segments { 4 } else { 2 };
+        round_down(self.free / parts / u64::from(shards)).max(MIN_JOURNAL)
+    }
+
+    /// Checks that the journals fit. Skipped if the shard count is unchanged: the old journals stay in use if new ones
+    /// do not fit.
+    fn check(&self, shards: u16, each: u64) -> Result<(), NoSpace> {
+        let needed = u64::from(shards) * (each + SNAPSHOT_BYTES);
+        if needed <= self.free || self.existing.is_some_and(|(count, _)| count == shards) {
+            return Ok(());
+        }
+        Err(NoSpace {
+            path: self.path.clone(),
+            shards,
+            each,
+            needed,
+            free: self.free,
+        })
+    }
+}
+
+/// Sizes per shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Sizes {
+    /// `None` for the engine's defaults.
+    pub(crate) memory: Option<u64>,
+    pub(crate) journal: u64,
+    /// Whether journals of another size are replaced.
+    pub(crate) resize_journal: bool,
+}
+
+impl Sizes {
+    pub(crate) fn choose(
+        config: &Config,
+        machine: Machine,
+        shards: u16,
+        disk: &JournalDisk,
+    ) -> Result<Sizes, NoSpace> {
+        let share = buffer_budget(machine) / u64::from(shards);
+        let fitted = (share < FULL_MEMORY).then(|| round_down(share).max(MIN_MEMORY / 4));
+        let memory = config.memory_bytes.or(fitted);
+        let existing = disk.existing.map(|(_, bytes)| bytes);
+        let journal = match (config.journal_bytes, existing) {
+            (Some(bytes), _) => bytes,
+            // The journal size bounds max.message.bytes, so it shrinks only when configured to.
+            (None, Some(bytes)) if journal_for(config.memory_bytes) == FULL_JOURNAL => bytes,
+            (None, _) => journal_for(memory).min(disk.share(shards).max(existing.unwrap_or(0))),
+        };
+        disk.check(shards, journal)?;
+        Ok(Sizes {
+            memory,
+            journal,
+            resize_journal: config.journal_bytes.is_some() || existing != Some(journal),
+        })
+    }
+}
+
+/// The number of shards when none is configured.
+pub(crate) fn default_shards(machine: Machine) -> u16 {
+    let max_shards = (buffer_budget(machine) / MIN_MEMORY).min(machine.cpus as u64);
+    u16::try_from(max_shards).unwrap_or(u16::MAX).max(1)
+}
+
+/// The least memory with which [`default_shards`] gives each of `cpus` a shard.
+pub(crate) fn memory_for_shards(cpus: usize) -> u64 {
+    2 * MIN_MEMORY * cpus as u64
+}
+
+/// The default journal size. Recovery holds in memory what is not in segments yet: up to three quarters of the journal.
+pub(crate) fn journal_for(memory: Option<u64>) -> u64 {
+    memory.map_or(FULL_JOURNAL, |bytes| (bytes / 2).clamp(MIN_JOURNAL, FULL_JOURNAL))
+}
+
+/// Half of the memory; the rest is for requests, indexes, metadata and the kernel.
+fn buffer_budget(machine: Machine) -> u64 {
+    machine.memory / 2
+}
+
+/// Rounds to a power of two, so that similar machines get equal sizes.
+fn round_down(bytes: u64) -> u64 {
+    bytes.checked_ilog2().map_or(0, |log| 1 << log)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::Layer;
+
+    const MIB: u64 = 1 << 20;
+    const GIB: u64 = 1 << 30;
+
+    /// For two shards.
+    fn choose(
+        settings: &[(&str, u64)],
+        memory: u64,
+        free: u64,
+        existing: Option<(u16, u64)>,
+    ) -> Result<(Option<u64>, u64, bool), NoSpace> {
+        let settings = settings.iter().chain(&[("log.dirs", 0)]);
+        let layer = Layer::flags(
+            settings
+                .map(|(key, value)| (key.to_string(), value.to_string()))
+                .collect(),
+        );
+        let disk = JournalDisk {
+            path: "data".into(),
+            free,
+            holds_segments: true,
+            existing,
+        };
+        let sizes = Sizes::choose(
+            &Config::from_layers(&[layer]).unwrap(),
+            Machine { cpus: 2, memory },
+            2,
+            &disk,
+        )?;
+        Ok((sizes.memory, sizes.journal, sizes.resize_journal))
+    }
+
+    #[test]
+    fn shards_follow_cpus_and_memory() {
+        for (cpus, memory, shards) in [
+            (2, 4 * GIB, 2),
+            (64, 4 * GIB, 16),
+            (64, 256 * GIB, 64),
+            (8, 100 * MIB, 1),
+        ] {
+            assert_eq!(default_shards(Machine { cpus, memory }), shards);
+        }
+    }
+
+    #[test]
+    fn a_first_start_fits_memory_and_disk() {
+        assert_eq!(choose(&[], 64 * GIB, 100 * GIB, None).unwrap(), (None, GIB, true));
+        assert_eq!(
+            choose(&[], 4 * GIB, 100 * GIB, None).unwrap(),
+            (Some(GIB), 512 * MIB, true)
+        );
+        assert_eq!(
+            choose(&[], 64 * GIB, 1500 * MIB, None).unwrap(),
+            (None, 128 * MIB, true)
+        );
+    }
+
+    #[test]
+    fn an_existing_journal_changes_only_on_request() {
+        let existing = Some((2, GIB));
+        assert_eq!(
+            choose(&[], GIB, 0, existing).unwrap(),
+            (Some(256 * MIB), GIB, false)
+        );
+        assert_eq!(
+            choose(&[("log.memory.bytes", GIB)], GIB, 0, existing).unwrap(),
+            (Some(GIB), 512 * MIB, true)
+        );
+        assert_eq!(
+            choose(&[("log.journal.bytes", 2 * GIB)], 64 * GIB, 0, existing).unwrap(),
+            (None, 2 * GIB, true)
+        );
+    }
+
+    #[test]
+    fn journals_that_do_not_fit_are_refused() {
+        for existing in [None, Some((1, 64 * MIB))] {
+            let error = choose(&[], 64 * GIB, 111 * MIB, existing).unwrap_err();
+            assert!(error.to_string().contains("need 140 MiB"), "{error}");
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! TLS connections to etcd, with the certificates that the files hold now.
+
+use std::fs;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use etcd_client::{Channel, Identity, TlsOptions};
+use tonic::transport::Endpoint;
+
+use crate::settings::etcd::{EtcdConfig, EtcdTls, PROBE_INTERVAL};
+use crate::tls::{Material, RELOAD_EVERY, TlsError};
+
+/// The endpoints for one version of the certificate files.
+pub(super) struct Dialer {
+    material: Material,
+    /// By member.
+    endpoints: Vec<Endpoint>,
+}
+
+impl Dialer {
+    fn new(config: &EtcdConfig, files: &EtcdTls, material: Material) -> Result<Dialer, TlsError> {
+        let mut options = TlsOptions::new();
+        if let Some((certificate, key)) = &files.identity {
+            options = options.identity(Identity::from_pem(read(certificate)?, read(key)?));
+        }
+        // Names the cause if certificate and key do not match.
+        material.client()?;
+        let truststore = Arc::new(material.truststore()?);
+        let endpoint = |address: &String| {
+            Endpoint::from_shared(format!("https://{address}"))
+                .and_then(|endpoint| endpoint.tls_config_with_verifier(options.clone(), truststore.clone()))
+                .map(|endpoint| with_timeouts(endpoint, config.timeout))
+                .map_err(|error| TlsError::Setting(format!("etcd at {address}: {error}")))
+        };
+        Ok(Dialer {
+            endpoints: config.endpoints.iter().map(endpoint).collect::<Result<_, _>>()?,
+            material,
+        })
+    }
+
+    pub(super) fn channel(&self, member: usize) -> Channel {
+        Channel::Tonic(self.endpoints[member].connect_lazy())
+    }
+}
+
+fn with_timeouts(endpoint: Endpoint, timeout: Duration) -> Endpoint {
+    endpoint
+        .connect_timeout(timeout)
+        .http2_keep_alive_interval(PROBE_INTERVAL)
+        .keep_alive_timeout(timeout)
+        .keep_alive_while_idle(false)
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
+    fs::read(path).map_err(|error| TlsError::file(path, error))
+}
+
+pub(super) struct Reloader {
+    config: EtcdConfig,
+    files: EtcdTls,
+    /// The dialer, and when the files were last read; `None` during a reload.
+    state: Mutex<(Arc<Dialer>, Option<Instant>)>,
+}
+
+impl Reloader {
+    pub(super) fn new(config: &EtcdConfig, files: &EtcdTls) -> Result<Arc<Reloader>, TlsError> {
+        let dialer = Dialer::new(config, files, Material::of_etcd(files)?)?;
+        Ok(Arc::new(Reloader {
+            config: config.clone(),
+            files: files.clone(),
+            state: Mutex::new((Arc::new(dialer), Some(Instant::now()))),
+        }))
+    }
+
+    /// The latest dialer. Changes of the files are looked for in the background, because heartbeats share the caller's thread.
+    pub(super) fn current(self: &Arc<Self>) -> Arc<Dialer> {
+        let (dialer, read_at) = &mut *self.state();
+        if read_at.take_if(|at| at.elapsed() >= RELOAD_EVERY).is_some() {
+            let (reloader, old) = (Arc::clone(self), Arc::clone(dialer));
+            tokio::task::spawn_blocking(move || {
+                let next = reloader.changed(&old).map_or(old, Arc::new);
+                *reloader.state() = (next, Some(Instant::now()));
+            });
+        }
+        Arc::clone(dialer)
+    }
+
+    /// Returns a new dialer if the files have changed. Unusable files are ignored; the broker's certificate watcher
+    /// reports them.
+    fn changed(&self, old: &Dialer) -> Option<Dialer> {
+        let material = Material::of_etcd(&self.files).ok()?;
+        if material == old.material || material.may_replace(&old.material).is_err() {
+            return None;
+        }
+        Dialer::new(&self.config, &self.files, material).ok()
+    }
+
+    fn state(&self) -> MutexGuard<'_, (Arc<Dialer>, Option<Instant>)> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,187 @@
+//! TLS and admission of connections, for all threads of a node. The cores of the shards see plaintext only.
+
+mod certificates;
+mod layer;
+mod session;
+mod worker;
+
+use std::collections::{BTreeMap, HashMap};
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::{AsRawFd, RawFd};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+pub(crate) use certificates::Certificates;
+pub(crate) use layer::{Input, TlsLayer};
+use ringfence_engine::io::Socket;
+use ringfence_engine::io::uring::now;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsAcceptor;
+use worker::Worker;
+
+use crate::client::Credentials;
+use crate::client::channel::{Stream, secure};
+use crate::core::listener::address::{PerAddress, Share, is_localhost};
+use crate::core::security::{Identity, LogBudget};
+use crate::settings::security::{Policy, address_limits};
+use crate::settings::{Config, Exposure, number_or_default};
+use crate::tls::{self, BrokerNames, TlsError};
+
+#[derive(Debug, Default)]
+pub(crate) struct Gateway {
+    node: u32,
+    brokers: BrokerNames,
+    pub(crate) certificates: Arc<Certificates>,
+    connections: PerAddress,
+    /// Connection limits per address: the overrides, `max.connections.per.ip` if set, and the default for remote hosts.
+    limits: (BTreeMap<IpAddr, usize>, Option<usize>, usize),
+    handshakes: Worker,
+    /// Spaces out the handshakes of the control thread, which also sends the heartbeats.
+    turnstile: Worker,
+    pub(crate) passwords: Worker,
+    /// The state of sockets being handed over to a shard. The handover messages are public types and cannot carry it.
+    /// The sender always replaces the entry of its descriptor, so a stale entry is never used.
+    in_transit: Mutex<HashMap<RawFd, layer::Link>>,
+    log: LogBudget,
+}
+
+impl Gateway {
+    pub(crate) fn new(config: &Config) -> Result<Gateway, TlsError> {
+        for Exposure { found, fix } in config.exposures() {
+            tracing::warn!("{found}; {fix}");
+        }
+        let given = &config.given;
+        let overrides = given
+            .get("max.connections.per.ip.overrides")
+            .and_then(|text| address_limits(text).ok());
+        let waiting = number_or_default(given, "max.handshakes.per.ip") as usize;
+        Ok(Gateway {
+            node: config.node_id,
+            brokers: BrokerNames::of(config),
+            certificates: Arc::new(Certificates::load(config)?),
+            limits: (
+                overrides.unwrap_or_default(),
+                given
+                    .get("max.connections.per.ip")
+                    .and_then(|text| text.parse().ok()),
+                config.limits.max_connections.div_ceil(2),
+            ),
+            handshakes: Worker::new("handshakes", waiting),
+            turnstile: Worker::new("turnstile", waiting),
+            passwords: Worker::new("passwords", waiting),
+            ..Gateway::default()
+        })
+    }
+
+    /// Keeps the workers off the shards' cores, if the process has others.
+    pub(crate) fn avoid_cores(&self, taken: &[usize]) {
+        for worker in [&self.handshakes, &self.turnstile, &self.passwords] {
+            worker.avoid_cores(taken);
+        }
+    }
+
+    fn admit(&self, address: IpAddr) -> Option<Share> {
+        let (overrides, chosen, default) = &self.limits;
+        let limit = overrides.get(&address.to_canonical()).copied().or(*chosen);
+        self.connections.admit(
+            address,
+            limit.unwrap_or(if is_localhost(address) {
+                usize::MAX
+            } else {
+                *default
+            }),
+        )
+    }
+
+    pub(crate) fn report(&self, peer: impl std::fmt::Display, error: &io::Error) {
+        if self.log.take(now().mono) {
+            let cause = tls::explain(error).unwrap_or_else(|| error.to_string());
+            tracing::warn!(%peer, cause, "closing a connection (this message is rate-limited)");
+        }
+    }
+
+    fn in_transit(&self) -> std::sync::MutexGuard<'_, HashMap<RawFd, layer::Link>> {
+        self.in_transit.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// This broker's credentials for connections to `node`, or to any broker.
+    pub(crate) fn credentials(&self, node: Option<u32>) -> Credentials {
+        Credentials::of_broker(self.certificates.client(), self.brokers.clone(), node)
+    }
+
+    /// Completes the handshake of a follower's connection, and readies it for a shard.
+    pub(crate) async fn secure_link(
+        &self,
+        socket: std::net::TcpStream,
+        address: &str,
+        node: u32,
+    ) -> io::Result<Socket> {
+        let peer = socket.peer_addr()?;
+        socket.set_nonblocking(true)?;
+        let (socket, session) = match secure(
+            TcpStream::from_std(socket)?,
+            address,
+            &self.credentials(Some(node)),
+        )
+        .await?
+        {
+            Ok(encrypted) => {
+                let (socket, session) = encrypted.into_inner();
+                (socket, Some(session.into()))
+            }
+            Err(plain) => (plain, None),
+        };
+        let socket = socket.into_std()?;
+        socket.set_nonblocking(false)?;
+        self.in_transit()
+            .insert(socket.as_raw_fd(), layer::Link::dialed(peer, session));
+        Ok(socket.into())
+    }
+
+    /// Runs the handshake on the control thread's ports. `refusal` is sent to a client that uses plaintext where TLS is
+    /// required.
+    pub(crate) async fn accept(
+        &self,
+        policy: &Policy,
+        mut socket: TcpStream,
+        peer: SocketAddr,
+        refusal: &[u8],
+    ) -> io::Result<(Box<dyn Stream>, Identity)> {
+        let Some(config) = self.certificates.server(&policy.name) else {
+            return Ok((Box::new(socket), Identity::default()));
+        };
+        let mut start = tls::HANDSHAKE_START;
+        while (1..start.len()).contains(&socket.peek(&mut start).await?) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        let error = if tls::is_handshake(&start) {
+            let (admit, admitted) = tokio::sync::oneshot::channel();
+            self.turnstile.submit(peer.ip(), || {
+                if admit.send(()).is_ok() {
+                    std::thread::sleep(Duration::from_millis(1));
+                }
+            })?;
+            admitted.await.map_err(io::Error::other)?;
+            match TlsAcceptor::from(config).accept(socket).await {
+                Ok(stream) => {
+                    let identity = self.brokers.identify(stream.get_ref().1)?;
+                    return Ok((Box::new(stream), identity));
+                }
+                // A probe of the port.
+                Err(error) if tls::explain(&error).is_none() => return Err(error),
+                Err(error) => error,
+            }
+        } else if policy.is_migrating {
+            return Ok((Box::new(socket), Identity::default()));
+        } else {
+            // Unread bytes would turn the close into a reset.
+            socket.read(&mut [0; 4096]).await.map(drop)?;
+            socket.write_all(refusal).await?;
+            io::Error::other(tls::PLAINTEXT_ON_TLS)
+        };
+        self.report(peer, &error);
+        Err(error)
+    }
+}

@@ -1,0 +1,92 @@
+//! The configuration file: TOML, or Java properties as in Kafka's `server.properties`.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use java_properties::PropertiesIter;
+
+use super::{ConfigError, Layer, Source};
+
+impl Layer {
+    /// Reads TOML if the content is that, and otherwise properties unless it was evidently meant as TOML.
+    pub(crate) fn from_file(path: &Path, bytes: Vec<u8>) -> Result<Layer, ConfigError> {
+        // Java writes properties in Latin-1.
+        let text = String::from_utf8(bytes)
+            .unwrap_or_else(|error| error.into_bytes().into_iter().map(char::from).collect());
+        let text = text.trim_start_matches('\u{feff}');
+        let not_toml = match Layer::from_toml(text) {
+            Err(error) if path.extension() != Some("toml".as_ref()) => error,
+            result => return result,
+        };
+        let entries = properties(text).map_err(|error| ConfigError::Unreadable {
+            path: path.display().to_string(),
+            reason: error.to_string(),
+        })?;
+        let has_toml_syntax = entries
+            .iter()
+            .any(|(key, value)| key.starts_with('[') || value.starts_with(['"', '\'']));
+        match has_toml_syntax && path.extension() != Some("properties".as_ref()) {
+            true => Err(not_toml),
+            false => Ok(Layer {
+                from: Source::File,
+                entries: entries.into_iter().collect(),
+            }),
+        }
+    }
+}
+
+/// Parses Java properties. As in Java, the last value of a duplicate key wins.
+pub(crate) fn properties(text: &str) -> Result<BTreeMap<String, String>, java_properties::PropertiesError> {
+    let mut entries = BTreeMap::new();
+    PropertiesIter::new_with_encoding(text.as_bytes(), encoding_rs::UTF_8)
+        .read_into(|key, value| drop(entries.insert(key, value)))?;
+    Ok(entries)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::Config;
+
+    fn read(name: &str, text: &str) -> Result<Config, ConfigError> {
+        Config::from_layers(&[Layer::from_file(name.as_ref(), text.into())?])
+    }
+
+    #[test]
+    fn kafkas_file_is_read_as_kafka_reads_it() {
+        let text = "\u{feff}! comment\nbroker.id : 4\nlog.dirs=/dätä\nlisteners=PLAINTEXT://:9092,\\\n  CONTROLLER://:9093\n\
+                    log.retention.ms=5 \nlog.retention.hours=1\nnum.io.threads=8\nlistener.security.protocol.map=PLAINTEXT:PLAINTEXT,SSL:SSL\n";
+        for text in [text.to_owned(), text.replace('\n', "\r\n")] {
+            let config = read("server.properties", &text).unwrap();
+            assert_eq!((config.node_id, config.data_dir.to_str()), (4, Some("/dätä")));
+            assert_eq!(config.kafka, "0.0.0.0:9092".parse().ok());
+            assert_eq!(config.cluster.control.port(), 9093);
+            assert_eq!(config.topic_defaults.retention_ms, Some(5));
+        }
+    }
+
+    #[test]
+    fn what_cannot_be_honoured_is_refused() {
+        for (line, part) in [
+            ("log.retension.ms=1", "did you mean 'log.retention.ms'"),
+            ("delegation.token.secret.key=hunter2", "security setting"),
+            (
+                "listeners=PLAINTEXT://:1\nlistener.security.protocol.map=PLAINTEXT:SSL",
+                "SSL",
+            ),
+            ("listener.security.protocol.map=NATIV:SSL", "spelling"),
+            ("listeners=SASL_PLAINTEXT://:1", "SASL_SSL"),
+            (
+                "metadata.store=etcd://localhost\nauthorizer.class.name=StandardAuthorizer",
+                "needs TLS",
+            ),
+            ("process.roles=controller", "etcd"),
+            ("broker.rack = \"a\"", "not valid TOML"),
+        ] {
+            let error = read("broker.conf", &format!("log.dirs=/d\n{line}"))
+                .unwrap_err()
+                .to_string();
+            assert!(error.contains(part) && !error.contains("hunter2"), "{error}");
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! The target replication factor of a topic that was created with the default factor while there were too few brokers.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::number_or_default;
+use crate::core::group::topic::NAME as OFFSETS_TOPIC;
+use crate::protocol::native::CreateTopic;
+
+/// The meaning of factor 0, given enough brokers.
+const DEFAULT_REPLICAS: u16 = 3;
+pub(crate) const MIN_ISR: &str = "min.insync.replicas";
+pub(crate) const DEFAULT_FACTOR: &str = "default.replication.factor";
+pub(crate) const OFFSETS_FACTOR: &str = "offsets.topic.replication.factor";
+
+/// Stored in the topic's record until the goal is reached.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReplicaGoal {
+    pub(crate) replicas: u16,
+    /// The explicitly configured factor. Fewer replicas are a shortfall even while there are too few brokers.
+    pub(crate) configured: u16,
+    /// `min.insync.replicas` was not set, so it rises with the number of replicas.
+    pub(crate) derives_min_isr: bool,
+}
+
+impl ReplicaGoal {
+    /// Marks an offsets topic whose replicas an operator has reduced. Without a goal it would get the default one.
+    pub(crate) const NONE: ReplicaGoal = ReplicaGoal {
+        replicas: 0,
+        configured: 0,
+        derives_min_isr: false,
+    };
+
+    /// The number of replicas that a partition should have with this many brokers.
+    pub(crate) fn due(self, brokers: usize) -> usize {
+        usize::from(self.replicas)
+            .min(brokers)
+            .max(self.configured.into())
+    }
+}
+
+/// The configured default replication factors; 0 is unset.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Factors {
+    pub(crate) default: u16,
+    pub(crate) offsets: u16,
+}
+
+impl Factors {
+    pub(crate) fn new(given: &BTreeMap<String, String>) -> Factors {
+        Factors {
+            default: number_or_default(given, DEFAULT_FACTOR) as u16,
+            offsets: number_or_default(given, OFFSETS_FACTOR) as u16,
+        }
+    }
+
+    /// The goal of a topic that chooses neither its factor nor its minimum ISR.
+    pub(crate) fn goal(self, topic: &str) -> ReplicaGoal {
+        let (replicas, configured) = match (topic == OFFSETS_TOPIC, self.offsets, self.default) {
+            (true, 0, default) => (default.max(DEFAULT_REPLICAS), default),
+            (true, own, _) | (false, _, own @ 1..) => (own, own),
+            (false, _, 0) => (DEFAULT_REPLICAS, 0),
+        };
+        ReplicaGoal {
+            replicas,
+            configured,
+            derives_min_isr: true,
+        }
+    }
+
+    /// The goal of a new topic that gets `factor` replicas, if that is less than its default.
+    pub(crate) fn shortfall(self, request: &CreateTopic, factor: u16) -> Option<ReplicaGoal> {
+        let is_default = request.replication_factor == 0 && request.assignment.is_empty();
+        let goal = ReplicaGoal {
+            derives_min_isr: request.settings.iter().all(|setting| setting.key != MIN_ISR),
+            ..self.goal(&request.name)
+        };
+        (is_default && factor < goal.replicas).then_some(goal)
+    }
+}
+
+/// Logs that a new topic has fewer replicas than a setting asks for.
+pub(crate) fn warn_of_shortfall(topic: &str, replicas: u16, goal: Option<ReplicaGoal>) {
+    if let Some(configured) = goal
+        .map(|goal| goal.configured)
+        .filter(|configured| *configured > replicas)
+    {
+        tracing::warn!(
+            topic,
+            replicas,
+            configured,
+            "too few brokers for the default replication factor; replicas are added when brokers join"
+        );
+    }
+}

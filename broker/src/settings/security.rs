@@ -1,0 +1,392 @@
+//! The security settings of listeners, and the rules between them.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+
+use super::listeners::{ADMIN, CONTROLLER, KAFKA, NATIVE, canonical, shard_listener_names};
+use super::{Config, MetadataChoice};
+use crate::core::security::sasl::Mechanism;
+
+pub(crate) type Settings = BTreeMap<String, String>;
+
+pub(super) const MAP: &str = "listener.security.protocol.map";
+pub(crate) const CLUSTER_NAME: &str = "security.cluster.name";
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct SecurityProtocol {
+    pub(crate) tls: bool,
+    pub(crate) sasl: bool,
+}
+
+impl SecurityProtocol {
+    pub(crate) fn named(name: &str) -> Result<SecurityProtocol, String> {
+        let name = name.trim().to_ascii_uppercase();
+        one_of(&name, &["PLAINTEXT", "SSL", "SASL_SSL", "SASL_PLAINTEXT"])?;
+        Ok(SecurityProtocol {
+            tls: name.ends_with("SSL"),
+            sasl: name.starts_with("SASL"),
+        })
+    }
+
+    pub(super) fn is_secured(self) -> bool {
+        self.tls || self.sasl
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ClientAuth {
+    None,
+    Requested,
+    Required,
+}
+
+pub(crate) fn list(text: &str) -> impl Iterator<Item = &str> {
+    text.split(',').map(str::trim).filter(|item| !item.is_empty())
+}
+
+pub(super) fn one_of(text: &str, allowed: &[&str]) -> Result<(), String> {
+    allowed
+        .contains(&text)
+        .then_some(())
+        .ok_or_else(|| format!("expected {}", allowed.join(" or ")))
+}
+
+pub(crate) fn pem_only(text: &str) -> Result<(), String> {
+    one_of(text, &["PEM"])
+        .map_err(|_| "only PEM is supported; convert a PKCS12 store with `openssl pkcs12 -nodes`".to_owned())
+}
+
+pub(super) fn protocol_map(text: &str) -> Result<Vec<(String, SecurityProtocol)>, String> {
+    list(text)
+        .map(|entry| {
+            let (name, protocol) = entry
+                .split_once(':')
+                .ok_or("expected NAME:PROTOCOL, such as KAFKA:SSL")?;
+            Ok((canonical(name), SecurityProtocol::named(protocol)?))
+        })
+        .collect()
+}
+
+pub(crate) fn address_limits(text: &str) -> Result<BTreeMap<IpAddr, usize>, String> {
+    let parse = |entry: &str| {
+        let (address, count) = entry.rsplit_once(':')?;
+        address
+            .trim_matches(['[', ']'])
+            .parse()
+            .ok()
+            .map(|address: IpAddr| address.to_canonical())
+            .zip(count.parse().ok())
+    };
+    list(text)
+        .map(|entry| parse(entry).ok_or_else(|| "expected IP:COUNT, such as 10.0.0.5:200".to_owned()))
+        .collect()
+}
+
+pub(super) fn principals(text: &str) -> Result<(), String> {
+    let is_valid =
+        |user: &str| user.trim().is_empty() || (user.trim().starts_with("User:") && !user.contains(",User:"));
+    text.split(';')
+        .all(is_valid)
+        .then_some(())
+        .ok_or_else(|| "expected User:NAME, separated by semicolons".to_owned())
+}
+
+pub(super) fn cluster_name(name: &str) -> Result<(), String> {
+    let is_valid = !name.is_empty()
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
+    is_valid
+        .then_some(())
+        .ok_or_else(|| "expected letters, digits, '.', '-' and '_'".to_owned())
+}
+
+/// Kafka would ask a config provider for `${provider:key}`. Taken literally, it is a password that anybody can guess.
+pub(super) fn password(text: &str) -> Result<(), String> {
+    match text.starts_with("${") && text.ends_with('}') {
+        true => Err(
+            "placeholders are not expanded; put the password itself into the file or the environment"
+                .to_owned(),
+        ),
+        false => Ok(()),
+    }
+}
+
+pub(super) fn authorizer(class: &str) -> Result<(), String> {
+    match class {
+        ""
+        | "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
+        | "kafka.security.authorizer.AclAuthorizer" => Ok(()),
+        other => one_of(other, &["StandardAuthorizer"]),
+    }
+}
+
+/// Splits `listener.name.NAME.KEY`, for keys that a listener can override.
+pub(super) fn split_override(key: &str) -> Option<(&str, &str)> {
+    let (listener, key) = key.strip_prefix("listener.name.")?.split_once('.')?;
+    is_overridable(key).then_some((listener, key))
+}
+
+pub(super) fn is_overridable(key: &str) -> bool {
+    key.starts_with("ssl.") || key == "sasl.enabled.mechanisms"
+}
+
+pub(crate) fn flag(settings: &Settings, key: &str) -> bool {
+    settings
+        .get(key)
+        .is_some_and(|value| value.eq_ignore_ascii_case("true"))
+}
+
+pub(crate) fn has_authorizer(settings: &Settings) -> bool {
+    settings
+        .get("authorizer.class.name")
+        .is_some_and(|class| !class.is_empty())
+}
+
+/// Name and password.
+pub(crate) fn bootstrap_user(settings: &Settings) -> Option<(&String, &String)> {
+    settings
+        .get("sasl.bootstrap.username")
+        .zip(settings.get("sasl.bootstrap.password"))
+}
+
+/// Whether serving clients needs the users, ACLs or listener addresses in the metadata store.
+pub(crate) fn needs_state(settings: &Settings) -> bool {
+    let listeners = Policy::of_shards(settings);
+    has_authorizer(settings)
+        || listeners.len() > 2
+        || listeners
+            .iter()
+            .chain([&Policy::of(settings, ADMIN)])
+            .any(|policy| policy.protocol.sasl)
+}
+
+pub(crate) fn brokers_use_tls(settings: &Settings) -> bool {
+    settings
+        .get("security.inter.broker.protocol")
+        .map_or(Policy::of(settings, NATIVE).protocol.tls, |name| {
+            name != "PLAINTEXT"
+        })
+}
+
+fn protocol_of(settings: &Settings, name: &str) -> Option<SecurityProtocol> {
+    let map = settings
+        .get(MAP)
+        .and_then(|text| protocol_map(text).ok())
+        .unwrap_or_default();
+    // Kafka's default entry PLAINTEXT:PLAINTEXT must not undo KAFKA:SSL.
+    let mapped = map
+        .into_iter()
+        .filter(|(other, _)| other == name)
+        .map(|(_, protocol)| protocol)
+        .max_by_key(|protocol| (protocol.tls, protocol.sasl));
+    mapped.or_else(|| SecurityProtocol::named(name).ok()).or_else(|| {
+        [KAFKA, NATIVE, CONTROLLER, ADMIN]
+            .contains(&name)
+            .then(SecurityProtocol::default)
+    })
+}
+
+/// The security settings of one listener.
+#[derive(Debug, Clone)]
+pub(crate) struct Policy {
+    pub(crate) name: String,
+    pub(crate) protocol: SecurityProtocol,
+    /// A TLS listener that takes anonymous plaintext too.
+    pub(crate) is_migrating: bool,
+    pub(crate) mechanisms: Vec<Mechanism>,
+    pub(crate) client_auth: ClientAuth,
+    /// The `ssl.*` keys.
+    pub(crate) ssl: Settings,
+}
+
+impl Policy {
+    pub(crate) fn of(settings: &Settings, name: &str) -> Policy {
+        let protocol = protocol_of(settings, name).unwrap_or_default();
+        // As in Kafka, a SASL listener asks for certificates only by a setting of its own.
+        let is_inherited = |key: &str| is_overridable(key) && !(protocol.sasl && key == "ssl.client.auth");
+        let inherited = settings
+            .iter()
+            .map(|(key, value)| (&**key, value))
+            .filter(|(key, _)| is_inherited(key));
+        let own = settings.iter().filter_map(|(key, value)| {
+            Some((
+                split_override(key).filter(|(of, _)| canonical(of) == name)?.1,
+                value,
+            ))
+        });
+        let has_keystore = own.clone().any(|(key, _)| key == "ssl.keystore.location");
+        let mut ssl: Settings = inherited
+            .filter(|(key, _)| {
+                !(has_keystore && matches!(*key, "ssl.certificate.location" | "ssl.key.location"))
+            })
+            .chain(own)
+            .map(|(key, value)| (key.to_owned(), value.clone()))
+            .collect();
+        let mechanisms = ssl.remove("sasl.enabled.mechanisms");
+        Policy {
+            name: name.to_owned(),
+            protocol,
+            is_migrating: protocol.tls
+                && settings
+                    .get("plaintext.allowed.listeners")
+                    .is_some_and(|names| list(names).any(|other| canonical(other) == name)),
+            mechanisms: mechanisms.map_or(Mechanism::ALL.into(), |names| {
+                list(&names).flat_map(Mechanism::named).collect()
+            }),
+            client_auth: match (name, ssl.get("ssl.client.auth").map(String::as_str)) {
+                (CONTROLLER, _) | (_, Some("required")) => ClientAuth::Required,
+                (_, Some("requested")) => ClientAuth::Requested,
+                (NATIVE, _) if ssl.contains_key("ssl.truststore.location") => ClientAuth::Requested,
+                _ => ClientAuth::None,
+            },
+            ssl,
+        }
+    }
+
+    pub(crate) fn of_shards(settings: &Settings) -> Vec<Policy> {
+        shard_listener_names(settings)
+            .iter()
+            .map(|name| Policy::of(settings, name))
+            .collect()
+    }
+
+    pub(crate) fn takes_plaintext(&self) -> bool {
+        !self.protocol.tls || self.is_migrating
+    }
+
+    pub(super) fn authenticates_by_certificate(&self) -> bool {
+        self.protocol.tls && self.client_auth == ClientAuth::Required
+    }
+
+    /// Whether clients must prove who they are, once a move to TLS is complete.
+    pub(crate) fn authenticates(&self) -> bool {
+        self.protocol.sasl || self.authenticates_by_certificate()
+    }
+
+    pub(crate) fn needs_login(&self, is_encrypted: bool) -> bool {
+        self.protocol.sasl && (is_encrypted || !self.is_migrating)
+    }
+}
+
+impl Config {
+    pub(crate) fn is_clustered(&self) -> bool {
+        self.metadata != MetadataChoice::Embedded
+    }
+
+    /// Every listener that is opened.
+    pub(crate) fn policies(&self) -> Vec<(Policy, SocketAddr)> {
+        let kafka = self.kafka_listeners();
+        let fixed = [(NATIVE, self.native), (ADMIN, self.admin)]
+            .into_iter()
+            .chain(self.is_clustered().then_some((CONTROLLER, self.cluster.control)));
+        let all = kafka
+            .iter()
+            .map(|listener| (&*listener.name, listener.address))
+            .chain(fixed);
+        all.map(|(name, address)| (Policy::of(&self.given, name), address))
+            .collect()
+    }
+
+    /// A sentence about the listeners that other hosts can use in plaintext, if there are any.
+    pub(crate) fn plaintext_warning(&self) -> Option<String> {
+        let open = self
+            .policies()
+            .into_iter()
+            .filter(|(policy, address)| policy.takes_plaintext() && !address.ip().is_loopback());
+        let open: Vec<_> = open
+            .map(|(policy, address)| format!("{}://{address}", policy.name))
+            .collect();
+        (!open.is_empty()).then(|| {
+            format!(
+                "other hosts can connect in plaintext, without authentication, to {}",
+                open.join(", ")
+            )
+        })
+    }
+
+    pub(super) fn check_security(&self) -> Result<(), String> {
+        let (given, policies) = (&self.given, self.policies());
+        policies
+            .iter()
+            .try_for_each(|(policy, address)| check_listener(given, policy, *address))?;
+        let is_unknown =
+            |name: &str| name != CONTROLLER && policies.iter().all(|(policy, _)| policy.name != name);
+        if let Some(key) = given
+            .keys()
+            .find(|key| split_override(key).is_some_and(|(name, _)| is_unknown(&canonical(name))))
+        {
+            return Err(format!("{key} names a listener that is not in listeners"));
+        }
+        // A misspelt name would leave its port open. Kafka's default entries map each protocol to itself.
+        let mapped = given
+            .get(MAP)
+            .and_then(|text| protocol_map(text).ok())
+            .unwrap_or_default();
+        if let Some((name, _)) = mapped.iter().find(|(name, protocol)| {
+            protocol.is_secured()
+                && name != KAFKA
+                && SecurityProtocol::named(name).is_err()
+                && is_unknown(name)
+        }) {
+            return Err(format!(
+                "{MAP} has {name}, which is not a listener; check its spelling"
+            ));
+        }
+        if given.contains_key("sasl.bootstrap.username") != given.contains_key("sasl.bootstrap.password") {
+            return Err(
+                "sasl.bootstrap.username and sasl.bootstrap.password must be set together".to_owned(),
+            );
+        }
+        if self.is_clustered() {
+            check_cluster(given).map_err(str::to_owned)
+        } else {
+            Ok(())
+        }
+    }
+}
+
+fn check_listener(given: &Settings, policy: &Policy, address: SocketAddr) -> Result<(), String> {
+    let (Policy { name, protocol, .. }, has) = (policy, |key| policy.ssl.contains_key(key));
+    Err(if protocol_of(given, name).is_none() {
+        format!(
+            "listeners has {name}, which is not NATIVE, KAFKA, ADMIN or CONTROLLER; for a further Kafka listener add {name}:SSL or {name}:PLAINTEXT to {MAP}"
+        )
+    } else if protocol.sasl && !protocol.tls && !address.ip().is_loopback() {
+        format!(
+            "SASL_PLAINTEXT on listener {name} would expose passwords and sessions; use SASL_SSL, or a loopback address"
+        )
+    } else if protocol.tls && !has("ssl.keystore.location") && !has("ssl.certificate.location") {
+        format!(
+            "listener {name} uses SSL and needs ssl.keystore.location, or ssl.certificate.location and ssl.key.location"
+        )
+    } else if protocol.tls && policy.client_auth != ClientAuth::None && !has("ssl.truststore.location") {
+        format!("listener {name} verifies client certificates and needs ssl.truststore.location")
+    } else {
+        return Ok(());
+    })
+}
+
+fn check_cluster(given: &Settings) -> Result<(), &'static str> {
+    let between = [NATIVE, CONTROLLER].map(|name| Policy::of(given, name));
+    if brokers_use_tls(given) && !between.iter().all(|policy| policy.protocol.tls) {
+        return Err(
+            "TLS between brokers needs it on both NATIVE and CONTROLLER in listener.security.protocol.map",
+        );
+    }
+    if !brokers_use_tls(given)
+        && !between
+            .iter()
+            .all(|policy| policy.takes_plaintext() && !policy.needs_login(false))
+    {
+        return Err(
+            "brokers connect in plaintext, which NATIVE or CONTROLLER refuses; use SSL on both and remove security.inter.broker.protocol, or set plaintext.allowed.listeners",
+        );
+    }
+    if has_authorizer(given) && between.iter().any(Policy::takes_plaintext) {
+        return Err(
+            "in a cluster the authorizer needs TLS, and no plaintext, on NATIVE and CONTROLLER; otherwise anybody could act as a broker",
+        );
+    }
+    Ok(())
+}

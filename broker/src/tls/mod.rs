@@ -1,0 +1,333 @@
+//! Certificates and rustls configurations from `ssl.*` settings, for brokers and clients.
+
+mod identity;
+mod revocation;
+#[cfg(test)]
+mod tests;
+mod trust;
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, UnixTime};
+use rustls::server::WebPkiClientVerifier;
+use rustls::{
+    AlertDescription, CertificateError, ClientConfig, ServerConfig, SupportedCipherSuite,
+    SupportedProtocolVersion,
+};
+use x509_cert::Certificate;
+use x509_cert::certificate::TbsCertificate;
+use x509_cert::der::Decode;
+use x509_cert::time::Time;
+
+use crate::settings::etcd::EtcdTls;
+use crate::settings::security::{ClientAuth, Settings, list};
+pub(crate) use identity::BrokerNames;
+use revocation::Revocations;
+use trust::Truststore;
+
+/// How often certificate files are checked for changes.
+pub(crate) const RELOAD_EVERY: Duration = Duration::from_secs(1);
+/// The first bytes of a TLS handshake. No valid frame of the plaintext protocols begins with them.
+pub(crate) const HANDSHAKE_START: [u8; 3] = [0x16, 3, 1];
+/// A fatal `protocol_version` alert, by which a plaintext client can tell what the port speaks.
+pub(crate) const NOT_TLS_ALERT: [u8; 7] = [0x15, 3, 3, 0, 2, 2, 70];
+pub(crate) const PLAINTEXT_ON_TLS: &str = "this port requires TLS, but the client sent plaintext; set security.protocol=SSL or SASL_SSL in the client";
+pub(crate) const TLS_ON_PLAINTEXT: &str =
+    "this port is plaintext, but the client began a TLS handshake; check its security.protocol";
+
+/// Whether `start` begins a TLS handshake. The third byte is the minor version, which varies between clients.
+pub(crate) fn is_handshake(start: &[u8]) -> bool {
+    matches!(start, [0x16, 3, 1..=4, ..])
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TlsError {
+    #[error("cannot read {path}: {cause}")]
+    File { path: String, cause: String },
+    #[error("{path} has no {what} in PEM format")]
+    Missing { path: String, what: &'static str },
+    #[error("the certificate and the key cannot be used; do they belong together? {0}")]
+    Rustls(#[from] rustls::Error),
+    #[error("the truststore or the revocation list cannot be used: {0}")]
+    Verifier(#[from] rustls::client::VerifierBuilderError),
+    #[error("a revocation list cannot be read; it must be a CRL of version 2: {0}")]
+    Revocation(x509_cert::der::Error),
+    #[error("{0}")]
+    Setting(String),
+}
+
+impl TlsError {
+    pub(crate) fn file(path: &Path, cause: impl ToString) -> TlsError {
+        TlsError::File {
+            path: path.display().to_string(),
+            cause: cause.to_string(),
+        }
+    }
+}
+
+/// An expiry time, in seconds since 1970, after which an operator has to act.
+#[derive(Debug)]
+pub(crate) struct Deadline {
+    at: u64,
+    pub(crate) warning: String,
+}
+
+impl Deadline {
+    pub(crate) fn has_passed(&self) -> bool {
+        self.at < UnixTime::now().as_secs()
+    }
+}
+
+fn seconds(time: Time) -> u64 {
+    time.to_unix_duration().as_secs()
+}
+
+fn parse(der: &CertificateDer<'_>) -> Option<TbsCertificate> {
+    Some(Certificate::from_der(der).ok()?.tbs_certificate)
+}
+
+fn read<T: PemObject>(path: Option<&Path>, what: &'static str) -> Result<Vec<T>, TlsError> {
+    let Some(path) = path else { return Ok(Vec::new()) };
+    let bytes = zeroize::Zeroizing::new(std::fs::read(path).map_err(|error| TlsError::file(path, error))?);
+    let items: Vec<T> = T::pem_slice_iter(&bytes)
+        .collect::<Result<_, _>>()
+        .map_err(|_| TlsError::file(path, "it is not valid PEM"))?;
+    if items.is_empty() {
+        Err(TlsError::Missing {
+            path: path.display().to_string(),
+            what,
+        })
+    } else {
+        Ok(items)
+    }
+}
+
+/// The first of these settings that is set.
+fn location<'a>(settings: &'a Settings, keys: &[&str]) -> Option<&'a Path> {
+    keys.iter().find_map(|key| settings.get(*key)).map(Path::new)
+}
+
+/// The file with the private key.
+pub(crate) fn key_location(settings: &Settings) -> Option<&Path> {
+    location(
+        settings,
+        &[
+            "ssl.key.location",
+            "ssl.certificate.location",
+            "ssl.keystore.location",
+        ],
+    )
+}
+
+/// The contents of the files that settings name.
+#[derive(PartialEq)]
+pub(crate) struct Material {
+    chain: Vec<CertificateDer<'static>>,
+    key: Option<PrivateKeyDer<'static>>,
+    authorities: Vec<CertificateDer<'static>>,
+    revoked: Vec<CertificateRevocationListDer<'static>>,
+    versions: Vec<&'static SupportedProtocolVersion>,
+    suites: Vec<SupportedCipherSuite>,
+}
+
+fn provider() -> Arc<CryptoProvider> {
+    #[expect(
+        deprecated,
+        reason = "it lacks post-quantum key exchange, but is the provider that etcd-client links"
+    )]
+    let mut provider = rustls::crypto::ring::default_provider();
+    // Prefer AES-128-GCM, which is the cheapest per byte.
+    provider
+        .cipher_suites
+        .sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
+    Arc::new(provider)
+}
+
+/// The cipher suites whose IANA names are listed in `names`; all of them if it is empty.
+fn suites(names: &str) -> Result<Vec<SupportedCipherSuite>, TlsError> {
+    let name_of = |suite: &SupportedCipherSuite| format!("{:?}", suite.suite()).replace("TLS13_", "TLS_");
+    let all = provider().cipher_suites.clone();
+    let is_named =
+        |suite: &&SupportedCipherSuite| names.is_empty() || list(names).any(|name| name == name_of(suite));
+    match Vec::from_iter(all.iter().filter(is_named).copied()) {
+        chosen if chosen.is_empty() => Err(TlsError::Setting(format!(
+            "ssl.cipher.suites must have one of {}",
+            Vec::from_iter(all.iter().map(name_of)).join(", ")
+        ))),
+        chosen => Ok(chosen),
+    }
+}
+
+impl Material {
+    pub(crate) fn read(settings: &Settings) -> Result<Material, TlsError> {
+        let is_enabled = |name| {
+            settings
+                .get("ssl.enabled.protocols")
+                .is_none_or(|names| names.contains(name))
+        };
+        let versions = [
+            ("TLSv1.3", &rustls::version::TLS13),
+            ("TLSv1.2", &rustls::version::TLS12),
+        ];
+        let files = Material::of_files(
+            location(settings, &["ssl.certificate.location", "ssl.keystore.location"]),
+            key_location(settings),
+            location(settings, &["ssl.truststore.location", "ssl.ca.location"]),
+        )?;
+        Ok(Material {
+            revoked: read(location(settings, &["ssl.crl.location"]), "revocation list")?,
+            versions: versions
+                .into_iter()
+                .filter(|(name, _)| is_enabled(*name))
+                .map(|(_, version)| version)
+                .collect(),
+            suites: suites(settings.get("ssl.cipher.suites").map_or("", String::as_str))?,
+            ..files
+        })
+    }
+
+    pub(crate) fn of_etcd(files: &EtcdTls) -> Result<Material, TlsError> {
+        let (chain, key) = files
+            .identity
+            .as_ref()
+            .map(|(chain, key)| (&**chain, &**key))
+            .unzip();
+        Material::of_files(chain, key, Some(&files.ca))
+    }
+
+    fn of_files(
+        chain: Option<&Path>,
+        key: Option<&Path>,
+        trusted: Option<&Path>,
+    ) -> Result<Material, TlsError> {
+        Ok(Material {
+            chain: read(chain, "certificate")?,
+            key: read(key, "unencrypted private key")?.pop(),
+            authorities: read(trusted, "certificate")?,
+            revoked: Vec::new(),
+            versions: rustls::ALL_VERSIONS.to_vec(),
+            suites: suites("")?,
+        })
+    }
+
+    pub(crate) fn truststore(&self) -> Result<Truststore, TlsError> {
+        Truststore::new(&self.authorities, Revocations::new(&self.revoked)?)
+    }
+
+    fn provider(&self) -> Arc<CryptoProvider> {
+        Arc::new(CryptoProvider {
+            cipher_suites: self.suites.clone(),
+            ..Arc::unwrap_or_clone(provider())
+        })
+    }
+
+    pub(crate) fn server(&self, auth: ClientAuth) -> Result<Arc<ServerConfig>, TlsError> {
+        let verifier = match auth {
+            ClientAuth::None => WebPkiClientVerifier::no_client_auth(),
+            ClientAuth::Requested => Arc::new(self.truststore()?.allow_anonymous()),
+            ClientAuth::Required => Arc::new(self.truststore()?),
+        };
+        let key = self
+            .key
+            .as_ref()
+            .ok_or_else(|| TlsError::Setting("set ssl.keystore.location".to_owned()))?;
+        let builder =
+            ServerConfig::builder_with_provider(self.provider()).with_protocol_versions(&self.versions)?;
+        let mut config = builder
+            .with_client_cert_verifier(verifier)
+            .with_single_cert(self.chain.clone(), key.clone_key())?;
+        // A resumed session would outlive the expiry of its certificate.
+        config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        Ok(Arc::new(config))
+    }
+
+    pub(crate) fn client(&self) -> Result<Arc<ClientConfig>, TlsError> {
+        let builder = ClientConfig::builder_with_provider(self.provider())
+            .with_protocol_versions(&self.versions)?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(self.truststore()?));
+        Ok(Arc::new(match &self.key {
+            Some(key) => builder.with_client_auth_cert(self.chain.clone(), key.clone_key())?,
+            None => builder.with_no_client_auth(),
+        }))
+    }
+
+    /// When the first certificate of the chain expires, in seconds since 1970.
+    pub(crate) fn expiry(&self) -> Option<u64> {
+        let parsed = self.chain.iter().filter_map(parse);
+        parsed
+            .map(|certificate| seconds(certificate.validity.not_after))
+            .min()
+    }
+
+    pub(crate) fn is_expired(&self) -> bool {
+        self.expiry()
+            .is_some_and(|expiry| expiry < UnixTime::now().as_secs())
+    }
+
+    pub(crate) fn may_replace(&self, old: &Material) -> Result<(), TlsError> {
+        match self.is_expired() && !old.is_expired() {
+            true => Err(TlsError::Setting("the new certificate has expired".to_owned())),
+            false => Ok(()),
+        }
+    }
+
+    /// The expiry times of the chain, the truststore and the revocation lists.
+    pub(crate) fn deadlines(&self) -> Result<Vec<Deadline>, TlsError> {
+        let expiry = |der, consequence| match parse(der) {
+            Some(certificate) => Deadline {
+                at: seconds(certificate.validity.not_after),
+                warning: format!(
+                    "the certificate {} has expired, {consequence}",
+                    certificate.subject
+                ),
+            },
+            None => Deadline {
+                at: 0,
+                warning: "a certificate does not conform to RFC 5280, and is not trusted; reissue it"
+                    .to_owned(),
+            },
+        };
+        let own = (self.chain.iter()).map(|der| expiry(der, "so peers will refuse it; replace the file"));
+        let trusted = (self.authorities.iter())
+            .map(|der| expiry(der, "but is in the truststore; replace or remove it"));
+        Ok(own
+            .chain(trusted)
+            .chain(Revocations::new(&self.revoked)?.deadlines())
+            .collect())
+    }
+}
+
+/// Describes a TLS error and the next step. Returns `None` for other I/O errors.
+pub(crate) fn explain(error: &std::io::Error) -> Option<String> {
+    use AlertDescription as Alert;
+    use rustls::Error::{AlertReceived, InvalidCertificate, InvalidMessage, NoCertificatesPresented};
+    let error = error.get_ref()?.downcast_ref::<rustls::Error>()?;
+    let advice = match error {
+        InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
+            "its issuer is an unknown CA; check ssl.truststore.location, where an issuer needs CA:TRUE"
+        }
+        InvalidCertificate(CertificateError::Revoked) => "it is in ssl.crl.location; issue a new one",
+        InvalidCertificate(CertificateError::ExpiredContext { .. }) => "renew it, or check the clock",
+        InvalidCertificate(CertificateError::NotValidForNameContext { .. }) => {
+            "connect by a host name that it has, or reissue it"
+        }
+        AlertReceived(Alert::CertificateExpired) => {
+            "the peer says that our certificate has expired; renew it"
+        }
+        AlertReceived(
+            Alert::UnknownCA | Alert::BadCertificate | Alert::CertificateUnknown | Alert::DecryptError,
+        ) => "the peer does not trust our certificate; check its names, and the peer's truststore",
+        AlertReceived(Alert::CertificateRequired) | NoCertificatesPresented => {
+            "this port requires a client certificate; set ssl.keystore.location in the client"
+        }
+        InvalidMessage(_) => "the peer seems to speak plaintext; check security.protocol",
+        _ => "check the ssl.* settings of both ends",
+    };
+    Some(format!("TLS failed: {error}; {advice}"))
+}
