@@ -7,7 +7,7 @@ use super::groups::printable;
 use super::output::{self, CliError, Table};
 use crate::core::security::acl::{ALLOW, ANY, CLUSTER_NAME, DENY, LITERAL, PREFIXED, WILDCARD};
 use crate::core::security::{AclOperation, Caller, ResourceType};
-use crate::protocol::kafka::extended::Api;
+use crate::protocol::kafka::Api;
 use crate::protocol::kafka::security::{
     AclBinding, AclFilter, CreateAclsRequest, CreateAclsResponse, DeleteAclsRequest, DeleteAclsResponse,
     DescribeAclsResponse,

@@ -11,7 +11,7 @@ use super::groups::printable;
 use super::output::{self, CliError, Table};
 use crate::core::security::sasl::Mechanism;
 use crate::core::security::scram::{self, Hash, ITERATIONS};
-use crate::protocol::kafka::extended::Api;
+use crate::protocol::kafka::Api;
 use crate::protocol::kafka::security::{
     AlterUsersRequest, AlterUsersResponse, CredentialDeletion, CredentialUpsertion, DescribeUsersRequest,
     DescribeUsersResponse, DescribedUser,

@@ -7,7 +7,6 @@ use super::ClientError;
 use super::transport::Transport;
 use crate::core::group::GroupError;
 use crate::protocol::error::WireError;
-use crate::protocol::kafka::extended::Api;
 use crate::protocol::kafka::groups::{
     CommitPartition, CommitTopic, CommittedGroup, ConsumerAssignment, ConsumerDescribeRequest,
     ConsumerDescribeResponse, ConsumerHeartbeatRequest, ConsumerHeartbeatResponse, DeleteGroupsRequest,
@@ -20,7 +19,7 @@ use crate::protocol::kafka::metadata::{
 };
 use crate::protocol::kafka::offsets::{ListOffsetsRequest, ListOffsetsResponse, PartitionTime, TopicTimes};
 use crate::protocol::kafka::wire::Field;
-use crate::protocol::kafka::{self, RequestHeader};
+use crate::protocol::kafka::{Api, RequestHeader};
 use crate::protocol::native::TIMESTAMP_LATEST;
 use crate::settings::HostPort;
 
@@ -147,9 +146,7 @@ impl GroupClient {
             ..FindCoordinatorRequest::default()
         };
         retry(async || {
-            let found: FindCoordinatorResponse = self
-                .call_any(kafka::Api::FindCoordinator.header(3), &find)
-                .await?;
+            let found: FindCoordinatorResponse = self.call_any(Api::FindCoordinator.header(3), &find).await?;
             check(found.error, found.message.as_deref())?;
             let response = self
                 .transport
@@ -225,7 +222,7 @@ impl GroupClient {
             ..MetadataRequest::default()
         };
         let metadata: MetadataResponse =
-            retry(async || self.call_any(kafka::Api::Metadata.header(9), &request).await).await?;
+            retry(async || self.call_any(Api::Metadata.header(9), &request).await).await?;
         let mut found = Positions::new();
         for broker in &metadata.brokers {
             let topics = metadata.topics.iter().map(|topic| {
@@ -248,7 +245,7 @@ impl GroupClient {
                 .transport
                 .call(
                     &address(&broker.host, broker.port),
-                    kafka::Api::ListOffsets.header(6),
+                    Api::ListOffsets.header(6),
                     &request,
                 )
                 .await;

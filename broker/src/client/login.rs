@@ -5,7 +5,7 @@ use std::io;
 use ringfence_engine::io::buf::BufSlice;
 
 use crate::core::security::sasl::{Client, Login};
-use crate::protocol::kafka::extended::Api;
+use crate::protocol::kafka::Api;
 use crate::protocol::kafka::security::{
     SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
 };
@@ -25,7 +25,7 @@ pub(super) fn rejected(message: impl ToString) -> io::Error {
 fn decode<T: Field>(api: Api, frame: &[u8]) -> io::Result<T> {
     Ok(api
         .header(1)
-        .read_response(&BufSlice::copy_of(frame))
+        .decode_response(&BufSlice::copy_of(frame))
         .map_err(io::Error::other)?
         .1)
 }
@@ -86,6 +86,6 @@ impl<'a> LoginExchange<'a> {
 
     fn request(&mut self, api: Api, body: &dyn Field) -> Vec<BufSlice> {
         self.sent = Some(api);
-        api.header(1).request(body)
+        api.header(1).encode_request(body)
     }
 }

@@ -64,9 +64,9 @@ impl Transport {
                 .0
             }
         };
-        let frame = channel.kafka(header.request(body)).await?;
+        let frame = channel.kafka(header.encode_request(body)).await?;
         let (_, response) = header
-            .read_response(&frame)
+            .decode_response(&frame)
             .map_err(|error| ClientError::Protocol {
                 address: address.to_owned(),
                 cause: error.to_string(),

@@ -11,9 +11,9 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::Offset;
 
 use super::fetch_plan::{headers, length};
-use super::operation::NativeCall;
+use super::operation::{Fetch, NativeCall};
 use crate::core::listener::{Listener, Seq};
-use crate::protocol::native::{FetchRequest, FetchResponse, FetchedPartition, Response};
+use crate::protocol::native::{FetchResponse, FetchedPartition, Response};
 
 /// The bit of a consumer's `generation` by which it accepts sparse batches. Older brokers ignore the field.
 pub(crate) const READS_SPARSE_BATCHES: u64 = 1;
@@ -39,8 +39,8 @@ struct Limits {
 
 impl DenseFetches {
     /// Notes a consumer's fetch, unless it accepts sparse batches.
-    pub(super) fn expect(&mut self, call: NativeCall, request: &FetchRequest) {
-        if request.generation & READS_SPARSE_BATCHES == 0 {
+    pub(super) fn expect(&mut self, call: NativeCall, request: &Fetch) {
+        if !request.reads_sparse_batches {
             let partitions = request.partitions.iter();
             let limits = Limits {
                 max_bytes: request.max_bytes as usize,

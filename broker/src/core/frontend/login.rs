@@ -6,10 +6,9 @@ use ringfence_engine::io::buf::BufSlice;
 use super::sessions::{Progress, Sessions};
 use crate::core::security::SecurityState;
 use crate::core::security::sasl::{PasswordCheck, SaslError};
-use crate::protocol::kafka::extended::{self, Request};
 use crate::protocol::kafka::security::SaslAuthenticateResponse;
 use crate::protocol::kafka::wire::Blob;
-use crate::protocol::kafka::{self, Opened, RequestHeader};
+use crate::protocol::kafka::{self, Request, RequestHeader};
 
 const SASL_AUTHENTICATION_FAILED: i16 = 58;
 pub(super) const LOGIN_REQUIRED: &str = "this listener requires SASL authentication; set security.protocol=SASL_SSL and credentials (--command-config)";
@@ -34,26 +33,26 @@ pub(super) fn on_frame(
             sessions.token(conn, state, frame.get(kafka::LENGTH..).unwrap_or_default()),
         );
     }
-    match extended::open(frame) {
-        Ok((header, Request::SaslHandshake(request), _)) => {
+    match kafka::decode_request(frame).map(|request| (request.header, request.body)) {
+        Ok((header, Request::SaslHandshake(request))) => {
             match sessions.handshake(conn, &request.mechanism, header.shape.version == 0) {
-                response if response.error == 0 => Step::Respond(header.response(&response)),
+                response if response.error == 0 => Step::Respond(header.encode_response(&response)),
                 response => Step::Fail(
-                    header.response(&response),
+                    header.encode_response(&response),
                     format!("the SASL mechanism {:.40} is not enabled", request.mechanism),
                 ),
             }
         }
-        Ok((header, Request::SaslAuthenticate(request), _)) => conclude(
+        Ok((header, Request::SaslAuthenticate(request))) => conclude(
             Some(header),
             sessions.token(conn, state, &zeroize::Zeroizing::new(request.token.0)),
         ),
-        _ => match kafka::open(frame) {
-            Ok(Opened::Request(header, kafka::Request::ApiVersions(_), _)) => {
-                Step::Respond(RequestHeader::from(header).response(&kafka::versions()))
-            }
-            Ok(Opened::Newer(response)) => Step::Respond(response),
-            _ => Step::Fail(Vec::new(), LOGIN_REQUIRED.to_owned()),
+        Ok((header, Request::ApiVersions(_))) => {
+            Step::Respond(header.encode_response(&kafka::api_versions()))
+        }
+        other => match other.err().and_then(kafka::RequestError::response) {
+            Some(response) => Step::Respond(response),
+            None => Step::Fail(Vec::new(), LOGIN_REQUIRED.to_owned()),
         },
     }
 }
@@ -78,7 +77,7 @@ fn conclude(header: Option<RequestHeader>, progress: Result<Progress, SaslError>
     match (header, progress) {
         (header, Ok(Progress::Check(check))) => Step::Check(header, check),
         (Some(header), Ok(Progress::Respond(token))) => {
-            Step::Respond(header.response(&SaslAuthenticateResponse {
+            Step::Respond(header.encode_response(&SaslAuthenticateResponse {
                 token: Blob(token.into()),
                 ..none
             }))
@@ -94,7 +93,7 @@ fn conclude(header: Option<RequestHeader>, progress: Result<Progress, SaslError>
             };
             Step::Fail(
                 header
-                    .map(|header| header.response(&response))
+                    .map(|header| header.encode_response(&response))
                     .unwrap_or_default(),
                 error.to_string(),
             )

@@ -344,7 +344,7 @@ impl Frontend {
         partitions: Vec<FetchedPartition<BufSlice>>,
     ) {
         if let Some(call) = self.follower_fetches.remove(call) {
-            self.respond(cx, call, gather::fetch_response(partitions));
+            self.respond(cx, call, native::response::follower_fetch(partitions));
         }
     }
 
@@ -464,7 +464,7 @@ impl Frontend {
         &mut self,
         cx: &mut Context<'_>,
         incoming: &Incoming,
-    ) -> Result<(), crate::protocol::kafka::OpenError> {
+    ) -> Result<(), crate::protocol::kafka::RequestError> {
         let Incoming { conn, seq, .. } = *incoming;
         if let Some(access) = self.access(cx.now, conn) {
             let memory = self.kafka.on_frame(cx, incoming, access)?;
@@ -573,7 +573,7 @@ impl Frontend {
             }
             Dispatch::Submit(operation) => self.submit(cx, operation, ReplyTo::Native(call)),
             Dispatch::FollowerFetch(peer, mut request) => {
-                self.limit_fetch(Some(conn), &mut request);
+                self.limit_fetch(Some(conn), &mut request.max_wait_ms, &mut request.max_bytes);
                 let call = self.follower_fetches.insert(call);
                 self.actions
                     .push_back(Action::FollowerFetch { peer, call, request });
@@ -592,15 +592,15 @@ impl Frontend {
         (wanted as usize).min(self.limits.max_fetch_bytes).min(room) as u32
     }
 
-    fn limit_fetch(&self, conn: Option<ConnId>, request: &mut FetchRequest) {
+    fn limit_fetch(&self, conn: Option<ConnId>, wait_ms: &mut u32, max_bytes: &mut u32) {
         let is_draining = conn.is_some_and(|conn| self.listener.is_draining(conn));
         let max_wait_ms = if is_draining {
             0
         } else {
             self.limits.max_fetch_wait_ms
         };
-        request.max_wait_ms = u64::from(request.max_wait_ms).min(max_wait_ms) as u32;
-        request.max_bytes = self.limit_bytes(conn, request.max_bytes);
+        *wait_ms = u64::from(*wait_ms).min(max_wait_ms) as u32;
+        *max_bytes = self.limit_bytes(conn, *max_bytes);
     }
 
     /// Every client operation passes through here.
@@ -619,7 +619,7 @@ impl Frontend {
                 }
                 self.router.submit(cx, operation, reply_to);
             }
-            Err(refusal) => self.complete(cx, reply_to, OperationResult::Common(Response::Refused(refusal))),
+            Err(refusal) => self.complete(cx, reply_to, OperationResult::Refused(refusal)),
         }
     }
 
@@ -629,7 +629,9 @@ impl Frontend {
             Operation::Admin(_) if self.is_stopping => return Err(Refusal::of(WireError::NotController)),
             _ if self.is_stopping => return Err(Refusal::of(WireError::ShuttingDown)),
             Operation::Admin(request) => offsets_topic::admit(request)?,
-            Operation::Fetch(request) => self.limit_fetch(reply_to.conn(), request),
+            Operation::Fetch(fetch) => {
+                self.limit_fetch(reply_to.conn(), &mut fetch.max_wait_ms, &mut fetch.max_bytes);
+            }
             Operation::RepairFetch(part) => part.max_bytes = self.limit_bytes(None, part.max_bytes),
             _ => {}
         }
@@ -639,37 +641,34 @@ impl Frontend {
     fn complete(&mut self, cx: &mut Context<'_>, reply_to: ReplyTo, result: OperationResult) {
         match reply_to {
             ReplyTo::Native(call) => {
-                let mut response = result.into_common();
-                native::add_current_leaders(cx.metadata, &mut response);
+                let response = native::response::from_result(cx.metadata, result);
                 if let Some(response) = self.dense.pass(&mut self.listener, call, response) {
                     self.respond(cx, call, response);
                 }
             }
             ReplyTo::Kafka { request, part, .. } => {
                 match &result {
-                    OperationResult::Common(response) => self.count_errors(response),
                     OperationResult::Group(result) => {
                         self.stats.private().group_errors.add(result.is_err().into());
                     }
+                    other => self.count_errors(other.errors()),
                 }
                 self.kafka.complete(cx, request, part, result);
             }
             ReplyTo::Unacknowledged { conn, seq, refused } => {
                 self.listener.skip(cx.now, conn, seq, &mut cx.out.net);
-                if let Some(error) = gather::errors(&result.into_common()).first().copied().or(refused) {
+                if let Some(error) = result.errors().first().copied().or(refused) {
                     self.stats.error(error);
                     self.listener.close(conn, false, &mut cx.out.net);
                 }
             }
             ReplyTo::FetchSession(conn) => {
-                let response = result.into_common();
-                self.count_errors(&response);
-                self.kafka.sessions().fetched(cx, conn, response);
+                self.count_errors(result.errors());
+                self.kafka.sessions().fetched(cx, conn, result);
             }
             ReplyTo::Coordinator(term) => {
-                self.actions.extend(
-                    offsets_topic::result(result.into_common()).map(|result| Action::LogDone(term, result)),
-                );
+                self.actions
+                    .extend(offsets_topic::result(result).map(|result| Action::LogDone(term, result)));
             }
         }
     }
@@ -678,15 +677,13 @@ impl Frontend {
         if let Some(screen) = self.screens.remove(&(call.conn, call.seq)) {
             screen.response(&mut response);
         }
-        self.count_errors(&response);
+        self.count_errors(native::response::errors(&response));
         let frame = response.encode(call.api, call.correlation).into_pieces();
         self.listener
             .answer(cx.now, call.conn, call.seq, frame, &mut cx.out.net);
     }
 
-    fn count_errors(&self, response: &Response<BufSlice>) {
-        gather::errors(response)
-            .into_iter()
-            .for_each(|error| self.stats.error(error));
+    fn count_errors(&self, errors: Vec<WireError>) {
+        errors.into_iter().for_each(|error| self.stats.error(error));
     }
 }

@@ -1,17 +1,20 @@
 //! Dispatch of native requests, and the responses that need only metadata.
 
+pub(super) mod response;
+
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{LeaderEpoch, PartitionId};
 
-use super::operation::Operation;
+use super::READS_SPARSE_BATCHES;
+use super::operation::{Fetch, Inspect, Operation, Produce};
 use crate::core::metadata::catalog::Topic;
 use crate::core::metadata_cache::{MetadataCache, NodeInfo};
 use crate::core::replica::leader::FollowerIdentity as Replica;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
-    Ack, BrokerInfo, CurrentLeader, FLAG_RESPONSE, FetchPartition, FetchRequest, Frame, FrameError,
-    Isolation, MetadataRequest, MetadataResponse, NodeId, PartitionInfo, Refusal, Request, Response, Scope,
-    Setting, TopicInfo,
+    Ack, BrokerInfo, FLAG_RESPONSE, FetchPartition, FetchRequest, Frame, FrameError, Isolation,
+    MetadataRequest, MetadataResponse, NodeId, PartitionInfo, Refusal, Request, Response, Scope, Setting,
+    TopicInfo,
 };
 
 const NOT_A_BROKER: &str = "the replica id does not match this connection's Hello";
@@ -48,10 +51,18 @@ pub(super) fn dispatch(
             ));
         }
         Request::Session(_) => return Err(Refusal::of(WireError::NotController)),
-        Request::Produce(request) => Operation::Produce(request),
+        Request::Produce(request) => Operation::Produce(Produce {
+            acks: request.acks,
+            timeout_ms: request.timeout_ms,
+            batches: request.batches,
+        }),
         Request::EpochEnd(items) => Operation::EpochEnd(items),
         Request::ListOffsets(items) => Operation::ListOffsets(items),
-        Request::Inspect(request) => Operation::Inspect(request),
+        Request::Inspect(request) => Operation::Inspect(Inspect {
+            inspection: request.inspection,
+            since_ms: request.since_ms,
+            partitions: request.partitions,
+        }),
         Request::Repair(items) => Operation::Repair(items),
         Request::DeleteRecords(items) => Operation::DeleteRecords(items, 0),
         Request::DescribeProducers(items) => Operation::DescribeProducers(items),
@@ -75,7 +86,13 @@ fn fetch(peer: Option<Replica>, mut request: FetchRequest) -> Result<Dispatch, R
         }
         (Isolation::Repair, _) => Err(invalid(NOT_FOR_REPAIR)),
         (_, Some(peer)) => Ok(Dispatch::FollowerFetch(peer, request)),
-        (_, None) => Ok(Dispatch::Submit(Operation::Fetch(request))),
+        (_, None) => Ok(Dispatch::Submit(Operation::Fetch(Fetch {
+            max_wait_ms: request.max_wait_ms,
+            min_bytes: request.min_bytes,
+            max_bytes: request.max_bytes,
+            reads_sparse_batches: request.generation & READS_SPARSE_BATCHES != 0,
+            partitions: request.partitions,
+        }))),
     }
 }
 
@@ -127,42 +144,6 @@ fn metadata(cache: &MetadataCache, request: &MetadataRequest) -> MetadataRespons
         },
         topics,
     }
-}
-
-/// Adds the current leaders of partitions that this node does not lead, so that the client can retry without a Metadata
-/// request.
-pub(super) fn add_current_leaders(cache: &MetadataCache, response: &mut Response<BufSlice>) {
-    let leader = |(at, error): (PartitionId, Option<WireError>)| leader_now(cache, at, error?);
-    match response {
-        Response::Produce(body) => {
-            let parts = body.partitions.iter().map(|part| (part.partition, part.error));
-            body.leaders = parts.filter_map(leader).collect();
-        }
-        Response::Fetch(body) => {
-            let parts = body.partitions.iter().map(|part| (part.partition, part.error));
-            body.leaders = parts.filter_map(leader).collect();
-        }
-        _ => {}
-    }
-}
-
-/// Returns the current leader if `error` means that the client's view of it is stale.
-fn leader_now(cache: &MetadataCache, at: PartitionId, error: WireError) -> Option<CurrentLeader> {
-    let may_be_own = match error {
-        WireError::FencedLeaderEpoch => true,
-        // A leader that may have been deposed is still the leader in its own metadata.
-        WireError::NotLeaderOrFollower | WireError::UnknownTopicOrPartition => false,
-        _ => return None,
-    };
-    let record = cache.partition(at)?;
-    let broker = cache.brokers().get(&record.leader?)?;
-    (may_be_own || broker.node != cache.node().node).then(|| CurrentLeader {
-        partition: at,
-        epoch: LeaderEpoch(record.leader_epoch),
-        partition_epoch: record.partition_epoch,
-        shard: at.shard(broker.shards.max(1)),
-        broker: broker.clone(),
-    })
 }
 
 pub(super) fn open_request(frame: &Frame<BufSlice>) -> Result<Request<BufSlice>, Refusal> {

@@ -3,7 +3,7 @@
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{PartitionId, TopicId};
 
-use super::gather;
+use super::native::response::insert_failed;
 use crate::core::metadata_cache::MetadataCache;
 use crate::core::security::AclOperation::{self, *};
 use crate::core::security::{Access, ResourceType};
@@ -153,7 +153,7 @@ impl Screen {
             Response::DescribeTopic(topic) => topic
                 .settings
                 .retain(|setting| self.shows(&topic.name, &setting.key)),
-            other => gather::insert_failed(other, self.denied),
+            other => insert_failed(other, self.denied),
         }
     }
 

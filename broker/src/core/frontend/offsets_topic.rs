@@ -3,16 +3,13 @@
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::TopicId;
 
-use super::operation::{Operation, ReplyTo};
+use super::operation::{Fetch, Operation, OperationResult, Produce, ReplyTo};
 use crate::core::event::WorkResult;
 use crate::core::group::topic::NAME;
 use crate::core::group::{LogOperation, LogResult, Term};
 use crate::core::metadata_cache::MetadataCache;
 use crate::protocol::error::WireError;
-use crate::protocol::native::{
-    Acks, FetchPartition, FetchRequest, Isolation, ProduceBatch, ProduceRequest, RecordDeletion, Refusal,
-    Request, Response,
-};
+use crate::protocol::native::{Acks, FetchPartition, ProduceBatch, RecordDeletion, Refusal, Request};
 
 /// The size of each read while the coordinator loads a partition.
 const READ_BYTES: u32 = 256 << 10;
@@ -67,13 +64,11 @@ pub(super) fn admit(request: &Request<BufSlice>) -> Result<(), Refusal> {
 pub(super) fn operation(term: Term, operation: LogOperation) -> Operation {
     let (partition, epoch) = (term.partition, Some(term.epoch));
     match operation {
-        LogOperation::Read { from, wait_ms } => Operation::Fetch(FetchRequest {
+        LogOperation::Read { from, wait_ms } => Operation::Fetch(Fetch {
             max_wait_ms: wait_ms,
             min_bytes: 1,
             max_bytes: READ_BYTES,
-            isolation: Isolation::Uncommitted,
-            replica: None,
-            generation: 0,
+            reads_sparse_batches: true,
             partitions: vec![FetchPartition {
                 partition,
                 epoch,
@@ -83,7 +78,7 @@ pub(super) fn operation(term: Term, operation: LogOperation) -> Operation {
                 durable_end: None,
             }],
         }),
-        LogOperation::Append(records) => Operation::Produce(ProduceRequest {
+        LogOperation::Append(records) => Operation::Produce(Produce {
             acks: Acks::All,
             timeout_ms: APPEND_TIMEOUT_MS,
             batches: vec![ProduceBatch {
@@ -106,12 +101,11 @@ pub(super) fn operation(term: Term, operation: LogOperation) -> Operation {
 const APPEND_TIMEOUT_MS: u32 = 5_000;
 
 /// `None` for a trim.
-pub(super) fn result(response: Response<BufSlice>) -> Option<LogResult> {
+pub(super) fn result(result: OperationResult) -> Option<LogResult> {
     let failed = |error: Option<WireError>| LogResult::Failed(error.unwrap_or(WireError::UnknownServerError));
-    match response {
-        Response::Fetch(mut fetched) => {
-            fetched
-                .partitions
+    match result {
+        OperationResult::Fetch(mut parts) => {
+            parts
                 .pop()
                 .map(|part| match (part.error, part.log_start, part.log_end) {
                     (None | Some(WireError::OffsetOutOfRange), Some(start), Some(end)) => LogResult::Read {
@@ -122,15 +116,10 @@ pub(super) fn result(response: Response<BufSlice>) -> Option<LogResult> {
                     (error, ..) => failed(error),
                 })
         }
-        Response::Produce(mut produced) => {
-            produced
-                .partitions
-                .pop()
-                .map(|part| match (part.error, part.base_offset) {
-                    (None, Some(base)) => LogResult::Appended { base },
-                    (error, _) => failed(error),
-                })
-        }
+        OperationResult::Produce(mut parts) => parts.pop().map(|part| match (part.error, part.base_offset) {
+            (None, Some(base)) => LogResult::Appended { base },
+            (error, _) => failed(error),
+        }),
         _ => None,
     }
 }

@@ -8,56 +8,87 @@ use crate::core::group::{GroupCall, GroupError, GroupResult, Term};
 use crate::core::listener::Seq;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
-    Api, EpochLookup, FetchPartition, FetchRequest, InspectRequest, OffsetLookup, ProduceRequest,
-    RecordDeletion, Refusal, RepairCommand, Request, Response,
+    self, Acks, Api, EpochEnd, EpochLookup, FetchPartition, FetchedPartition, Inspected, Inspection,
+    OffsetFound, OffsetLookup, PartitionProducers, ProduceBatch, ProducedPartition, ProducerAssigned,
+    RecordDeletion, RecordsDeleted, Refusal, RepairCommand, Repaired,
 };
 
 #[derive(Debug)]
 pub(crate) enum Operation {
-    Produce(ProduceRequest<BufSlice>),
-    /// A consumer's fetch.
-    Fetch(FetchRequest),
+    Produce(Produce),
+    Fetch(Fetch),
     /// A replica's fetch of records to repair its damaged copy.
     RepairFetch(FetchPartition),
     EpochEnd(Vec<EpochLookup>),
     ListOffsets(Vec<OffsetLookup>),
-    Inspect(InspectRequest),
+    Inspect(Inspect),
     Repair(Vec<RepairCommand>),
     /// With a timeout in milliseconds; 0 is the default.
     DeleteRecords(Vec<RecordDeletion>, u32),
     DescribeProducers(Vec<PartitionId>),
     InitProducer,
-    /// Served by the control thread.
-    Admin(Box<Request<BufSlice>>),
+    /// Served by the control thread, which may forward it to the controller in the native protocol.
+    Admin(Box<native::Request<BufSlice>>),
     /// With its replication factor.
     CreateOffsetsTopic(u16),
     Group(Box<GroupCall>),
 }
 
 #[derive(Debug)]
+pub(crate) struct Produce {
+    pub(super) acks: Acks,
+    pub(super) timeout_ms: u32,
+    pub(super) batches: Vec<ProduceBatch<BufSlice>>,
+}
+
+/// A consumer's fetch.
+#[derive(Debug)]
+pub(crate) struct Fetch {
+    pub(super) max_wait_ms: u32,
+    pub(super) min_bytes: u32,
+    pub(super) max_bytes: u32,
+    /// Whether the consumer accepts batches in which compaction has left gaps.
+    pub(super) reads_sparse_batches: bool,
+    pub(super) partitions: Vec<FetchPartition>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Inspect {
+    pub(super) inspection: Inspection,
+    /// Only scrubs that began at this time or later count.
+    pub(super) since_ms: i64,
+    pub(super) partitions: Vec<PartitionId>,
+}
+
+/// A list has one item for each item of the operation, in the same order.
+#[derive(Debug)]
 pub(crate) enum OperationResult {
-    /// The result of an operation that both protocols have.
-    Common(Response<BufSlice>),
+    /// Any operation may be refused as a whole.
+    Refused(Refusal),
+    Produce(Vec<ProducedPartition>),
+    Fetch(Vec<FetchedPartition<BufSlice>>),
+    EpochEnd(Vec<EpochEnd>),
+    ListOffsets(Vec<OffsetFound>),
+    Inspect(Vec<Inspected>),
+    Repair(Vec<Repaired>),
+    DeleteRecords(Vec<RecordsDeleted>),
+    Producers(Vec<PartitionProducers>),
+    InitProducer(ProducerAssigned),
+    /// The control thread's response, unless that is a refusal.
+    Admin(native::Response<BufSlice>),
     Group(Box<GroupResult>),
 }
 
 impl OperationResult {
     pub(super) fn refused(error: WireError) -> OperationResult {
-        OperationResult::Common(Response::Refused(Refusal::of(error)))
-    }
-
-    pub(super) fn into_common(self) -> Response<BufSlice> {
-        match self {
-            OperationResult::Common(response) => response,
-            OperationResult::Group(_) => Response::Refused(Refusal::of(WireError::UnknownServerError)),
-        }
+        OperationResult::Refused(Refusal::of(error))
     }
 
     pub(super) fn into_group(self) -> GroupResult {
         match self {
             OperationResult::Group(result) => *result,
             // The shard is stopping.
-            OperationResult::Common(_) => Err(GroupError::NOT_COORDINATOR),
+            _ => Err(GroupError::NOT_COORDINATOR),
         }
     }
 }

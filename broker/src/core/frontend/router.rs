@@ -9,9 +9,8 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{PartitionId, ShardId};
 
 use super::fetch_plan::{FetchLimits, FetchPlan, length};
-use super::gather::fetch_response;
 use super::offsets_topic;
-use super::operation::{Operation, OperationResult, ReplyTo};
+use super::operation::{Fetch, Inspect, Operation, OperationResult, Produce, ReplyTo};
 use super::{Action, Context};
 use crate::core::event::{CallRef, Mail, Outbox, Peer, ShardEvent, Work, WorkDone, WorkKind, WorkResult};
 use crate::core::group::{self, GroupCall, GroupError, GroupRequest, GroupResult};
@@ -20,8 +19,7 @@ use crate::core::stats::ShardStats;
 use crate::core::table::Table;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
-    Acks, FetchPartition, FetchRequest, InspectRequest, ProduceBatch, ProduceRequest, ProducerAssigned,
-    RecordDeletion, Request, Response,
+    Acks, FetchPartition, ProduceBatch, ProducerAssigned, RecordDeletion, Request, Response,
 };
 use crate::settings::Limits;
 
@@ -218,8 +216,8 @@ impl Router {
             .after_ms(u64::from(timeout_ms).min(self.limits.max_request_timeout_ms))
     }
 
-    fn produce(&mut self, cx: &mut Context<'_>, key: u64, request: ProduceRequest<BufSlice>) {
-        let ProduceRequest {
+    fn produce(&mut self, cx: &mut Context<'_>, key: u64, request: Produce) {
+        let Produce {
             acks,
             timeout_ms,
             batches,
@@ -258,8 +256,8 @@ impl Router {
         );
     }
 
-    fn inspect(&mut self, cx: &mut Context<'_>, key: u64, request: InspectRequest) {
-        let InspectRequest {
+    fn inspect(&mut self, cx: &mut Context<'_>, key: u64, request: Inspect) {
+        let Inspect {
             inspection,
             since_ms,
             partitions,
@@ -277,7 +275,7 @@ impl Router {
         );
     }
 
-    fn fetch(&mut self, cx: &mut Context<'_>, key: u64, reply_to: ReplyTo, request: FetchRequest) {
+    fn fetch(&mut self, cx: &mut Context<'_>, key: u64, reply_to: ReplyTo, request: Fetch) {
         let limits = FetchLimits {
             min_bytes: request.min_bytes.min(request.max_bytes) as usize,
             max_bytes: request.max_bytes as usize,
@@ -422,24 +420,25 @@ impl Router {
                     .for_each(|(owner, kind)| self.send(key, (owner, None), deadline, kind, cx.out));
             }
         }
-        let response = match std::mem::replace(&mut call.state, CallState::Single) {
-            CallState::Gather(results) => results.into_response(),
+        let result = match std::mem::replace(&mut call.state, CallState::Single) {
+            CallState::Gather(results) => results.into_result(),
             CallState::Fetch(plan) => {
                 let partitions = plan.finish();
                 self.stats
                     .fetched_bytes
                     .add(partitions.iter().map(|part| length(&part.records) as u64).sum());
-                fetch_response(partitions)
+                OperationResult::Fetch(partitions)
             }
             CallState::Single => return,
         };
-        if let (Response::Produce(_), ReplyTo::Native(_) | ReplyTo::Kafka { .. }) = (&response, call.reply_to)
+        if let (OperationResult::Produce(_), ReplyTo::Native(_) | ReplyTo::Kafka { .. }) =
+            (&result, call.reply_to)
         {
             self.stats
                 .produce_latency
                 .record(cx.now.mono.saturating_sub(call.started));
         }
-        self.complete(key, OperationResult::Common(response));
+        self.complete(key, result);
     }
 
     fn complete(&mut self, key: u64, result: OperationResult) {
@@ -533,7 +532,11 @@ impl Router {
 
     pub(super) fn admin_done(&mut self, key: u64, response: Response<BufSlice>) {
         self.admin_calls -= usize::from(self.calls.get(key).is_some());
-        self.complete(key, OperationResult::Common(response));
+        let result = match response {
+            Response::Refused(refusal) => OperationResult::Refused(refusal),
+            response => OperationResult::Admin(response),
+        };
+        self.complete(key, result);
     }
 
     fn init_producer(&mut self, key: u64, out: &mut Outbox) {
@@ -569,7 +572,7 @@ impl Router {
                 producer_id,
                 producer_epoch: 0,
             };
-            self.complete(key, OperationResult::Common(Response::InitProducer(assigned)));
+            self.complete(key, OperationResult::InitProducer(assigned));
         }
     }
 }

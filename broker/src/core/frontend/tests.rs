@@ -7,6 +7,7 @@ use ringfence_engine::io::NetOp;
 use super::*;
 use crate::core::shard::tests::rig::{limits, topic};
 use crate::protocol::kafka::metadata::{MetadataRequest, MetadataResponse};
+use crate::protocol::kafka::{Api, RequestHeader};
 
 #[test]
 fn metadata_is_served_without_a_store() {
@@ -36,17 +37,15 @@ fn metadata_is_served_without_a_store() {
             peer,
         },
     );
-    let header = crate::protocol::kafka::Header {
-        api: crate::protocol::kafka::Api::Metadata,
-        version: 12,
+    let header = RequestHeader {
         correlation: 7,
-        client: None,
+        ..Api::Metadata.header(12)
     };
     frontend.on_net(
         cx,
         NetEvent::Received {
             conn,
-            data: &crate::protocol::kafka::request(&header, &MetadataRequest::default())[0],
+            data: &header.encode_request(&MetadataRequest::default())[0],
         },
     );
     assert!(frontend.next_action(cx).is_none());
@@ -54,8 +53,7 @@ fn metadata_is_served_without_a_store() {
     let [NetOp::Send { bufs, .. }] = &cx.out.net[..] else {
         panic!("{:?}", cx.out.net)
     };
-    let (correlation, response): (_, MetadataResponse) =
-        crate::protocol::kafka::decode_response(&header, &bufs[0]).unwrap();
+    let (correlation, response): (_, MetadataResponse) = header.decode_response(&bufs[0]).unwrap();
     assert_eq!((correlation, response.topics[0].partitions.len()), (7, 3));
 }
 
@@ -74,7 +72,7 @@ fn assert_independent(path: &Path) {
 
 #[test]
 fn neither_shard_nor_store_is_imported() {
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/core");
     assert_independent(&source.join("frontend"));
     assert_independent(&source.join("group"));
 }

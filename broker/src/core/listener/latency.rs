@@ -2,7 +2,7 @@
 
 use super::Protocol;
 use crate::core::stats::Histogram;
-use crate::protocol::kafka::{self, extended};
+use crate::protocol::kafka;
 use crate::protocol::native::{self, Header, envelope};
 
 /// API numbers that each table has room for; a test checks that every served API fits.
@@ -85,11 +85,8 @@ fn served() -> impl Iterator<Item = (&'static str, usize, &'static dyn std::fmt:
     let native = native::Api::ALL.iter();
     let native = native.map(|api| ("native", NATIVE + usize::from(api.number()), api as _));
     let kafka = |protocol, table: usize| {
-        let public = kafka::Api::ALL.iter();
-        let extended = extended::Api::ALL.iter();
-        public
-            .map(move |api| (protocol, table + *api as usize, api as _))
-            .chain(extended.map(move |api| (protocol, table + *api as usize, api as _)))
+        let apis = kafka::Api::ALL.iter();
+        apis.map(move |api| (protocol, table + *api as usize, api as _))
     };
     native
         .chain(kafka("kafka", KAFKA))

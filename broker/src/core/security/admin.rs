@@ -50,6 +50,17 @@ fn invalid(message: &'static str) -> Failure {
     Failure(INVALID_REQUEST, message)
 }
 
+fn require_cluster(access: &Access, right: AclOperation) -> Result<(), Failure> {
+    let message = match right {
+        _ if access.cluster(right) => return Ok(()),
+        AclOperation::Alter => "not authorized: this needs ALTER on the cluster",
+        AclOperation::Describe => "not authorized: this needs DESCRIBE on the cluster",
+        AclOperation::DescribeConfigs => "not authorized: this needs DESCRIBE_CONFIGS on the cluster",
+        _ => "not authorized on the cluster",
+    };
+    Err(Failure(CLUSTER_AUTHORIZATION_FAILED, message))
+}
+
 #[derive(Debug)]
 pub(crate) enum AdminRequest {
     DescribeAcls(AclFilter),
@@ -63,19 +74,9 @@ pub(crate) enum AdminRequest {
 type Given<'a> = Result<&'a SecurityState, Failure>;
 
 impl AdminRequest {
-    pub(crate) fn authorize(&self, access: &Access) -> Result<(), Failure> {
-        let (operation, message) = match self {
-            AdminRequest::DescribeAcls(_) | AdminRequest::DescribeUsers(_) => (
-                AclOperation::Describe,
-                "not authorized: this needs DESCRIBE on the cluster",
-            ),
-            _ => (
-                AclOperation::Alter,
-                "not authorized: this needs ALTER on the cluster",
-            ),
-        };
+    pub(crate) fn authorize(&self, access: &Access, right: AclOperation) -> Result<(), Failure> {
+        require_cluster(access, right)?;
         match self {
-            _ if !access.cluster(operation) => Err(Failure(CLUSTER_AUTHORIZATION_FAILED, message)),
             AdminRequest::DescribeUsers(_) | AdminRequest::AlterUsers(_) => Ok(()),
             _ if !access.is_enforced() => Err(DISABLED),
             AdminRequest::DeleteAcls(request) if request.filters.len() > MAX_FILTERS => {
@@ -326,21 +327,17 @@ fn alter_user(
 }
 
 /// There are no quotas, but `kafka-configs` asks for them when it describes users.
-pub(crate) fn describe_quotas(access: &Access, request: &DescribeQuotasRequest) -> DescribeQuotasResponse {
-    let entries = if !access.cluster(AclOperation::DescribeConfigs) {
-        Err(Failure(
-            CLUSTER_AUTHORIZATION_FAILED,
-            "not authorized: this needs DESCRIBE_CONFIGS on the cluster",
-        ))
-    } else if request
-        .components
-        .iter()
-        .any(|component| !(0..=2).contains(&component.match_type))
-    {
-        Err(invalid("the match type is unknown"))
-    } else {
-        Ok(Vec::new())
-    };
+pub(crate) fn describe_quotas(
+    access: &Access,
+    right: AclOperation,
+    request: &DescribeQuotasRequest,
+) -> DescribeQuotasResponse {
+    let is_known = |component: &QuotaComponent| (0..=2).contains(&component.match_type);
+    let entries =
+        require_cluster(access, right).and_then(|()| match request.components.iter().all(is_known) {
+            true => Ok(Vec::new()),
+            false => Err(invalid("the match type is unknown")),
+        });
     let (error, message) = status(&entries);
     DescribeQuotasResponse {
         throttle_ms: 0,

@@ -3,36 +3,61 @@
 use ringfence_engine::io::buf::BufSlice;
 
 use super::wire::{DecodeError, Field, Reader, Shape, Writer};
-use super::{Api, Header, LENGTH};
+use super::{Api, LENGTH, RequestError};
 
 #[derive(Debug, Clone)]
 pub(crate) struct RequestHeader {
-    pub(crate) key: i16,
+    pub(crate) api: Api,
     pub(crate) shape: Shape,
     pub(crate) correlation: i32,
     pub(crate) client: Option<String>,
 }
 
-impl From<Header> for RequestHeader {
-    fn from(header: Header) -> RequestHeader {
+impl Api {
+    /// The header of a request in a version, without correlation and client id.
+    pub(crate) fn header(self, version: i16) -> RequestHeader {
         RequestHeader {
-            correlation: header.correlation,
-            client: header.client,
-            ..header.api.header(header.version)
+            api: self,
+            shape: self.shape(version),
+            correlation: 0,
+            client: None,
         }
     }
 }
 
 impl RequestHeader {
+    pub(super) fn take(input: &mut Reader<'_>) -> Result<RequestHeader, RequestError> {
+        let (key, version, correlation) = (i16::take(input)?, i16::take(input)?, i32::take(input)?);
+        let api = Api::from_key(key).ok_or(RequestError::UnknownApi(key))?;
+        let (first, last) = api.versions();
+        if !(first..=last).contains(&version) {
+            return Err(RequestError::UnsupportedVersion {
+                api,
+                version,
+                correlation,
+            });
+        }
+        let header = RequestHeader {
+            correlation,
+            client: input.old_text()?,
+            ..api.header(version)
+        };
+        if header.shape.flexible {
+            input.skip_tagged()?;
+        }
+        Ok(header)
+    }
+
     /// An ApiVersions response has no header tags, because a client must read it before it knows the supported
     /// versions.
     fn response_has_tags(&self) -> bool {
-        self.shape.flexible && self.key != Api::ApiVersions as i16
+        self.shape.flexible && self.api != Api::ApiVersions
     }
 
-    pub(crate) fn request(&self, body: &dyn Field) -> Vec<BufSlice> {
+    /// Encodes a request frame in pieces, as a client sends it.
+    pub(crate) fn encode_request(&self, body: &dyn Field) -> Vec<BufSlice> {
         let mut out = Writer::new(self.shape);
-        self.key.put(&mut out);
+        self.api.key().put(&mut out);
         self.shape.version.put(&mut out);
         self.correlation.put(&mut out);
         // The client id is never flexible.
@@ -46,7 +71,8 @@ impl RequestHeader {
         out.finish()
     }
 
-    pub(crate) fn response(&self, body: &dyn Field) -> Vec<BufSlice> {
+    /// Encodes a response frame in pieces, without copying records.
+    pub(crate) fn encode_response(&self, body: &dyn Field) -> Vec<BufSlice> {
         let mut out = Writer::new(self.shape);
         self.correlation.put(&mut out);
         if self.response_has_tags() {
@@ -57,7 +83,7 @@ impl RequestHeader {
     }
 
     /// Decodes the correlation id and body of a frame that includes its length.
-    pub(crate) fn read_response<T: Field>(&self, frame: &BufSlice) -> Result<(i32, T), DecodeError> {
+    pub(crate) fn decode_response<T: Field>(&self, frame: &BufSlice) -> Result<(i32, T), DecodeError> {
         let mut input = Reader::new(frame, LENGTH, self.shape);
         let correlation = i32::take(&mut input)?;
         if self.response_has_tags() {

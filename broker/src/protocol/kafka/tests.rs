@@ -3,25 +3,19 @@
 
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::messages as theirs;
-use kafka_protocol::protocol::{Decodable, Encodable, Message};
+use kafka_protocol::protocol::{Decodable, Encodable, Message, Request as TheirRequest};
 use proptest::prelude::*;
 use ringfence_engine::types::TopicId;
 
-use super::metadata::{DescribeClusterResponse, FindCoordinatorResponse, MetadataResponse};
-use super::offsets::{
-    DeleteRecordsResponse, DescribeProducersResponse, EpochEndsResponse, InitProducerIdResponse,
-    ListOffsetsResponse,
-};
-use super::records::{FetchResponse, ProduceResponse};
-use super::replicas::{
-    AlterLogDirsResponse, AlterReassignmentsResponse, ElectLeadersResponse, ListReassignmentsResponse,
-    LogDirsResponse,
-};
-use super::topics::{
-    AlterConfigsResponse, CreatePartitionsResponse, CreateTopicsResponse, DeleteTopicsResponse,
-    DescribeConfigsResponse,
-};
-use super::wire::{Blob, MAX_ITEMS, Nullable, Records, Writer};
+use super::groups::*;
+use super::metadata::*;
+use super::offsets::*;
+use super::records::*;
+use super::replicas::*;
+use super::security::*;
+use super::topic_partitions::*;
+use super::topics::*;
+use super::wire::{Blob, Field, MAX_ITEMS, Nullable, Records, Writer};
 use super::*;
 
 /// Runs a decoder and asserts that it allocates only a small multiple of its input. A list item may be one byte on the
@@ -58,7 +52,7 @@ struct Large {
 }
 
 impl Source {
-    fn new(seed: u64) -> Source {
+    pub(crate) fn new(seed: u64) -> Source {
         Source {
             state: seed,
             large: None,
@@ -214,17 +208,10 @@ fn written(message: &dyn Field, shape: Shape) -> Vec<u8> {
 
 /// Checks that the library decodes our encoding and re-encodes the same bytes, and that our decoder does too.
 fn compare<Ours: Field + Sample, Theirs: Encodable + Decodable + Message>(api: Api) {
-    compare_versions::<Ours, Theirs>(api.versions(), |version| api.shape(version));
-}
-
-fn compare_versions<Ours: Field + Sample, Theirs: Encodable + Decodable + Message>(
-    (first, last): (i16, i16),
-    shape: impl Fn(i16) -> Shape,
-) {
-    let api = std::any::type_name::<Ours>();
+    let (first, last) = api.versions();
     // The differential test checks the versions that are newer than the library.
     for version in first.max(Theirs::VERSIONS.min)..=last.min(Theirs::VERSIONS.max) {
-        let shape = shape(version);
+        let shape = api.shape(version);
         for seed in 0..20 {
             let bytes = written(&Ours::sample(&mut Source::new(seed)), shape);
             let mut read = Bytes::from(bytes.clone());
@@ -245,134 +232,123 @@ fn compare_versions<Ours: Field + Sample, Theirs: Encodable + Decodable + Messag
     }
 }
 
-#[test]
-fn every_request_has_kafkas_layout() {
-    compare::<ProduceRequest, theirs::ProduceRequest>(Api::Produce);
-    compare::<FetchRequest, theirs::FetchRequest>(Api::Fetch);
-    compare::<ListOffsetsRequest, theirs::ListOffsetsRequest>(Api::ListOffsets);
-    compare::<MetadataRequest, theirs::MetadataRequest>(Api::Metadata);
-    compare::<FindCoordinatorRequest, theirs::FindCoordinatorRequest>(Api::FindCoordinator);
-    compare::<ApiVersionsRequest, theirs::ApiVersionsRequest>(Api::ApiVersions);
-    compare::<CreateTopicsRequest, theirs::CreateTopicsRequest>(Api::CreateTopics);
-    compare::<DeleteTopicsRequest, theirs::DeleteTopicsRequest>(Api::DeleteTopics);
-    compare::<DeleteRecordsRequest, theirs::DeleteRecordsRequest>(Api::DeleteRecords);
-    compare::<InitProducerIdRequest, theirs::InitProducerIdRequest>(Api::InitProducerId);
-    compare::<EpochEndsRequest, theirs::OffsetForLeaderEpochRequest>(Api::OffsetForLeaderEpoch);
-    compare::<DescribeConfigsRequest, theirs::DescribeConfigsRequest>(Api::DescribeConfigs);
-    compare::<AlterConfigsRequest, theirs::AlterConfigsRequest>(Api::AlterConfigs);
-    compare::<LogDirsRequest, theirs::DescribeLogDirsRequest>(Api::DescribeLogDirs);
-    compare::<AlterLogDirsRequest, theirs::AlterReplicaLogDirsRequest>(Api::AlterReplicaLogDirs);
-    compare::<CreatePartitionsRequest, theirs::CreatePartitionsRequest>(Api::CreatePartitions);
-    compare::<ElectLeadersRequest, theirs::ElectLeadersRequest>(Api::ElectLeaders);
-    compare::<IncrementalAlterConfigsRequest, theirs::IncrementalAlterConfigsRequest>(
-        Api::IncrementalAlterConfigs,
-    );
-    compare::<AlterReassignmentsRequest, theirs::AlterPartitionReassignmentsRequest>(
-        Api::AlterPartitionReassignments,
-    );
-    compare::<ListReassignmentsRequest, theirs::ListPartitionReassignmentsRequest>(
-        Api::ListPartitionReassignments,
-    );
-    compare::<DescribeClusterRequest, theirs::DescribeClusterRequest>(Api::DescribeCluster);
-    compare::<DescribeProducersRequest, theirs::DescribeProducersRequest>(Api::DescribeProducers);
+/// Compares an API's key, request and response.
+fn both<OurRequest: Field + Sample, OurResponse: Field + Sample, Theirs: TheirRequest>(api: Api) {
+    assert_eq!(api.key(), Theirs::KEY, "{api:?}");
+    compare::<OurRequest, Theirs>(api);
+    compare::<OurResponse, Theirs::Response>(api);
 }
 
-#[test]
-fn every_answer_has_kafkas_layout() {
-    compare::<ProduceResponse, theirs::ProduceResponse>(Api::Produce);
-    compare::<FetchResponse, theirs::FetchResponse>(Api::Fetch);
-    compare::<ListOffsetsResponse, theirs::ListOffsetsResponse>(Api::ListOffsets);
-    compare::<MetadataResponse, theirs::MetadataResponse>(Api::Metadata);
-    compare::<FindCoordinatorResponse, theirs::FindCoordinatorResponse>(Api::FindCoordinator);
-    compare::<ApiVersionsResponse, theirs::ApiVersionsResponse>(Api::ApiVersions);
-    compare::<CreateTopicsResponse, theirs::CreateTopicsResponse>(Api::CreateTopics);
-    compare::<DeleteTopicsResponse, theirs::DeleteTopicsResponse>(Api::DeleteTopics);
-    compare::<DeleteRecordsResponse, theirs::DeleteRecordsResponse>(Api::DeleteRecords);
-    compare::<InitProducerIdResponse, theirs::InitProducerIdResponse>(Api::InitProducerId);
-    compare::<EpochEndsResponse, theirs::OffsetForLeaderEpochResponse>(Api::OffsetForLeaderEpoch);
-    compare::<DescribeConfigsResponse, theirs::DescribeConfigsResponse>(Api::DescribeConfigs);
-    compare::<AlterConfigsResponse, theirs::AlterConfigsResponse>(Api::AlterConfigs);
-    compare::<LogDirsResponse, theirs::DescribeLogDirsResponse>(Api::DescribeLogDirs);
-    compare::<AlterLogDirsResponse, theirs::AlterReplicaLogDirsResponse>(Api::AlterReplicaLogDirs);
-    compare::<CreatePartitionsResponse, theirs::CreatePartitionsResponse>(Api::CreatePartitions);
-    compare::<ElectLeadersResponse, theirs::ElectLeadersResponse>(Api::ElectLeaders);
-    compare::<AlterConfigsResponse, theirs::IncrementalAlterConfigsResponse>(Api::IncrementalAlterConfigs);
-    compare::<AlterReassignmentsResponse, theirs::AlterPartitionReassignmentsResponse>(
-        Api::AlterPartitionReassignments,
-    );
-    compare::<ListReassignmentsResponse, theirs::ListPartitionReassignmentsResponse>(
-        Api::ListPartitionReassignments,
-    );
-    compare::<DescribeClusterResponse, theirs::DescribeClusterResponse>(Api::DescribeCluster);
-    compare::<DescribeProducersResponse, theirs::DescribeProducersResponse>(Api::DescribeProducers);
-}
-
-#[test]
-fn extended_messages_have_kafkas_layout() {
-    use extended::Api::*;
-    use groups::*;
-    use topic_partitions::*;
-    fn compare<Ours: Field + Sample, Theirs: Encodable + Decodable + Message>(api: extended::Api) {
-        compare_versions::<Ours, Theirs>(api.versions(), |version| api.shape(version));
+/// The match is exhaustive, so that no API goes without a comparison.
+fn comparison(api: Api) -> fn(Api) {
+    match api {
+        Api::Produce => both::<ProduceRequest, ProduceResponse, theirs::ProduceRequest>,
+        Api::Fetch => both::<FetchRequest, FetchResponse, theirs::FetchRequest>,
+        Api::ListOffsets => both::<ListOffsetsRequest, ListOffsetsResponse, theirs::ListOffsetsRequest>,
+        Api::Metadata => both::<MetadataRequest, MetadataResponse, theirs::MetadataRequest>,
+        Api::OffsetCommit => both::<OffsetCommitRequest, OffsetCommitResponse, theirs::OffsetCommitRequest>,
+        Api::OffsetFetch => both::<OffsetFetchRequest, OffsetFetchResponse, theirs::OffsetFetchRequest>,
+        Api::FindCoordinator => {
+            both::<FindCoordinatorRequest, FindCoordinatorResponse, theirs::FindCoordinatorRequest>
+        }
+        Api::JoinGroup => both::<JoinGroupRequest, JoinGroupResponse, theirs::JoinGroupRequest>,
+        Api::Heartbeat => both::<HeartbeatRequest, HeartbeatResponse, theirs::HeartbeatRequest>,
+        Api::LeaveGroup => both::<LeaveGroupRequest, LeaveGroupResponse, theirs::LeaveGroupRequest>,
+        Api::SyncGroup => both::<SyncGroupRequest, SyncGroupResponse, theirs::SyncGroupRequest>,
+        Api::DescribeGroups => {
+            both::<DescribeGroupsRequest, DescribeGroupsResponse, theirs::DescribeGroupsRequest>
+        }
+        Api::ListGroups => both::<ListGroupsRequest, ListGroupsResponse, theirs::ListGroupsRequest>,
+        Api::SaslHandshake => {
+            both::<SaslHandshakeRequest, SaslHandshakeResponse, theirs::SaslHandshakeRequest>
+        }
+        Api::ApiVersions => both::<ApiVersionsRequest, ApiVersionsResponse, theirs::ApiVersionsRequest>,
+        Api::CreateTopics => both::<CreateTopicsRequest, CreateTopicsResponse, theirs::CreateTopicsRequest>,
+        Api::DeleteTopics => both::<DeleteTopicsRequest, DeleteTopicsResponse, theirs::DeleteTopicsRequest>,
+        Api::DeleteRecords => {
+            both::<DeleteRecordsRequest, DeleteRecordsResponse, theirs::DeleteRecordsRequest>
+        }
+        Api::InitProducerId => {
+            both::<InitProducerIdRequest, InitProducerIdResponse, theirs::InitProducerIdRequest>
+        }
+        Api::OffsetForLeaderEpoch => {
+            both::<EpochEndsRequest, EpochEndsResponse, theirs::OffsetForLeaderEpochRequest>
+        }
+        Api::DescribeAcls => both::<AclFilter, DescribeAclsResponse, theirs::DescribeAclsRequest>,
+        Api::CreateAcls => both::<CreateAclsRequest, CreateAclsResponse, theirs::CreateAclsRequest>,
+        Api::DeleteAcls => both::<DeleteAclsRequest, DeleteAclsResponse, theirs::DeleteAclsRequest>,
+        Api::DescribeConfigs => {
+            both::<DescribeConfigsRequest, DescribeConfigsResponse, theirs::DescribeConfigsRequest>
+        }
+        Api::AlterConfigs => both::<AlterConfigsRequest, AlterConfigsResponse, theirs::AlterConfigsRequest>,
+        Api::AlterReplicaLogDirs => {
+            both::<AlterLogDirsRequest, AlterLogDirsResponse, theirs::AlterReplicaLogDirsRequest>
+        }
+        Api::DescribeLogDirs => both::<LogDirsRequest, LogDirsResponse, theirs::DescribeLogDirsRequest>,
+        Api::SaslAuthenticate => {
+            both::<SaslAuthenticateRequest, SaslAuthenticateResponse, theirs::SaslAuthenticateRequest>
+        }
+        Api::CreatePartitions => {
+            both::<CreatePartitionsRequest, CreatePartitionsResponse, theirs::CreatePartitionsRequest>
+        }
+        Api::DeleteGroups => both::<DeleteGroupsRequest, DeleteGroupsResponse, theirs::DeleteGroupsRequest>,
+        Api::ElectLeaders => both::<ElectLeadersRequest, ElectLeadersResponse, theirs::ElectLeadersRequest>,
+        Api::IncrementalAlterConfigs => {
+            both::<IncrementalAlterConfigsRequest, AlterConfigsResponse, theirs::IncrementalAlterConfigsRequest>
+        }
+        Api::AlterPartitionReassignments => {
+            both::<
+                AlterReassignmentsRequest,
+                AlterReassignmentsResponse,
+                theirs::AlterPartitionReassignmentsRequest,
+            >
+        }
+        Api::ListPartitionReassignments => {
+            both::<
+                ListReassignmentsRequest,
+                ListReassignmentsResponse,
+                theirs::ListPartitionReassignmentsRequest,
+            >
+        }
+        Api::OffsetDelete => both::<OffsetDeleteRequest, OffsetDeleteResponse, theirs::OffsetDeleteRequest>,
+        // The response never has entries, so their layout is not defined.
+        Api::DescribeClientQuotas => compare::<DescribeQuotasRequest, theirs::DescribeClientQuotasRequest>,
+        Api::DescribeUserScramCredentials => {
+            both::<DescribeUsersRequest, DescribeUsersResponse, theirs::DescribeUserScramCredentialsRequest>
+        }
+        Api::AlterUserScramCredentials => {
+            both::<AlterUsersRequest, AlterUsersResponse, theirs::AlterUserScramCredentialsRequest>
+        }
+        Api::DescribeCluster => {
+            both::<DescribeClusterRequest, DescribeClusterResponse, theirs::DescribeClusterRequest>
+        }
+        Api::DescribeProducers => {
+            both::<DescribeProducersRequest, DescribeProducersResponse, theirs::DescribeProducersRequest>
+        }
+        Api::ConsumerGroupHeartbeat => {
+            both::<ConsumerHeartbeatRequest, ConsumerHeartbeatResponse, theirs::ConsumerGroupHeartbeatRequest>
+        }
+        Api::ConsumerGroupDescribe => {
+            both::<ConsumerDescribeRequest, ConsumerDescribeResponse, theirs::ConsumerGroupDescribeRequest>
+        }
+        Api::DescribeTopicPartitions => {
+            both::<
+                DescribeTopicPartitionsRequest,
+                DescribeTopicPartitionsResponse,
+                theirs::DescribeTopicPartitionsRequest,
+            >
+        }
     }
-    compare::<security::SaslHandshakeRequest, theirs::SaslHandshakeRequest>(SaslHandshake);
-    compare::<security::SaslHandshakeResponse, theirs::SaslHandshakeResponse>(SaslHandshake);
-    compare::<security::SaslAuthenticateRequest, theirs::SaslAuthenticateRequest>(SaslAuthenticate);
-    compare::<security::SaslAuthenticateResponse, theirs::SaslAuthenticateResponse>(SaslAuthenticate);
-    compare::<security::AclFilter, theirs::DescribeAclsRequest>(DescribeAcls);
-    compare::<security::DescribeAclsResponse, theirs::DescribeAclsResponse>(DescribeAcls);
-    compare::<security::CreateAclsRequest, theirs::CreateAclsRequest>(CreateAcls);
-    compare::<security::CreateAclsResponse, theirs::CreateAclsResponse>(CreateAcls);
-    compare::<security::DeleteAclsRequest, theirs::DeleteAclsRequest>(DeleteAcls);
-    compare::<security::DeleteAclsResponse, theirs::DeleteAclsResponse>(DeleteAcls);
-    compare::<security::DescribeUsersRequest, theirs::DescribeUserScramCredentialsRequest>(
-        DescribeUserScramCredentials,
-    );
-    compare::<security::DescribeUsersResponse, theirs::DescribeUserScramCredentialsResponse>(
-        DescribeUserScramCredentials,
-    );
-    compare::<security::AlterUsersRequest, theirs::AlterUserScramCredentialsRequest>(
-        AlterUserScramCredentials,
-    );
-    compare::<security::AlterUsersResponse, theirs::AlterUserScramCredentialsResponse>(
-        AlterUserScramCredentials,
-    );
-    compare::<OffsetCommitRequest, theirs::OffsetCommitRequest>(OffsetCommit);
-    compare::<OffsetCommitResponse, theirs::OffsetCommitResponse>(OffsetCommit);
-    compare::<OffsetFetchRequest, theirs::OffsetFetchRequest>(OffsetFetch);
-    compare::<OffsetFetchResponse, theirs::OffsetFetchResponse>(OffsetFetch);
-    compare::<JoinGroupRequest, theirs::JoinGroupRequest>(JoinGroup);
-    compare::<JoinGroupResponse, theirs::JoinGroupResponse>(JoinGroup);
-    compare::<HeartbeatRequest, theirs::HeartbeatRequest>(Heartbeat);
-    compare::<HeartbeatResponse, theirs::HeartbeatResponse>(Heartbeat);
-    compare::<LeaveGroupRequest, theirs::LeaveGroupRequest>(LeaveGroup);
-    compare::<LeaveGroupResponse, theirs::LeaveGroupResponse>(LeaveGroup);
-    compare::<SyncGroupRequest, theirs::SyncGroupRequest>(SyncGroup);
-    compare::<SyncGroupResponse, theirs::SyncGroupResponse>(SyncGroup);
-    compare::<DescribeGroupsRequest, theirs::DescribeGroupsRequest>(DescribeGroups);
-    compare::<DescribeGroupsResponse, theirs::DescribeGroupsResponse>(DescribeGroups);
-    compare::<ListGroupsRequest, theirs::ListGroupsRequest>(ListGroups);
-    compare::<ListGroupsResponse, theirs::ListGroupsResponse>(ListGroups);
-    compare::<DeleteGroupsRequest, theirs::DeleteGroupsRequest>(DeleteGroups);
-    compare::<DeleteGroupsResponse, theirs::DeleteGroupsResponse>(DeleteGroups);
-    compare::<OffsetDeleteRequest, theirs::OffsetDeleteRequest>(OffsetDelete);
-    compare::<OffsetDeleteResponse, theirs::OffsetDeleteResponse>(OffsetDelete);
-    compare::<ConsumerHeartbeatRequest, theirs::ConsumerGroupHeartbeatRequest>(ConsumerGroupHeartbeat);
-    compare::<ConsumerHeartbeatResponse, theirs::ConsumerGroupHeartbeatResponse>(ConsumerGroupHeartbeat);
-    compare::<ConsumerDescribeRequest, theirs::ConsumerGroupDescribeRequest>(ConsumerGroupDescribe);
-    compare::<ConsumerDescribeResponse, theirs::ConsumerGroupDescribeResponse>(ConsumerGroupDescribe);
-    compare::<DescribeTopicPartitionsRequest, theirs::DescribeTopicPartitionsRequest>(
-        DescribeTopicPartitions,
-    );
-    compare::<DescribeTopicPartitionsResponse, theirs::DescribeTopicPartitionsResponse>(
-        DescribeTopicPartitions,
-    );
 }
 
-pub(crate) fn extended_request(api: extended::Api, version: i16, from: &mut Source) -> Vec<u8> {
-    api.header(version)
-        .request(&*extended::Request::sample(api, from))[0]
-        .to_vec()
+#[test]
+fn every_message_has_kafkas_layout() {
+    Api::ALL.iter().for_each(|api| comparison(*api)(*api));
+}
+
+#[test]
+fn apis_are_advertised_in_order_of_key() {
+    assert!(api_versions().apis.is_sorted_by_key(|range| range.api));
 }
 
 /// Every api in every version.
@@ -386,13 +362,12 @@ fn supported_versions() -> impl Iterator<Item = (Api, i16)> {
 
 /// The frame of a request.
 pub(crate) fn sample_frame(api: Api, version: i16, from: &mut Source) -> Vec<u8> {
-    let header = Header {
-        api,
-        version,
+    let header = RequestHeader {
         correlation: 77,
         client: Some("fuzz".to_owned()),
+        ..api.header(version)
     };
-    let pieces = request(&header, &*Request::sample(api, from));
+    let pieces = header.encode_request(&*Request::sample(api, from));
     pieces.iter().flat_map(|piece| piece.to_vec()).collect()
 }
 
@@ -413,8 +388,8 @@ fn frame(api: i16, version: i16, body: &[u8]) -> BufSlice {
 fn a_count_that_nothing_follows_reserves_nothing() {
     let many = i32::MAX.to_be_bytes();
     for (api, version) in [(Api::Metadata, 1), (Api::CreateTopics, 2), (Api::DeleteTopics, 1)] {
-        let error = open(&frame(api as i16, version, &many)).expect_err("there are no items");
-        assert_eq!(error, OpenError::Message(DecodeError::Short));
+        let error = decode_request(&frame(api.key(), version, &many)).expect_err("there are no items");
+        assert_eq!(error, RequestError::Malformed(DecodeError::Short));
     }
     // Items of two bytes each, far more than any request has.
     let topics = [
@@ -422,24 +397,31 @@ fn a_count_that_nothing_follows_reserves_nothing() {
         &vec![0; MAX_ITEMS * 2 + 2],
     ]
     .concat();
-    let error = open(&frame(Api::Metadata as i16, 1, &topics)).expect_err("too many");
-    assert_eq!(error, OpenError::Message(DecodeError::TooMany));
+    let error = decode_request(&frame(Api::Metadata.key(), 1, &topics)).expect_err("too many");
+    assert_eq!(error, RequestError::Malformed(DecodeError::TooMany));
 }
 
 /// KIP-511: a client of any future version can still discover the supported versions.
 #[test]
-fn a_newer_question_for_versions_is_answered_in_the_first_one() {
-    let Ok(Opened::Newer(answer)) = open(&frame(18, 6, &[0; 9])) else {
-        panic!("it is not refused");
-    };
-    let bytes: Vec<u8> = answer.iter().flat_map(|piece| piece.to_vec()).collect();
-    let told = [&77i32.to_be_bytes()[..], &[0, 35, 0, 0, 0, 1, 0, 18, 0, 0, 0, 5]].concat();
-    assert_eq!(bytes[LENGTH..], told[..]);
-    assert_eq!(
-        open(&frame(99, 0, &[])).expect_err("no such api"),
-        OpenError::Api(99)
-    );
-    assert!(matches!(open(&frame(1, 3, &[])), Err(OpenError::Version { .. })));
+fn a_newer_api_versions_request_gets_a_response_in_version_0() {
+    let error = decode_request(&frame(18, 6, &[0; 9])).expect_err("the version is unsupported");
+    let response = error.response().expect("ApiVersions has one");
+    let bytes: Vec<u8> = response.iter().flat_map(|piece| piece.to_vec()).collect();
+    let expected = [&77i32.to_be_bytes()[..], &[0, 35, 0, 0, 0, 1, 0, 18, 0, 0, 0, 5]].concat();
+    assert_eq!(bytes[LENGTH..], expected[..]);
+}
+
+#[test]
+fn other_unsupported_requests_get_no_response() {
+    for (key, version, message) in [
+        (99, 0, "unknown API key 99"),
+        (1, 3, "version 3 of Fetch is not supported"),
+        (11, 99, "version 99 of JoinGroup is not supported"),
+    ] {
+        let error = decode_request(&frame(key, version, &[])).expect_err(message);
+        assert_eq!(error.to_string(), message);
+        assert!(error.response().is_none());
+    }
 }
 
 proptest! {
@@ -449,28 +431,21 @@ proptest! {
     fn decoders_take_whatever_comes(
         seed in any::<u64>(),
         changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..6),
-        cut in prop::option::of(any::<prop::sample::Index>()),
+        length in prop::option::of(any::<prop::sample::Index>()),
     ) {
-        let public = supported_versions().map(|(api, version)| sample_frame(api, version, &mut Source::new(seed)));
-        let extended = extended::Api::ALL.iter().flat_map(|api| {
-            let (first, last) = api.versions();
-            (first..=last).map(|version| extended_request(*api, version, &mut Source::new(seed)))
-        });
-        for mut bytes in public.chain(extended) {
+        for (api, version) in supported_versions() {
+            let mut bytes = sample_frame(api, version, &mut Source::new(seed));
             for (at, value) in &changes {
                 let at = at.index(bytes.len());
                 bytes[at] = *value;
             }
-            if let Some(cut) = cut {
-                bytes.truncate(LENGTH + cut.index(bytes.len() - LENGTH));
+            if let Some(length) = length {
+                bytes.truncate(LENGTH + length.index(bytes.len() - LENGTH));
             }
             let frame = BufSlice::copy_of(&bytes);
-            let opened = decode_within_memory_bound(bytes.len(), || match open(&frame) {
-                Err(OpenError::Api(_)) => extended::open(&frame).map(|_| true),
-                opened => opened.map(|opened| matches!(opened, Opened::Request(..))),
-            });
-            let whole = changes.is_empty() && cut.is_none();
-            prop_assert!(!whole || opened == Ok(true), "{bytes:?}: {opened:?}");
+            let decoded = decode_within_memory_bound(bytes.len(), || decode_request(&frame).map(drop));
+            let whole = changes.is_empty() && length.is_none();
+            prop_assert!(!whole || decoded.is_ok(), "{bytes:?}: {decoded:?}");
         }
     }
 }

@@ -225,7 +225,7 @@ impl Writer {
     }
 
     fn length(&mut self, length: Option<usize>, plain: impl FnOnce(&mut Self, i32)) {
-        let length = length.map(|length| i32::try_from(length).expect("an answer is far below 2 GiB"));
+        let length = length.map(|length| i32::try_from(length).expect("a response is far below 2 GiB"));
         match (self.shape.flexible, length) {
             (true, length) => self.varint(length.map_or(0, |length| length.unsigned_abs() + 1)),
             (false, length) => plain(self, length.unwrap_or(-1)),
@@ -254,7 +254,7 @@ impl Writer {
     #[must_use]
     pub fn finish(mut self) -> Vec<BufSlice> {
         let length: usize = self.done.iter().map(|piece| piece.len()).sum::<usize>() + self.bytes.len();
-        let length = i32::try_from(length).expect("an answer is far below 2 GiB");
+        let length = i32::try_from(length).expect("a response is far below 2 GiB");
         if self.done.is_empty() {
             self.bytes.splice(0..0, length.to_be_bytes());
             return vec![BufSlice::copy_of(&self.bytes)];

@@ -65,7 +65,7 @@ pub(super) fn response(call: &AdminCall, body: &dyn crate::protocol::kafka::wire
     SecurityEvent::AdminDone {
         conn: call.conn,
         seq: call.seq,
-        response: call.header.response(body),
+        response: call.header.encode_response(body),
     }
 }
 
@@ -159,7 +159,7 @@ impl SecurityService {
         {
             Ok((event, 0)) => event,
             Ok((event, records)) => {
-                tracing::info!(principal = ?call.principal, api = call.header.key, records, "users or ACLs changed");
+                tracing::info!(principal = ?call.principal, api = call.header.api.key(), records, "users or ACLs changed");
                 // The `ringfence` command sets the credentials of both mechanisms.
                 if call.header.client.as_deref() != Some(CLIENT_ID) {
                     call.request.warn_of_remaining_credentials(&self.state);

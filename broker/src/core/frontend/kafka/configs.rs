@@ -61,7 +61,7 @@ impl Handler<'_> {
         }
     }
 
-    pub(super) fn describe_configs(&self, mut request: DescribeConfigsRequest) -> Plan {
+    pub(super) fn describe_configs(&self, right: AclOperation, mut request: DescribeConfigsRequest) -> Plan {
         // Deduplicate, so that a small request cannot have a huge response.
         let mut seen = BTreeSet::new();
         request
@@ -69,7 +69,7 @@ impl Handler<'_> {
             .retain(|wanted| seen.insert((wanted.kind, wanted.name.clone())));
         let resources = request.resources.iter().map(|wanted| {
             let described = self
-                .authorize(AclOperation::DescribeConfigs, wanted.kind, &wanted.name)
+                .authorize(right, wanted.kind, &wanted.name)
                 .and_then(|()| self.settings(wanted));
             let (error, message) = described.as_ref().err().map_or((0, None), code_and_message);
             let keys = wanted.keys.as_deref().unwrap_or_default();
@@ -118,7 +118,11 @@ impl Handler<'_> {
         }
     }
 
-    pub(super) fn incremental_alter_configs(&self, request: IncrementalAlterConfigsRequest) -> Plan {
+    pub(super) fn incremental_alter_configs(
+        &self,
+        right: AclOperation,
+        request: IncrementalAlterConfigsRequest,
+    ) -> Plan {
         let changes = request.resources.into_iter().map(|resource| {
             let change = match resource.kind {
                 BROKER => self.throttle_by(&resource.changes),
@@ -130,7 +134,7 @@ impl Handler<'_> {
             (resource.kind, resource.name, change)
         });
         let changes = changes.collect();
-        self.alter(changes, request.validate_only)
+        self.alter(right, changes, request.validate_only)
     }
 
     /// Maps the broker settings that Kafka's reassignment tool changes to the cluster-wide throttle. The tool sends the
@@ -151,7 +155,7 @@ impl Handler<'_> {
         Ok(wanted.map(|bytes_per_second| Request::Throttle(ThrottleRequest { bytes_per_second })))
     }
 
-    pub(super) fn alter_configs(&self, request: AlterConfigsRequest) -> Plan {
+    pub(super) fn alter_configs(&self, right: AclOperation, request: AlterConfigsRequest) -> Plan {
         let changes = request.resources.into_iter().map(|resource| {
             let change = match resource.kind {
                 TOPIC => self.alter_topic(&resource.name, |topic| {
@@ -162,7 +166,7 @@ impl Handler<'_> {
             (resource.kind, resource.name, change)
         });
         let changes = changes.collect();
-        self.alter(changes, request.validate_only)
+        self.alter(right, changes, request.validate_only)
     }
 
     /// Validates a change in Kafka's order: its form, the topic's name, the values, the topic's existence.
@@ -189,16 +193,19 @@ impl Handler<'_> {
         check_replicas(&settings, factor, factor).map_err(|error| error.refusal())
     }
 
-    fn alter(&self, mut changes: Vec<(i8, String, Change)>, validate_only: bool) -> Plan {
+    fn alter(
+        &self,
+        right: AclOperation,
+        mut changes: Vec<(i8, String, Change)>,
+        validate_only: bool,
+    ) -> Plan {
         let twice = dedup_by_name(&mut changes, |(kind, name, _)| (*kind, name.clone()));
         let (mut admin_items, mut resources) = (Vec::new(), Vec::new());
         for (kind, name, change) in changes {
             let resource = (kind, name);
             let change = match twice.contains(&resource) {
                 true => Err(Refusal::because(WireError::InvalidRequest, RESOURCE_TWICE)),
-                false => self
-                    .authorize(AclOperation::AlterConfigs, kind, &resource.1)
-                    .and(change),
+                false => self.authorize(right, kind, &resource.1).and(change),
             };
             admin_items.push(change.and_then(|change| match change {
                 Some(Request::AlterTopic(change)) if validate_only => {

@@ -24,7 +24,12 @@ const NO_TRANSACTIONS: GroupError = GroupError {
 };
 
 impl Handler<'_> {
-    pub(super) fn find_coordinator(&self, request: FindCoordinatorRequest, config: &GroupConfig) -> Plan {
+    pub(super) fn find_coordinator(
+        &self,
+        right: AclOperation,
+        request: FindCoordinatorRequest,
+        config: &GroupConfig,
+    ) -> Plan {
         let keys = if self.version < BATCHED {
             std::slice::from_ref(&request.key)
         } else {
@@ -32,13 +37,12 @@ impl Handler<'_> {
         };
         if request.kind == GROUP
             && self.metadata.named(topic::NAME).is_none()
-            && keys.iter().any(|key| {
-                self.access
-                    .allows(AclOperation::Describe, ResourceType::Group, key)
-            })
+            && keys
+                .iter()
+                .any(|key| self.access.allows(right, ResourceType::Group, key))
         {
-            let respond = finish(|handler, created| {
-                Box::new(handler.coordinators(request, outcome(created.first()).message))
+            let respond = finish(move |handler, created| {
+                Box::new(handler.coordinators(right, request, outcome(created.first()).message))
             });
             return Plan::Admin(
                 vec![Operation::CreateOffsetsTopic(config.replication_factor)],
@@ -46,7 +50,7 @@ impl Handler<'_> {
                 respond,
             );
         }
-        let response = self.coordinators(request, None);
+        let response = self.coordinators(right, request, None);
         match response.error {
             0 => Plan::respond(response),
             _ => Plan::Delay(ERROR_DELAY_MS, finish(|_, _| Box::new(response))),
@@ -56,6 +60,7 @@ impl Handler<'_> {
     /// `cause` is why the offsets topic could not be created.
     fn coordinators(
         &self,
+        right: AclOperation,
         request: FindCoordinatorRequest,
         mut cause: Option<String>,
     ) -> FindCoordinatorResponse {
@@ -84,11 +89,7 @@ impl Handler<'_> {
         let found = keys
             .into_iter()
             .map(|key| match leader(&key).filter(|_| request.kind == GROUP) {
-                _ if request.kind == GROUP
-                    && !self
-                        .access
-                        .check(AclOperation::Describe, ResourceType::Group, &key) =>
-                {
+                _ if request.kind == GROUP && !self.access.check(right, ResourceType::Group, &key) => {
                     Coordinator {
                         key,
                         error: GroupError::GROUP_DENIED.code,

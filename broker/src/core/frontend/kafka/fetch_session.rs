@@ -10,18 +10,16 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::take;
 
 use ringfence_engine::io::ConnId;
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{PartitionId, ShardId};
 
 use super::handler::at_least_0;
 use super::records::FetchLayout;
 use super::{Origin, Output};
 use crate::core::frontend::Context;
-use crate::core::frontend::operation::ReplyTo;
+use crate::core::frontend::operation::{OperationResult, ReplyTo};
 use crate::core::message::{Message, Watcher};
 use crate::core::metadata_cache::NodeInfo;
 use crate::protocol::kafka::records::{FetchRequest, FetchResponse};
-use crate::protocol::native::Response;
 use crate::settings::{Limits, number_or_default};
 use partitions::{Partitions, is_error};
 
@@ -240,7 +238,7 @@ impl FetchSessions {
         &mut self,
         cx: &Context<'_>,
         conn: ConnId,
-        result: Response<BufSlice>,
+        result: OperationResult,
     ) {
         let Some(session) = self.sessions.get_mut(&conn) else {
             return;

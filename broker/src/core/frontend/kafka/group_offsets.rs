@@ -79,7 +79,7 @@ impl GroupHandler<'_> {
             .iter_mut()
             .map(|topic| self.screen_commit(topic))
             .collect();
-        if let Err(error) = self.authorize(AclOperation::Read, &request.group) {
+        if let Err(error) = self.authorize(&request.group) {
             topics
                 .iter_mut()
                 .flat_map(|topic| &mut topic.partitions)

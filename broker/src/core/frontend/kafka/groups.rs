@@ -8,15 +8,12 @@ use super::handler::Handler;
 use super::plan::Plan;
 use super::topics::dedup_by_name;
 use crate::core::frontend::operation::{Operation, OperationResult};
-use crate::core::frontend::sessions::ILLEGAL_SASL_STATE;
 use crate::core::group::{
     self, Client, GroupCall, GroupConfig, GroupError, GroupRequest, GroupResponse, GroupResult, topic,
 };
 use crate::core::metadata_cache::MetadataCache;
-use crate::core::security::admin::AdminRequest;
 use crate::core::security::{Access, AclOperation, ResourceType};
 use crate::protocol::kafka::RequestHeader;
-use crate::protocol::kafka::extended::Request;
 use crate::protocol::kafka::groups::{
     ConsumerDescribeRequest, ConsumerDescribeResponse, ConsumerHeartbeatRequest, ConsumerHeartbeatResponse,
     DeleteGroupsResponse, DeletedGroup, DescribeGroupsRequest, DescribeGroupsResponse,
@@ -25,7 +22,6 @@ use crate::protocol::kafka::groups::{
     ListGroupsResponse, SyncGroupRequest, SyncGroupResponse,
 };
 use crate::protocol::kafka::metadata::OPERATIONS_UNKNOWN;
-use crate::protocol::kafka::security::{SaslAuthenticateResponse, SaslHandshakeResponse};
 use crate::protocol::kafka::wire::Field;
 
 /// Groups that one request may name.
@@ -43,7 +39,9 @@ pub(super) struct GroupHandler<'a> {
     pub(super) metadata: &'a MetadataCache,
     pub(super) config: &'a GroupConfig,
     pub(super) version: i16,
-    pub(super) access: Access,
+    pub(super) access: &'a Access,
+    /// What the API requires on each group.
+    right: AclOperation,
     client: Arc<Client>,
 }
 
@@ -85,89 +83,30 @@ pub(super) fn call_one<T: Field + 'static>(
     })
 }
 
-fn required(request: &GroupRequest) -> AclOperation {
-    use GroupRequest::*;
-    match request {
-        Join(_) | Sync(_) | Heartbeat(_) | Leave(_) | ConsumerHeartbeat(_) | Commit(_) => AclOperation::Read,
-        FetchOffsets(_) | Describe | DescribeConsumer | List => AclOperation::Describe,
-        DeleteOffsets(_) | Delete => AclOperation::Delete,
-    }
-}
-
 impl<'a> GroupHandler<'a> {
     pub(super) fn new(
-        metadata: &'a MetadataCache,
-        config: &'a GroupConfig,
+        handler: &'a Handler<'_>,
+        right: AclOperation,
         header: &RequestHeader,
-        access: Access,
+        config: &'a GroupConfig,
     ) -> Self {
-        let version = header.shape.version;
-        let host = format!("/{}", access.caller().address);
         let client = Arc::new(Client {
             id: header.client.clone().unwrap_or_default(),
-            host,
-            version,
+            host: format!("/{}", handler.access.caller().address),
+            version: handler.version,
         });
         GroupHandler {
-            metadata,
+            metadata: handler.metadata,
             config,
-            version,
-            access,
+            version: handler.version,
+            access: &handler.access,
+            right,
             client,
         }
     }
 
-    pub(super) fn handler(&self) -> Handler<'a> {
-        Handler {
-            metadata: self.metadata,
-            access: self.access.clone(),
-            version: self.version,
-        }
-    }
-
-    pub(super) fn plan(&self, request: Request) -> Plan {
-        match request {
-            // Without metadata this broker would report topics as missing. Closing makes the client try another broker.
-            _ if self.metadata.is_joining() => Plan::Close,
-            Request::SaslHandshake(_) => Plan::respond(SaslHandshakeResponse {
-                error: ILLEGAL_SASL_STATE,
-                mechanisms: Vec::new(),
-            }),
-            Request::SaslAuthenticate(_) => Plan::respond(SaslAuthenticateResponse {
-                error: ILLEGAL_SASL_STATE,
-                message: Some("this connection needs no SASL login".to_owned()),
-                ..SaslAuthenticateResponse::default()
-            }),
-            Request::DescribeAcls(filter) => Plan::Security(AdminRequest::DescribeAcls(filter)),
-            Request::CreateAcls(request) => Plan::Security(AdminRequest::CreateAcls(request)),
-            Request::DeleteAcls(request) => Plan::Security(AdminRequest::DeleteAcls(request)),
-            Request::DescribeUserScramCredentials(request) => {
-                Plan::Security(AdminRequest::DescribeUsers(request))
-            }
-            Request::AlterUserScramCredentials(request) => Plan::Security(AdminRequest::AlterUsers(request)),
-            Request::DescribeClientQuotas(request) => Plan::respond(
-                crate::core::security::admin::describe_quotas(&self.access, &request),
-            ),
-            Request::OffsetCommit(request) => self.commit(request),
-            Request::OffsetFetch(request) => self.fetch_offsets(request),
-            Request::OffsetDelete(request) => self.delete_offsets(request),
-            Request::JoinGroup(request) => self.join(request),
-            Request::SyncGroup(request) => self.sync(request),
-            Request::Heartbeat(request) => self.heartbeat(request),
-            Request::LeaveGroup(request) => self.leave(request),
-            Request::ConsumerGroupHeartbeat(request) => self.consumer_heartbeat(request),
-            Request::DescribeGroups(request) => self.describe(request),
-            Request::ConsumerGroupDescribe(request) => self.describe_consumer_groups(request),
-            Request::ListGroups(request) => self.list(request),
-            Request::DeleteGroups(request) => self.delete(request.groups),
-            Request::DescribeTopicPartitions(request) => {
-                Plan::respond(self.handler().describe_topic_partitions(&request))
-            }
-        }
-    }
-
     pub(super) fn call(&self, group: String, request: GroupRequest) -> Call {
-        self.authorize(required(&request), &group)?;
+        self.authorize(&group)?;
         let offsets = self
             .metadata
             .named(topic::NAME)
@@ -178,15 +117,13 @@ impl<'a> GroupHandler<'a> {
     /// Like `call`, but refuses the empty group id, which old clients commit under.
     pub(super) fn call_named(&self, group: String, request: GroupRequest) -> Call {
         if group.is_empty() {
-            return self
-                .authorize(required(&request), &group)
-                .and(Err(GroupError::INVALID_GROUP_ID));
+            return self.authorize(&group).and(Err(GroupError::INVALID_GROUP_ID));
         }
         self.call(group, request)
     }
 
-    pub(super) fn authorize(&self, operation: AclOperation, group: &str) -> Result<(), GroupError> {
-        GroupError::GROUP_DENIED.unless(self.access.check(operation, ResourceType::Group, group))
+    pub(super) fn authorize(&self, group: &str) -> Result<(), GroupError> {
+        GroupError::GROUP_DENIED.unless(self.access.check(self.right, ResourceType::Group, group))
     }
 
     /// The authorized operations of a group, if they were asked for.
@@ -210,7 +147,7 @@ impl<'a> GroupHandler<'a> {
         }))
     }
 
-    fn join(&self, request: JoinGroupRequest) -> Plan {
+    pub(super) fn join(&self, request: JoinGroupRequest) -> Plan {
         let (member, version) = (request.member.clone(), self.version);
         let timeout = GroupError::INVALID_SESSION_TIMEOUT.unless(
             self.config
@@ -234,7 +171,7 @@ impl<'a> GroupHandler<'a> {
         })
     }
 
-    fn sync(&self, request: SyncGroupRequest) -> Plan {
+    pub(super) fn sync(&self, request: SyncGroupRequest) -> Plan {
         call_one(
             self.call_named(request.group.clone(), GroupRequest::Sync(request)),
             |result| match result {
@@ -252,7 +189,7 @@ impl<'a> GroupHandler<'a> {
         )
     }
 
-    fn heartbeat(&self, request: HeartbeatRequest) -> Plan {
+    pub(super) fn heartbeat(&self, request: HeartbeatRequest) -> Plan {
         let call = self.call_named(request.group.clone(), GroupRequest::Heartbeat(request));
         call_one(call, |result| HeartbeatResponse {
             throttle_ms: 0,
@@ -260,7 +197,7 @@ impl<'a> GroupHandler<'a> {
         })
     }
 
-    fn leave(&self, mut request: LeaveGroupRequest) -> Plan {
+    pub(super) fn leave(&self, mut request: LeaveGroupRequest) -> Plan {
         let is_single = self.version < BATCHED_LEAVE;
         if is_single {
             request.members.push(LeavingMember {
@@ -287,13 +224,13 @@ impl<'a> GroupHandler<'a> {
         })
     }
 
-    fn consumer_heartbeat(&self, request: ConsumerHeartbeatRequest) -> Plan {
+    pub(super) fn consumer_heartbeat(&self, request: ConsumerHeartbeatRequest) -> Plan {
         let failed = |result: GroupResult| ConsumerHeartbeatResponse {
             error: code(&result),
             message: message(&result),
             ..ConsumerHeartbeatResponse::default()
         };
-        let call = self.authorize(AclOperation::Read, &request.group).and_then(|()| {
+        let call = self.authorize(&request.group).and_then(|()| {
             GroupError::TOPIC_DENIED.unless(
                 request
                     .topics
@@ -334,7 +271,7 @@ impl<'a> GroupHandler<'a> {
         )
     }
 
-    fn describe(&self, request: DescribeGroupsRequest) -> Plan {
+    pub(super) fn describe(&self, request: DescribeGroupsRequest) -> Plan {
         let operations = self.operations(request.operations);
         let reports_missing = self.version >= REPORTS_MISSING;
         let item = move |group: String, result| match result {
@@ -370,7 +307,7 @@ impl<'a> GroupHandler<'a> {
         })
     }
 
-    fn describe_consumer_groups(&self, request: ConsumerDescribeRequest) -> Plan {
+    pub(super) fn describe_consumer_groups(&self, request: ConsumerDescribeRequest) -> Plan {
         let access = self.access.clone();
         let sees_topics = move |group: &DescribedConsumerGroup| {
             group
@@ -408,7 +345,7 @@ impl<'a> GroupHandler<'a> {
         })
     }
 
-    fn delete(&self, groups: Vec<String>) -> Plan {
+    pub(super) fn delete(&self, groups: Vec<String>) -> Plan {
         let item = |group, result| DeletedGroup {
             group,
             error: code(&result),
@@ -426,13 +363,10 @@ impl<'a> GroupHandler<'a> {
     }
 
     /// The groups of every partition that this broker leads.
-    fn list(&self, request: ListGroupsRequest) -> Plan {
-        let (access, sees_all) = (
-            self.access.clone(),
-            self.access.allows_cluster(AclOperation::Describe),
-        );
-        let sees =
-            move |group: &str| sees_all || access.allows(AclOperation::Describe, ResourceType::Group, group);
+    pub(super) fn list(&self, request: ListGroupsRequest) -> Plan {
+        let (access, right) = (self.access.clone(), self.right);
+        let sees_all = access.allows_cluster(AclOperation::Describe);
+        let sees = move |group: &str| sees_all || access.allows(right, ResourceType::Group, group);
         let me = Some(self.metadata.node().node.0);
         let led = self.metadata.named(topic::NAME).into_iter().flat_map(|offsets| {
             let led = (0..)

@@ -1,18 +1,15 @@
-//! Turns a Kafka request into a [`Plan`], using only metadata. Errors that are known at once keep their position among
-//! the results of the other partitions.
+//! What the handlers share. A handler turns a Kafka request into a plan, using only metadata. Errors that are known at
+//! once keep their position among the results of the other partitions.
 
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 
-use super::fetch_session::FINAL_EPOCH;
-use super::plan::Plan;
 use crate::core::frontend::native_access::DENIED;
-use crate::core::group::GroupConfig;
+use crate::core::frontend::operation::OperationResult;
 use crate::core::metadata::catalog::Topic;
 use crate::core::metadata_cache::MetadataCache;
 use crate::core::security::{Access, AclOperation};
 use crate::protocol::error::WireError;
-use crate::protocol::kafka::{Addressee, Request as Kafka};
 use crate::protocol::native::{Refusal, Request, Response, TopicCreated};
 
 pub(super) struct Handler<'a> {
@@ -23,50 +20,6 @@ pub(super) struct Handler<'a> {
 }
 
 impl Handler<'_> {
-    pub(super) fn plan(&self, frame: &BufSlice, request: Kafka, groups: &GroupConfig) -> Plan {
-        let is_known = matches!(
-            request,
-            Kafka::ApiVersions(_)
-                | Kafka::Produce(_)
-                | Kafka::Fetch(_)
-                | Kafka::ListOffsets(_)
-                | Kafka::OffsetForLeaderEpoch(_)
-                | Kafka::InitProducerId(_)
-        );
-        match request {
-            // Without metadata this broker would report no topics and no other brokers. Closing makes the client try
-            // another one.
-            _ if self.metadata.is_joining() && !is_known => Plan::Close,
-            Kafka::ApiVersions(_) => {
-                Plan::respond(self.versions(Addressee::read(frame, self.version).unwrap_or_default()))
-            }
-            Kafka::Produce(request) => self.produce(request),
-            Kafka::Fetch(request) if (request.session, request.session_epoch) == (0, FINAL_EPOCH) => {
-                self.fetch(request)
-            }
-            Kafka::Fetch(request) => Plan::SessionFetch(request),
-            Kafka::ListOffsets(request) => self.list_offsets(request),
-            Kafka::OffsetForLeaderEpoch(request) => self.epoch_ends(request),
-            Kafka::DeleteRecords(request) => self.delete_records(request),
-            Kafka::DescribeProducers(request) => self.producers(request),
-            Kafka::InitProducerId(request) => self.init_producer(&request),
-            Kafka::Metadata(request) => self.metadata(request),
-            Kafka::DescribeCluster(request) => self.describe_cluster(&request),
-            Kafka::FindCoordinator(request) => self.find_coordinator(request, groups),
-            Kafka::CreateTopics(request) => self.create_topics(request),
-            Kafka::DeleteTopics(request) => self.delete_topics(request),
-            Kafka::CreatePartitions(request) => self.create_partitions(request),
-            Kafka::DescribeConfigs(request) => self.describe_configs(request),
-            Kafka::IncrementalAlterConfigs(request) => self.incremental_alter_configs(request),
-            Kafka::AlterConfigs(request) => self.alter_configs(request),
-            Kafka::ElectLeaders(request) => self.elect(request),
-            Kafka::AlterPartitionReassignments(request) => self.reassign(request),
-            Kafka::ListPartitionReassignments(request) => self.reassignments(&request),
-            Kafka::AlterReplicaLogDirs(request) => self.alter_log_dirs(request),
-            Kafka::DescribeLogDirs(request) => self.log_dirs(request),
-        }
-    }
-
     /// Looks a topic up by its id if there is one, and otherwise by name.
     pub(super) fn resolve_topic(&self, name: &str, id: TopicId) -> Result<&Topic, WireError> {
         let (topic, unknown) = match id == TopicId::default() {
@@ -240,14 +193,16 @@ pub(super) struct PartitionOutcome<A> {
 /// The admin request for one item, or why it is refused at once. `None` if the item is valid and needs no request.
 pub(super) type AdminItem = Result<Option<Request<BufSlice>>, Refusal>;
 
-/// Returns the only response, or why the request was refused. `take` extracts the expected variant.
-pub(super) fn single_response<T>(
-    responses: Vec<Response<BufSlice>>,
-    take: impl FnOnce(Response<BufSlice>) -> Option<T>,
+/// Returns the only result, or why the request was refused. `take` extracts the expected variant.
+pub(super) fn single_result<T>(
+    results: Vec<OperationResult>,
+    take: impl FnOnce(OperationResult) -> Option<T>,
 ) -> Result<T, WireError> {
-    match responses.into_iter().next() {
-        Some(Response::Refused(refusal)) => Err(refusal.error.unwrap_or(WireError::UnknownServerError)),
-        Some(response) => take(response).ok_or(WireError::UnknownServerError),
+    match results.into_iter().next() {
+        Some(OperationResult::Refused(refusal)) => {
+            Err(refusal.error.unwrap_or(WireError::UnknownServerError))
+        }
+        Some(result) => take(result).ok_or(WireError::UnknownServerError),
         None => Err(WireError::UnknownServerError),
     }
 }
@@ -261,10 +216,10 @@ pub(super) struct Outcome {
     pub(super) created: Option<TopicCreated>,
 }
 
-pub(super) fn outcome(response: Option<&Response<BufSlice>>) -> Outcome {
-    match response {
-        Some(Response::Refused(refusal)) => refused(refusal),
-        Some(Response::CreateTopic(created)) => Outcome {
+pub(super) fn outcome(result: Option<&OperationResult>) -> Outcome {
+    match result {
+        Some(OperationResult::Refused(refusal)) => refused(refusal),
+        Some(OperationResult::Admin(Response::CreateTopic(created))) => Outcome {
             created: Some(created.clone()),
             ..Outcome::default()
         },

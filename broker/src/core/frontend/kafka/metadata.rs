@@ -1,7 +1,8 @@
-//! Metadata, DescribeCluster.
+//! ApiVersions, Metadata, DescribeCluster.
 
 use std::collections::BTreeSet;
 
+use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{PartitionId, TopicId};
 
 use super::handler::{Handler, code, or_minus_1, outcome};
@@ -33,21 +34,24 @@ const UNSUPPORTED_ENDPOINT_TYPE: i16 = 115;
 const REBOOTSTRAP_REQUIRED: i16 = 129;
 
 impl Handler<'_> {
-    pub(super) fn versions(&self, addressee: Addressee) -> ApiVersionsResponse {
+    pub(super) fn api_versions(&self, frame: &BufSlice) -> Plan {
+        let addressee = Addressee::read(frame, self.version).unwrap_or_default();
         let is_this = |cluster: &str, node: i32| {
             cluster == self.metadata.node().cluster.to_string()
                 && node.cast_unsigned() == self.metadata.node().node.0
         };
         let error = match (addressee.cluster, addressee.node) {
-            (None, None) => return kafka::versions(),
-            (Some(cluster), Some(node)) if is_this(&cluster, node) => return kafka::versions(),
+            (None, None) => return Plan::respond(kafka::api_versions()),
+            (Some(cluster), Some(node)) if is_this(&cluster, node) => {
+                return Plan::respond(kafka::api_versions());
+            }
             (Some(_), Some(_)) => REBOOTSTRAP_REQUIRED,
             _ => WireError::InvalidRequest.code(),
         };
-        ApiVersionsResponse {
+        Plan::respond(ApiVersionsResponse {
             error,
             ..ApiVersionsResponse::default()
-        }
+        })
     }
 
     /// The brokers that Kafka clients can dial.
@@ -83,7 +87,7 @@ impl Handler<'_> {
         serves.then_some(node)
     }
 
-    pub(super) fn metadata(&self, mut request: MetadataRequest) -> Plan {
+    pub(super) fn metadata(&self, right: AclOperation, mut request: MetadataRequest) -> Plan {
         // Deduplicate, so that a small request cannot have a huge response.
         let mut seen = BTreeSet::new();
         if let Some(topics) = &mut request.topics {
@@ -112,10 +116,10 @@ impl Handler<'_> {
             })
         };
         let requests = missing.iter().map(create).collect();
-        let respond = finish(move |handler: &Handler<'_>, responses: Vec<_>| {
+        let respond = finish(move |handler: &Handler<'_>, results: Vec<_>| {
             let refused = missing
                 .into_iter()
-                .zip(responses.iter().map(|response| outcome(Some(response)).error));
+                .zip(results.iter().map(|result| outcome(Some(result)).error));
             let refused = refused.filter(|(_, error)| *error != 0).map(|(name, error)| {
                 // Another client may have created the topic, and this broker will learn of it soon.
                 let is_transient = WireError::from_code(error)
@@ -133,7 +137,7 @@ impl Handler<'_> {
                 .chain(denied.into_iter().map(|name| (name, DENIED.code())))
                 .collect();
             refused.sort_unstable();
-            Box::new(handler.metadata_response(&request, all, &refused)) as _
+            Box::new(handler.metadata_response(right, &request, all, &refused)) as _
         });
         Plan::admin(requests, respond)
     }
@@ -152,6 +156,7 @@ impl Handler<'_> {
     /// `refused` has the name and error of each topic that could not be auto-created, sorted by name.
     fn metadata_response(
         &self,
+        right: AclOperation,
         request: &MetadataRequest,
         all: bool,
         refused: &[(String, i16)],
@@ -169,7 +174,7 @@ impl Handler<'_> {
             false => {
                 let named = request.topics.iter().flatten();
                 named
-                    .map(|named| self.describe_named_topic(named, refused))
+                    .map(|named| self.describe_named_topic(right, named, refused))
                     .collect::<Vec<_>>()
             }
         };
@@ -196,7 +201,12 @@ impl Handler<'_> {
         }
     }
 
-    fn describe_named_topic(&self, named: &TopicNamed, refused: &[(String, i16)]) -> MetadataTopic {
+    fn describe_named_topic(
+        &self,
+        right: AclOperation,
+        named: &TopicNamed,
+        refused: &[(String, i16)],
+    ) -> MetadataTopic {
         let by_name = named.id == TopicId::default();
         let name = named.name.clone().filter(|_| by_name);
         let found = match &name {
@@ -206,7 +216,7 @@ impl Handler<'_> {
         if found
             .map(|topic| &topic.name)
             .or(name.as_ref())
-            .is_some_and(|name| !self.access.topic(AclOperation::Describe, name))
+            .is_some_and(|name| !self.access.topic(right, name))
         {
             return MetadataTopic {
                 error: DENIED.code(),

@@ -2,6 +2,7 @@
 
 mod configs;
 mod coordinator;
+mod dispatch;
 mod fetch_session;
 mod group_offsets;
 mod groups;
@@ -11,6 +12,7 @@ mod offsets;
 mod plan;
 mod records;
 mod replicas;
+mod security;
 mod topic_partitions;
 mod topics;
 
@@ -31,11 +33,10 @@ use crate::core::metadata_cache::NodeInfo;
 use crate::core::security::Access;
 use crate::core::table::Table;
 use crate::protocol::error::WireError;
-use crate::protocol::kafka::{self, OpenError, Opened, RequestHeader};
-use crate::protocol::native::{Refusal, Response};
+use crate::protocol::kafka::{self, DecodedRequest, RequestError, RequestHeader};
+use crate::protocol::native::Refusal;
 use crate::settings::Limits;
 use fetch_session::FetchSessions;
-use groups::GroupHandler;
 use handler::Handler;
 use plan::{Finish, Plan};
 
@@ -75,7 +76,7 @@ impl Origin {
     }
 
     fn respond(&self, body: &dyn kafka::wire::Field) -> Output {
-        Output::Respond(self.conn, self.seq, self.header.response(body))
+        Output::Respond(self.conn, self.seq, self.header.encode_response(body))
     }
 }
 
@@ -131,42 +132,27 @@ impl KafkaApis {
         cx: &Context<'_>,
         incoming: &Incoming,
         access: Access,
-    ) -> Result<usize, OpenError> {
+    ) -> Result<usize, RequestError> {
         let Incoming {
             conn, seq, ref frame, ..
         } = *incoming;
-        let (origin, plan, items) = match kafka::open(frame) {
-            Ok(Opened::Request(header, request, items)) => {
-                let origin = Origin {
-                    conn,
-                    seq,
-                    header: header.into(),
-                    access,
-                };
-                let plan = origin.handler(cx).plan(frame, request, &self.groups);
-                (origin, plan, items)
-            }
-            Ok(Opened::Newer(response)) => {
+        let DecodedRequest { header, body, items } = match kafka::decode_request(frame) {
+            Ok(request) => request,
+            Err(error) => {
+                let response = error.response().ok_or(error)?;
                 self.outputs.push_back(Output::Respond(conn, seq, response));
                 return Ok(0);
             }
-            Err(OpenError::Api(_)) => {
-                let (header, request, items) = kafka::extended::open(frame)?;
-                let plan =
-                    GroupHandler::new(cx.metadata, &self.groups, &header, access.clone()).plan(request);
-                (
-                    Origin {
-                        conn,
-                        seq,
-                        header,
-                        access,
-                    },
-                    plan,
-                    items,
-                )
-            }
-            Err(error) => return Err(error),
         };
+        let origin = Origin {
+            conn,
+            seq,
+            header,
+            access,
+        };
+        let plan = origin
+            .handler(cx)
+            .dispatch(frame, &origin.header, body, &self.groups);
         self.run(cx, origin, plan);
         Ok(items * ITEM_BYTES)
     }
@@ -174,16 +160,14 @@ impl KafkaApis {
     fn run(&mut self, cx: &Context<'_>, origin: Origin, plan: Plan) {
         let Origin { conn, seq, .. } = origin;
         match plan {
-            Plan::Security(request) => self.outputs.push_back(match request.authorize(&origin.access) {
-                Ok(()) => Output::Security(Box::new(AdminCall {
-                    conn,
-                    seq,
-                    principal: origin.access.caller().principal.clone(),
-                    header: origin.header,
-                    request,
-                })),
-                Err(failure) => origin.respond(&*request.refuse(failure)),
-            }),
+            Plan::Respond(body) => self.outputs.push_back(origin.respond(&*body)),
+            Plan::Security(request) => self.outputs.push_back(Output::Security(Box::new(AdminCall {
+                conn,
+                seq,
+                principal: origin.access.caller().principal.clone(),
+                header: origin.header,
+                request,
+            }))),
             Plan::Close => self.outputs.push_back(Output::Close(conn)),
             Plan::Unacknowledged(operation, refused) => {
                 self.outputs.push_back(Output::Submit(
@@ -193,7 +177,7 @@ impl KafkaApis {
             }
             Plan::SessionFetch(request) => {
                 if let Some((origin, request)) = self.sessions.fetch(cx, origin, request) {
-                    let plan = origin.handler(cx).fetch(request);
+                    let plan = origin.handler(cx).sessionless_fetch(request);
                     self.run(cx, origin, plan);
                 }
             }
@@ -306,12 +290,7 @@ impl KafkaApis {
         else {
             return;
         };
-        let late = || {
-            OperationResult::Common(Response::Refused(Refusal::because(
-                WireError::RequestTimedOut,
-                TIMED_OUT,
-            )))
-        };
+        let late = || OperationResult::Refused(Refusal::because(WireError::RequestTimedOut, TIMED_OUT));
         let results = results
             .into_iter()
             .map(|result| result.unwrap_or_else(late))

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringfence_engine::types::{LeaderEpoch, Offset, TopicId};
 
 use super::handler::{
-    Handler, PartitionOutcome, at_least_0, code, epoch_or_minus_1, known, offset_or_minus_1, single_response,
+    Handler, PartitionOutcome, at_least_0, code, epoch_or_minus_1, known, offset_or_minus_1, single_result,
 };
 use super::plan::{Plan, finish};
 use super::topics::check_name;
 use crate::core::frontend::native_access::DENIED;
-use crate::core::frontend::operation::Operation;
-use crate::core::security::{AclOperation, CLUSTER_AUTHORIZATION_FAILED};
+use crate::core::frontend::operation::{Operation, OperationResult};
+use crate::core::security::{Access, AclOperation, CLUSTER_AUTHORIZATION_FAILED};
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::offsets::{
     ActiveProducer, DeleteRecordsRequest, DeleteRecordsResponse, DescribeProducersRequest,
@@ -21,7 +21,7 @@ use crate::protocol::kafka::offsets::{
 };
 use crate::protocol::native::{
     EpochEnd, EpochLookup, OffsetFound, OffsetLookup, PartitionProducers as Known, RecordDeletion,
-    RecordsDeleted, Response, TIMESTAMP_EARLIEST, TIMESTAMP_LATEST, TIMESTAMP_NEWEST,
+    RecordsDeleted, TIMESTAMP_EARLIEST, TIMESTAMP_LATEST, TIMESTAMP_NEWEST,
 };
 
 /// Kafka's code for DeleteRecords on a compact-only topic, and the internal error that stands in for it.
@@ -81,7 +81,7 @@ fn refused_lookups(
 }
 
 impl Handler<'_> {
-    pub(super) fn list_offsets(&self, mut request: ListOffsetsRequest) -> Plan {
+    pub(super) fn list_offsets(&self, right: AclOperation, mut request: ListOffsetsRequest) -> Plan {
         let version = self.version;
         let refused = refused_lookups(&request, version);
         let named = request.topics.iter_mut();
@@ -91,7 +91,7 @@ impl Handler<'_> {
         let topics = topics.map(|topic| (topic.name, TopicId::default(), topic.partitions));
         // Some clients leave the replica id at 0 or -2. All get a consumer's view.
         let (resolved, items) = self.resolve_partitions(
-            AclOperation::Describe,
+            right,
             None,
             topics,
             |part| part.index,
@@ -105,8 +105,8 @@ impl Handler<'_> {
             },
         );
         let respond = finish(move |handler: &Handler<'_>, results| {
-            let results = single_response(results, |result| match result {
-                Response::ListOffsets(found) => Some(found),
+            let results = single_result(results, |result| match result {
+                OperationResult::ListOffsets(found) => Some(found),
                 _ => None,
             });
             let part = |found: PartitionOutcome<OffsetFound>| PartitionOffset {
@@ -147,7 +147,7 @@ impl Handler<'_> {
         Plan::submit(Operation::ListOffsets(items), respond)
     }
 
-    pub(super) fn epoch_ends(&self, mut request: EpochEndsRequest) -> Plan {
+    pub(super) fn epoch_ends(&self, right: AclOperation, mut request: EpochEndsRequest) -> Plan {
         let named = request.topics.iter_mut();
         let named = named.map(|topic| ((&*topic.name, TopicId::default()), &mut topic.partitions));
         dedup_partitions(named, |part| part.index);
@@ -156,7 +156,7 @@ impl Handler<'_> {
         let mut unknown_epochs = BTreeSet::new();
         let access = self.access.unless_cluster_allows(AclOperation::ClusterAction);
         let (resolved, items) = Handler { access, ..*self }.resolve_partitions(
-            AclOperation::Describe,
+            right,
             None,
             topics,
             |part| part.index,
@@ -174,8 +174,8 @@ impl Handler<'_> {
             },
         );
         let respond = finish(move |handler: &Handler<'_>, results| {
-            let results = single_response(results, |result| match result {
-                Response::EpochEnd(found) => Some(found),
+            let results = single_result(results, |result| match result {
+                OperationResult::EpochEnd(found) => Some(found),
                 _ => None,
             });
             let part = |found: PartitionOutcome<EpochEnd>| {
@@ -198,7 +198,7 @@ impl Handler<'_> {
         Plan::submit(Operation::EpochEnd(items), respond)
     }
 
-    pub(super) fn delete_records(&self, mut request: DeleteRecordsRequest) -> Plan {
+    pub(super) fn delete_records(&self, right: AclOperation, mut request: DeleteRecordsRequest) -> Plan {
         let named = request.topics.iter_mut();
         let named = named.map(|topic| ((&*topic.name, TopicId::default()), &mut topic.partitions));
         dedup_partitions(named, |part| part.index);
@@ -206,7 +206,7 @@ impl Handler<'_> {
         let topics = request.topics.into_iter();
         let topics = topics.map(|topic| (topic.name, TopicId::default(), topic.partitions));
         let (resolved, deletions) = self.resolve_partitions(
-            AclOperation::Delete,
+            right,
             None,
             topics,
             |part| part.index,
@@ -228,8 +228,8 @@ impl Handler<'_> {
             },
         );
         let respond = finish(move |handler: &Handler<'_>, results| {
-            let results = single_response(results, |result| match result {
-                Response::DeleteRecords(done) => Some(done),
+            let results = single_result(results, |result| match result {
+                OperationResult::DeleteRecords(done) => Some(done),
                 _ => None,
             });
             let part = |found: PartitionOutcome<RecordsDeleted>| {
@@ -255,19 +255,14 @@ impl Handler<'_> {
         )
     }
 
-    pub(super) fn producers(&self, mut request: DescribeProducersRequest) -> Plan {
+    pub(super) fn producers(&self, right: AclOperation, mut request: DescribeProducersRequest) -> Plan {
         let named = request.topics.iter_mut();
         let named = named.map(|topic| ((&*topic.name, TopicId::default()), &mut topic.partitions));
         dedup_partitions(named, |index| *index);
         let topics = request.topics.into_iter();
         let topics = topics.map(|topic| (topic.name, TopicId::default(), topic.partitions));
-        let (mut resolved, partitions) = self.resolve_partitions(
-            AclOperation::Read,
-            None,
-            topics,
-            |index| *index,
-            |partition, _| Ok(partition),
-        );
+        let (mut resolved, partitions) =
+            self.resolve_partitions(right, None, topics, |index| *index, |partition, _| Ok(partition));
         for topic in resolved
             .iter_mut()
             .filter(|topic| check_name(&topic.name).is_err())
@@ -278,8 +273,8 @@ impl Handler<'_> {
                 .for_each(|(_, at)| *at = Err(WireError::InvalidTopic));
         }
         let respond = finish(move |handler: &Handler<'_>, results| {
-            let results = single_response(results, |result| match result {
-                Response::DescribeProducers(known) => Some(known),
+            let results = single_result(results, |result| match result {
+                OperationResult::Producers(known) => Some(known),
                 _ => None,
             });
             let part = |found: PartitionOutcome<Known>| {
@@ -307,8 +302,8 @@ impl Handler<'_> {
         Plan::submit(Operation::DescribeProducers(partitions), respond)
     }
 
-    pub(super) fn init_producer(&self, request: &InitProducerIdRequest) -> Plan {
-        if !self.access.may_get_producer_id() {
+    pub(super) fn init_producer(&self, right: fn(&Access) -> bool, request: &InitProducerIdRequest) -> Plan {
+        if !right(&self.access) {
             return Plan::respond(InitProducerIdResponse {
                 error: CLUSTER_AUTHORIZATION_FAILED,
                 ..InitProducerIdResponse::default()
@@ -324,8 +319,8 @@ impl Handler<'_> {
             return Plan::respond(response);
         }
         let respond = finish(|_: &Handler<'_>, results| {
-            let assigned = single_response(results, |result| match result {
-                Response::InitProducer(assigned) => Some(assigned),
+            let assigned = single_result(results, |result| match result {
+                OperationResult::InitProducer(assigned) => Some(assigned),
                 _ => None,
             });
             Box::new(match assigned {

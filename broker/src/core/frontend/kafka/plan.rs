@@ -4,15 +4,17 @@ use ringfence_engine::io::buf::BufSlice;
 
 use super::handler::{AdminItem, Handler, Outcome, outcome, refused};
 use crate::core::frontend::operation::{Operation, OperationResult};
+use crate::core::security::admin::AdminRequest;
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::records::FetchRequest;
 use crate::protocol::kafka::wire::Field;
-use crate::protocol::native::{Request, Response};
+use crate::protocol::native::Request;
 
 /// Builds the response from the results, one per operation, in order.
 pub(super) type Finish = Box<dyn FnOnce(&Handler<'_>, Vec<OperationResult>) -> Box<dyn Field>>;
 
 pub(super) enum Plan {
+    Respond(Box<dyn Field>),
     Submit(Vec<Operation>, Finish),
     /// Operations for the control thread, submitted as it has capacity. It may never respond, hence a timeout in
     /// milliseconds.
@@ -23,25 +25,20 @@ pub(super) enum Plan {
     Delay(u64, Finish),
     /// A fetch that opens, uses or closes a session.
     SessionFetch(FetchRequest),
-    /// A request about users or ACLs.
-    Security(crate::core::security::admin::AdminRequest),
+    /// An authorized request about users or ACLs.
+    Security(AdminRequest),
     Close,
 }
 
 pub(super) fn finish(
-    build: impl FnOnce(&Handler<'_>, Vec<Response<BufSlice>>) -> Box<dyn Field> + 'static,
+    build: impl FnOnce(&Handler<'_>, Vec<OperationResult>) -> Box<dyn Field> + 'static,
 ) -> Finish {
-    Box::new(|handler, results| {
-        build(
-            handler,
-            results.into_iter().map(OperationResult::into_common).collect(),
-        )
-    })
+    Box::new(build)
 }
 
 impl Plan {
     pub(super) fn respond(body: impl Field + 'static) -> Plan {
-        Plan::Submit(Vec::new(), Box::new(|_, _| Box::new(body)))
+        Plan::Respond(Box::new(body))
     }
 
     pub(super) fn submit(operation: Operation, finish: Finish) -> Plan {
@@ -66,10 +63,10 @@ impl Plan {
             .into_iter()
             .map(|item| item.map(|request| request.map(|request| requests.push(request))))
             .collect();
-        let respond = finish(move |handler, responses| {
-            let mut responses = responses.iter();
+        let respond = finish(move |handler, results| {
+            let mut results = results.iter();
             let outcomes = items.iter().map(|item| match item {
-                Ok(Some(())) => outcome(responses.next()),
+                Ok(Some(())) => outcome(results.next()),
                 Ok(None) => Outcome::default(),
                 Err(refusal) => refused(refusal),
             });

@@ -6,13 +6,15 @@ use ringfence_engine::batch::{BatchError, BatchHeader};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
 
+use super::dispatch::FETCH_RIGHT;
+use super::fetch_session::FINAL_EPOCH;
 use super::handler::{
     Handler, PartitionOutcome, ResolvedTopic, at_least_0, code, epoch_or_minus_1, known, offset_or_minus_1,
-    or_minus_1, refuse_replica, single_response,
+    or_minus_1, refuse_replica, single_result,
 };
 use super::offsets::dedup_partitions;
 use super::plan::{Plan, finish};
-use crate::core::frontend::operation::Operation;
+use crate::core::frontend::operation::{Fetch, Operation, OperationResult, Produce};
 use crate::core::security::AclOperation;
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::records::{
@@ -20,10 +22,7 @@ use crate::protocol::kafka::records::{
     PartitionFetched, ProduceRequest, ProduceResponse, TopicAppended, TopicFetched,
 };
 use crate::protocol::kafka::wire::Records;
-use crate::protocol::native::{
-    Acks, FetchPartition, FetchRequest as Fetch, FetchedPartition, Isolation, ProduceBatch,
-    ProduceRequest as Produce, ProducedPartition, Response,
-};
+use crate::protocol::native::{Acks, FetchPartition, FetchedPartition, ProduceBatch, ProducedPartition};
 
 /// The first version whose records are batches of magic 2.
 const FIRST_WITH_BATCHES: i16 = 3;
@@ -105,7 +104,7 @@ impl Leaders {
 }
 
 impl Handler<'_> {
-    pub(super) fn produce(&self, request: ProduceRequest) -> Plan {
+    pub(super) fn produce(&self, right: AclOperation, request: ProduceRequest) -> Plan {
         let acks = match request.acks {
             -1 => Some(Acks::All),
             0 => Some(Acks::None),
@@ -121,7 +120,7 @@ impl Handler<'_> {
         let knows_zstd = self.version >= FIRST_WITH_ZSTD;
         let topics = request.topics.into_iter();
         let (resolved, batches) = self.resolve_partitions(
-            AclOperation::Write,
+            right,
             refused,
             topics.map(|topic| (topic.name, topic.id, topic.partitions)),
             |part| part.index,
@@ -152,8 +151,8 @@ impl Handler<'_> {
         };
         let knows = self.version >= PRODUCE_KNOWS_STORAGE_ERROR;
         let respond = finish(move |handler: &Handler<'_>, results| {
-            let results = single_response(results, |result| match result {
-                Response::Produce(result) => Some(result.partitions),
+            let results = single_result(results, |result| match result {
+                OperationResult::Produce(parts) => Some(parts),
                 _ => None,
             });
             Box::new(produced(handler, resolved, results, knows)) as _
@@ -170,6 +169,13 @@ impl Handler<'_> {
     }
 
     pub(super) fn fetch(&self, request: FetchRequest) -> Plan {
+        match (request.session, request.session_epoch) {
+            (0, FINAL_EPOCH) => self.sessionless_fetch(request),
+            _ => Plan::SessionFetch(request),
+        }
+    }
+
+    pub(super) fn sessionless_fetch(&self, request: FetchRequest) -> Plan {
         let (operation, layout) = self.prepare_fetch(request);
         Plan::submit(
             operation,
@@ -184,7 +190,7 @@ impl Handler<'_> {
         let replica = request.replica_state.map_or(request.replica, |state| state.node);
         let topics = request.topics.into_iter();
         let (resolved, wanted) = self.resolve_partitions(
-            AclOperation::Read,
+            FETCH_RIGHT,
             refuse_replica(replica),
             topics.map(|topic| (topic.name, topic.id, topic.partitions)),
             |part| part.index,
@@ -215,9 +221,7 @@ impl Handler<'_> {
             max_wait_ms: if wrong { 0 } else { at_least_0(request.max_wait_ms) },
             min_bytes: at_least_0(request.min_bytes),
             max_bytes: at_least_0(request.max_bytes),
-            isolation: Isolation::Uncommitted,
-            replica: None,
-            generation: 0,
+            reads_sparse_batches: true,
             partitions: wanted,
         };
         let committed_only = request.isolation != 0;
@@ -239,9 +243,9 @@ pub(super) struct FetchLayout {
 }
 
 impl FetchLayout {
-    pub(super) fn respond(self, handler: &Handler<'_>, results: Vec<Response<BufSlice>>) -> FetchResponse {
-        let results = single_response(results, |result| match result {
-            Response::Fetch(fetched) => Some(fetched.partitions),
+    pub(super) fn respond(self, handler: &Handler<'_>, results: Vec<OperationResult>) -> FetchResponse {
+        let results = single_result(results, |result| match result {
+            OperationResult::Fetch(parts) => Some(parts),
             _ => None,
         });
         let knows_storage_error = handler.version >= FETCH_KNOWS_STORAGE_ERROR;

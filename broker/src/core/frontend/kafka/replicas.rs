@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::TopicId;
 
-use super::handler::{Handler, code, code_and_message, or_minus_1, single_response};
+use super::handler::{Handler, code, code_and_message, or_minus_1, single_result};
 use super::plan::{Plan, finish};
+use crate::core::frontend::operation::OperationResult;
 use crate::core::metadata::catalog::Topic;
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::security::{AclOperation, CLUSTER_AUTHORIZATION_FAILED};
@@ -59,8 +60,8 @@ fn denied(index: i32) -> PartitionResult {
 }
 
 impl Handler<'_> {
-    pub(super) fn elect(&self, request: ElectLeadersRequest) -> Plan {
-        if !self.access.cluster(AclOperation::Alter) {
+    pub(super) fn elect(&self, right: AclOperation, request: ElectLeadersRequest) -> Plan {
+        if !self.access.cluster(right) {
             return Plan::respond(ElectLeadersResponse {
                 error: CLUSTER_AUTHORIZATION_FAILED,
                 topics: request
@@ -147,8 +148,8 @@ impl Handler<'_> {
         Plan::admin(requests, respond).within(timeout_ms)
     }
 
-    pub(super) fn reassign(&self, request: AlterReassignmentsRequest) -> Plan {
-        if !self.access.cluster(AclOperation::Alter) {
+    pub(super) fn reassign(&self, right: AclOperation, request: AlterReassignmentsRequest) -> Plan {
+        if !self.access.cluster(right) {
             return Plan::respond(AlterReassignmentsResponse {
                 error: CLUSTER_AUTHORIZATION_FAILED,
                 topics: request
@@ -189,7 +190,7 @@ impl Handler<'_> {
             let topics = pending.into_iter().map(|(name, partitions, asked_for)| {
                 let response = asked_for.then(|| responses.next()).flatten();
                 let refused = match &response {
-                    Some(Response::Refused(refusal)) => Some(refusal),
+                    Some(OperationResult::Refused(refusal)) => Some(refusal),
                     _ => None,
                 };
                 let partitions = partitions.iter();
@@ -259,8 +260,8 @@ impl Handler<'_> {
         self.metadata.brokers().contains_key(&node) || node == self.metadata.node().node.0
     }
 
-    pub(super) fn reassignments(&self, request: &ListReassignmentsRequest) -> Plan {
-        if !self.access.cluster(AclOperation::Describe) {
+    pub(super) fn reassignments(&self, right: AclOperation, request: &ListReassignmentsRequest) -> Plan {
+        if !self.access.cluster(right) {
             return Plan::respond(ListReassignmentsResponse {
                 error: CLUSTER_AUTHORIZATION_FAILED,
                 ..ListReassignmentsResponse::default()
@@ -300,8 +301,8 @@ impl Handler<'_> {
 
     /// A broker has one log directory, so this only validates. Kafka's reassignment tool sends the current directories
     /// on a rollback.
-    pub(super) fn alter_log_dirs(&self, request: AlterLogDirsRequest) -> Plan {
-        let is_allowed = self.access.cluster(AclOperation::Alter);
+    pub(super) fn alter_log_dirs(&self, right: AclOperation, request: AlterLogDirsRequest) -> Plan {
+        let is_allowed = self.access.cluster(right);
         let error = |path: &str, topic: Option<&Topic>, index: i32| match record(topic, index) {
             _ if !is_allowed => CLUSTER_AUTHORIZATION_FAILED,
             _ if path != self.metadata.node().data_dir => LOG_DIR_NOT_FOUND,
@@ -329,16 +330,16 @@ impl Handler<'_> {
         Plan::respond(response)
     }
 
-    pub(super) fn log_dirs(&self, request: LogDirsRequest) -> Plan {
-        if !self.access.cluster(AclOperation::Describe) {
+    pub(super) fn log_dirs(&self, right: AclOperation, request: LogDirsRequest) -> Plan {
+        if !self.access.cluster(right) {
             return Plan::respond(LogDirsResponse {
                 error: CLUSTER_AUTHORIZATION_FAILED,
                 ..LogDirsResponse::default()
             });
         }
         let respond = finish(move |handler: &Handler<'_>, responses| {
-            let info = single_response(responses, |response| match response {
-                Response::ClusterInfo(info) => Some(info),
+            let info = single_result(responses, |response| match response {
+                OperationResult::Admin(Response::ClusterInfo(info)) => Some(info),
                 _ => None,
             });
             let error = code(info.as_ref().err().copied());
@@ -386,13 +387,13 @@ fn needs_election(record: &PartitionRecord, kind: ElectionKind) -> Result<(), Re
 }
 
 /// The election errors by partition, or why the whole request failed.
-fn by_partition(response: Response<BufSlice>) -> Result<BTreeMap<u32, Option<WireError>>, Refusal> {
+fn by_partition(response: OperationResult) -> Result<BTreeMap<u32, Option<WireError>>, Refusal> {
     match response {
-        Response::Elect(results) => Ok(results
+        OperationResult::Admin(Response::Elect(results)) => Ok(results
             .into_iter()
             .map(|result| (result.partition, result.error))
             .collect()),
-        Response::Refused(refusal) => Err(refusal),
+        OperationResult::Refused(refusal) => Err(refusal),
         _ => Err(Refusal::of(WireError::UnknownServerError)),
     }
 }

@@ -32,6 +32,7 @@ fn failed(name: &str, error: WireError) -> DescribedTopic {
 impl Handler<'_> {
     pub(super) fn describe_topic_partitions(
         &self,
+        right: AclOperation,
         request: &DescribeTopicPartitionsRequest,
     ) -> DescribeTopicPartitionsResponse {
         let mut response = DescribeTopicPartitionsResponse::default();
@@ -59,7 +60,7 @@ impl Handler<'_> {
         let (allowed, denied): (Vec<_>, Vec<_>) = names
             .split_off(&*cursor.topic)
             .into_iter()
-            .partition(|name| self.access.topic(AclOperation::Describe, name));
+            .partition(|name| self.access.topic(right, name));
         for name in allowed {
             let resume_at = |partition| {
                 Nullable(Some(Cursor {

@@ -7,9 +7,10 @@ use ringfence_engine::types::TopicId;
 use super::configs::parse_settings;
 use super::handler::{AdminItem, Handler, Outcome, refused};
 use super::plan::Plan;
-use crate::core::frontend::native_access::{DENIED, denial, require_delete, require_topic};
+use crate::core::frontend::native_access::{DENIED, denial, require_topic};
 use crate::core::metadata::catalog::TopicError;
-use crate::core::security::{AclOperation, ResourceType};
+use crate::core::metadata_cache::MetadataCache;
+use crate::core::security::{Access, AclOperation, ResourceType};
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::security::{CreatedTopic, CreatedTopics};
 use crate::protocol::kafka::topics::{
@@ -29,6 +30,9 @@ const MAX_PREVIEWED_TOPICS: usize = 10_000;
 
 /// From this version on clients know that deletion may be disabled.
 const KNOWS_DISABLED: i16 = 3;
+
+/// Checks that a caller may delete the topic with this name or id.
+type DeletionRight = fn(&Access, &MetadataCache, &str, TopicId) -> Result<(), Refusal>;
 
 /// Keeps the first item of each name, because clients reject a response that has a name twice. Returns the repeated
 /// names.
@@ -54,7 +58,11 @@ pub(super) fn check_name(name: &str) -> Result<(), Refusal> {
 }
 
 impl Handler<'_> {
-    pub(super) fn create_topics(&self, mut request: CreateTopicsRequest) -> Plan {
+    pub(super) fn create_topics(
+        &self,
+        right: fn(&Access, &str) -> bool,
+        mut request: CreateTopicsRequest,
+    ) -> Plan {
         let timeout_ms = request.timeout_ms;
         let twice = dedup_by_name(&mut request.topics, |topic| topic.name.clone());
         let validate_only = request.validate_only;
@@ -63,7 +71,7 @@ impl Handler<'_> {
             .iter()
             .map(|topic| match twice.contains(&topic.name) {
                 true => Err(Refusal::because(WireError::InvalidRequest, TWICE)),
-                false if !self.access.may_create(&topic.name) => {
+                false if !right(&self.access, &topic.name) => {
                     Err(denial(&self.access, AclOperation::Create, "the topic"))
                 }
                 false => creation_request(topic, validate_only),
@@ -128,7 +136,7 @@ impl Handler<'_> {
         }
     }
 
-    pub(super) fn delete_topics(&self, request: DeleteTopicsRequest) -> Plan {
+    pub(super) fn delete_topics(&self, right: DeletionRight, request: DeleteTopicsRequest) -> Plan {
         let timeout_ms = request.timeout_ms;
         let version = self.version;
         let by_name = request
@@ -143,7 +151,15 @@ impl Handler<'_> {
             (false, (name, id)) if name.is_some() == (*id != TopicId::default()) => {
                 Err(Refusal::because(WireError::InvalidRequest, NAME_AND_ID))
             }
-            (false, (name, id)) => self.deletion_request(name.as_deref(), *id),
+            (false, (name, id)) => {
+                right(
+                    &self.access,
+                    self.metadata,
+                    name.as_deref().unwrap_or_default(),
+                    *id,
+                )?;
+                self.deletion_request(name.as_deref(), *id)
+            }
         });
         let admin_items = admin_items.collect();
         // The response has both name and id, so look them up before the topic is deleted.
@@ -184,7 +200,6 @@ impl Handler<'_> {
     }
 
     fn deletion_request(&self, name: Option<&str>, id: TopicId) -> AdminItem {
-        require_delete(&self.access, self.metadata, name.unwrap_or_default(), id)?;
         let name = match name {
             Some(name) if check_topic_name(name).is_err() => {
                 return Err(Refusal::of(WireError::UnknownTopicOrPartition));
@@ -201,7 +216,11 @@ impl Handler<'_> {
         Ok(Some(Request::DeleteTopic(DeleteTopic { name, id })))
     }
 
-    pub(super) fn create_partitions(&self, mut request: CreatePartitionsRequest) -> Plan {
+    pub(super) fn create_partitions(
+        &self,
+        right: AclOperation,
+        mut request: CreatePartitionsRequest,
+    ) -> Plan {
         let timeout_ms = request.timeout_ms;
         let twice = dedup_by_name(&mut request.topics, |topic| topic.name.clone());
         let validate_only = request.validate_only;
@@ -210,7 +229,7 @@ impl Handler<'_> {
             .iter()
             .map(|topic| match twice.contains(&topic.name) {
                 true => Err(Refusal::because(WireError::InvalidRequest, TWICE)),
-                false => self.add_partitions_request(topic, validate_only),
+                false => self.add_partitions_request(right, topic, validate_only),
             });
         let admin_items = admin_items.collect();
         let names: Vec<String> = request.topics.into_iter().map(|topic| topic.name).collect();
@@ -226,8 +245,13 @@ impl Handler<'_> {
         Plan::admin_each(admin_items, respond).within(timeout_ms)
     }
 
-    fn add_partitions_request(&self, topic: &TopicToGrow, validate_only: bool) -> AdminItem {
-        require_topic(&self.access, AclOperation::Alter, &topic.name)?;
+    fn add_partitions_request(
+        &self,
+        right: AclOperation,
+        topic: &TopicToGrow,
+        validate_only: bool,
+    ) -> AdminItem {
+        require_topic(&self.access, right, &topic.name)?;
         let present = self
             .metadata
             .named(&topic.name)

@@ -42,7 +42,7 @@ pub(super) struct Client(usize);
 /// A request that a Kafka client has sent.
 pub(super) struct SentRequest {
     pub(super) client: Client,
-    header: kafka::Header,
+    header: kafka::RequestHeader,
 }
 
 struct Wire {
@@ -354,13 +354,8 @@ impl Rig {
         version: i16,
         body: &dyn Field,
     ) -> SentRequest {
-        let header = kafka::Header {
-            api,
-            version,
-            correlation: 0,
-            client: None,
-        };
-        for piece in kafka::request(&header, body) {
+        let header = api.header(version);
+        for piece in header.encode_request(body) {
             self.send_bytes(client, &piece);
         }
         SentRequest { client, header }
@@ -369,9 +364,7 @@ impl Rig {
     /// Decodes the response that has arrived.
     pub(super) fn receive_kafka<T: Field>(&mut self, asked: &SentRequest) -> T {
         let answer = BufSlice::copy_of(&std::mem::take(&mut self.wires[asked.client.0].inbox));
-        kafka::decode_response(&asked.header, &answer)
-            .expect("one answer")
-            .1
+        asked.header.decode_response(&answer).expect("one answer").1
     }
 
     /// Discards the bytes that a client has received.
