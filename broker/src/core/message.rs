@@ -1,35 +1,78 @@
-//! Further messages between shards. The public [`crate::core::event::Mail`] is exhaustive, so it cannot gain variants.
+//! The messages between the threads of a broker. Those from one sender to one receiver arrive in order.
 
-use ringfence_engine::io::ConnId;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::io::{ConnId, Socket};
 use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId};
 
+use crate::core::command::{ControlCommand, ShardEvent};
 use crate::core::group::{GroupCall, GroupResult, Ticket};
 use crate::core::listener::Seq;
 use crate::core::security::admin::AdminRequest;
 use crate::core::security::sasl::PasswordCheck;
 use crate::core::security::{Identity, SecurityState};
+use crate::core::work::{CallRef, Work, WorkDone};
 use crate::protocol::kafka::RequestHeader;
-use ringfence_engine::io::buf::BufSlice;
-use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use crate::protocol::native::HelloRequest;
 
-/// A message from one shard to another, which their driver delivers in order.
-#[derive(Debug)]
-pub struct Envelope(pub(crate) Message);
+/// The sender or receiver of a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Peer {
+    /// Another shard of this process.
+    Shard(ShardId),
+    /// The control thread.
+    Control,
+}
 
+/// A message between threads. Large payloads are boxed, because every mailbox slot has this size.
 #[derive(Debug)]
 pub(crate) enum Message {
-    /// From the shell.
-    Security(Box<SecurityEvent>),
+    /// A connection changes shards.
+    Handover(Box<Handover>),
+    /// Home to owner: a part of a request.
+    Work(Box<Work>),
+    /// Home to owner: stop waiting and respond with what is available.
+    CompleteNow(CallRef),
+    /// Owner to home: the response to `Work`.
+    WorkDone(Box<WorkDone>),
+    /// Control thread to shard.
+    Command(ControlCommand),
+    /// Shard to control thread.
+    ShardEvent(ShardEvent),
     /// A request to the group coordinator.
     Group(Ticket, Box<GroupCall>),
     /// The group coordinator's response.
     GroupDone(u64, Box<GroupResult>),
     /// Asks the owning shard to send `Changed` once, when any of these partitions differs from the given state.
     Watch(Watcher, Vec<(PartitionId, Seen)>),
+    /// Ends all watches of a fetch session.
     Unwatch(Watcher),
     /// The watched partitions that have changed.
     Changed(ConnId, Vec<PartitionId>),
+    /// Addressed to [`Peer::Control`], but the driver runs it on a worker thread, because hashing would delay
+    /// heartbeats. The response is [`SecurityEvent::Checked`].
+    CheckPassword(Box<PasswordCall>),
+    /// Shard to control thread. The response is [`SecurityEvent::AdminDone`].
+    SecurityAdmin(Box<AdminCall>),
+    /// Control thread or driver to shard.
+    Security(Box<SecurityEvent>),
+}
+
+/// A connection that is moving to the shard named in its Hello request.
+#[derive(Debug)]
+pub struct Handover {
+    /// The descriptor; closed when dropped.
+    pub socket: Socket,
+    /// The peer's address.
+    pub peer: SocketAddr,
+    /// The Hello request, to which the new shard responds.
+    pub hello: HelloRequest,
+    /// The correlation id of the Hello request.
+    pub correlation: u64,
+    /// Bytes received after the Hello.
+    pub rest: Vec<u8>,
 }
 
 /// The connection of a fetch session.
@@ -47,17 +90,26 @@ pub(crate) struct Seen {
     pub(crate) log_start: i64,
 }
 
-/// Security work that a shard hands to other threads.
+/// A login whose password has to be verified.
 #[derive(Debug)]
-pub(crate) enum SecurityCall {
-    Check {
-        conn: ConnId,
-        seq: Seq,
-        address: IpAddr,
-        header: Option<RequestHeader>,
-        check: PasswordCheck,
-    },
-    Admin(AdminCall),
+pub(crate) struct PasswordCall {
+    pub(crate) conn: ConnId,
+    pub(crate) seq: Seq,
+    pub(crate) address: IpAddr,
+    pub(crate) header: Option<RequestHeader>,
+    pub(crate) check: PasswordCheck,
+}
+
+impl PasswordCall {
+    /// Hashes the password, which is too slow for a shard's thread.
+    pub(crate) fn run(self) -> SecurityEvent {
+        SecurityEvent::Checked {
+            conn: self.conn,
+            seq: self.seq,
+            header: self.header,
+            user: self.check.run(),
+        }
+    }
 }
 
 /// An authorized request about users or ACLs.
@@ -93,8 +145,8 @@ pub(crate) enum SecurityEvent {
     },
 }
 
-impl From<SecurityEvent> for Envelope {
-    fn from(event: SecurityEvent) -> Envelope {
-        Envelope(Message::Security(Box::new(event)))
+impl From<SecurityEvent> for Message {
+    fn from(event: SecurityEvent) -> Message {
+        Message::Security(Box::new(event))
     }
 }

@@ -1,6 +1,7 @@
 //! The sans-IO state machines. The server drives them with io_uring, and the simulator with simulated time and faults.
 
 pub(crate) mod admin;
+pub(crate) mod command;
 pub(crate) mod controller;
 pub(crate) mod event;
 pub(crate) mod fault;
@@ -18,3 +19,4 @@ pub(crate) mod space;
 pub(crate) mod stats;
 pub(crate) mod table;
 pub(crate) mod timeline;
+pub(crate) mod work;

@@ -12,7 +12,7 @@ use ringfence_engine::error::{CommandError, FenceReason};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId, TopicId};
 
-use crate::core::event::{ControlCommand, ShardEvent};
+use crate::core::command::{ControlCommand, ShardEvent};
 use crate::core::frontend::native::{broker_info, partition_infos};
 use crate::core::metadata::assignment::of_new;
 use crate::core::metadata::catalog::{Catalog, NewTopic, Topic, TopicError};
@@ -49,7 +49,7 @@ enum Job {
     /// The shards have applied a metadata update from the controller.
     Records,
     /// Respond to a request.
-    Answer {
+    Respond {
         origin: RequestOrigin,
         response: Box<Response<BufSlice>>,
     },
@@ -201,13 +201,13 @@ impl<S: MetadataStore> AdminService<S> {
         let forget = !matches!(&job, Job::Clear(dropped) if !dropped.partitions.is_empty());
         let token = self.open(job);
         commands.extend(self.shards().map(|shard| {
-            let order = ControlCommand::Drop {
+            let command = ControlCommand::Drop {
                 token,
                 topic,
                 partitions: partitions.clone(),
                 forget,
             };
-            (shard, order)
+            (shard, command)
         }));
     }
 
@@ -260,13 +260,13 @@ impl<S: MetadataStore> AdminService<S> {
         mut response: SessionResponse,
         commands: &mut Commands,
     ) -> Result<(), MetadataError> {
-        let asked = std::mem::take(&mut response.asked);
+        let wanted = std::mem::take(&mut response.asked);
         self.apply_records(controller, response, commands)?;
         // After the records: a shard reports only on partitions that it knows.
-        if !asked.is_empty() {
+        if !wanted.is_empty() {
             commands.extend(
                 self.shards()
-                    .map(|shard| (shard, ControlCommand::Ends(asked.clone()))),
+                    .map(|shard| (shard, ControlCommand::ReportLogEnds(wanted.clone()))),
             );
         }
         Ok(())
@@ -494,13 +494,13 @@ impl<S: MetadataStore> AdminService<S> {
     pub(crate) fn on_shard_event(
         &mut self,
         shard: ShardId,
-        news: ShardEvent,
+        event: ShardEvent,
         fresh_id: [u8; 16],
         now_ms: i64,
         commands: &mut Commands,
     ) {
-        match news {
-            ShardEvent::Admin { call, request } => {
+        match event {
+            ShardEvent::AdminRequest { call, request } => {
                 self.on_request(
                     RequestOrigin { shard, call },
                     *request,
@@ -509,11 +509,11 @@ impl<S: MetadataStore> AdminService<S> {
                     commands,
                 );
             }
-            ShardEvent::Ordered { token, failed } => self.on_command_done(token, failed, commands),
+            ShardEvent::CommandDone { token, failed } => self.on_command_done(token, failed, commands),
             ShardEvent::ProducerIdsWanted => commands.push((shard, self.producer_block(fresh_id))),
             // A single node has no replication.
-            ShardEvent::Dial { .. } | ShardEvent::AlterIsr { .. } | ShardEvent::Ends(_) => {
-                tracing::error!(?news, "unexpected cluster event on a single node");
+            ShardEvent::Dial { .. } | ShardEvent::AlterIsr { .. } | ShardEvent::LogEnds(_) => {
+                tracing::error!(news = ?event, "unexpected cluster event on a single node");
             }
             ShardEvent::Report {
                 token,
@@ -521,12 +521,12 @@ impl<S: MetadataStore> AdminService<S> {
                 partitions,
             } => self.on_report(token, shard, partitions, commands),
             ShardEvent::Fenced(reason) => self.on_fenced(shard, reason),
-            ShardEvent::Suspect(partitions) => {
+            ShardEvent::ReplicasFailed(partitions) => {
                 for at in partitions {
                     self.suspects.found(at, self.epoch_of(at));
                 }
             }
-            ShardEvent::Sound(partition) => self.suspects.sound(partition),
+            ShardEvent::ReplicaRepaired(partition) => self.suspects.sound(partition),
         }
     }
 
@@ -564,7 +564,7 @@ impl<S: MetadataStore> AdminService<S> {
                 topic.map(|topic| {
                     // With `validate_only` the topic is unchanged, so the command has no effect.
                     let response = Box::new(Response::AddPartitions);
-                    self.send_topics(Job::Answer { origin, response }, vec![topic], commands);
+                    self.send_topics(Job::Respond { origin, response }, vec![topic], commands);
                 })
             }
             Request::ListTopics => self.list().map(|response| respond(origin, response, commands)),
@@ -639,7 +639,7 @@ impl<S: MetadataStore> AdminService<S> {
         tracing::info!(topic = %topic.name, %id, partitions = topic.partitions.len(), "topic created");
         warn_of_shortfall(&topic.name, replication_factor, topic.config.goal);
         let response = Box::new(Response::CreateTopic(created));
-        self.send_topics(Job::Answer { origin, response }, vec![topic], commands);
+        self.send_topics(Job::Respond { origin, response }, vec![topic], commands);
         Ok(())
     }
 
@@ -676,7 +676,7 @@ impl<S: MetadataStore> AdminService<S> {
         let unset = request.unset.iter().map(String::as_str);
         let topic = self.catalog.alter(&request.name, set, unset)?;
         let response = Box::new(Response::AlterTopic);
-        self.send_topics(Job::Answer { origin, response }, vec![topic], commands);
+        self.send_topics(Job::Respond { origin, response }, vec![topic], commands);
         Ok(())
     }
 
@@ -794,7 +794,7 @@ impl<S: MetadataStore> AdminService<S> {
                 self.joined = true;
                 self.respond_to_creations(commands);
             }
-            Job::Answer { origin, response } => respond(origin, *response, commands),
+            Job::Respond { origin, response } => respond(origin, *response, commands),
             Job::Clear(dropped) if open.failed.is_empty() => self.on_cleared(dropped, commands),
             // The deletion stays in the controller's records, and is sent again when this node restarts.
             Job::Clear(dropped) => tracing::error!(topic = %dropped.topic, "files could not be deleted"),
@@ -917,11 +917,11 @@ impl<S: MetadataStore> AdminService<S> {
 }
 
 fn respond(origin: RequestOrigin, response: Response<BufSlice>, commands: &mut Commands) {
-    let order = ControlCommand::Answer {
+    let command = ControlCommand::AdminResponse {
         call: origin.call,
         response: Box::new(response),
     };
-    commands.push((origin.shard, order));
+    commands.push((origin.shard, command));
 }
 
 fn refused(error: &TopicError) -> Response<BufSlice> {

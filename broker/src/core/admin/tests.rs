@@ -35,16 +35,16 @@ fn bench() -> Bench {
 }
 
 impl Bench {
-    fn news(&mut self, shard: u16, news: ShardEvent) -> Commands {
+    fn event(&mut self, shard: u16, event: ShardEvent) -> Commands {
         let mut commands = Commands::new();
         self.service
-            .on_shard_event(ShardId(shard), news, ID, 7, &mut commands);
+            .on_shard_event(ShardId(shard), event, ID, 7, &mut commands);
         commands
     }
 
     fn ask(&mut self, request: Request<BufSlice>) -> Commands {
         let request = Box::new(request);
-        self.news(1, ShardEvent::Admin { call: 9, request })
+        self.event(1, ShardEvent::AdminRequest { call: 9, request })
     }
 
     /// Completes a command on both shards, and returns the commands that follow.
@@ -53,14 +53,15 @@ impl Bench {
             ControlCommand::Topics { token, .. } | ControlCommand::Drop { token, .. } => *token,
             other => panic!("{other:?}"),
         };
-        assert_eq!(commands.len(), 2, "one order for each shard");
+        assert_eq!(commands.len(), 2, "one command for each shard");
         let failed = Vec::new();
         assert!(
-            self.news(0, ShardEvent::Ordered { token, failed }).is_empty(),
+            self.event(0, ShardEvent::CommandDone { token, failed })
+                .is_empty(),
             "a shard is missing"
         );
         let failed = Vec::new();
-        self.news(1, ShardEvent::Ordered { token, failed })
+        self.event(1, ShardEvent::CommandDone { token, failed })
     }
 
     fn create(&mut self) -> Commands {
@@ -79,17 +80,17 @@ impl Bench {
 }
 
 /// The response among the commands, which must be for the request's call.
-fn answered(commands: Commands) -> Response<BufSlice> {
-    let mut answers = commands.into_iter().filter_map(|(shard, order)| match order {
-        ControlCommand::Answer { call, response } => {
+fn response_of(commands: Commands) -> Response<BufSlice> {
+    let mut responses = commands.into_iter().filter_map(|(shard, command)| match command {
+        ControlCommand::AdminResponse { call, response } => {
             assert_eq!((shard, call), (ShardId(1), 9));
             Some(*response)
         }
         _ => None,
     });
-    let answer = answers.next().expect("an answer");
-    assert!(answers.next().is_none());
-    answer
+    let response = responses.next().expect("a response");
+    assert!(responses.next().is_none());
+    response
 }
 
 fn refusal(response: Response<BufSlice>) -> WireError {
@@ -103,16 +104,16 @@ fn refusal(response: Response<BufSlice>) -> WireError {
 fn a_topic_is_answered_when_every_shard_serves_it() {
     let mut bench = bench();
     let commands = bench.create();
-    let answer = answered(bench.done(&commands));
+    let response = response_of(bench.done(&commands));
     assert!(
         matches!(
-            answer,
+            response,
             Response::CreateTopic(TopicCreated { id: TopicId(ID), .. })
         ),
-        "{answer:?}"
+        "{response:?}"
     );
     let name = "a".to_owned();
-    match answered(bench.ask(Request::DescribeTopic(DescribeTopic { name }))) {
+    match response_of(bench.ask(Request::DescribeTopic(DescribeTopic { name }))) {
         Response::DescribeTopic(topic) => {
             assert_eq!(topic.partitions.len(), 3);
             let own: Vec<_> = topic.settings.iter().filter(|setting| setting.own).collect();
@@ -120,7 +121,10 @@ fn a_topic_is_answered_when_every_shard_serves_it() {
         }
         other => panic!("{other:?}"),
     }
-    assert_eq!(refusal(answered(bench.create())), WireError::TopicAlreadyExists);
+    assert_eq!(
+        refusal(response_of(bench.create())),
+        WireError::TopicAlreadyExists
+    );
 }
 
 #[test]
@@ -139,10 +143,13 @@ fn a_deletion_is_answered_and_forgotten_when_every_shard_dropped_it() {
         matches!(&commands[0].1, ControlCommand::Drop { partitions, forget: true, .. } if partitions.len() == 3)
     );
     assert_eq!(bench.service.catalog.tombstones().unwrap().len(), 1);
-    assert!(matches!(answered(bench.done(&commands)), Response::DeleteTopic));
+    assert!(matches!(
+        response_of(bench.done(&commands)),
+        Response::DeleteTopic
+    ));
     assert_eq!(bench.service.catalog.tombstones().unwrap(), []);
     assert_eq!(
-        refusal(answered(bench.ask(delete()))),
+        refusal(response_of(bench.ask(delete()))),
         WireError::UnknownTopicOrPartition
     );
 }
@@ -162,15 +169,19 @@ fn a_drop_that_failed_keeps_its_tombstone_for_the_next_start() {
     let error = CommandError::Fenced(FenceReason::JournalFailed);
     let token = bench.service.next_token;
     let failed = vec![(partition, error)];
-    assert!(bench.news(0, ShardEvent::Ordered { token, failed }).is_empty());
+    assert!(
+        bench
+            .event(0, ShardEvent::CommandDone { token, failed })
+            .is_empty()
+    );
     let failed = Vec::new();
-    let answer = answered(bench.news(1, ShardEvent::Ordered { token, failed }));
-    assert_eq!(refusal(answer), WireError::StorageError);
+    let response = response_of(bench.event(1, ShardEvent::CommandDone { token, failed }));
+    assert_eq!(refusal(response), WireError::StorageError);
     let mut commands = Commands::new();
     bench.service.start(&mut commands).unwrap();
     let drops = commands
         .iter()
-        .filter(|(_, order)| matches!(order, ControlCommand::Drop { .. }));
+        .filter(|(_, command)| matches!(command, ControlCommand::Drop { .. }));
     assert_eq!(drops.count(), 2);
 }
 
@@ -183,7 +194,7 @@ fn the_start_is_over_when_every_shard_took_its_topics() {
     assert!(bench.done(&commands).is_empty());
     assert!(bench.service.is_serving());
     assert_eq!(bench.service.unhealthy(), None);
-    bench.news(1, ShardEvent::Fenced(FenceReason::JournalFailed));
+    bench.event(1, ShardEvent::Fenced(FenceReason::JournalFailed));
     assert!(bench.service.unhealthy().unwrap().contains("shard 1"));
 }
 
@@ -191,7 +202,7 @@ fn the_start_is_over_when_every_shard_took_its_topics() {
 fn producer_ids_are_never_given_twice() {
     let mut bench = bench();
     let mut blocks = (0..2).map(
-        |shard| match bench.news(shard, ShardEvent::ProducerIdsWanted).remove(0) {
+        |shard| match bench.event(shard, ShardEvent::ProducerIdsWanted).remove(0) {
             (to, ControlCommand::ProducerIds(ids)) => {
                 assert_eq!(to, ShardId(shard));
                 ids
@@ -233,7 +244,7 @@ fn a_member_serves_what_its_controller_says_before_it_answers() {
         removing: Vec::new(),
         dropping: Vec::new(),
     };
-    let answer = SessionResponse {
+    let response = SessionResponse {
         store: 88,
         controller_epoch: ControllerEpoch(1),
         revision: 3,
@@ -253,7 +264,7 @@ fn a_member_serves_what_its_controller_says_before_it_answers() {
     };
     bench
         .service
-        .on_records(NodeId(1), answer, &mut commands)
+        .on_records(NodeId(1), response, &mut commands)
         .unwrap();
     let topics: Commands = commands.drain(4..).collect();
     assert!(
@@ -261,9 +272,9 @@ fn a_member_serves_what_its_controller_says_before_it_answers() {
         "{commands:?}"
     );
     assert!(matches!(commands[0].1, ControlCommand::Brokers { .. }) && !bench.service.has_joined());
-    let answer = answered(bench.done(&topics));
-    assert!(matches!(answer, Response::CreateTopic(_)) && bench.service.has_joined());
-    match answered(bench.ask(Request::ListTopics)) {
+    let response = response_of(bench.done(&topics));
+    assert!(matches!(response, Response::CreateTopic(_)) && bench.service.has_joined());
+    match response_of(bench.ask(Request::ListTopics)) {
         Response::ListTopics(list) => assert_eq!(list[0].name, "theirs"),
         other => panic!("{other:?}"),
     }
@@ -285,8 +296,8 @@ fn a_report_waits_for_every_shard() {
         },
         partitions: Vec::new(),
     };
-    assert!(bench.news(1, report(1)).is_empty());
-    match answered(bench.news(0, report(0))) {
+    assert!(bench.event(1, report(1)).is_empty());
+    match response_of(bench.event(0, report(0))) {
         Response::ClusterInfo(info) => {
             let shards: Vec<u16> = info.shards.iter().map(|standing| standing.shard.0).collect();
             assert_eq!(shards, [0, 1]);

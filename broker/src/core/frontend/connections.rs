@@ -12,8 +12,8 @@ use ringfence_engine::types::ShardId;
 
 use super::Context;
 use super::operation::NativeCall;
-use crate::core::event::{Handover, Mail, Peer};
 use crate::core::listener::Listener;
+use crate::core::message::{Handover, Message};
 use crate::core::replica::leader::FollowerIdentity as Replica;
 use crate::core::stats::ShardStats;
 use crate::core::table::Table;
@@ -159,9 +159,7 @@ impl Connections {
                 correlation,
                 rest: left.rest,
             };
-            cx.out
-                .mail
-                .push((Peer::Shard(to), Mail::Connection(Box::new(handover))));
+            cx.out.send(to, Message::Handover(Box::new(handover)));
         }
     }
 

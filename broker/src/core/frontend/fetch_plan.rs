@@ -11,7 +11,7 @@ use ringfence_engine::batch::{self, BatchHeader, HEADER_BYTES};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{Offset, ShardId};
 
-use crate::core::event::WorkKind;
+use crate::core::work::WorkKind;
 use crate::protocol::native::{FetchPartition, FetchedPartition};
 
 /// Extra rounds that pass budget which some shards left unused on to the others.

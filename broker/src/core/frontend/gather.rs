@@ -3,7 +3,7 @@
 use ringfence_engine::types::PartitionId;
 
 use super::operation::OperationResult;
-use crate::core::event::WorkResult;
+use crate::core::work::WorkResult;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
     EpochEnd, FetchedPartition, Inspected, OffsetFound, PartitionProducers, ProducedPartition,

@@ -27,18 +27,18 @@ use ringfence_engine::io::{ConnId, NetEvent};
 use ringfence_engine::types::PartitionId;
 use ringfence_engine::types::{Now, ShardId};
 
-use crate::core::event::{CallRef, Handover, Outbox, Work, WorkDone};
+use crate::core::event::Outbox;
 use crate::core::group::{GroupResult, LogOperation, LogResult, Term};
 use crate::core::listener::Seq;
 use crate::core::listener::{ConnectionQuota, Incoming, Listener, Protocol};
-use crate::core::message::Message;
-use crate::core::message::{SecurityCall, SecurityEvent};
+use crate::core::message::{Handover, Message, PasswordCall, SecurityEvent};
 use crate::core::metadata_cache::{MetadataCache, NodeInfo};
 use crate::core::replica::leader::FollowerIdentity as Replica;
 use crate::core::security::{Access, AclOperation, Authorizer, LogBudget};
 use crate::core::stats::ShardStats;
 use crate::core::table::Table;
 use crate::core::timeline::Report;
+use crate::core::work::{CallRef, Work, WorkDone};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
     Ack, Acks, Api, FetchRequest, FetchedPartition, Frame, Refusal, Request, Response,
@@ -73,7 +73,7 @@ pub(crate) enum Action {
     /// Work on its own partitions; the result goes to [`Frontend::work_done`].
     Work(Work),
     /// Makes that work stop waiting.
-    Hurry(CallRef),
+    CompleteNow(CallRef),
     /// The result goes to [`Frontend::respond_to_follower`].
     FollowerFetch {
         peer: Replica,
@@ -99,7 +99,6 @@ pub(crate) struct Frontend {
     authorizer: Option<Arc<Authorizer>>,
     /// The authorization filters of native requests in progress.
     screens: BTreeMap<(ConnId, Seq), Screen>,
-    security_calls: Vec<SecurityCall>,
     failure_log: LogBudget,
     router: Router,
     kafka: KafkaApis,
@@ -119,7 +118,6 @@ impl Frontend {
             sessions: Sessions::new(&node.settings),
             authorizer: Authorizer::new(&node.settings, Arc::clone(stats)),
             screens: BTreeMap::new(),
-            security_calls: Vec::new(),
             failure_log: LogBudget::default(),
             router: Router::new(id, node.shards, limits.clone(), Arc::clone(stats)),
             kafka: KafkaApis::new(id, node, limits),
@@ -241,10 +239,6 @@ impl Frontend {
             .set_authenticated(now, conn, self.sessions.caller(conn).is_some());
     }
 
-    pub(crate) fn take_security_calls(&mut self) -> Vec<SecurityCall> {
-        std::mem::take(&mut self.security_calls)
-    }
-
     pub(crate) fn on_security(&mut self, cx: &mut Context<'_>, event: SecurityEvent) {
         match event {
             SecurityEvent::State(state) => self
@@ -282,13 +276,16 @@ impl Frontend {
                 self.review_login(cx.now, conn);
                 self.respond_kafka(cx, conn, seq, frame);
             }
-            login::Step::Check(header, check) => self.security_calls.push(SecurityCall::Check {
-                conn,
-                seq,
-                address: peer.ip(),
-                header,
-                check,
-            }),
+            login::Step::Check(header, check) => {
+                let call = PasswordCall {
+                    conn,
+                    seq,
+                    address: peer.ip(),
+                    header,
+                    check,
+                };
+                cx.out.send_to_control(Message::CheckPassword(Box::new(call)));
+            }
             login::Step::Fail(frame, cause) => {
                 self.stats.private().authentication_failures.add(1);
                 if self.failure_log.take(cx.now.mono) {
@@ -402,7 +399,7 @@ impl Frontend {
         match output {
             kafka::Output::Submit(operation, reply_to) => self.submit(cx, operation, reply_to),
             kafka::Output::Respond(conn, seq, frame) => self.respond_kafka(cx, conn, seq, frame),
-            kafka::Output::Security(call) => self.security_calls.push(SecurityCall::Admin(*call)),
+            kafka::Output::Security(call) => cx.out.send_to_control(Message::SecurityAdmin(call)),
             kafka::Output::Close(conn) => self.listener.close(conn, false, &mut cx.out.net),
             kafka::Output::Hurry(conn) => self.router.hurry_fetches(Some(conn), cx.out),
             kafka::Output::Send(shard, message) => self.actions.push_back(Action::Send(shard, message)),

@@ -4,10 +4,10 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::TopicId;
 
 use super::operation::{Fetch, Operation, OperationResult, Produce, ReplyTo};
-use crate::core::event::WorkResult;
 use crate::core::group::topic::NAME;
 use crate::core::group::{LogOperation, LogResult, Term};
 use crate::core::metadata_cache::MetadataCache;
+use crate::core::work::WorkResult;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{Acks, FetchPartition, ProduceBatch, RecordDeletion, Refusal, Request};
 

@@ -12,11 +12,13 @@ use super::fetch_plan::{FetchLimits, FetchPlan, length};
 use super::offsets_topic;
 use super::operation::{Fetch, Inspect, Operation, OperationResult, Produce, ReplyTo};
 use super::{Action, Context};
-use crate::core::event::{CallRef, Mail, Outbox, Peer, ShardEvent, Work, WorkDone, WorkKind, WorkResult};
+use crate::core::command::ShardEvent;
+use crate::core::event::Outbox;
 use crate::core::group::{self, GroupCall, GroupError, GroupRequest, GroupResult};
 use crate::core::message::Message;
 use crate::core::stats::ShardStats;
 use crate::core::table::Table;
+use crate::core::work::{CallRef, Work, WorkDone, WorkKind, WorkResult};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
     Acks, FetchPartition, ProduceBatch, ProducerAssigned, RecordDeletion, Request, Response,
@@ -154,7 +156,7 @@ impl Router {
             Operation::Produce(request) => self.produce(cx, key, request),
             Operation::Fetch(request) => self.fetch(cx, key, reply_to, request),
             Operation::RepairFetch(part) => {
-                let work = |mut parts: Vec<(u32, FetchPartition)>| WorkKind::Lend(0, parts.remove(0).1);
+                let work = |mut parts: Vec<(u32, FetchPartition)>| WorkKind::RepairRead(0, parts.remove(0).1);
                 self.scatter(
                     cx,
                     key,
@@ -377,7 +379,7 @@ impl Router {
             self.outputs.push_back(Output::Action(Action::Work(work)));
         } else {
             self.stats.forwarded.add(1);
-            out.mail.push((Peer::Shard(owner), Mail::Work(Box::new(work))));
+            out.send(owner, Message::Work(Box::new(work)));
         }
     }
 
@@ -480,8 +482,8 @@ impl Router {
         };
         for (owner, _) in self.calls.get(key).iter().flat_map(|call| &call.owners) {
             match *owner == self.id {
-                true => self.outputs.push_back(Output::Action(Action::Hurry(call))),
-                false => out.mail.push((Peer::Shard(*owner), Mail::Hurry(call))),
+                true => self.outputs.push_back(Output::Action(Action::CompleteNow(call))),
+                false => out.send(*owner, Message::CompleteNow(call)),
             }
         }
     }
@@ -526,8 +528,7 @@ impl Router {
             return self.complete(call, OperationResult::refused(WireError::Overloaded));
         }
         self.admin_calls += 1;
-        out.mail
-            .push((Peer::Control, Mail::News(ShardEvent::Admin { call, request })));
+        out.send_event(ShardEvent::AdminRequest { call, request });
     }
 
     pub(super) fn admin_done(&mut self, key: u64, response: Response<BufSlice>) {
@@ -563,9 +564,7 @@ impl Router {
     fn assign_producer_ids(&mut self, out: &mut Outbox) {
         while let Some(&key) = self.producer_calls.front() {
             let Some(producer_id) = self.producer_ids.next() else {
-                return out
-                    .mail
-                    .push((Peer::Control, Mail::News(ShardEvent::ProducerIdsWanted)));
+                return out.send_event(ShardEvent::ProducerIdsWanted);
             };
             self.producer_calls.pop_front();
             let assigned = ProducerAssigned {

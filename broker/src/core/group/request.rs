@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ringfence_engine::types::PartitionId;
 
-use crate::core::event::CallRef;
+use crate::core::work::CallRef;
 use crate::protocol::kafka::groups::{
     CommittedTopic, ConsumerHeartbeatRequest, ConsumerHeartbeatResponse, DescribedConsumerGroup,
     DescribedGroup, HeartbeatRequest, JoinGroupRequest, JoinGroupResponse, LeavingMember, LeftMember,

@@ -10,7 +10,8 @@ use ringfence_engine::types::{Now, PartitionId};
 
 use super::fetch::FetchTask;
 use super::{Shard, StoreCall};
-use crate::core::event::{CallRef, Outbox};
+use crate::core::event::Outbox;
+use crate::core::work::CallRef;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{EpochLookup, FetchPartition, FetchedPartition};
 
@@ -95,7 +96,7 @@ impl Shard {
                 result,
             ) => {
                 failed.extend(result.err().map(|error| (id, error)));
-                self.answer_epoch_ends(now, call, lookups, failed, out);
+                self.look_up_epoch_ends(now, call, lookups, failed, out);
             }
         }
     }

@@ -16,10 +16,11 @@ use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 use super::epochs::EpochLookupWaiter;
 use super::{Shard, StoreCall, Task};
 use crate::canary::{self, Canary};
-use crate::core::event::{CallRef, Outbox, WorkResult};
+use crate::core::event::Outbox;
 use crate::core::frontend::fetch_plan::headers;
 use crate::core::replica::acceptance::Acceptance;
 use crate::core::replica::leader::{FollowerIdentity, divergence};
+use crate::core::work::{CallRef, WorkResult};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{FetchPartition, FetchedPartition};
 
@@ -41,7 +42,7 @@ pub(super) struct FetchTask {
     /// Reads in flight.
     reading: usize,
     /// Respond as soon as no read is in flight.
-    hurry: bool,
+    completes_now: bool,
     parked: bool,
     /// The part whose first batch is served whatever the limits.
     first: Option<usize>,
@@ -164,7 +165,7 @@ impl FetchTask {
             got: 0,
             reserved: 0,
             reading: 0,
-            hurry: false,
+            completes_now: false,
             parked: false,
             first: None,
             parts: Vec::new(),
@@ -172,8 +173,8 @@ impl FetchTask {
     }
 
     /// Ends the wait for more bytes.
-    pub(super) fn hurry(&mut self) {
-        self.hurry = true;
+    pub(super) fn stop_waiting(&mut self) {
+        self.completes_now = true;
     }
 
     /// Returns how many bytes the part may read now, if any.
@@ -189,7 +190,7 @@ impl FetchTask {
     }
 
     fn is_due(&self, now: Now) -> bool {
-        self.hurry || self.got >= self.min_bytes || self.deadline <= now.mono
+        self.completes_now || self.got >= self.min_bytes || self.deadline <= now.mono
     }
 }
 
@@ -211,7 +212,7 @@ impl Shard {
                 }
             }
         }
-        task.hurry |= task.parts.iter().any(|part| part.slot.is_none());
+        task.completes_now |= task.parts.iter().any(|part| part.slot.is_none());
         let (call, deadline) = (task.call, task.deadline);
         let key = self.tasks.insert(Task::Fetch(task));
         self.fetches.insert(call, key);
@@ -225,7 +226,8 @@ impl Shard {
     /// Completes the parked fetch with the earliest deadline. This bounds memory without rejecting the newest request.
     fn complete_earliest_fetch(&mut self, now: Now, out: &mut Outbox) {
         let mut waits = self.deadlines.iter().map(|(_, key)| *key);
-        let next = waits.find(|key| matches!(self.tasks.get(*key), Some(Task::Fetch(task)) if !task.hurry));
+        let next =
+            waits.find(|key| matches!(self.tasks.get(*key), Some(Task::Fetch(task)) if !task.completes_now));
         if let Some(key) = next {
             self.on_deadline(now, key, out);
         }
@@ -241,7 +243,7 @@ impl Shard {
         out: &mut Outbox,
     ) {
         task.parts.clear();
-        task.hurry();
+        task.stop_waiting();
         let Err(error) = result else {
             return self.begin_fetch(now, task, parts, out);
         };
@@ -354,7 +356,7 @@ impl Shard {
         }
         let (id, epoch, next, is_empty) = (part.partition, part.epoch, part.next, part.got == 0);
         let Some(max_bytes) = task.allowance(part) else {
-            task.hurry |= part.got >= part.max_bytes;
+            task.completes_now |= part.got >= part.max_bytes;
             return;
         };
         // Concurrent fetches can request far more than the available memory, so each read takes at most a quarter of
@@ -423,7 +425,7 @@ impl Shard {
 
     fn fail_part(&mut self, key: u64, at: usize, error: WireError) {
         if let Some(Task::Fetch(task)) = self.tasks.get_mut(key) {
-            task.hurry = true;
+            task.completes_now = true;
             let part = &mut task.parts[at];
             part.error = Some(error);
             if let Some(slot) = part.slot.take() {
@@ -484,7 +486,7 @@ impl Shard {
                 let part = &mut task.parts[at];
                 let no_room = bytes > part.hard_limit || task.got + bytes > task.max_bytes;
                 let oversize = no_room && (part.got > 0 || task.first != Some(at));
-                task.hurry |= oversize;
+                task.completes_now |= oversize;
                 part.skip_reads = bytes == 0 || oversize;
                 if !part.skip_reads {
                     let batches = part.continued_by(read.batches);
@@ -498,7 +500,7 @@ impl Shard {
                     part.skip_reads = bytes >= MIN_READ_BYTES
                         && Some(read.next) < end
                         && part.max_bytes.saturating_sub(part.got) < batch.max(part.max_bytes / 16);
-                    task.hurry |= part.skip_reads;
+                    task.completes_now |= part.skip_reads;
                     part.records.extend(batches);
                     task.got += bytes;
                     self.fetch_bytes += bytes;
@@ -513,12 +515,12 @@ impl Shard {
         }
     }
 
-    pub(super) fn on_hurry(&mut self, now: Now, call: CallRef, out: &mut Outbox) {
+    pub(super) fn complete_fetch_now(&mut self, now: Now, call: CallRef, out: &mut Outbox) {
         let Some(key) = self.fetches.get(&call).copied() else {
             return;
         };
         if let Some(Task::Fetch(task)) = self.tasks.get_mut(key) {
-            task.hurry();
+            task.stop_waiting();
             self.pump_fetch(now, key, None, out);
         }
     }

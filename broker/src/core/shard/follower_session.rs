@@ -753,7 +753,7 @@ mod tests {
 
     /// While the follower is frozen, every append checks its parked fetch again.
     #[test]
-    fn a_question_without_room_is_remembered_once() {
+    fn a_fetch_without_room_is_remembered_once() {
         let follower_id = FollowerIdentity {
             node: 2,
             generation: 1,

@@ -7,7 +7,8 @@ use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 
 use super::epochs::EpochLookupWaiter;
 use super::{Shard, StoreCall, Task};
-use crate::core::event::{CallRef, Outbox, WorkResult};
+use crate::core::event::Outbox;
+use crate::core::work::{CallRef, WorkResult};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
     EpochEnd, EpochLookup, OffsetFound, OffsetLookup, TIMESTAMP_EARLIEST, TIMESTAMP_LATEST, TIMESTAMP_NEWEST,
@@ -24,7 +25,7 @@ pub(super) struct LookupTask {
 }
 
 impl Shard {
-    pub(super) fn answer_epoch_ends(
+    pub(super) fn look_up_epoch_ends(
         &mut self,
         now: Now,
         call: CallRef,

@@ -9,7 +9,8 @@ use ringfence_engine::validation::{Outcome, Rejection, Rules};
 
 use super::session::SESSION_EXPIRED;
 use super::{Shard, StoreCall, Task};
-use crate::core::event::{CallRef, Outbox, WorkResult};
+use crate::core::event::Outbox;
+use crate::core::work::{CallRef, WorkResult};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{Acks, ProduceBatch, ProducedPartition};
 

@@ -13,7 +13,9 @@ use ringfence_engine::store::{ReadBytes, ReadRequest};
 use ringfence_engine::types::{Now, Offset, PartitionId};
 
 use super::{Shard, StoreCall, Task};
-use crate::core::event::{CallRef, Mail, Outbox, Peer, ShardEvent, WorkResult};
+use crate::core::command::ShardEvent;
+use crate::core::event::Outbox;
+use crate::core::work::{CallRef, WorkResult};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
     Inspected, Inspection, Loss, LossReport, Neighbour, RepairCommand, RepairKind, Repaired,
@@ -57,7 +59,7 @@ impl Loss {
 }
 
 impl Shard {
-    pub(super) fn answer_inspection(
+    pub(super) fn inspect_partitions(
         &mut self,
         now: Now,
         call: CallRef,
@@ -109,9 +111,9 @@ impl Shard {
     ) {
         let parts = orders
             .into_iter()
-            .map(|(index, order)| {
-                let response = self.to_be_repaired(&order);
-                (index, order, response)
+            .map(|(index, command)| {
+                let response = self.to_be_repaired(&command);
+                (index, command, response)
             })
             .collect();
         let key = self.tasks.insert(Task::Repair(RepairTask {
@@ -129,13 +131,13 @@ impl Shard {
     }
 
     /// Returns the records that the repair would give up, or the reason for rejecting it.
-    fn to_be_repaired(&self, order: &RepairCommand) -> Repaired {
-        let partition = order.partition;
+    fn to_be_repaired(&self, command: &RepairCommand) -> Repaired {
+        let partition = command.partition;
         let Some(view) = self.store.view(partition) else {
             return Repaired::failed(partition, WireError::UnknownTopicOrPartition);
         };
         let follower = self.partitions.get(&partition).and_then(|state| state.follower());
-        if let Some(follower) = follower.filter(|_| !matches!(order.kind, RepairKind::LogEnd)) {
+        if let Some(follower) = follower.filter(|_| !matches!(command.kind, RepairKind::LogEnd)) {
             let leader = follower
                 .leader()
                 .map_or("nobody".to_owned(), |node| format!("node {node}"));
@@ -146,13 +148,13 @@ impl Shard {
                 ..Repaired::failed(partition, WireError::NotLeaderOrFollower)
             };
         }
-        let asked = order.first.0..order.next.0;
-        let within = |d: &Damage| asked.start <= d.offsets.start && d.offsets.end <= asked.end;
+        let offsets = command.first.0..command.next.0;
+        let within = |d: &Damage| offsets.start <= d.offsets.start && d.offsets.end <= offsets.end;
         let all = self.store.losses(partition).into_iter();
         let damaged = all.filter(|damage| damage.cause != Cause::GivenUp);
-        let (refused, losses): (Option<CommandError>, Vec<Damage>) = match order.kind {
+        let (refused, losses): (Option<CommandError>, Vec<Damage>) = match command.kind {
             RepairKind::Range => (
-                self.store.check_give_up(partition, &asked).err(),
+                self.store.check_give_up(partition, &offsets).err(),
                 damaged.filter(within).collect(),
             ),
             RepairKind::Damaged => {
@@ -193,8 +195,8 @@ impl Shard {
             return Vec::new();
         };
         let mut reads = Vec::new();
-        for (part, (_, order, response)) in (0u32..).zip(&task.parts) {
-            let Some(view) = self.store.view(order.partition) else {
+        for (part, (_, command, response)) in (0u32..).zip(&task.parts) {
+            let Some(view) = self.store.view(command.partition) else {
                 continue;
             };
             for (loss, report) in (0u32..).zip(&response.losses).take(MAX_RANGES_WITH_NEIGHBOURS) {
@@ -213,7 +215,7 @@ impl Shard {
                     };
                     let request = ReadRequest {
                         token: 0,
-                        partition: order.partition,
+                        partition: command.partition,
                         offset,
                         limit: view.log_end,
                         max_bytes: 1,
@@ -263,14 +265,14 @@ impl Shard {
         if !std::mem::replace(&mut task.carried_out, true) {
             let confirmed = (0u32..).zip(&task.parts);
             let confirmed: Vec<(u32, RepairKind, PartitionId, Vec<Range<u64>>)> = confirmed
-                .filter(|(_, (_, order, response))| order.confirmed && response.error.is_none())
-                .map(|(part, (_, order, response))| {
-                    (part, order.kind, order.partition, ranges(order, response))
+                .filter(|(_, (_, command, response))| command.confirmed && response.error.is_none())
+                .map(|(part, (_, command, response))| {
+                    (part, command.kind, command.partition, ranges(command, response))
                 })
                 .collect();
             task.left = confirmed.iter().map(|(_, _, _, ranges)| ranges.len()).sum();
             if task.left > 0 {
-                self.carry_out(now, key, confirmed, out);
+                self.execute_repair(now, key, confirmed, out);
                 return;
             }
         }
@@ -278,8 +280,8 @@ impl Shard {
             return;
         };
         let mut responses = Vec::with_capacity(task.parts.len());
-        for (index, order, mut response) in task.parts {
-            response.done = order.confirmed && response.error.is_none();
+        for (index, command, mut response) in task.parts {
+            response.done = command.confirmed && response.error.is_none();
             if response.done {
                 self.log_repair(&response);
             }
@@ -288,7 +290,7 @@ impl Shard {
         self.finish(now, task.call, WorkResult::Repair(responses), out);
     }
 
-    fn carry_out(
+    fn execute_repair(
         &mut self,
         now: Now,
         task: u64,
@@ -325,9 +327,9 @@ impl Shard {
                 response.error = Some(WireError::from(&error));
                 response.message = error.to_string();
             }
-            (Some((_, order, _)), Ok(())) if order.kind == RepairKind::LogEnd => {
-                let news = ShardEvent::Sound(order.partition);
-                out.mail.push((Peer::Control, Mail::News(news)));
+            (Some((_, command, _)), Ok(())) if command.kind == RepairKind::LogEnd => {
+                let event = ShardEvent::ReplicaRepaired(command.partition);
+                out.send_event(event);
             }
             _ => {}
         }
@@ -364,13 +366,13 @@ impl Shard {
 }
 
 /// The ranges to give up: the requested one, or each damaged one.
-fn ranges(order: &RepairCommand, response: &Repaired) -> Vec<Range<u64>> {
-    match order.kind {
+fn ranges(command: &RepairCommand, response: &Repaired) -> Vec<Range<u64>> {
+    match command.kind {
         RepairKind::Damaged => {
             let losses = response.losses.iter().map(|report| &report.loss);
             losses.map(|loss| loss.first.0..loss.next.0).collect()
         }
-        RepairKind::Range | RepairKind::LogEnd => std::iter::once(order.first.0..order.next.0).collect(),
+        RepairKind::Range | RepairKind::LogEnd => std::iter::once(command.first.0..command.next.0).collect(),
     }
 }
 

@@ -26,7 +26,8 @@ use super::partition::{Partition, Role};
 use super::replica_repair::Piece;
 use super::{Shard, StoreCall};
 use crate::canary::{self, Canary, Mutant};
-use crate::core::event::{Mail, Outbox, Peer, ShardEvent};
+use crate::core::command::ShardEvent;
+use crate::core::event::Outbox;
 use crate::core::frontend::SOFTWARE;
 use crate::core::listener::Protocol;
 use crate::core::listener::assembler::{self, Assembler};
@@ -368,8 +369,7 @@ impl Shard {
             LinkState::Down(at) if at <= now.mono && link.is_wanted() => {
                 link.state = LinkState::Dialing;
                 let LinkId { node, shard, .. } = link_id;
-                out.mail
-                    .push((Peer::Control, Mail::News(ShardEvent::Dial { node, shard })));
+                out.send_event(ShardEvent::Dial { node, shard });
             }
             LinkState::Greeting(conn) | LinkState::Open(conn)
                 if link
@@ -459,7 +459,7 @@ impl Shard {
                 Some(FenceReason::FilesMissing | FenceReason::Damaged)
             ) {
                 let follower = self.partitions.get(&id).and_then(Partition::follower);
-                out.mail
+                out.messages
                     .extend(follower.and_then(|follower| apply::withdrawal(id, follower)));
             }
             if view.fenced.is_some() {
@@ -818,13 +818,13 @@ impl Shard {
                 .into_iter()
                 .map(|node| (node, leader.generation(node)))
                 .collect();
-            let news = ShardEvent::AlterIsr {
+            let event = ShardEvent::AlterIsr {
                 partition: id,
                 leader_epoch: leader.epoch(),
                 partition_epoch: leader.partition_epoch(),
                 isr,
             };
-            out.mail.push((Peer::Control, Mail::News(news)));
+            out.send_event(event);
         }
         if leader.is_restless() {
             self.unstable_isrs.insert(id);

@@ -30,9 +30,10 @@ use ringfence_engine::types::{Now, Offset, PartitionId};
 use super::partition::Partition;
 use super::replica_fetcher::LinkId;
 use super::{Shard, StoreCall};
-use crate::core::event::{CallRef, Outbox, WorkResult};
+use crate::core::event::Outbox;
 use crate::core::replica::follower::Follower;
 use crate::core::replica::horizon;
+use crate::core::work::{CallRef, WorkResult};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{FetchPartition, FetchRequest, FetchedPartition, Isolation, Request};
 

@@ -9,7 +9,8 @@ use ringfence_engine::types::{Now, Offset, PartitionId};
 
 use super::{Shard, StoreCall, Task};
 use crate::canary::Mutant;
-use crate::core::event::{CallRef, Outbox, WorkResult};
+use crate::core::event::Outbox;
+use crate::core::work::{CallRef, WorkResult};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{PartitionProducers, ProducerStatus, RecordDeletion, RecordsDeleted};
 
@@ -200,7 +201,7 @@ impl Shard {
         self.finish(now, task.call, WorkResult::DeleteRecords(results.collect()), out);
     }
 
-    pub(super) fn answer_producers(
+    pub(super) fn describe_producers(
         &mut self,
         now: Now,
         call: CallRef,
@@ -213,7 +214,7 @@ impl Shard {
                 Ok(_) => PartitionProducers {
                     partition,
                     error: None,
-                    producers: self.producer_standings(partition),
+                    producers: self.producer_states(partition),
                 },
             };
             (index, response)
@@ -222,7 +223,7 @@ impl Shard {
         self.finish(now, call, WorkResult::Producers(responses), out);
     }
 
-    fn producer_standings(&self, partition: PartitionId) -> Vec<ProducerStatus> {
+    fn producer_states(&self, partition: PartitionId) -> Vec<ProducerStatus> {
         let known = self.store.producers(partition);
         let mut known: Vec<ProducerStatus> = known
             .map(|(id, producer)| ProducerStatus {

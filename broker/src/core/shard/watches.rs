@@ -3,10 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_engine::types::PartitionId;
+use ringfence_engine::types::{Now, PartitionId};
 
-use super::Map;
-use crate::core::message::{Seen, Watcher};
+use super::{Map, Shard};
+use crate::core::event::Outbox;
+use crate::core::message::{Message, Seen, Watcher};
 
 #[derive(Debug, Default)]
 pub(super) struct Watches {
@@ -59,7 +60,7 @@ impl Watches {
     }
 
     /// Removes and returns the watches on touched partitions that have changed since the watcher saw them.
-    pub(super) fn fire(
+    fn fire(
         &mut self,
         is_as_seen: impl Fn(PartitionId, &Seen) -> bool,
     ) -> BTreeMap<Watcher, Vec<PartitionId>> {
@@ -77,5 +78,29 @@ impl Watches {
             }
         }
         fired
+    }
+}
+
+impl Shard {
+    pub(super) fn fire_watches(&mut self, now: Now, out: &mut Outbox) {
+        let mut watches = std::mem::take(&mut self.watches);
+        let fired = watches.fire(|at, seen: &Seen| {
+            let state = self
+                .undisputed_leader(now, at, seen.epoch)
+                .zip(self.store.view(at));
+            state.is_some_and(|(leader, view)| {
+                [leader.high_watermark(), view.log_start].map(|offset| offset.0.cast_signed())
+                    == [seen.high_watermark, seen.log_start]
+            })
+        });
+        self.watches = watches;
+        for (watcher, partitions) in fired {
+            self.send_message(
+                now,
+                watcher.shard,
+                Message::Changed(watcher.conn, partitions),
+                out,
+            );
+        }
     }
 }

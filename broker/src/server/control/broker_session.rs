@@ -24,8 +24,8 @@ use super::controller_watch::{ActiveController, ControllerWatch, is_refused};
 use crate::client::client_hello;
 use crate::client::{Bytes, ClientConfig, ClientError, Connection};
 use crate::core::admin::RequestOrigin;
+use crate::core::command::ShardEvent;
 use crate::core::controller::SHORT_SESSION_NS;
-use crate::core::event::ShardEvent;
 use crate::core::metadata::ControllerEpoch;
 use crate::core::metadata::copy::MetadataCopy;
 use crate::core::metadata::records::FollowedRecord;
@@ -163,8 +163,8 @@ impl BrokerSession {
     /// Whether a shard's event is handled here in a cluster.
     pub(super) fn takes(event: &ShardEvent) -> bool {
         match event {
-            ShardEvent::Dial { .. } | ShardEvent::AlterIsr { .. } | ShardEvent::Ends(_) => true,
-            ShardEvent::Admin { request, .. } => is_for_controller(request),
+            ShardEvent::Dial { .. } | ShardEvent::AlterIsr { .. } | ShardEvent::LogEnds(_) => true,
+            ShardEvent::AdminRequest { request, .. } => is_for_controller(request),
             _ => false,
         }
     }

@@ -1,6 +1,6 @@
 //! The control thread: one tokio runtime for metadata, topic administration, admin HTTP and signals.
 //!
-//! It drives the [`desk`], which turns shard events into control commands. A metadata commit blocks the thread for the
+//! It drives the [`AdminService`], which turns shard events into control commands. A metadata commit blocks the thread for the
 //! milliseconds of a synced write, but only admin requests wait for that, not the data path.
 
 pub(crate) mod broker_session;
@@ -36,18 +36,19 @@ use tokio::sync::{Notify, oneshot};
 use super::console::{Console, OwnBroker};
 use super::datadir::layout;
 use super::http::{self, Health};
-use super::runtime::{Outgoing, Post, ServeError};
+use super::runtime::ServeError;
+use super::runtime::mailbox::{Outgoing, Post};
 use super::tls::Gateway;
 use crate::client::LocalDialer;
 use crate::client::executor;
 use crate::client::groups::GroupClient;
 use crate::client::transport::Transport;
 use crate::core::admin::{AdminService, Commands, RequestOrigin};
+use crate::core::command::{ControlCommand, ShardEvent};
 use crate::core::controller;
-use crate::core::event::{ControlCommand, Mail, ShardEvent};
 use crate::core::fault::Plan;
 use crate::core::frontend::native::broker_info;
-use crate::core::message::{AdminCall, SecurityEvent};
+use crate::core::message::{AdminCall, Message, SecurityEvent};
 use crate::core::metadata::catalog::Catalog;
 use crate::core::security::admin::STORE_FAILED;
 use crate::core::security::state::ListenersRecord;
@@ -348,51 +349,21 @@ impl Control {
         let mut commands = Commands::new();
         for (shard, post) in posts {
             match post {
-                Post::Mail(Mail::News(ShardEvent::Admin { call, request }))
-                    if FaultService::takes(&request) =>
-                {
-                    let act = self.faults.on_request(RequestOrigin { shard, call }, *request);
-                    self.act(act);
+                Post::Message(Message::ShardEvent(event)) => {
+                    self.on_shard_event(shard, event, &mut commands)?
+                }
+                Post::Message(Message::SecurityAdmin(call)) => self.on_security_call(shard, call),
+                Post::Message(message) => {
+                    tracing::error!(mail = ?message, "the control thread received a message meant for a shard");
                 }
                 Post::FaultCounts { token, counts } => {
-                    if let Some(act) = self.faults.on_counts(shard, token, &counts) {
-                        self.act(act);
+                    if let Some(effect) = self.faults.on_counts(shard, token, &counts) {
+                        self.on_fault_effect(effect);
                     }
-                }
-                Post::Mail(Mail::News(news)) if self.is_in_cluster() && BrokerSession::takes(&news) => {
-                    self.on_cluster_event(shard, news);
-                }
-                Post::Mail(Mail::News(news)) => {
-                    let id = random_id().map_err(|source| ServeError::Io {
-                        what: "reading random bytes",
-                        source,
-                    })?;
-                    if matches!(news, ShardEvent::Report { .. }) {
-                        self.admin_service
-                            .set_blockers(self.health.metadata.blocker_metrics());
-                    }
-                    self.admin_service
-                        .on_shard_event(shard, news, id, now().wall_ms, &mut commands);
                 }
                 Post::Listening { address, result } => self.on_listening(address, result)?,
                 Post::Ended => self.alive -= 1,
-                Post::Security(call) => {
-                    if let Err(refused) = self.security_calls.try_send((shard, call)) {
-                        let (_, call) = refused.into_inner();
-                        self.on_task(Task::Respond(
-                            shard,
-                            security::response(&call, &*call.request.refuse(STORE_FAILED)),
-                        ));
-                    }
-                }
-                Post::Mail(mail) => {
-                    tracing::error!(?mail, "the control thread received a message meant for a shard");
-                }
-                Post::Envelope(_)
-                | Post::Local(_)
-                | Post::Listen(_)
-                | Post::StopListening
-                | Post::Fault { .. } => {}
+                Post::Local(_) | Post::Listen(_) | Post::StopListening | Post::Fault { .. } => {}
             }
         }
         self.send(commands);
@@ -431,6 +402,44 @@ impl Control {
         Ok(())
     }
 
+    fn on_shard_event(
+        &mut self,
+        shard: ShardId,
+        event: ShardEvent,
+        commands: &mut Commands,
+    ) -> Result<(), ServeError> {
+        match event {
+            ShardEvent::AdminRequest { call, request } if FaultService::takes(&request) => {
+                let effect = self.faults.on_request(RequestOrigin { shard, call }, *request);
+                self.on_fault_effect(effect);
+            }
+            event if self.is_in_cluster() && BrokerSession::takes(&event) => {
+                self.on_cluster_event(shard, event)
+            }
+            event => {
+                let id = random_id().map_err(|source| ServeError::Io {
+                    what: "reading random bytes",
+                    source,
+                })?;
+                if matches!(event, ShardEvent::Report { .. }) {
+                    self.admin_service
+                        .set_blockers(self.health.metadata.blocker_metrics());
+                }
+                self.admin_service
+                    .on_shard_event(shard, event, id, now().wall_ms, commands);
+            }
+        }
+        Ok(())
+    }
+
+    fn on_security_call(&mut self, shard: ShardId, call: Box<AdminCall>) {
+        if let Err(refused) = self.security_calls.try_send((shard, call)) {
+            let (_, call) = refused.into_inner();
+            let response = security::response(&call, &*call.request.refuse(STORE_FAILED));
+            self.send_message(shard, response.into());
+        }
+    }
+
     fn start_security(&mut self, etcd: Option<Etcd>) {
         if let Some((service, calls)) = self.security.take() {
             tokio::task::spawn_local(service.run(etcd, calls));
@@ -442,42 +451,39 @@ impl Control {
             Task::Publish(state) => {
                 self.awaits_security = false;
                 self.guard.update(&state);
-                (0..self.node.shards).for_each(|shard| {
-                    self.on_task(Task::Respond(
-                        ShardId(shard),
-                        SecurityEvent::State(Arc::clone(&state)),
-                    ));
-                });
+                for shard in (0..self.node.shards).map(ShardId) {
+                    self.send_message(shard, SecurityEvent::State(Arc::clone(&state)).into());
+                }
             }
-            Task::Respond(shard, event) => {
-                self.outgoing
-                    .send(&mut self.endpoint, shard.0.into(), Post::Envelope(event.into()));
-            }
+            Task::Respond(shard, event) => self.send_message(shard, event.into()),
             Task::WithStore(work) => work(self.admin_service.store_mut()),
             Task::Connect(socket) => self.outgoing.send(&mut self.endpoint, 0, Post::Local(socket)),
         }
     }
 
+    fn send_message(&mut self, to: ShardId, message: Message) {
+        self.outgoing
+            .send(&mut self.endpoint, to.0.into(), Post::Message(message));
+    }
+
     fn send(&mut self, commands: Commands) {
-        for (shard, order) in commands {
-            let post = Post::Mail(Mail::Order(order));
-            self.outgoing.send(&mut self.endpoint, usize::from(shard.0), post);
+        for (shard, command) in commands {
+            self.send_message(shard, Message::Command(command));
         }
     }
 
-    fn act(&mut self, act: FaultEffect) {
-        match act {
+    fn on_fault_effect(&mut self, effect: FaultEffect) {
+        match effect {
             FaultEffect::ControlCommand { token, order } => {
                 for shard in 0..usize::from(self.node.shards) {
-                    let order = order.clone();
-                    let post = Post::Fault { token, order };
-                    self.outgoing.send(&mut self.endpoint, shard, post);
+                    let command = order.clone();
+                    self.outgoing
+                        .send(&mut self.endpoint, shard, Post::Fault { token, command });
                 }
             }
             FaultEffect::Answer { origin, response } => {
                 let RequestOrigin { shard, call } = origin;
-                let order = ControlCommand::Answer { call, response };
-                self.send(vec![(shard, order)]);
+                self.send(vec![(shard, ControlCommand::AdminResponse { call, response })]);
             }
         }
     }
@@ -603,16 +609,16 @@ impl Control {
     }
 
     /// Handles a shard event that concerns the cluster.
-    fn on_cluster_event(&mut self, from: ShardId, news: ShardEvent) {
+    fn on_cluster_event(&mut self, from: ShardId, event: ShardEvent) {
         let Some(member) = &self.member else {
-            if let ShardEvent::Admin { call, .. } = news {
+            if let ShardEvent::AdminRequest { call, .. } = event {
                 let refusal = Refusal::because(WireError::NotController, "etcd does not respond yet; retry");
                 let response = Box::new(Response::Refused(refusal));
-                self.send(vec![(from, ControlCommand::Answer { call, response })]);
+                self.send(vec![(from, ControlCommand::AdminResponse { call, response })]);
             }
             return;
         };
-        match news {
+        match event {
             ShardEvent::Dial { node, shard } => member.dial(from, node, shard),
             ShardEvent::AlterIsr {
                 partition,
@@ -631,10 +637,10 @@ impl Control {
                     })
                     .collect(),
             }),
-            ShardEvent::Admin { call, request } => {
+            ShardEvent::AdminRequest { call, request } => {
                 member.forward(RequestOrigin { shard: from, call }, *request)
             }
-            ShardEvent::Ends(ends) => member.ends(ends),
+            ShardEvent::LogEnds(ends) => member.ends(ends),
             _ => {}
         }
     }
@@ -664,8 +670,8 @@ impl Control {
                 self.expelled = Some(why);
             }
             SessionEvent::InSession { until } => {
-                let order = |shard| (ShardId(shard), ControlCommand::InSession { until });
-                commands.extend((0..self.node.shards).map(order));
+                let command = |shard| (ShardId(shard), ControlCommand::InSession { until });
+                commands.extend((0..self.node.shards).map(command));
             }
             SessionEvent::Dialed {
                 origin,
@@ -714,7 +720,7 @@ impl Control {
                 tracing::info!(why, "controlled shutdown: handing over leadership");
                 self.health.not_ready("stopping");
                 member.leave();
-                let command = |shard| (ShardId(shard), ControlCommand::Leave);
+                let command = |shard| (ShardId(shard), ControlCommand::ControlledShutdown);
                 self.send((0..self.node.shards).map(command).collect());
                 self.phase = Phase::Leaving(Instant::now() + CONTROLLED_SHUTDOWN_TIMEOUT);
             }
@@ -729,13 +735,10 @@ impl Control {
     fn stop_shards(&mut self) {
         self.phase = Phase::Stopping;
         self.health.not_ready("stopping");
-        for shard in 0..usize::from(self.node.shards) {
-            self.outgoing.send(&mut self.endpoint, shard, Post::StopListening);
-            self.outgoing.send(
-                &mut self.endpoint,
-                shard,
-                Post::Mail(Mail::Order(ControlCommand::Stop)),
-            );
+        for shard in 0..self.node.shards {
+            self.outgoing
+                .send(&mut self.endpoint, shard.into(), Post::StopListening);
+            self.send_message(ShardId(shard), Message::Command(ControlCommand::Stop));
         }
     }
 }

@@ -1,10 +1,12 @@
 //! A shard's thread: recovers its store, then drives the core with its ring and mailbox.
 
-use super::{MAILBOX_RETRY_NS, Outgoing, Post, ServeError, ThreadEvent};
-use crate::core::event::{Event, Mail, Outbox, Peer, ShardEvent};
+use super::mailbox::{Outgoing, Post};
+use super::{ServeError, ThreadEvent};
+use crate::core::command::ShardEvent;
+use crate::core::event::{Event, Outbox};
 use crate::core::fault::Plan;
 use crate::core::listener::ConnectionQuota;
-use crate::core::message::{SecurityCall, SecurityEvent};
+use crate::core::message::{Message, Peer};
 use crate::core::shard::{NodeInfo, Shard};
 use crate::core::stats::ShardStats;
 use crate::server::control::faults::{FaultCommand, execute_fault_command, numbered};
@@ -19,6 +21,9 @@ use ringfence_engine::types::ShardId;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::thread;
+
+/// Nanoseconds before a send to a full mailbox is retried.
+const MAILBOX_RETRY_NS: u64 = 1_000_000;
 
 pub(super) struct ShardSetup {
     pub(super) connections: ConnectionQuota,
@@ -39,11 +44,11 @@ pub(super) struct ShardSetup {
 /// Creates a shard's fault injector with the startup rules.
 fn injector(shard: ShardId, plan: &Plan) -> Injector {
     let mut injector = Injector::new(shard.0, plan.seed);
-    let order = FaultCommand::Add {
+    let command = FaultCommand::Add {
         seed: None,
         faults: numbered(&plan.faults),
     };
-    execute_fault_command(&mut injector, shard, &order);
+    execute_fault_command(&mut injector, shard, &command);
     injector
 }
 
@@ -81,10 +86,9 @@ pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Resu
     };
     driver.shard.share_connection_quota(setup.connections);
     driver.publish_faults();
-    let suspects = driver.shard.suspects();
-    if !suspects.is_empty() {
-        let mail = Mail::News(ShardEvent::Suspect(suspects));
-        driver.out.mail.push((Peer::Control, mail));
+    let failed = driver.shard.failed_replicas();
+    if !failed.is_empty() {
+        driver.out.send_event(ShardEvent::ReplicasFailed(failed));
     }
     if events.send(ThreadEvent::Recovered(id, report)).is_err() {
         return Ok(());
@@ -111,16 +115,20 @@ struct Driver {
 }
 
 fn deliver_input(shard: &mut Shard, input: Input<'_>, out: &mut Outbox) {
-    match input {
-        Input::Net(event) => shard.step(now(), Event::Net(event), out),
-        Input::Security(event) => shard.deliver(now(), event.into(), out),
-    }
+    let event = match input {
+        Input::Net(event) => Event::Net(event),
+        Input::Security(event) => Event::Message {
+            from: Peer::Control,
+            message: event.into(),
+        },
+    };
+    shard.step(now(), event, out);
 }
 
 impl Driver {
     fn run(&mut self) -> Result<(), RingError> {
         while !self.shard.is_stopped() {
-            let mut mail = false;
+            let mut has_messages = false;
             let (shard, out) = (&mut self.shard, &mut self.out);
             let mut wake = if self.tls.is_busy() {
                 Some(0)
@@ -136,11 +144,11 @@ impl Driver {
                 IoEvent::Net(event) => self
                     .tls
                     .on_event(event, &mut |input| deliver_input(shard, input, out)),
-                IoEvent::Mail => mail = true,
+                IoEvent::Mail => has_messages = true,
             })?;
-            if mail {
+            if has_messages {
                 self.tls.poll(&mut |input| deliver_input(shard, input, out));
-                self.read_mail();
+                self.read_mailbox();
             }
             let now = now();
             if self.shard.next_wake().is_some_and(|due| due <= now.mono) {
@@ -167,18 +175,18 @@ impl Driver {
     }
 
     /// Applies a command of the fault service, which sends none unless fault injection is enabled.
-    fn change_faults(&mut self, token: u64, order: &FaultCommand) {
+    fn change_faults(&mut self, token: u64, command: &FaultCommand) {
         let id = self.id;
         let counts = self
             .reactor
             .injector()
-            .map_or_else(Vec::new, |injector| execute_fault_command(injector, id, order));
+            .map_or_else(Vec::new, |injector| execute_fault_command(injector, id, command));
         self.publish_faults();
         let post = Post::FaultCounts { token, counts };
         self.outgoing.send(&mut self.endpoint, self.control, post);
     }
 
-    fn read_mail(&mut self) {
+    fn read_mailbox(&mut self) {
         let mut posts = Vec::new();
         self.endpoint.drain(|from, post| posts.push((from, post)));
         for (from, post) in posts {
@@ -187,17 +195,19 @@ impl Driver {
                 false => Peer::Shard(ShardId(from as u16)),
             };
             match post {
-                Post::Mail(mail) => self.shard.step(now(), Event::Mail { from, mail }, &mut self.out),
-                Post::Envelope(envelope) => self.shard.deliver(now(), envelope, &mut self.out),
+                Post::Message(message) => {
+                    self.shard
+                        .step(now(), Event::Message { from, message }, &mut self.out)
+                }
                 Post::Listen(address) => {
                     let result = self.reactor.listen(address).map(drop);
                     let post = Post::Listening { address, result };
                     self.outgoing.send(&mut self.endpoint, self.control, post);
                 }
                 Post::StopListening => self.reactor.stop_listening(),
-                Post::Fault { token, order } => self.change_faults(token, &order),
+                Post::Fault { token, command } => self.change_faults(token, &command),
                 Post::Local(socket) => self.tls.adopt_local(socket),
-                Post::Security(_) | Post::Listening { .. } | Post::FaultCounts { .. } | Post::Ended => {}
+                Post::Listening { .. } | Post::FaultCounts { .. } | Post::Ended => {}
             }
         }
     }
@@ -207,43 +217,27 @@ impl Driver {
         for (op, disk_op) in self.out.disk.ops.drain(..) {
             self.reactor.submit_disk(op, disk_op);
         }
-        for call in self.shard.take_security_calls() {
-            match call {
-                SecurityCall::Check {
-                    conn,
-                    seq,
-                    address,
-                    header,
-                    check,
-                } => self
-                    .tls
-                    .check_password(conn, address, move || SecurityEvent::Checked {
-                        conn,
-                        seq,
-                        header,
-                        user: check.run(),
-                    }),
-                SecurityCall::Admin(call) => {
-                    self.outgoing
-                        .send(&mut self.endpoint, self.control, Post::Security(Box::new(call)));
-                }
-            }
-        }
+        // Before the TLS layer is flushed, because a refused password check closes its connection.
+        self.send_messages();
         self.out.net.drain(..).for_each(|op| self.tls.submit(op));
         for op in self.tls.flush() {
             self.reactor.submit_net(op);
         }
+    }
+
+    fn send_messages(&mut self) {
         self.outgoing.flush(&mut self.endpoint);
-        for (to, envelope) in self.shard.take_envelopes() {
-            self.outgoing
-                .send(&mut self.endpoint, to.0.into(), Post::Envelope(envelope));
-        }
-        for (peer, mail) in self.out.mail.drain(..) {
+        for (peer, message) in self.out.messages.drain(..) {
             let to = match peer {
                 Peer::Shard(shard) => usize::from(shard.0),
                 Peer::Control => self.control,
             };
-            self.outgoing.send(&mut self.endpoint, to, Post::Mail(mail));
+            match message {
+                Message::CheckPassword(call) => self
+                    .tls
+                    .check_password(call.conn, call.address, move || call.run()),
+                message => self.outgoing.send(&mut self.endpoint, to, Post::Message(message)),
+            }
         }
     }
 

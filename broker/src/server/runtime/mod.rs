@@ -6,10 +6,10 @@
 //! exit status, so a broker is never half alive.
 
 mod driver;
+pub(super) mod mailbox;
 
 use driver::{ShardSetup, run_shard};
 use std::any::Any;
-use std::collections::VecDeque;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -23,7 +23,7 @@ use ringfence_engine::config::StoreConfig;
 use ringfence_engine::error::Fatal;
 use ringfence_engine::io::Disk;
 use ringfence_engine::io::buf::limit_memory;
-use ringfence_engine::io::mailbox::{Endpoint, Full, mesh};
+use ringfence_engine::io::mailbox::mesh;
 use ringfence_engine::io::probe::{self, Finding, Needs, Verdict, raise_descriptor_limit};
 use ringfence_engine::io::uring::{Reactor, RingConfig, RingError, now};
 use ringfence_engine::meta::{JournalSet, NodeMeta};
@@ -34,7 +34,7 @@ use thiserror::Error;
 use tokio::sync::oneshot;
 
 use super::control::entry::{OnEmptyEtcd, create_or_join_cluster};
-use super::control::faults::{FaultCommand, RuleCount, numbered};
+use super::control::faults::numbered;
 use super::control::{self, Membership, random_id};
 use super::datadir::layout::{self, Journals, LayoutError, Ownership};
 use super::datadir::{DataDir, DataDirError};
@@ -42,10 +42,8 @@ use super::recovery;
 use super::sizing::{JournalDisk, Machine, Sizes, default_shards, journal_for};
 use super::tls::Gateway;
 use crate::core::controller;
-use crate::core::event::Mail;
 use crate::core::fault::{self, Plan};
 use crate::core::listener::ConnectionQuota;
-use crate::core::message::AdminCall;
 use crate::core::metadata::MetadataError;
 use crate::core::metadata::catalog::{Boot, Catalog, Start, TopicLimits, boot, cluster_id};
 use crate::core::security::state::ListenersRecord;
@@ -82,9 +80,6 @@ const MIN_JOURNAL_FILES: u64 = 5;
 /// often raise `max.message.bytes` to 10 MiB.
 const ENOUGH_JOURNAL_FILES: u64 = 8;
 const USUAL_LARGEST_BATCH: u64 = 11 << 20;
-
-/// Nanoseconds before a send to a full mailbox is retried.
-const MAILBOX_RETRY_NS: u64 = 1_000_000;
 
 /// Why the node failed to start or stopped.
 #[derive(Debug, Error)]
@@ -143,68 +138,6 @@ fn list(findings: &[Finding]) -> String {
         .iter()
         .map(|finding| format!("\n  {}: {}; {}", finding.name, finding.found, finding.fix))
         .collect()
-}
-
-/// A message between threads, for a state machine or for its driver.
-#[derive(Debug)]
-pub(crate) enum Post {
-    /// For the state machine.
-    Mail(Mail),
-    /// For the state machine, from another shard.
-    Envelope(crate::core::shard::Envelope),
-    /// To a shard: listen on this address.
-    Listen(SocketAddr),
-    /// To control: the result of `Listen`.
-    Listening {
-        address: SocketAddr,
-        result: io::Result<()>,
-    },
-    /// To control: a request about users or ACLs.
-    Security(Box<AdminCall>),
-    /// To a shard: a connection from this process itself.
-    Local(ringfence_engine::io::Socket),
-    /// To a shard: stop accepting connections.
-    StopListening,
-    /// To a shard's driver: change the injected disk faults.
-    Fault { token: u64, order: FaultCommand },
-    /// To control: the fault command was applied; carries the counts per rule.
-    FaultCounts { token: u64, counts: Vec<RuleCount> },
-    /// To control: the sender's thread is exiting.
-    Ended,
-}
-
-/// Messages waiting for a full mailbox, in order per receiver. Bounded by the state machines' limits on requests in
-/// flight.
-pub(crate) struct Outgoing(Vec<VecDeque<Post>>);
-
-impl Outgoing {
-    pub(crate) fn new(endpoints: usize) -> Outgoing {
-        Outgoing((0..endpoints).map(|_| VecDeque::new()).collect())
-    }
-
-    pub(crate) fn send(&mut self, endpoint: &mut Endpoint<Post>, to: usize, post: Post) {
-        if !self.0[to].is_empty() {
-            self.0[to].push_back(post);
-        } else if let Err(Full(post)) = endpoint.send(to, post) {
-            self.0[to].push_back(post);
-        }
-    }
-
-    /// Retries the waiting messages.
-    pub(crate) fn flush(&mut self, endpoint: &mut Endpoint<Post>) {
-        for (to, queue) in self.0.iter_mut().enumerate() {
-            while let Some(post) = queue.pop_front() {
-                if let Err(Full(post)) = endpoint.send(to, post) {
-                    queue.push_front(post);
-                    break;
-                }
-            }
-        }
-    }
-
-    pub(crate) fn is_waiting(&self) -> bool {
-        self.0.iter().any(|queue| !queue.is_empty())
-    }
 }
 
 /// A thread's report to the main thread.

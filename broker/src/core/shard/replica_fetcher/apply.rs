@@ -10,7 +10,9 @@ use ringfence_engine::types::{Now, Offset, PartitionId};
 
 use super::STORE_ERROR_BACKOFF_MS;
 use crate::canary::Mutant;
-use crate::core::event::{Mail, Outbox, Peer, ShardEvent};
+use crate::core::command::ShardEvent;
+use crate::core::event::Outbox;
+use crate::core::message::{Message, Peer};
 use crate::core::replica::follower::{Follower, Stage, Step};
 use crate::core::replica::horizon;
 use crate::core::replica::log_start::is_copied_whole;
@@ -22,21 +24,21 @@ use crate::protocol::native::FetchedPartition;
 
 /// The request with which an eligible replica gives up its eligibility, so that it may truncate below damage or be
 /// resynced.
-pub(super) fn withdrawal(partition: PartitionId, follower: &Follower) -> Option<(Peer, Mail)> {
+pub(super) fn withdrawal(partition: PartitionId, follower: &Follower) -> Option<(Peer, Message)> {
     let is_needed = follower.is_eligible() && !Mutant::DamagedStaysEligible.is_on();
     is_needed.then(|| step_down(partition, follower))
 }
 
 /// Builds an `AlterIsr` with an empty ISR. From a follower, that removes it from the ISR, or else from the eligible
 /// set.
-fn step_down(partition: PartitionId, follower: &Follower) -> (Peer, Mail) {
+fn step_down(partition: PartitionId, follower: &Follower) -> (Peer, Message) {
     let request = ShardEvent::AlterIsr {
         partition,
         leader_epoch: follower.epoch(),
         partition_epoch: follower.partition_epoch(),
         isr: Vec::new(),
     };
-    (Peer::Control, Mail::News(request))
+    (Peer::Control, Message::ShardEvent(request))
 }
 
 impl Shard {
@@ -132,7 +134,7 @@ impl Shard {
             Ok(()) => return false,
         };
         if !follower.may_cut_deeper() || !matches!(follower.stage(), Stage::Ready | Stage::Asking(_)) {
-            out.mail.extend(withdrawal(id, follower));
+            out.messages.extend(withdrawal(id, follower));
             self.fetch_later(now, id);
             return true;
         }
@@ -194,7 +196,7 @@ impl Shard {
                 let withdrawal = withdrawal(id, follower);
                 let is_unreadable = std::mem::take(&mut state.truncation_unreadable);
                 let goes_deeper = is_unreadable && may_go_deeper;
-                out.mail.extend(withdrawal.filter(|_| is_unreadable));
+                out.messages.extend(withdrawal.filter(|_| is_unreadable));
                 let bytes = self.store.bytes_between(id, offset, view.log_end);
                 let cause = match offset < view.log_end {
                     true => TruncationKind::Diverged,
@@ -381,7 +383,8 @@ impl Shard {
             Err(error) => {
                 if matches!(error, AppendError::NoSpace | AppendError::Place(_)) && !state.failed {
                     let in_sync = state.follower().filter(|follower| follower.is_in_sync());
-                    out.mail.extend(in_sync.map(|follower| step_down(id, follower)));
+                    out.messages
+                        .extend(in_sync.map(|follower| step_down(id, follower)));
                 }
                 // Log only the first failure: the batches after it fail because of the gap.
                 if !state.failed {
@@ -407,7 +410,8 @@ impl Shard {
         state.pending -= 1;
         if *result == Err(CommandError::NoSpace) {
             let in_sync = state.follower().filter(|follower| follower.is_in_sync());
-            out.mail.extend(in_sync.map(|follower| step_down(id, follower)));
+            out.messages
+                .extend(in_sync.map(|follower| step_down(id, follower)));
         }
         state.failed |= result.is_err();
         state.truncation_unreadable = matches!(result, Err(CommandError::Unreadable(_)));

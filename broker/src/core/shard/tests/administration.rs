@@ -4,7 +4,7 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::TopicId;
 
 use super::rig::{MS, Rig, limits};
-use crate::core::event::ControlCommand;
+use crate::core::command::ControlCommand;
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::Api;
 use crate::protocol::kafka::offsets::{

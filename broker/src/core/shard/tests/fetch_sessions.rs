@@ -3,7 +3,7 @@
 use ringfence_engine::types::TopicId;
 
 use super::rig::{Client, MS, Rig, SentRequest, at, batch, produce};
-use crate::core::event::ControlCommand;
+use crate::core::command::ControlCommand;
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::Api;
 use crate::protocol::kafka::records::{
@@ -130,7 +130,7 @@ fn full_responses_starve_no_partition() {
 fn an_idle_partition_reports_its_deletion() {
     let mut consumer = Consumer::new();
     let (sent, topic) = (consumer.send(&[]), consumer.topic);
-    consumer.rig.order(|token| ControlCommand::Drop {
+    consumer.rig.command(|token| ControlCommand::Drop {
         token,
         topic,
         partitions: (0..PARTITIONS as u32).collect(),

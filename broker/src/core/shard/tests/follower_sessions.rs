@@ -7,7 +7,7 @@ use ringfence_engine::batch;
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, ShardId, TopicId};
 
 use super::rig::{Client, MS, Rig, at, batch as record, fetch, fetched, limits, produce, produced, topic};
-use crate::core::event::{ControlCommand, ShardEvent};
+use crate::core::command::{ControlCommand, ShardEvent};
 use crate::core::metadata::catalog::Topic;
 use crate::core::metadata::records::PartitionRecord;
 use crate::protocol::error::WireError;
@@ -48,7 +48,7 @@ fn serve(rig: &mut Rig, topic: &Arc<Topic>) -> TopicId {
         brokers: brokers.collect(),
         controller: NodeId(1),
     });
-    let failed = rig.order(|token| ControlCommand::Topics {
+    let failed = rig.command(|token| ControlCommand::Topics {
         token,
         epoch: LeaderEpoch(1),
         topics: vec![Arc::clone(topic)],
@@ -184,8 +184,8 @@ fn who_is_outside_is_held_to_the_rate_and_still_comes_in() {
         rig.send(writer, &produce(Acks::Leader, vec![(outside, record(10_000))]));
         follower.run(&mut rig, 100);
     }
-    let comes_in = rig.news.iter().any(|(_, news)| {
-        matches!(news, ShardEvent::AlterIsr { partition, isr, .. }
+    let comes_in = rig.events.iter().any(|(_, event)| {
+        matches!(event, ShardEvent::AlterIsr { partition, isr, .. }
             if *partition == outside && isr.iter().any(|(node, _)| *node == 3))
     });
     assert!(comes_in, "{} bytes", follower.bytes(outside));

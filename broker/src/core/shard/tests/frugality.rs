@@ -36,7 +36,7 @@ fn check(rig: &mut Rig, api: Api, version: i16, seed: u64) {
         while rig.answer_admin(usize::MAX, |_| refused()) > 0 {}
         // Some responses are delayed.
         rig.run(LONGEST_PAUSE);
-        rig.news.clear();
+        rig.events.clear();
         rig.forget(client);
     });
     assert!(

@@ -6,7 +6,7 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{LeaderEpoch, TopicId};
 
 use super::rig::{MS, Rig, at, batch, produce, topic};
-use crate::core::event::ControlCommand;
+use crate::core::command::ControlCommand;
 use crate::core::metadata::catalog::Topic;
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::Api;
@@ -151,7 +151,7 @@ fn offsets_of_a_new_leader_come_later_and_its_successor_is_named() {
         let record = &mut topic.partitions[0];
         (record.replicas, record.isr) = (vec![1, 2], vec![1, 2]);
         (record.leader, record.leader_epoch) = (Some(leader), epoch);
-        rig.order(|token| ControlCommand::Topics {
+        rig.command(|token| ControlCommand::Topics {
             token,
             epoch: LeaderEpoch(epoch),
             topics: vec![Arc::new(topic.clone())],
@@ -265,7 +265,7 @@ fn epochs_that_a_consumer_names_are_compared() {
         let mut topic = Topic::clone(&ours);
         topic.partitions[0].leader_epoch = epoch;
         let topic = Arc::new(topic);
-        rig.order(|token| ControlCommand::Topics {
+        rig.command(|token| ControlCommand::Topics {
             token,
             epoch: LeaderEpoch(epoch),
             topics: vec![Arc::clone(&topic)],
@@ -407,7 +407,7 @@ fn a_leader_that_clients_cannot_dial_is_none() {
         brokers: vec![broker(1, 9092), broker(2, 9092), broker(4, 0)],
         controller: NodeId(3),
     });
-    rig.order(|token| ControlCommand::Topics {
+    rig.command(|token| ControlCommand::Topics {
         token,
         epoch: LeaderEpoch(1),
         topics: vec![Arc::clone(&topic)],

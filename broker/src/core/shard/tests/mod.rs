@@ -20,7 +20,8 @@ use ringfence_engine::io::sim::{Fault, FaultKind, OpKind, When};
 use ringfence_engine::io::{DiskError, FileClass};
 use ringfence_engine::types::{LeaderEpoch, Offset};
 
-use crate::core::event::{ControlCommand, Mail, ShardEvent};
+use crate::core::command::{ControlCommand, ShardEvent};
+use crate::core::message::Message;
 use crate::core::metadata::records::PartitionRecord;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
@@ -631,9 +632,9 @@ fn a_failed_journal_write_fences_the_shard_and_is_never_acknowledged() {
     let parts = produced(rig.ask(client, &produce(Acks::All, both.clone())));
     assert_eq!(parts, [(Some(WireError::StorageError), None), (None, Some(0))]);
     assert!(
-        rig.news
+        rig.events
             .iter()
-            .any(|(shard, news)| *shard == broken && matches!(news, ShardEvent::Fenced(_)))
+            .any(|(shard, event)| *shard == broken && matches!(event, ShardEvent::Fenced(_)))
     );
     assert_eq!(
         produced(rig.ask(client, &produce(Acks::All, both)))[0].0,
@@ -669,7 +670,7 @@ fn a_dropped_topic_answers_its_waiters_and_is_gone() {
     let id = rig.topic(1, 2, &[]);
     let client = rig.connect(0);
     rig.send(client, &fetch(10_000, 1, &[(at(id, 0), 0)]));
-    let failed = rig.order(|token| ControlCommand::Drop {
+    let failed = rig.command(|token| ControlCommand::Drop {
         token,
         topic: id,
         partitions: vec![0, 1],
@@ -686,7 +687,7 @@ fn a_dropped_topic_answers_its_waiters_and_is_gone() {
         panic!()
     };
     assert!(answer.topics.is_empty());
-    let again = rig.order(|token| ControlCommand::Drop {
+    let again = rig.command(|token| ControlCommand::Drop {
         token,
         topic: id,
         partitions: vec![0, 1],
@@ -717,8 +718,8 @@ fn nothing_is_served_before_the_leader_epoch_is_durable() {
     );
     rig.run(20 * MS);
     assert!(matches!(
-        rig.news[..],
-        [(0, ShardEvent::Ordered { token: 99, .. })]
+        rig.events[..],
+        [(0, ShardEvent::CommandDone { token: 99, .. })]
     ));
     assert_eq!(produced(rig.ask(client, &request))[0], (None, Some(0)));
 }
@@ -728,7 +729,7 @@ fn altered_settings_count_at_once() {
     let mut rig = Rig::new(1);
     let id = rig.topic(1, 1, &[]);
     let client = rig.connect(0);
-    let failed = rig.order(|token| ControlCommand::Topics {
+    let failed = rig.command(|token| ControlCommand::Topics {
         token,
         epoch: LeaderEpoch(1),
         topics: vec![topic(1, 1, &[("max.message.bytes", "100")])],
@@ -746,9 +747,9 @@ fn producer_ids_come_from_control_and_are_given_once() {
         rig.send(client, &Request::InitProducer);
     }
     let wanted = rig
-        .news
+        .events
         .iter()
-        .filter(|(_, news)| matches!(news, ShardEvent::ProducerIdsWanted))
+        .filter(|(_, event)| matches!(event, ShardEvent::ProducerIdsWanted))
         .count();
     assert_eq!(wanted, 1);
     rig.post(ControlCommand::ProducerIds(10..12));
@@ -790,7 +791,7 @@ fn a_stop_answers_everyone_and_ends() {
 fn a_mail_of_an_unknown_call_is_ignored() {
     let mut rig = Rig::new(1);
     let client = rig.connect(0);
-    rig.post_mail(Mail::Hurry(crate::core::event::CallRef {
+    rig.post_message(Message::CompleteNow(crate::core::work::CallRef {
         home: ringfence_engine::types::ShardId(0),
         call: 5,
     }));
@@ -814,7 +815,7 @@ fn an_append_that_waited_while_another_leader_began_is_not_acknowledged() {
     let lead = |rig: &mut Rig, leader, epoch| {
         let mut topic = topic(1, 1, &[]);
         Arc::make_mut(&mut topic).partitions = vec![record(leader, epoch)];
-        let failed = rig.order(|token| ControlCommand::Topics {
+        let failed = rig.command(|token| ControlCommand::Topics {
             token,
             epoch: LeaderEpoch(0),
             topics: vec![Arc::clone(&topic)],

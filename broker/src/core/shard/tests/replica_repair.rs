@@ -6,7 +6,7 @@ use ringfence_engine::types::Offset;
 
 use super::replicas::{Nodes, partition};
 use super::rig::MS;
-use crate::core::event::{WorkKind, WorkResult};
+use crate::core::work::{WorkKind, WorkResult};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{RecordDeletion, RepairCommand, RepairKind};
 

@@ -14,12 +14,13 @@ use ringfence_engine::store::{ReadRequest, Store, StoreEvent};
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, ShardId, TopicId};
 
 use super::rig::{MS, at, batch_of, limits, topic};
-use crate::core::event::{
-    CallRef, ControlCommand, Event, Mail, Outbox, Peer, ShardEvent, Work, WorkKind, WorkResult,
-};
+use crate::core::command::{ControlCommand, ShardEvent};
+use crate::core::event::{Event, Outbox};
+use crate::core::message::{Message, Peer};
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::shard::{NodeInfo, Shard};
 use crate::core::stats::{ShardStats, TruncationKind};
+use crate::core::work::{CallRef, Work, WorkKind, WorkResult};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
     Acks, BrokerInfo, ClusterId, FetchPartition, NodeId, ProduceBatch, RecordDeletion,
@@ -150,13 +151,13 @@ impl Nodes {
             epoch: LeaderEpoch(0),
             topics: vec![topic],
         };
-        self.order(node, topics);
+        self.command(node, topics);
     }
 
-    fn order(&mut self, node: u32, order: ControlCommand) {
+    fn command(&mut self, node: u32, command: ControlCommand) {
         let from = Peer::Control;
-        let mail = Mail::Order(order);
-        self.step(node, Event::Mail { from, mail });
+        let message = Message::Command(command);
+        self.step(node, Event::Message { from, message });
     }
 
     /// Restarts a node on its disk, after `touch` has modified it.
@@ -216,8 +217,8 @@ impl Nodes {
             kind,
         };
         let from = Peer::Shard(ASKER);
-        let mail = Mail::Work(Box::new(work));
-        self.step(node, Event::Mail { from, mail });
+        let message = Message::Work(Box::new(work));
+        self.step(node, Event::Message { from, message });
     }
 
     /// The task's result, if it has finished.
@@ -238,18 +239,18 @@ impl Nodes {
         for (op, disk_op) in out.disk.ops {
             own.disk.submit(op, disk_op);
         }
-        for (_, mail) in out.mail {
-            match mail {
-                Mail::News(ShardEvent::Dial { node: to, shard }) => {
+        for (_, message) in out.messages {
+            match message {
+                Message::ShardEvent(ShardEvent::Dial { node: to, shard }) => {
                     let socket = Some(self.connect(node, to));
-                    let order = ControlCommand::Dialed {
+                    let command = ControlCommand::Dialed {
                         node: to,
                         shard,
                         socket,
                     };
-                    self.order(node, order);
+                    self.command(node, command);
                 }
-                Mail::Done(done) => self.results.push(done.result),
+                Message::WorkDone(done) => self.results.push(done.result),
                 _ => {}
             }
         }
@@ -467,7 +468,7 @@ fn nodes_hear(nodes: &mut Nodes) {
     let infos: Vec<BrokerInfo> = infos.collect();
     for node in 1..=infos.len() as u32 {
         let (brokers, controller) = (infos.clone(), NodeId(1));
-        nodes.order(node, ControlCommand::Brokers { brokers, controller });
+        nodes.command(node, ControlCommand::Brokers { brokers, controller });
     }
 }
 
@@ -564,7 +565,7 @@ fn who_leaves_copies_only_what_it_has_to() {
             nodes.lead(1, 1, &[1, 2, 3], &[1, 2, 3]);
             nodes.write(1, 3, 10);
             nodes.run_until("all have it", |n| n.log_end(3).0 == 3);
-            nodes.order(3, ControlCommand::Leave);
+            nodes.command(3, ControlCommand::ControlledShutdown);
             nodes.lead(1, epoch, isr, &[1, 2, 3]);
             nodes.write(1, 2, 10);
             nodes.run(500 * MS);
@@ -585,7 +586,7 @@ fn out_of_touch_with_the_controller_followers_prove_less_where_anybody_may_lead(
         nodes.lead(1, 1, &all, &all);
         nodes.write(1, 3, 10);
         let until = nodes.now().mono;
-        nodes.order(1, ControlCommand::InSession { until });
+        nodes.command(1, ControlCommand::InSession { until });
         nodes.run(500 * MS);
         let batch = ProduceBatch {
             partition: partition(),
@@ -623,7 +624,7 @@ fn what_is_on_disk_after_the_session_is_promised_if_others_have_it() {
         nodes.lead(1, 1, isr, &[1, 2]);
         nodes.write(1, 3, 10);
         let until = nodes.now().mono;
-        nodes.order(1, ControlCommand::InSession { until });
+        nodes.command(1, ControlCommand::InSession { until });
         let batch = ProduceBatch {
             partition: partition(),
             epoch: None,
@@ -708,7 +709,7 @@ fn a_log_that_begins_behind_where_it_parts_begins_anew() {
         nodes.write(1, 7, 100);
         // Node 2 is away: a deletion waits for live replicas.
         let (brokers, controller) = (vec![nodes.at(1).shard.metadata.brokers()[&1].clone()], NodeId(1));
-        nodes.order(1, ControlCommand::Brokers { brokers, controller });
+        nodes.command(1, ControlCommand::Brokers { brokers, controller });
         let cut = RecordDeletion {
             partition: partition(),
             before: Some(Offset(deleted)),
@@ -765,7 +766,7 @@ fn a_partition_that_recovery_fenced_is_reported_before_it_is_served() {
     let after = nodes.disk(1).clone();
     // A later frame proves that those in between were durable.
     let (epoch, topics) = (LeaderEpoch(1), vec![topic(2, 1, &[])]);
-    nodes.order(
+    nodes.command(
         1,
         ControlCommand::Topics {
             token: 2,
@@ -785,5 +786,5 @@ fn a_partition_that_recovery_fenced_is_reported_before_it_is_served() {
                 .for_each(|at| assert!(disk.flip_bit(&path, sector * 512 + at, 0)));
         }
     }
-    assert!(start(1, 2, disk).shard.suspects().contains(&partition()));
+    assert!(start(1, 2, disk).shard.failed_replicas().contains(&partition()));
 }

@@ -1,4 +1,4 @@
-//! A whole broker without threads, sockets or clocks: shards on simulated disks, mail and connections in memory.
+//! A whole broker without threads, sockets or clocks: shards on simulated disks, messages and connections in memory.
 
 use std::collections::{HashMap, VecDeque};
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -12,10 +12,13 @@ use ringfence_engine::io::{ConnId, NetEvent, NetOp};
 use ringfence_engine::store::Store;
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, ShardId, Term, TopicId};
 
-use crate::core::event::{ControlCommand, Event, Mail, Outbox, Peer, ShardEvent};
+use crate::core::command::{ControlCommand, ShardEvent};
+use crate::core::event::{Event, Outbox};
+use crate::core::frontend::KAFKA_LISTENER;
+use crate::core::message::{Message, Peer};
 use crate::core::metadata::catalog::Topic;
 use crate::core::metadata::records::PartitionRecord;
-use crate::core::shard::{Envelope, KAFKA_LISTENER, NodeInfo, Shard};
+use crate::core::shard::{NodeInfo, Shard};
 use crate::core::stats::ShardStats;
 use crate::protocol::kafka;
 use crate::protocol::kafka::wire::Field;
@@ -68,9 +71,8 @@ struct Seat {
 
 pub(super) struct Rig {
     seats: Vec<Seat>,
-    mail: VecDeque<(Peer, usize, Mail)>,
-    envelopes: VecDeque<(ShardId, Envelope)>,
-    pub(super) news: Vec<(usize, ShardEvent)>,
+    messages: VecDeque<(Peer, usize, Message)>,
+    pub(super) events: Vec<(usize, ShardEvent)>,
     wires: Vec<Wire>,
     /// Connections in handover, by descriptor.
     moving: HashMap<i32, Client>,
@@ -90,9 +92,8 @@ impl Rig {
             .collect();
         let mut rig = Rig {
             seats,
-            mail: VecDeque::new(),
-            envelopes: VecDeque::new(),
-            news: Vec::new(),
+            messages: VecDeque::new(),
+            events: Vec::new(),
             wires: Vec::new(),
             moving: HashMap::new(),
             time: 0,
@@ -143,20 +144,21 @@ impl Rig {
             seat.out.disk.events.is_empty(),
             "the machine consumes the store's events"
         );
-        for (peer, mail) in std::mem::take(&mut seat.out.mail) {
-            match (peer, mail) {
-                (Peer::Shard(to), mail) => {
-                    self.mail
-                        .push_back((Peer::Shard(ShardId(shard as u16)), usize::from(to.0), mail));
+        for (peer, message) in std::mem::take(&mut seat.out.messages) {
+            match (peer, message) {
+                (Peer::Shard(to), message) => {
+                    self.messages
+                        .push_back((Peer::Shard(ShardId(shard as u16)), usize::from(to.0), message));
                 }
-                (Peer::Control, Mail::News(news)) => self.news.push((shard, news)),
-                (Peer::Control, mail) => panic!("control gets news only, not {mail:?}"),
+                (Peer::Control, Message::ShardEvent(event)) => self.events.push((shard, event)),
+                (Peer::Control, message) => {
+                    panic!("the control thread expects shard events, not {message:?}")
+                }
             }
         }
         for op in std::mem::take(&mut self.seats[shard].out.net) {
             self.net(shard, op);
         }
-        self.envelopes.extend(self.seats[shard].shard.take_envelopes());
     }
 
     fn client_at(&self, shard: usize, conn: ConnId) -> Option<Client> {
@@ -221,19 +223,14 @@ impl Rig {
         }
     }
 
-    /// Delivers mail and everything that follows from it at this moment.
+    /// Delivers messages and everything that follows from them at this moment.
     fn settle(&mut self) {
         for shard in 0..self.seats.len() {
             self.flush(shard);
         }
-        while let Some((from, to, mail)) = self.mail.pop_front() {
-            self.step(to, Event::Mail { from, mail });
+        while let Some((from, to, message)) = self.messages.pop_front() {
+            self.step(to, Event::Message { from, message });
             self.flush(to);
-        }
-        while let Some((ShardId(to), envelope)) = self.envelopes.pop_front() {
-            let (now, seat) = (self.now(), &mut self.seats[usize::from(to)]);
-            seat.shard.deliver(now, envelope, &mut seat.out);
-            self.flush(to.into());
         }
         for shard in 0..self.seats.len() {
             let now = self.now();
@@ -241,7 +238,7 @@ impl Rig {
             seat.shard.turn_end(now, &mut seat.out);
             self.flush(shard);
         }
-        if !self.mail.is_empty() || !self.envelopes.is_empty() {
+        if !self.messages.is_empty() {
             self.settle();
         }
     }
@@ -270,19 +267,19 @@ impl Rig {
     }
 
     /// Runs a control command on every shard. Returns the number of failures.
-    pub(super) fn order(&mut self, make: impl Fn(u64) -> ControlCommand) -> usize {
+    pub(super) fn command(&mut self, make: impl Fn(u64) -> ControlCommand) -> usize {
         self.token += 1;
         let token = self.token;
         for shard in 0..self.seats.len() {
-            let mail = Mail::Order(make(token));
-            self.mail.push_back((Peer::Control, shard, mail));
+            let message = Message::Command(make(token));
+            self.messages.push_back((Peer::Control, shard, message));
         }
         let mut done = 0;
         let mut failures = 0;
         for _ in 0..200 {
             self.run(MS);
-            self.news.retain(|(_, news)| match news {
-                ShardEvent::Ordered { token: found, failed } if *found == token => {
+            self.events.retain(|(_, event)| match event {
+                ShardEvent::CommandDone { token: found, failed } if *found == token => {
                     done += 1;
                     failures += failed.len();
                     false
@@ -293,7 +290,7 @@ impl Rig {
                 return failures;
             }
         }
-        panic!("{done} of {} shards did the order", self.seats.len());
+        panic!("{done} of {} shards did the command", self.seats.len());
     }
 
     /// A topic, served from epoch 1.
@@ -301,7 +298,7 @@ impl Rig {
         let topic = topic(id, partitions, settings);
         let id = topic.id;
         self.topics.insert(id, Arc::clone(&topic));
-        let failed = self.order(|token| ControlCommand::Topics {
+        let failed = self.command(|token| ControlCommand::Topics {
             token,
             epoch: LeaderEpoch(1),
             topics: vec![Arc::clone(&topic)],
@@ -384,15 +381,15 @@ impl Rig {
         answer: impl Fn(&Request<BufSlice>) -> Response<BufSlice>,
     ) -> usize {
         let mut count = 0;
-        for (shard, news) in std::mem::take(&mut self.news) {
-            match news {
-                ShardEvent::Admin { call, request } if count < most => {
+        for (shard, event) in std::mem::take(&mut self.events) {
+            match event {
+                ShardEvent::AdminRequest { call, request } if count < most => {
                     count += 1;
                     let response = Box::new(answer(&request));
-                    let order = Mail::Order(ControlCommand::Answer { call, response });
-                    self.mail.push_back((Peer::Control, shard, order));
+                    let command = Message::Command(ControlCommand::AdminResponse { call, response });
+                    self.messages.push_back((Peer::Control, shard, command));
                 }
-                news => self.news.push((shard, news)),
+                event => self.events.push((shard, event)),
             }
         }
         self.settle();
@@ -643,8 +640,8 @@ pub(super) fn fetched(
 
 impl Rig {
     /// Sends a control command to every shard without waiting.
-    pub(super) fn post(&mut self, order: ControlCommand) {
-        let copies: Vec<ControlCommand> = match order {
+    pub(super) fn post(&mut self, command: ControlCommand) {
+        let copies: Vec<ControlCommand> = match command {
             ControlCommand::Topics { token, epoch, topics } => self
                 .seats
                 .iter()
@@ -657,13 +654,14 @@ impl Rig {
             ControlCommand::Stop => self.seats.iter().map(|_| ControlCommand::Stop).collect(),
             single => vec![single],
         };
-        for (shard, order) in copies.into_iter().enumerate() {
-            self.mail.push_back((Peer::Control, shard, Mail::Order(order)));
+        for (shard, command) in copies.into_iter().enumerate() {
+            self.messages
+                .push_back((Peer::Control, shard, Message::Command(command)));
         }
     }
 
     /// Sends a message to shard 0.
-    pub(super) fn post_mail(&mut self, mail: Mail) {
-        self.mail.push_back((Peer::Shard(ShardId(0)), 0, mail));
+    pub(super) fn post_message(&mut self, message: Message) {
+        self.messages.push_back((Peer::Shard(ShardId(0)), 0, message));
     }
 }

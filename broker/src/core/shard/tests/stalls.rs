@@ -8,7 +8,7 @@ use ringfence_engine::types::{LeaderEpoch, PartitionId};
 
 use super::rig::{MS, Rig, STALL_LIMIT, at, batch, batch_of, fetch, fetched, produce, produced, topic};
 use super::{metadata, stall_journal};
-use crate::core::event::{ControlCommand, ShardEvent};
+use crate::core::command::{ControlCommand, ShardEvent};
 use crate::core::metadata::records::PartitionRecord;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{Acks, Response, ShardStatus};
@@ -23,10 +23,10 @@ fn two_shards(rig: &mut Rig) -> [PartitionId; 2] {
 
 /// The status report of shard 0.
 fn standing(rig: &mut Rig) -> ShardStatus {
-    rig.news.clear();
+    rig.events.clear();
     rig.post(ControlCommand::Report { token: 77 });
     rig.run(MS);
-    let report = rig.news.drain(..).find_map(|(_, news)| match news {
+    let report = rig.events.drain(..).find_map(|(_, event)| match event {
         ShardEvent::Report { shard, .. } => Some(shard),
         _ => None,
     });
@@ -164,7 +164,7 @@ fn an_epoch_refused_for_space_begins_when_space_returns() {
     let refused = (2..10_000).map(LeaderEpoch).any(|epoch| {
         let mut next = topic(1, 1, &[]);
         Arc::make_mut(&mut next).partitions[0] = PartitionRecord::single(1, epoch);
-        rig.order(|token| ControlCommand::Topics {
+        rig.command(|token| ControlCommand::Topics {
             token,
             epoch,
             topics: vec![Arc::clone(&next)],

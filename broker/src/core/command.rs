@@ -1,0 +1,114 @@
+//! The control thread's commands to shards, and the shards' events in return.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use ringfence_engine::error::{CommandError, FenceReason};
+use ringfence_engine::io::Socket;
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId, TopicId};
+
+use crate::core::metadata::catalog::Topic;
+use crate::protocol::native::{
+    BrokerInfo, NodeId, PartitionStatus, ReplicaEnd, Request, Response, ShardStatus,
+};
+
+/// A command from the control thread to a shard.
+#[derive(Debug)]
+pub(crate) enum ControlCommand {
+    /// Add or update these topics in the catalog, create this shard's missing partitions, lead them from `epoch` on,
+    /// and apply changed settings. The shard responds with [`ShardEvent::CommandDone`] once every new epoch is durable.
+    Topics {
+        token: u64,
+        epoch: LeaderEpoch,
+        topics: Vec<Arc<Topic>>,
+    },
+    /// Delete those of these partitions that this shard owns. With `forget`, the topic itself is deleted. The shard
+    /// responds with [`ShardEvent::CommandDone`] once every deletion is durable.
+    Drop {
+        token: u64,
+        topic: TopicId,
+        partitions: Vec<u32>,
+        forget: bool,
+    },
+    /// Report the log ends of those of these replicas that this shard owns, with [`ShardEvent::LogEnds`].
+    ReportLogEnds(Vec<PartitionId>),
+    /// The brokers of the cluster, including this one, and the controller.
+    Brokers {
+        brokers: Vec<BrokerInfo>,
+        controller: NodeId,
+    },
+    /// The cluster's replication throttle for replicas outside the ISR, in bytes per second for the whole broker. With
+    /// 0, the broker's own setting applies.
+    Throttle(u64),
+    /// The broker's controller session lasts until this monotonic time, in nanoseconds. After that, the controller may
+    /// elect other leaders. The first such command precedes listening, and tells the shard that it is part of a
+    /// cluster.
+    InSession { until: u64 },
+    /// The response to [`ShardEvent::Dial`]; `socket` is `None` if the connection failed.
+    Dialed {
+        node: u32,
+        shard: ShardId,
+        socket: Option<Socket>,
+    },
+    /// Producer ids for this shard alone. Their allocation is already durable.
+    ProducerIds(Range<i64>),
+    /// No producer ids are available now, so waiting requests are refused.
+    NoProducerIds,
+    /// The response to [`ShardEvent::AdminRequest`].
+    AdminResponse {
+        call: u64,
+        response: Box<Response<BufSlice>>,
+    },
+    /// Report the status of the shard and its partitions, with [`ShardEvent::Report`].
+    Report { token: u64 },
+    /// Controlled shutdown has begun: replicate only what is required. Otherwise a replica that has left the ISR would
+    /// stay caught up, and its new leader would propose adding it back just as the broker stops. Acknowledgements would
+    /// then wait for that replica until the controller responds.
+    ControlledShutdown,
+    /// Finish the work in progress, then stop the store.
+    Stop,
+}
+
+/// An event or request from a shard to the control thread.
+#[derive(Debug)]
+pub(crate) enum ShardEvent {
+    /// A client request that the control thread serves.
+    AdminRequest {
+        call: u64,
+        request: Box<Request<BufSlice>>,
+    },
+    /// A command has completed, except for the partitions in `failed`.
+    CommandDone {
+        token: u64,
+        failed: Vec<(PartitionId, CommandError)>,
+    },
+    /// The shard needs a connection to `shard` of broker `node`, which leads partitions that it follows.
+    Dial { node: u32, shard: ShardId },
+    /// Asks the controller to change the ISR that the partition has at `partition_epoch`. A leader proposes a new ISR;
+    /// a follower sends an empty one to remove itself.
+    AlterIsr {
+        partition: PartitionId,
+        leader_epoch: LeaderEpoch,
+        partition_epoch: u32,
+        /// The proposed members, each with the boot generation in which it reported its progress; 0 if the leader knows
+        /// it only from the stored ISR.
+        isr: Vec<(u32, u64)>,
+    },
+    /// The response to [`ControlCommand::ReportLogEnds`].
+    LogEnds(Vec<ReplicaEnd>),
+    /// The shard needs producer ids.
+    ProducerIdsWanted,
+    /// The response to [`ControlCommand::Report`].
+    Report {
+        token: u64,
+        shard: ShardStatus,
+        partitions: Vec<PartitionStatus>,
+    },
+    /// The shard is fenced and accepts no more writes.
+    Fenced(FenceReason),
+    /// These partitions accept no records, because recovery found them damaged or a write to their files failed.
+    ReplicasFailed(Vec<PartitionId>),
+    /// An operator has accepted this partition's data loss, so it accepts records again.
+    ReplicaRepaired(PartitionId),
+}

@@ -1,0 +1,127 @@
+//! Deletes replicas: those of deleted topics, reassigned ones, and failed ones for a resync.
+
+use ringfence_engine::error::CommandError;
+use ringfence_engine::types::{Now, PartitionId, TopicId};
+
+use super::partition::Role;
+use super::replica_fetcher::LinkId;
+use super::replica_repair::Piece;
+use super::{Shard, StoreCall};
+use crate::core::event::Outbox;
+use crate::core::replica::resync::ResyncStep;
+use crate::protocol::error::WireError;
+
+impl Shard {
+    pub(super) fn forget_topic(&mut self, now: Now, topic: TopicId, out: &mut Outbox) {
+        self.metadata.remove_topic(topic);
+        self.groups.topic_deleted(topic);
+        self.stats.private().events.topic_deleted(topic);
+        self.resync_guard.on_metadata(topic);
+        self.review_resyncs(now, out);
+    }
+
+    pub(super) fn drop_partitions(
+        &mut self,
+        now: Now,
+        token: u64,
+        (topic, partitions): (TopicId, &[u32]),
+        is_topic_gone: bool,
+        out: &mut Outbox,
+    ) {
+        let owned: Vec<PartitionId> = self.owned(topic, partitions.iter().copied()).collect();
+        self.commands.begin(token, owned.len());
+        for id in owned {
+            let has_failed = self.store.view(id).is_some_and(|view| view.fenced.is_some());
+            let is_dropping = self
+                .partitions
+                .get(&id)
+                .is_some_and(|state| state.role() == Role::Dropping);
+            match has_failed && !is_dropping && !is_topic_gone {
+                true => self.resync_guard.defer(id, token),
+                false => self.begin_drop(now, token, id, out),
+            }
+        }
+        self.commands.report_if_done(token, out);
+    }
+
+    /// Advances the deferred deletions of failed replicas.
+    pub(super) fn review_resyncs(&mut self, now: Now, out: &mut Outbox) {
+        for id in self.resync_guard.partitions() {
+            self.review_resync(now, id, out);
+        }
+    }
+
+    pub(super) fn review_resync(&mut self, now: Now, id: PartitionId, out: &mut Outbox) {
+        let me = self.metadata.node().node.0;
+        let topic = self.metadata.topic(id.topic);
+        let record = topic.and_then(|topic| topic.partitions.get(id.index as usize));
+        match self.resync_guard.poll(now, (id, me), record, self.store.view(id)) {
+            ResyncStep::Wait => {}
+            ResyncStep::Read { leader, offset } => {
+                if let Some(broker) = self.metadata.brokers().get(&leader) {
+                    let link_id = LinkId::for_verification(id, leader, broker.shards.max(1));
+                    self.links.request_copy(link_id, id, Piece::from(offset));
+                }
+            }
+            ResyncStep::Delete(commands) => {
+                self.record_resync(now, id);
+                for command in commands {
+                    self.begin_drop(now, command, id, out);
+                }
+            }
+            ResyncStep::Cancel(commands) => {
+                for command in commands {
+                    self.commands.finish_effect(command, id, Ok(()));
+                    self.commands.report_if_done(command, out);
+                }
+            }
+        }
+    }
+
+    fn begin_drop(&mut self, now: Now, command: u64, id: PartitionId, out: &mut Outbox) {
+        self.fail_parked(now, id, WireError::UnknownTopicId, out);
+        // Register an unknown partition too, so that it is not served while it is being deleted.
+        let slot = match self.partitions.get(&id) {
+            Some(state) => state.slot(),
+            None => self.add_partition(id),
+        };
+        if let Some(state) = self.partitions.get_mut(&id) {
+            state.enter(Role::Dropping);
+        }
+        self.wake(slot);
+        self.drop_partition(now, command, id, out);
+    }
+
+    fn drop_partition(&mut self, now: Now, command: u64, id: PartitionId, out: &mut Outbox) {
+        let call = self.store_calls.insert(StoreCall::Drop { command });
+        self.store.drop_partition(now, call, id, &mut out.disk);
+    }
+
+    /// Retries the deletions that conflicted with a truncation.
+    pub(super) fn retry_drops(&mut self, now: Now, out: &mut Outbox) {
+        for (command, id) in std::mem::take(&mut self.drops_to_retry) {
+            self.drop_partition(now, command, id, out);
+        }
+    }
+
+    pub(super) fn on_dropped(
+        &mut self,
+        command: u64,
+        id: PartitionId,
+        result: Result<(), CommandError>,
+        out: &mut Outbox,
+    ) {
+        if !self.commands.contains(command) {
+            return;
+        }
+        if result == Err(CommandError::Busy) {
+            self.drops_to_retry.push((command, id));
+            return;
+        }
+        if result.is_ok() {
+            self.partitions.remove(&id);
+        }
+        self.commands.finish_effect(command, id, result);
+        self.commands.report_if_done(command, out);
+    }
+}

@@ -1,0 +1,51 @@
+//! Sends and dispatches the messages between threads.
+
+use std::sync::Arc;
+
+use ringfence_engine::types::{Now, ShardId};
+
+use super::Shard;
+use crate::core::event::Outbox;
+use crate::core::message::{Message, Peer, SecurityEvent};
+
+impl Shard {
+    /// Sends a message to any shard. One to this shard is handled at once.
+    pub(super) fn send_message(&mut self, now: Now, to: ShardId, message: Message, out: &mut Outbox) {
+        match to == self.id {
+            true => self.on_message(now, Peer::Shard(to), message, out),
+            false => out.send(to, message),
+        }
+    }
+
+    pub(super) fn on_message(&mut self, now: Now, from: Peer, message: Message, out: &mut Outbox) {
+        match message {
+            Message::Handover(handover) => self.frontend.adopt(*handover, out),
+            Message::Work(work) => self.begin_work(now, *work, out),
+            Message::CompleteNow(call) => self.complete_fetch_now(now, call, out),
+            Message::WorkDone(done) => {
+                self.with_frontend(now, out, |frontend, cx| frontend.work_done(cx, *done))
+            }
+            Message::Command(command) => self.on_command(now, command, out),
+            Message::Group(ticket, call) => self.on_group_call(now, ticket, *call),
+            Message::GroupDone(call, result) => self.frontend.group_done(call, result),
+            Message::Watch(watcher, partitions) => self.watches.watch(watcher, partitions),
+            Message::Unwatch(watcher) => self.watches.unwatch(watcher),
+            Message::Changed(conn, partitions) => self.with_frontend(now, out, |frontend, cx| {
+                frontend.partitions_changed(cx, conn, &partitions);
+            }),
+            Message::Security(event) => {
+                if let SecurityEvent::State(state) = &*event {
+                    self.metadata.set_security(Arc::clone(state));
+                }
+                self.with_frontend(now, out, |frontend, cx| frontend.on_security(cx, *event));
+            }
+            // Shards only send the following, so their arrival is a wiring bug.
+            Message::ShardEvent(event) => {
+                tracing::error!(?from, news = ?event, "a shard received an event meant for the control thread");
+            }
+            Message::CheckPassword(_) | Message::SecurityAdmin(_) => {
+                debug_assert!(false, "a shard received a security call from {from:?}");
+            }
+        }
+    }
+}

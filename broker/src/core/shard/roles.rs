@@ -1,0 +1,297 @@
+//! Applies topic metadata: makes each local replica a leader or a follower.
+
+use std::sync::Arc;
+
+use ringfence_engine::error::CommandError;
+use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, TopicId};
+
+use super::partition::{Partition, Role};
+use super::{Shard, StoreCall};
+use crate::core::event::Outbox;
+use crate::core::metadata::catalog::Topic;
+use crate::core::metadata::records::PartitionRecord;
+use crate::core::replica::leader::Leader;
+use crate::protocol::error::WireError;
+
+/// The token of a retry whose command has already been reported.
+const NO_COMMAND: u64 = u64::MAX;
+
+impl Shard {
+    /// Those of a topic's `partitions` that belong to this shard.
+    pub(super) fn owned(
+        &self,
+        topic: TopicId,
+        partitions: impl Iterator<Item = u32>,
+    ) -> impl Iterator<Item = PartitionId> {
+        let (me, shards) = (self.id, self.metadata.node().shards);
+        partitions
+            .map(move |index| PartitionId { topic, index })
+            .filter(move |id| id.shard(shards) == me)
+    }
+
+    /// Returns the partition if this shard leads it and the request's epoch, if any, is the current one.
+    pub(super) fn leading(
+        &self,
+        id: PartitionId,
+        epoch: Option<LeaderEpoch>,
+    ) -> Result<&Partition, WireError> {
+        let Some(partition) = self.partitions.get(&id) else {
+            return Err(match self.metadata.topic(id.topic).is_some() {
+                true => WireError::UnknownTopicOrPartition,
+                false => WireError::UnknownTopicId,
+            });
+        };
+        match partition.role() {
+            Role::Leading => {}
+            Role::Opening => return Err(WireError::LeaderNotAvailable),
+            Role::Failed => return Err(WireError::StorageError),
+            Role::Following => return Err(WireError::NotLeaderOrFollower),
+            Role::Dropping => return Err(WireError::UnknownTopicId),
+        }
+        let leader = partition.leader().ok_or(WireError::LeaderNotAvailable)?;
+        leader.check_epoch(epoch)?;
+        Ok(partition)
+    }
+
+    pub(super) fn serve_topics(
+        &mut self,
+        now: Now,
+        token: u64,
+        epoch: LeaderEpoch,
+        topics: Vec<Arc<Topic>>,
+        out: &mut Outbox,
+    ) {
+        self.commands.begin(token, 0);
+        let before = (self.stats.isr_shrinks.get(), self.stats.isr_expands.get());
+        for topic in topics {
+            let known = self.metadata.topic(topic.id).cloned();
+            if let Some(known) = &known {
+                self.record_changes(now, known, &topic);
+            }
+            let known = known.filter(|known| {
+                (&known.name, &known.settings, &known.config) == (&topic.name, &topic.settings, &topic.config)
+            });
+            // Update the metadata first, so that requests rejected by the role change learn the new leader.
+            self.metadata.put_topic(Arc::clone(&topic));
+            self.resync_guard.on_metadata(topic.id);
+            let owned: Vec<PartitionId> = self.owned(topic.id, 0..topic.partitions.len() as u32).collect();
+            for id in owned {
+                let at = id.index as usize;
+                let same = |known: &Arc<Topic>| known.partitions.get(at) == topic.partitions.get(at);
+                if !(known.as_ref().is_some_and(same) && self.is_up_to_date(id, epoch, &topic.partitions[at]))
+                {
+                    self.serve_partition(now, token, epoch, id, &topic, out);
+                }
+            }
+        }
+        self.review_resyncs(now, out);
+        // One line per update: a lost broker changes thousands of partitions at once.
+        let shrunk = self.stats.isr_shrinks.get() - before.0;
+        let expanded = self.stats.isr_expands.get() - before.1;
+        if shrunk + expanded > 0 {
+            tracing::info!(
+                shard = self.id.0,
+                shrunk,
+                expanded,
+                "ISR changed on partitions led here"
+            );
+        }
+        self.commands.report_if_done(token, out);
+    }
+
+    /// Whether a partition already has the role and epoch of its record, so that an update can skip it. Most updates
+    /// change one partition. Without this check, a broker that rejoins 10,000 ISRs one by one keeps all shards busy for
+    /// seconds.
+    fn is_up_to_date(&self, id: PartitionId, epoch: LeaderEpoch, record: &PartitionRecord) -> bool {
+        let leads = record.leader == Some(self.metadata.node().node.0);
+        let role = if leads { Role::Leading } else { Role::Following };
+        let epoch = epoch.max(LeaderEpoch(record.leader_epoch));
+        let state = self.partitions.get(&id);
+        state.is_some_and(|state| (state.role(), state.assigned_epoch()) == (role, epoch))
+    }
+
+    fn serve_partition(
+        &mut self,
+        now: Now,
+        token: u64,
+        epoch: LeaderEpoch,
+        id: PartitionId,
+        topic: &Topic,
+        out: &mut Outbox,
+    ) {
+        let me = self.metadata.node().node.0;
+        let record = topic.partitions.get(id.index as usize);
+        let Some(record) = record.filter(|record| record.replicas.contains(&me)) else {
+            return;
+        };
+        // On a single node the boot counter is the epoch.
+        let epoch = epoch.max(LeaderEpoch(record.leader_epoch));
+        let role = self
+            .partitions
+            .get(&id)
+            .map(|state| (state.role(), state.assigned_epoch()));
+        match role {
+            // A stale update, from a deposed controller or a slow network.
+            Some((_, assigned_epoch)) if assigned_epoch > epoch => return,
+            Some((Role::Dropping, _)) => return,
+            Some((Role::Leading, assigned_epoch)) if assigned_epoch == epoch => {
+                self.configure_log(id, topic);
+                self.update_leader(now, id, record, topic, out);
+                return;
+            }
+            Some((Role::Following, assigned_epoch))
+                if assigned_epoch == epoch && record.leader != Some(me) =>
+            {
+                self.configure_log(id, topic);
+                let follower = self
+                    .partitions
+                    .get_mut(&id)
+                    .and_then(|state| state.follower_mut());
+                if let Some(follower) = follower.filter(|f| f.partition_epoch() < record.partition_epoch) {
+                    follower.update(me, record);
+                    if self.in_controlled_shutdown && !record.isr.contains(&me) {
+                        // Controlled shutdown: stop fetching once out of the ISR, and ignore responses still in flight.
+                        self.forget_link(id);
+                        self.refetch(id);
+                    }
+                    self.queue_fetch(id);
+                }
+                return;
+            }
+            Some(_) => {}
+            None => {
+                self.add_partition(id);
+            }
+        }
+        self.configure_log(id, topic);
+        if record.leader != Some(me) {
+            self.follow(now, id, record, out);
+            return;
+        }
+        self.forget_link(id);
+        if let Some(state) = self.partitions.get_mut(&id) {
+            state.open(epoch);
+        }
+        let call = self.store_calls.insert(StoreCall::Epoch {
+            command: token,
+            epoch,
+        });
+        self.commands.add_effect(token);
+        self.store.begin_epoch(now, call, id, epoch, &mut out.disk);
+    }
+
+    /// Registers a partition with the store and applies its topic's settings.
+    fn configure_log(&mut self, id: PartitionId, topic: &Topic) {
+        self.store
+            .create(id, &topic.name, topic.config.log(&topic.settings));
+        self.store
+            .set_compaction(id, topic.config.compaction(self.compaction_defaults));
+        if crate::core::group::topic::limits_itself(topic) {
+            self.store.lift_batch_limit(id);
+        }
+    }
+
+    /// Adds a new partition and returns its slot.
+    pub(super) fn add_partition(&mut self, id: PartitionId) -> u32 {
+        let slot = self.next_slot;
+        self.partitions.insert(id, Partition::opening(slot));
+        self.next_slot += 1;
+        slot
+    }
+
+    /// Applies new settings or a new ISR within the epoch that this node already leads.
+    fn update_leader(
+        &mut self,
+        now: Now,
+        id: PartitionId,
+        record: &PartitionRecord,
+        topic: &Topic,
+        out: &mut Outbox,
+    ) {
+        let Some(state) = self.partitions.get_mut(&id) else {
+            return;
+        };
+        let Some(leader) = state.leader_mut() else { return };
+        let newer = record.partition_epoch > leader.partition_epoch();
+        if newer && leader.isr().iter().any(|node| !record.isr.contains(node)) {
+            self.stats.isr_shrinks.add(1);
+        }
+        if newer && record.isr.iter().any(|node| !leader.isr().contains(node)) {
+            self.stats.isr_expands.add(1);
+        }
+        let altered = leader.alter(&topic.settings);
+        let moved = leader.update(now.mono, record) || altered;
+        let short = !leader.has_enough();
+        if leader.is_restless() {
+            self.unstable_isrs.insert(id);
+        }
+        // Wake the followers' fetches: one that left the ISR must fetch again before it can rejoin.
+        self.follower_sessions.moved(state.slot());
+        self.advanced(now, id, moved, out);
+        if short {
+            self.fail_uncommitted(now, id, WireError::NotEnoughReplicasAfterAppend, out);
+        }
+    }
+
+    /// Retries the epoch starts that conflicted with a truncation or a full journal.
+    pub(super) fn retry_epochs(&mut self, now: Now, out: &mut Outbox) {
+        for (command, epoch, id) in std::mem::take(&mut self.epochs_to_retry) {
+            let is_wanted =
+                |state: &Partition| state.role() == Role::Opening && state.assigned_epoch() == epoch;
+            if !self.partitions.get(&id).is_some_and(is_wanted) {
+                // A later control command has superseded this epoch.
+                self.on_epoch(now, command, epoch, id, Ok(()), out);
+                continue;
+            }
+            let call = self.store_calls.insert(StoreCall::Epoch { command, epoch });
+            self.store.begin_epoch(now, call, id, epoch, &mut out.disk);
+        }
+    }
+
+    pub(super) fn on_epoch(
+        &mut self,
+        now: Now,
+        command: u64,
+        epoch: LeaderEpoch,
+        id: PartitionId,
+        result: Result<(), CommandError>,
+        out: &mut Outbox,
+    ) {
+        if result == Err(CommandError::Busy) {
+            self.epochs_to_retry.push((command, epoch, id));
+            return;
+        }
+        let me = self.metadata.node().node.0;
+        let view = self.store.view(id);
+        let topic = self.metadata.topic(id.topic);
+        let record = topic.and_then(|topic| topic.partitions.get(id.index as usize));
+        if let Some(state) = self
+            .partitions
+            .get_mut(&id)
+            .filter(|state| state.role() == Role::Opening && state.assigned_epoch() == epoch)
+        {
+            match (&result, view, topic, record) {
+                (Ok(()), Some(view), Some(topic), Some(record)) => {
+                    let known = state.follower().map_or(Offset(0), |own| own.high_watermark());
+                    let known = match record.replicas.len() {
+                        // With a single replica, every durable record is committed.
+                        1 => view.durable_end,
+                        _ => known.max(view.high_watermark),
+                    };
+                    let leader = Leader::new(epoch, view.log_end, view.durable_end, &topic.settings);
+                    state.lead(leader.among(now.mono, me, record, known));
+                    self.unstable_isrs.insert(id);
+                }
+                // The command fails now, but a retry opens the partition when space is available.
+                (Err(CommandError::NoSpace), ..) => {
+                    self.epochs_to_retry.push((NO_COMMAND, epoch, id));
+                }
+                _ => state.enter(Role::Failed),
+            }
+        }
+        self.commands.finish_effect(command, id, result);
+        self.roles_changed = true;
+        self.advanced(now, id, true, out);
+        self.commands.report_if_done(command, out);
+    }
+}

@@ -1,0 +1,134 @@
+//! The shard's metrics, and its status reports to the control thread.
+
+use ringfence_engine::store::PartitionView;
+use ringfence_engine::types::{Now, PartitionId};
+
+use super::Shard;
+use super::partition::{Partition, Role};
+use super::session::SESSION_EXPIRED;
+use crate::core::command::ShardEvent;
+use crate::core::event::Outbox;
+use crate::core::metadata::records::PartitionRecord;
+use crate::core::stats::METRICS;
+use crate::protocol::native::{self, NodeId, PartitionStatus, ShardStatus};
+
+impl Shard {
+    /// The offsets and epoch of the local replica, for outside observers.
+    #[must_use]
+    pub(crate) fn view(&self, at: PartitionId) -> Option<PartitionView> {
+        self.store.view(at)
+    }
+
+    /// The partitions that the store has fenced, such as those that recovery found damaged.
+    #[must_use]
+    pub(crate) fn failed_replicas(&self) -> Vec<PartitionId> {
+        self.store.fenced_partitions().collect()
+    }
+
+    pub(super) fn publish(&mut self, now: Now) {
+        let gauges = self.store.gauges();
+        self.publish_partitions(now);
+        let step_ms = self.store.wall_time(now).step_ms().unsigned_abs();
+        self.stats.private().clock_step_seconds.set(step_ms / 1000);
+        self.stats.private().groups.set(self.groups.group_count() as u64);
+        let (mean, p99) = self
+            .sync_latency
+            .update(now.mono, &self.stats.journal_write_latency);
+        self.stats.private().journal_write_mean_us.set(mean / 1000);
+        self.stats.private().journal_write_p99_us.set(p99 / 1000);
+        self.stats.publish_store(&self.store, &gauges);
+        self.stats.publish_stalls(&self.store, now.mono);
+    }
+
+    pub(super) fn report(&mut self, now: Now, token: u64, out: &mut Outbox) {
+        self.publish(now);
+        let figures = METRICS.iter().map(|metric| native::MetricValue {
+            name: metric.name.to_owned(),
+            value: (metric.get)(&self.stats),
+        });
+        let figures = figures.chain(self.follower_metrics()).collect();
+        let shard = ShardStatus {
+            node: self.metadata.node().node,
+            shard: self.id,
+            fenced: self.refuses_writes(now),
+            figures,
+        };
+        let partitions = self
+            .partitions
+            .iter()
+            .map(|(id, state)| self.partition_status(now, *id, state))
+            .collect();
+        let report = ShardEvent::Report {
+            token,
+            shard,
+            partitions,
+        };
+        out.send_event(report);
+    }
+
+    /// The reason why the shard rejects writes, or an empty string if it accepts them.
+    fn refuses_writes(&self, now: Now) -> String {
+        let space = &self.metadata.node().space;
+        let shortage = self.store.shortage().map(|shortage| space.explain(shortage));
+        match (self.store.fenced(), self.store.stalled()) {
+            (Some(reason), _) => shortage.map_or(reason.to_string(), |cause| format!("{reason} ({cause})")),
+            (None, Some(wait)) => {
+                let seconds = wait.lasted(now.mono) / 1_000_000_000;
+                format!(
+                    "{} for {seconds} s; writes resume when the stall ends",
+                    wait.cause
+                )
+            }
+            (None, None) => shortage.unwrap_or_default(),
+        }
+    }
+
+    fn partition_status(&self, now: Now, id: PartitionId, state: &Partition) -> PartitionStatus {
+        let view = self.store.view(id);
+        let leader = state.leader();
+        let maybe_deposed = leader.is_some_and(|leader| self.may_be_deposed(now, id, leader));
+        let topic = self.metadata.topic(id.topic);
+        let record = topic.and_then(|topic| topic.partitions.get(id.index as usize));
+        let nodes = |ids: &[u32]| ids.iter().map(|id| NodeId(*id)).collect();
+        let of_record =
+            |ids: fn(&PartitionRecord) -> &[u32]| record.map_or_else(Vec::new, |it| nodes(ids(it)));
+        PartitionStatus {
+            partition: id,
+            leader: match (state.role(), state.follower()) {
+                (Role::Leading, _) => Some(self.metadata.node().node),
+                (Role::Following, Some(follower)) => follower.leader().map(NodeId),
+                _ => None,
+            },
+            leader_epoch: state.assigned_epoch(),
+            partition_epoch: match (leader, state.follower()) {
+                (Some(leader), _) => leader.partition_epoch(),
+                (None, follower) => follower.map_or(0, |follower| follower.partition_epoch()),
+            },
+            shard: self.id,
+            replicas: record.map_or_else(
+                || vec![self.metadata.node().node],
+                |record| nodes(&record.replicas),
+            ),
+            isr: match leader {
+                Some(leader) => nodes(leader.isr()),
+                None => of_record(|record| &record.isr),
+            },
+            eligible: of_record(|record| &record.eligible),
+            unclean: record.is_some_and(|record| record.unclean),
+            adding: of_record(|record| &record.adding),
+            removing: of_record(|record| &record.removing),
+            log_start: view.map(|view| view.log_start),
+            high_watermark: leader.map(|leader| leader.high_watermark()),
+            durable_end: view.map(|view| view.durable_end),
+            log_end: view.map(|view| view.log_end),
+            bytes: view.map_or(0, |view| {
+                self.store.bytes_between(id, view.log_start, view.log_end)
+            }),
+            fenced: match view.and_then(|view| view.fenced) {
+                Some(reason) => reason.to_string(),
+                None if maybe_deposed => SESSION_EXPIRED.to_owned(),
+                None => String::new(),
+            },
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! Dispatches the store's results and notifications.
+
+use ringfence_engine::compaction::Horizon;
+use ringfence_engine::error::{CommandError, FenceReason};
+use ringfence_engine::stall::Wait;
+use ringfence_engine::store::StoreEvent;
+use ringfence_engine::types::{LeaderEpoch, Now, PartitionId};
+
+use super::follower_session::FollowerRead;
+use super::{Shard, epochs, repair};
+use crate::core::command::ShardEvent;
+use crate::core::event::Outbox;
+use crate::core::work::CallRef;
+use crate::protocol::error::WireError;
+
+/// The purpose of a pending store operation, looked up by its token.
+#[derive(Debug)]
+pub(super) enum StoreCall {
+    /// An append for a part of a produce task, with the leader epoch at admission.
+    Append {
+        task: u64,
+        part: u32,
+        epoch: LeaderEpoch,
+    },
+    /// A read of a fetch task's part.
+    Read { task: u64, part: u32 },
+    /// A read for a follower.
+    FollowerRead(FollowerRead),
+    /// A time lookup of a lookup task's part.
+    Time { task: u64, part: u32 },
+    /// The start of a leader epoch, for a control command.
+    Epoch { command: u64, epoch: LeaderEpoch },
+    /// A replica deletion, for a control command.
+    Drop { command: u64 },
+    /// A read of a batch next to a damaged range, for a repair report.
+    Neighbour(repair::NeighbourPosition),
+    /// Giving up damaged records, for a part of a repair task.
+    Repair { task: u64, part: u32 },
+    /// A read of old epochs that are no longer in the epoch table.
+    Epochs(epochs::EpochLookupWaiter),
+    /// A repair read for another replica.
+    RepairRead {
+        call: CallRef,
+        index: u32,
+        horizon: Horizon,
+    },
+    /// A local read of a segment file that is being rewritten.
+    OwnCopy,
+    /// A write that replaces damaged records with a copy.
+    Restore,
+    /// A new log start, of a trim task's part.
+    Trim { task: u64, part: u32 },
+    /// An append of a batch replicated from the leader.
+    Copy,
+    /// A truncation, a log start or an epoch that a leader's response demands.
+    LogChange,
+    /// A log start that the controller demands before an election.
+    AdoptStart,
+}
+
+impl Shard {
+    pub(super) fn on_store(&mut self, now: Now, event: StoreEvent, out: &mut Outbox) {
+        match event {
+            StoreEvent::Appended {
+                token,
+                partition,
+                result,
+            } => {
+                self.on_appended(now, token, partition, result, out);
+            }
+            StoreEvent::Read {
+                token,
+                partition,
+                result,
+            } => self.on_read(now, token, partition, result, out),
+            StoreEvent::TimeFound {
+                token,
+                partition,
+                result,
+            } => self.on_time_found(now, token, partition, result, out),
+            StoreEvent::EpochsRead {
+                token,
+                partition,
+                result,
+            } => self.on_epochs_read(now, token, partition, result, out),
+            StoreEvent::Done {
+                token,
+                partition,
+                result,
+            } => self.on_done(now, token, partition, result, out),
+            StoreEvent::Durable { partition, end } => {
+                if let Some(state) = self.partitions.get_mut(&partition) {
+                    let moved = state.leader_mut().is_some_and(|leader| leader.durable(end));
+                    self.advanced(now, partition, moved, out);
+                }
+                self.followed_is_durable(partition);
+            }
+            // Responses read the log start when they are built, so only watches and followers need waking.
+            StoreEvent::LogStart { partition, .. } => {
+                self.watches.touch(partition);
+                if let Some(state) = self.partitions.get(&partition) {
+                    self.follower_sessions.moved(state.slot());
+                }
+            }
+            StoreEvent::PartitionFenced { partition, reason } => {
+                tracing::error!(%partition, %reason, "partition fenced");
+                out.send_event(ShardEvent::ReplicasFailed(vec![partition]));
+                self.fail_parked(now, partition, WireError::from(reason), out);
+            }
+            StoreEvent::ShardFenced { reason } => self.on_shard_fenced(now, reason, out),
+            StoreEvent::StallBegan(wait) => self.on_stall(now, wait),
+            StoreEvent::StallEnded { lasted } => {
+                let (shard, ms) = (self.id.0, lasted / 1_000_000);
+                tracing::warn!(shard, ms, "disk stall ended");
+                self.stats.publish_stalls(&self.store, now.mono);
+            }
+        }
+    }
+
+    /// Dispatches the result of a store command.
+    fn on_done(
+        &mut self,
+        now: Now,
+        token: u64,
+        id: PartitionId,
+        result: Result<(), CommandError>,
+        out: &mut Outbox,
+    ) {
+        match self.store_calls.remove(token) {
+            Some(StoreCall::Epoch { command, epoch }) => self.on_epoch(now, command, epoch, id, result, out),
+            Some(StoreCall::Drop { command }) => self.on_dropped(command, id, result, out),
+            Some(StoreCall::Repair { task, part }) => self.on_repaired(now, task, part, result, out),
+            Some(StoreCall::AdoptStart) if result.is_ok() => self.report_log_ends(now, &[id], out),
+            Some(StoreCall::Restore) => self.on_restored(now, id, &result, out),
+            Some(StoreCall::Trim { task, part }) => self.on_trimmed(now, (task, part), result, out),
+            Some(StoreCall::LogChange) => {
+                self.on_log_changed(now, id, &result, out);
+                self.retry_epochs(now, out);
+            }
+            _ => {}
+        }
+    }
+
+    /// Logs a disk stall. The store rejects new records; those in flight get a response when they are durable or time
+    /// out.
+    fn on_stall(&mut self, now: Now, wait: Wait) {
+        let (shard, ms) = (self.id.0, wait.lasted(now.mono) / 1_000_000);
+        tracing::warn!(shard, ms, cause = %wait.cause, "disk stalled: new records are refused until it recovers");
+        self.stats.publish_stalls(&self.store, now.mono);
+    }
+
+    fn on_shard_fenced(&mut self, now: Now, reason: FenceReason, out: &mut Outbox) {
+        tracing::error!(shard = self.id.0, %reason, "shard fenced: it refuses writes until the process restarts");
+        self.stats.shard_fenced.set(1);
+        out.send_event(ShardEvent::Fenced(reason));
+        let all: Vec<PartitionId> = self.partitions.keys().copied().collect();
+        for partition in all {
+            self.fail_parked(now, partition, WireError::from(reason), out);
+        }
+    }
+}

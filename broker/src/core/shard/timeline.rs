@@ -1,0 +1,60 @@
+//! Records leadership changes, truncations and resyncs for the partition's timeline.
+
+use ringfence_engine::types::{Now, Offset, PartitionId};
+
+use super::Shard;
+use super::partition::Partition;
+use crate::core::metadata::catalog::Topic;
+use crate::core::stats::TruncationKind;
+use crate::core::timeline::{Change, Truncation, TruncationCause};
+
+impl Shard {
+    /// Adds partition changes to the timeline. Every replica keeps them, because the controller that made them may
+    /// fail.
+    pub(super) fn record_changes(&self, now: Now, before: &Topic, after: &Topic) {
+        let me = self.metadata.node().node.0;
+        let count = before.partitions.len().min(after.partitions.len());
+        for id in self.owned(after.id, 0..count as u32) {
+            let [old, new] = [before, after].map(|topic| &topic.partitions[id.index as usize]);
+            if let Some(change) =
+                Change::between(old, new, now.wall_ms).filter(|_| new.replicas.contains(&me))
+            {
+                self.stats.private().events.observed(&after.name, id, change);
+            }
+        }
+    }
+
+    /// Adds to the timeline that a replica is about to truncate to `to`.
+    pub(super) fn record_truncation(&self, now: Now, id: PartitionId, to: Offset, cause: TruncationCause) {
+        let Some(view) = self.store.view(id) else { return };
+        let truncation = Truncation {
+            time_ms: now.wall_ms,
+            from: view.log_end.0,
+            to: to.0,
+            bytes: self.store.bytes_between(id, to, view.log_end),
+            epoch: self.store.epoch_at(id, to).unwrap_or_default().0,
+            high_watermark: view.high_watermark.0,
+            leader_epoch: self
+                .partitions
+                .get(&id)
+                .map_or(view.epoch, Partition::assigned_epoch)
+                .0,
+            cause,
+        };
+        self.stats.private().events.truncated(id, truncation);
+    }
+
+    /// Counts and logs the deletion of a failed replica.
+    pub(super) fn record_resync(&self, now: Now, id: PartitionId) {
+        let Some(view) = self.store.view(id) else { return };
+        let Some(fenced) = view.fenced else { return };
+        let bytes = self.store.bytes_between(id, view.log_start, view.log_end);
+        tracing::info!(
+            partition = %id, from = view.log_end.0, to = view.log_start.0, bytes, own_epoch = view.epoch.0, ?fenced,
+            cause = TruncationKind::Suspect.name(), "deleting a failed replica for a full resync"
+        );
+        self.stats.cut(TruncationKind::Suspect, bytes);
+        let reason = fenced.to_string();
+        self.record_truncation(now, id, view.log_start, TruncationCause::Failed { reason });
+    }
+}
