@@ -1,29 +1,64 @@
-//! Native connections: Hello, which broker is at the other end, and the handover to the shard that a Hello names.
+//! What the frontend keeps about a connection, and the native Hello with its handover to the shard that it names.
 //!
-//! The old shard stops receiving, releases the descriptor and mails it with the Hello and every byte received after it.
+//! The old shard stops receiving, releases the descriptor and sends it with the Hello and every byte received after it.
 //! The new shard responds to the Hello and goes on with those bytes.
 
-use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use ringfence_engine::io::{ConnId, NetOp, Socket};
 use ringfence_engine::types::ShardId;
 
-use super::Context;
+use super::kafka::FetchSession;
 use super::operation::NativeCall;
-use crate::core::listener::Listener;
-use crate::core::message::{Handover, Message};
+use super::sessions::{Policies, Session};
+use super::{Context, NATIVE_LISTENER};
+use crate::core::listener::{self, Removed};
+use crate::core::message::{Handover, Message, Peer};
 use crate::core::replica::leader::FollowerIdentity as Replica;
+use crate::core::security::{Caller, Identity};
 use crate::core::stats::ShardStats;
 use crate::core::table::Table;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{Api, ApiVersions, HelloRequest, HelloResponse, Refusal, Response, Role};
 use crate::settings::Limits;
+use crate::settings::security::Settings;
 
 /// Name and version of this software in Hello.
 pub(crate) const SOFTWARE: &str = concat!("ringfence ", env!("CARGO_PKG_VERSION"));
 
+pub(super) type Listener = listener::Listener<ConnectionState>;
+
+/// The frontend's part of a connection. The listener stores it with the framing, so that both end together.
+#[derive(Debug)]
+pub(super) struct ConnectionState {
+    pub(super) session: Session,
+    /// Set if the peer is another broker. The connection is then a follower's fetch session.
+    pub(super) replica: Option<Replica>,
+    pub(super) fetch_session: Option<Box<FetchSession>>,
+    departure: Option<Box<Departure>>,
+}
+
+impl Listener {
+    /// `None` until the peer is authenticated.
+    pub(super) fn caller(&self, conn: ConnId) -> Option<&Arc<Caller>> {
+        self.state(conn)?.session.caller()
+    }
+
+    pub(super) fn replica(&self, conn: ConnId) -> Option<Replica> {
+        self.state(conn)?.replica
+    }
+}
+
+/// A Hello that names another shard, kept until the descriptor is released.
+#[derive(Debug)]
+struct Departure {
+    to: ShardId,
+    hello: HelloRequest,
+    correlation: u64,
+}
+
+/// A connection from another shard, kept until its descriptor is adopted.
 #[derive(Debug)]
 struct Arrival {
     peer: SocketAddr,
@@ -37,23 +72,29 @@ pub(super) struct Connections {
     id: ShardId,
     max_frame: u32,
     max_in_flight: u16,
-    /// Connections from other brokers. Each is a follower fetch session.
-    brokers: HashMap<ConnId, Replica>,
+    policies: Policies,
+    /// The number of follower sessions so far.
     sessions: u64,
-    leaving: HashMap<ConnId, (ShardId, HelloRequest, u64)>,
+    /// The identity of an adopted connection, which arrives just before the connection itself.
+    identified: Option<(ConnId, Session)>,
     arriving: Table<Arrival>,
     stats: Arc<ShardStats>,
 }
 
 impl Connections {
-    pub(super) fn new(id: ShardId, limits: &Limits, stats: Arc<ShardStats>) -> Connections {
+    pub(super) fn new(
+        id: ShardId,
+        settings: &Settings,
+        limits: &Limits,
+        stats: Arc<ShardStats>,
+    ) -> Connections {
         Connections {
             id,
             max_frame: u32::try_from(limits.max_request_bytes).unwrap_or(u32::MAX),
             max_in_flight: u16::try_from(limits.max_in_flight).unwrap_or(u16::MAX),
-            brokers: HashMap::new(),
+            policies: Policies::new(settings),
             sessions: 0,
-            leaving: HashMap::new(),
+            identified: None,
             arriving: Table::default(),
             stats,
         }
@@ -63,8 +104,43 @@ impl Connections {
         self.id
     }
 
-    pub(super) fn broker(&self, conn: ConnId) -> Option<Replica> {
-        self.brokers.get(&conn).copied()
+    pub(super) fn policies(&self) -> &Policies {
+        &self.policies
+    }
+
+    /// The state of a connection that was accepted on the listener `index`, or adopted.
+    pub(super) fn open(&mut self, conn: ConnId, index: u16, peer: SocketAddr) -> ConnectionState {
+        let session = match self.identified.take_if(|(identified, _)| *identified == conn) {
+            Some((_, session)) => session,
+            None => self.policies.open(index, peer),
+        };
+        ConnectionState {
+            session,
+            replica: None,
+            fetch_session: None,
+            departure: None,
+        }
+    }
+
+    pub(super) fn identify(
+        &mut self,
+        listener: &mut Listener,
+        conn: ConnId,
+        index: u16,
+        peer: SocketAddr,
+        identity: Identity,
+    ) {
+        let session = self.policies.identify(index, peer, identity);
+        match listener.state_mut(conn) {
+            Some(state) => state.session = session,
+            None => self.identified = Some((conn, session)),
+        }
+    }
+
+    pub(super) fn may_act_as_broker(&self, listener: &Listener, conn: ConnId, node: u32) -> bool {
+        listener
+            .state(conn)
+            .is_some_and(|state| state.session.may_act_as_broker(&self.policies, node))
     }
 
     pub(super) fn hello(
@@ -92,9 +168,13 @@ impl Connections {
         if wanted == self.id {
             listener.greeted(call.conn);
             self.welcome(cx, listener, call, &hello);
-        } else {
+        } else if let Some(state) = listener.state_mut(call.conn) {
+            state.departure = Some(Box::new(Departure {
+                to: wanted,
+                hello,
+                correlation: call.correlation,
+            }));
             listener.leave(call.conn, &mut cx.out.net);
-            self.leaving.insert(call.conn, (wanted, hello, call.correlation));
         }
         Ok(())
     }
@@ -106,17 +186,16 @@ impl Connections {
         call: NativeCall,
         hello: &HelloRequest,
     ) {
-        if let (Role::Broker, Some(node)) = (hello.role, hello.node) {
+        if let (Role::Broker, Some(node)) = (hello.role, hello.node)
+            && let Some(state) = listener.state_mut(call.conn)
+        {
             self.sessions += 1;
             let session = u64::from(self.id.0) << 48 | self.sessions;
-            self.brokers.insert(
-                call.conn,
-                Replica {
-                    node: node.0,
-                    generation: hello.generation,
-                    session,
-                },
-            );
+            state.replica = Some(Replica {
+                node: node.0,
+                generation: hello.generation,
+                session,
+            });
             listener.is_from_broker(call.conn);
         }
         let node = cx.metadata.node();
@@ -142,15 +221,14 @@ impl Connections {
         listener.answer(cx.now, call.conn, call.seq, frame, &mut cx.out.net);
     }
 
-    pub(super) fn released(
-        &mut self,
-        cx: &mut Context<'_>,
-        listener: &mut Listener,
-        conn: ConnId,
-        socket: Socket,
-    ) {
-        let left = listener.left(cx.now, conn, &mut cx.out.net);
-        if let (Some(left), Some((to, hello, correlation))) = (left, self.leaving.remove(&conn)) {
+    /// Sends a released connection to the shard that its Hello named.
+    pub(super) fn hand_over(&self, cx: &mut Context<'_>, left: Removed<ConnectionState>, socket: Socket) {
+        if let Some(departure) = left.state.departure {
+            let Departure {
+                to,
+                hello,
+                correlation,
+            } = *departure;
             self.stats.handovers.add(1);
             let handover = Handover {
                 socket,
@@ -182,19 +260,20 @@ impl Connections {
         }
     }
 
-    /// Returns the peer, and the bytes that followed its Hello.
+    /// Responds to the Hello of an adopted connection, and returns the bytes that followed it.
     pub(super) fn adopted(
         &mut self,
         cx: &mut Context<'_>,
         listener: &mut Listener,
         conn: ConnId,
         tag: u64,
-    ) -> Option<(SocketAddr, Vec<u8>)> {
+    ) -> Option<Vec<u8>> {
         let Some(arrival) = self.arriving.remove(tag) else {
             cx.out.net.push(NetOp::Close { conn, abort: true });
             return None;
         };
-        let seq = listener.adopted(cx.now, conn, arrival.peer, &mut cx.out.net)?;
+        let state = self.open(conn, NATIVE_LISTENER, arrival.peer);
+        let seq = listener.adopt(cx.now, conn, arrival.peer, state, &mut cx.out.net)?;
         let call = NativeCall {
             conn,
             seq,
@@ -202,12 +281,6 @@ impl Connections {
             correlation: arrival.correlation,
         };
         self.welcome(cx, listener, call, &arrival.hello);
-        Some((arrival.peer, arrival.rest))
-    }
-
-    /// Forgets a connection, and returns the follower session that ends with it.
-    pub(super) fn closed(&mut self, conn: ConnId) -> Option<Replica> {
-        self.leaving.remove(&conn);
-        self.brokers.remove(&conn)
+        Some(arrival.rest)
     }
 }

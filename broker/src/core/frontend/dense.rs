@@ -10,9 +10,10 @@ use ringfence_engine::io::ConnId;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::Offset;
 
+use super::connections::Listener;
 use super::fetch_plan::{headers, length};
 use super::operation::{Fetch, NativeCall};
-use crate::core::listener::{Listener, Seq};
+use crate::core::listener::Seq;
 use crate::protocol::native::{FetchResponse, FetchedPartition, Response};
 
 /// The bit of a consumer's `generation` by which it accepts sparse batches. Older brokers ignore the field.

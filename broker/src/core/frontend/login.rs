@@ -1,9 +1,8 @@
 //! The requests that a connection may send before it is authenticated: ApiVersions and SASL.
 
-use ringfence_engine::io::ConnId;
 use ringfence_engine::io::buf::BufSlice;
 
-use super::sessions::{Progress, Sessions};
+use super::sessions::{Policies, Progress, Session};
 use crate::core::security::SecurityState;
 use crate::core::security::sasl::{PasswordCheck, SaslError};
 use crate::protocol::kafka::security::SaslAuthenticateResponse;
@@ -22,20 +21,20 @@ pub(super) enum Step {
 }
 
 pub(super) fn on_frame(
-    sessions: &mut Sessions,
+    session: &mut Session,
+    policies: &Policies,
     state: &SecurityState,
-    conn: ConnId,
     frame: &BufSlice,
 ) -> Step {
-    if sessions.awaits_raw_token(conn) {
+    if session.awaits_raw_token() {
         return conclude(
             None,
-            sessions.token(conn, state, frame.get(kafka::LENGTH..).unwrap_or_default()),
+            session.token(state, frame.get(kafka::LENGTH..).unwrap_or_default()),
         );
     }
     match kafka::decode_request(frame).map(|request| (request.header, request.body)) {
         Ok((header, Request::SaslHandshake(request))) => {
-            match sessions.handshake(conn, &request.mechanism, header.shape.version == 0) {
+            match session.handshake(policies, &request.mechanism, header.shape.version == 0) {
                 response if response.error == 0 => Step::Respond(header.encode_response(&response)),
                 response => Step::Fail(
                     header.encode_response(&response),
@@ -45,7 +44,7 @@ pub(super) fn on_frame(
         }
         Ok((header, Request::SaslAuthenticate(request))) => conclude(
             Some(header),
-            sessions.token(conn, state, &zeroize::Zeroizing::new(request.token.0)),
+            session.token(state, &zeroize::Zeroizing::new(request.token.0)),
         ),
         Ok((header, Request::ApiVersions(_))) => {
             Step::Respond(header.encode_response(&kafka::api_versions()))
@@ -58,13 +57,8 @@ pub(super) fn on_frame(
 }
 
 /// Handles the result of a [`Step::Check`].
-pub(super) fn checked(
-    sessions: &mut Sessions,
-    conn: ConnId,
-    header: Option<RequestHeader>,
-    user: Option<String>,
-) -> Step {
-    let user = user.inspect(|user| sessions.logged_in(conn, user));
+pub(super) fn checked(session: &mut Session, header: Option<RequestHeader>, user: Option<String>) -> Step {
+    let user = user.inspect(|user| session.logged_in(user));
     conclude(
         header,
         user.map(|_| Progress::Respond(String::new()))

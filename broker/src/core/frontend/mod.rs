@@ -30,7 +30,7 @@ use ringfence_engine::types::{Now, ShardId};
 use crate::core::event::Outbox;
 use crate::core::group::{GroupResult, LogOperation, LogResult, Term};
 use crate::core::listener::Seq;
-use crate::core::listener::{ConnectionQuota, Incoming, Listener, Protocol};
+use crate::core::listener::{ConnectionQuota, Incoming, Protocol, Removed};
 use crate::core::message::{Handover, Message, PasswordCall, SecurityEvent};
 use crate::core::metadata_cache::{MetadataCache, NodeInfo};
 use crate::core::replica::leader::FollowerIdentity as Replica;
@@ -45,8 +45,8 @@ use crate::protocol::native::{
 };
 use crate::protocol::native::{FLAG_RESPONSE, Role, envelope, report};
 use crate::settings::Limits;
-use connections::Connections;
 pub(crate) use connections::SOFTWARE;
+use connections::{ConnectionState, Connections, Listener};
 use dense::DenseFetches;
 pub(crate) use dense::READS_SPARSE_BATCHES;
 use kafka::KafkaApis;
@@ -54,7 +54,7 @@ use native::Dispatch;
 use native_access::{DENIED, Screen};
 use operation::{NativeCall, Operation, OperationResult, ReplyTo};
 use router::Router;
-use sessions::Sessions;
+use sessions::Session;
 use std::collections::BTreeMap;
 
 /// The index of the Kafka listener in a shard's reactor. The native listener comes first.
@@ -95,7 +95,6 @@ pub(crate) struct Frontend {
     limits: Limits,
     listener: Listener,
     connections: Connections,
-    sessions: Sessions,
     authorizer: Option<Arc<Authorizer>>,
     /// The authorization filters of native requests in progress.
     screens: BTreeMap<(ConnId, Seq), Screen>,
@@ -113,9 +112,8 @@ impl Frontend {
     pub(crate) fn new(id: ShardId, node: &NodeInfo, limits: &Limits, stats: &Arc<ShardStats>) -> Frontend {
         Frontend {
             limits: limits.clone(),
-            listener: Listener::new(limits.clone(), node.shards, Arc::clone(stats)),
-            connections: Connections::new(id, limits, Arc::clone(stats)),
-            sessions: Sessions::new(&node.settings),
+            listener: Listener::with_limits(limits.clone(), node.shards, Arc::clone(stats)),
+            connections: Connections::new(id, &node.settings, limits, Arc::clone(stats)),
             authorizer: Authorizer::new(&node.settings, Arc::clone(stats)),
             screens: BTreeMap::new(),
             failure_log: LogBudget::default(),
@@ -158,7 +156,7 @@ impl Frontend {
 
     pub(crate) fn tick(&mut self, cx: &mut Context<'_>) {
         self.listener.tick(cx.now, &mut cx.out.net);
-        self.kafka.tick(cx);
+        self.kafka.tick(cx, &mut self.listener);
         for (call, response) in self.dense.turn() {
             self.respond(cx, call, response);
         }
@@ -182,7 +180,7 @@ impl Frontend {
     fn end_waits(&mut self, conn: Option<ConnId>, out: &mut Outbox) {
         self.router.hurry_fetches(conn, out);
         self.router.abandon_rebalances(conn);
-        self.kafka.sessions().hurry(conn);
+        self.kafka.sessions().hurry(&mut self.listener, conn);
     }
 
     pub(crate) fn on_net(&mut self, cx: &mut Context<'_>, event: NetEvent<'_>) {
@@ -196,12 +194,12 @@ impl Frontend {
                 } else {
                     Protocol::Native
                 };
-                self.listener.accepted(now, conn, peer, protocol, net);
-                self.sessions.open(conn, listener, peer);
+                let state = self.connections.open(conn, listener, peer);
+                self.listener.accept(now, conn, peer, protocol, state, net);
                 self.review_login(now, conn);
             }
             // End of input. A broker repeats its requests on a new connection, but a client's requests are completed.
-            NetEvent::Received { conn, data: [] } if self.connections.broker(conn).is_some() => {
+            NetEvent::Received { conn, data: [] } if self.listener.replica(conn).is_some() => {
                 self.listener.close(conn, false, net);
             }
             NetEvent::Received { conn, data: [] } => {
@@ -212,21 +210,20 @@ impl Frontend {
             NetEvent::Filled { conn, buf } => self.listener.filled(now, conn, buf, net),
             NetEvent::Sent { conn, bytes } => self.listener.sent(now, conn, bytes, net),
             NetEvent::Closed { conn } => {
-                self.actions
-                    .extend(self.connections.closed(conn).map(Action::FollowerGone));
-                self.kafka.sessions().close(conn);
-                self.sessions.close(conn);
-                if self.listener.closed(now, conn, net) {
+                if self
+                    .remove_connection(cx, conn)
+                    .is_some_and(|removed| removed.has_requests)
+                {
                     self.end_waits(Some(conn), cx.out);
                 }
             }
             NetEvent::Released { conn, socket } => {
-                self.sessions.close(conn);
-                self.connections.released(cx, &mut self.listener, conn, socket);
+                if let Some(removed) = self.remove_connection(cx, conn) {
+                    self.connections.hand_over(cx, removed, socket);
+                }
             }
             NetEvent::Adopted { conn, tag } => {
-                if let Some((peer, rest)) = self.connections.adopted(cx, &mut self.listener, conn, tag) {
-                    self.sessions.open(conn, NATIVE_LISTENER, peer);
+                if let Some(rest) = self.connections.adopted(cx, &mut self.listener, conn, tag) {
                     self.review_login(now, conn);
                     self.listener.received(now, conn, &rest, &mut cx.out.net);
                 }
@@ -234,9 +231,20 @@ impl Frontend {
         }
     }
 
+    /// Every connection ends here, and its fetch sessions with it.
+    fn remove_connection(&mut self, cx: &mut Context<'_>, conn: ConnId) -> Option<Removed<ConnectionState>> {
+        let mut removed = self.listener.remove(cx.now, conn, &mut cx.out.net)?;
+        self.actions
+            .extend(removed.state.replica.map(Action::FollowerGone));
+        self.kafka
+            .sessions()
+            .close(conn, &mut removed.state.fetch_session);
+        Some(removed)
+    }
+
     fn review_login(&mut self, now: Now, conn: ConnId) {
         self.listener
-            .set_authenticated(now, conn, self.sessions.caller(conn).is_some());
+            .set_authenticated(now, conn, self.listener.caller(conn).is_some());
     }
 
     pub(crate) fn on_security(&mut self, cx: &mut Context<'_>, event: SecurityEvent) {
@@ -251,7 +259,8 @@ impl Frontend {
                 peer,
                 identity,
             } => {
-                self.sessions.identify(conn, listener, peer, identity);
+                self.connections
+                    .identify(&mut self.listener, conn, listener, peer, identity);
                 self.review_login(cx.now, conn);
             }
             SecurityEvent::Checked {
@@ -260,8 +269,10 @@ impl Frontend {
                 header,
                 user,
             } => {
-                let step = login::checked(&mut self.sessions, conn, header, user);
-                self.on_login_step(cx, conn, seq, step);
+                if let Some(state) = self.listener.state_mut(conn) {
+                    let step = login::checked(&mut state.session, header, user);
+                    self.on_login_step(cx, conn, seq, step);
+                }
             }
             SecurityEvent::AdminDone { conn, seq, response } => self.respond_kafka(cx, conn, seq, response),
         }
@@ -287,11 +298,13 @@ impl Frontend {
                 cx.out.send_to_control(Message::CheckPassword(Box::new(call)));
             }
             login::Step::Fail(frame, cause) => {
-                self.stats.private().authentication_failures.add(1);
+                self.stats.authentication_failures.add(1);
                 if self.failure_log.take(cx.now.mono) {
                     tracing::warn!(%peer, ?cause, "authentication failed (this message is rate-limited)");
                 }
-                self.sessions.close(conn);
+                if let Some(state) = self.listener.state_mut(conn) {
+                    state.session = Session::default();
+                }
                 self.respond_kafka(cx, conn, seq, frame);
                 self.listener.close(conn, false, &mut cx.out.net);
             }
@@ -302,7 +315,7 @@ impl Frontend {
     fn access(&self, now: Now, conn: ConnId) -> Option<Access> {
         Some(Access::new(
             self.authorizer.as_ref(),
-            self.sessions.caller(conn)?,
+            self.listener.caller(conn)?,
             now.mono,
         ))
     }
@@ -357,7 +370,9 @@ impl Frontend {
 
     /// Reports changes of partitions that a connection's fetch session watches.
     pub(crate) fn partitions_changed(&mut self, cx: &Context<'_>, conn: ConnId, partitions: &[PartitionId]) {
-        self.kafka.sessions().changed(cx, conn, partitions);
+        self.kafka
+            .sessions()
+            .changed(cx, &mut self.listener, conn, partitions);
     }
 
     /// The coordinator's log takes the same path as a client's records.
@@ -411,7 +426,7 @@ impl Frontend {
             conn, seq, protocol, ..
         } = incoming;
         if cx.metadata.security().is_none()
-            && !self.sessions.caller(conn).is_some_and(|caller| caller.is_broker)
+            && !self.listener.caller(conn).is_some_and(|caller| caller.is_broker)
         {
             // Users and ACLs are not loaded, so any response would be a wrong and fatal denial. The client tries
             // another broker.
@@ -463,11 +478,19 @@ impl Frontend {
         incoming: &Incoming,
     ) -> Result<(), crate::protocol::kafka::RequestError> {
         let Incoming { conn, seq, .. } = *incoming;
-        if let Some(access) = self.access(cx.now, conn) {
-            let memory = self.kafka.on_frame(cx, incoming, access)?;
+        let Some(state) = self.listener.state_mut(conn) else {
+            debug_assert!(false, "only an open connection has frames to dispatch");
+            return Ok(());
+        };
+        if let Some(caller) = state.session.caller() {
+            let access = Access::new(self.authorizer.as_ref(), caller, cx.now.mono);
+            let memory = self
+                .kafka
+                .on_frame(cx, incoming, access, &mut state.fetch_session)?;
             self.listener.charge(conn, seq, memory);
-        } else if let Some(state) = cx.metadata.security() {
-            let step = login::on_frame(&mut self.sessions, state, conn, &incoming.frame);
+        } else if let Some(security) = cx.metadata.security() {
+            let policies = self.connections.policies();
+            let step = login::on_frame(&mut state.session, policies, security, &incoming.frame);
             self.on_login_step(cx, conn, seq, step);
         }
         self.stats.kafka_requests.add(1);
@@ -491,9 +514,11 @@ impl Frontend {
         let taken = request.and_then(|request| match (request, greeted) {
             (Request::Hello(hello), false)
                 if hello.role == Role::Broker
-                    && hello
-                        .node
-                        .is_some_and(|node| !self.sessions.may_act_as_broker(call.conn, node.0)) =>
+                    && hello.node.is_some_and(|node| {
+                        !self
+                            .connections
+                            .may_act_as_broker(&self.listener, call.conn, node.0)
+                    }) =>
             {
                 Err(Refusal::because(DENIED, crate::core::security::UNPROVEN_BROKER))
             }
@@ -555,7 +580,7 @@ impl Frontend {
             self.screens
                 .insert((conn, seq), Screen::request(access, cx.metadata, &mut request)?);
         }
-        match native::dispatch(cx.metadata, self.connections.broker(conn), request)? {
+        match native::dispatch(cx.metadata, self.listener.replica(conn), request)? {
             Dispatch::Respond(response) => self.respond(cx, call, response),
             Dispatch::Submit(Operation::Produce(request)) if request.acks == Acks::None => {
                 let refused = self
@@ -604,7 +629,7 @@ impl Frontend {
     fn submit(&mut self, cx: &mut Context<'_>, mut operation: Operation, reply_to: ReplyTo) {
         if let Operation::Admin(request) = &operation
             && let Request::DeleteTopic(topic) = &**request
-            && let Some(caller) = reply_to.conn().and_then(|conn| self.sessions.caller(conn))
+            && let Some(caller) = reply_to.conn().and_then(|conn| self.listener.caller(conn))
             && cx.metadata.named(&topic.name).is_some()
         {
             tracing::info!(principal = ?caller.principal, address = %caller.address, topic = topic.name, "topic deletion requested");
@@ -646,7 +671,7 @@ impl Frontend {
             ReplyTo::Kafka { request, part, .. } => {
                 match &result {
                     OperationResult::Group(result) => {
-                        self.stats.private().group_errors.add(result.is_err().into());
+                        self.stats.group_errors.add(result.is_err().into());
                     }
                     other => self.count_errors(other.errors()),
                 }
@@ -661,7 +686,9 @@ impl Frontend {
             }
             ReplyTo::FetchSession(conn) => {
                 self.count_errors(result.errors());
-                self.kafka.sessions().fetched(cx, conn, result);
+                self.kafka
+                    .sessions()
+                    .fetched(cx, &mut self.listener, conn, result);
             }
             ReplyTo::Coordinator(term) => {
                 self.actions

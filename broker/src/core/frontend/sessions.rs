@@ -1,10 +1,7 @@
-//! The identity of each connection's peer: its certificate and its SASL login.
+//! The identity of a connection's peer: its certificate and its SASL login.
 
-use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-
-use ringfence_engine::io::ConnId;
 
 use crate::core::security::sasl::{PasswordCheck, SaslError, Server, ServerStep};
 use crate::core::security::{Caller, Identity, SecurityState};
@@ -16,7 +13,7 @@ pub(super) const ILLEGAL_SASL_STATE: i16 = 34;
 
 #[derive(Debug)]
 enum Stage {
-    /// No request is accepted: a TLS handshake or password check is in progress, or the login failed.
+    /// No request is accepted: a password check is in progress, or the login failed.
     Blocked,
     AwaitsHandshake,
     /// After version 0 of the handshake, tokens come without a request around them.
@@ -27,8 +24,12 @@ enum Stage {
     Authenticated,
 }
 
+/// Empty before the TLS handshake completes and after a failed login; no request is accepted then.
+#[derive(Debug, Default)]
+pub(super) struct Session(Option<Peer>);
+
 #[derive(Debug)]
-struct Session {
+struct Peer {
     caller: Arc<Caller>,
     identity: Identity,
     stage: Stage,
@@ -39,37 +40,32 @@ pub(super) enum Progress {
     Check(PasswordCheck),
 }
 
+/// What each listener requires of its peers.
 #[derive(Debug)]
-pub(super) struct Sessions {
-    policies: Vec<Policy>,
+pub(super) struct Policies {
+    by_listener: Vec<Policy>,
     has_authorizer: bool,
-    sessions: HashMap<ConnId, Session>,
 }
 
-impl Sessions {
-    pub(super) fn new(settings: &Settings) -> Sessions {
-        Sessions {
-            policies: Policy::of_shards(settings),
+impl Policies {
+    pub(super) fn new(settings: &Settings) -> Policies {
+        Policies {
+            by_listener: Policy::of_shards(settings),
             has_authorizer: has_authorizer(settings),
-            sessions: HashMap::new(),
         }
     }
 
-    /// Registers a plaintext connection. A TLS connection is registered by `identify`, which may come first.
-    pub(super) fn open(&mut self, conn: ConnId, listener: u16, peer: SocketAddr) {
-        if !self.sessions.contains_key(&conn)
-            && self
-                .policies
-                .get(usize::from(listener))
-                .is_some_and(|policy| !policy.protocol.tls)
-        {
-            self.identify(conn, listener, peer, Identity::default());
+    /// The session of a new connection. On a TLS listener it is empty until the peer is identified.
+    pub(super) fn open(&self, listener: u16, peer: SocketAddr) -> Session {
+        match self.by_listener.get(usize::from(listener)) {
+            Some(policy) if !policy.protocol.tls => self.identify(listener, peer, Identity::default()),
+            _ => Session::default(),
         }
     }
 
-    pub(super) fn identify(&mut self, conn: ConnId, listener: u16, peer: SocketAddr, mut identity: Identity) {
-        let Some(policy) = self.policies.get(usize::from(listener)) else {
-            return;
+    pub(super) fn identify(&self, listener: u16, peer: SocketAddr, mut identity: Identity) -> Session {
+        let Some(policy) = self.by_listener.get(usize::from(listener)) else {
+            return Session::default();
         };
         // Other listeners may trust other CAs.
         identity.broker.take_if(|_| listener != super::NATIVE_LISTENER);
@@ -85,60 +81,61 @@ impl Sessions {
             listener,
             is_broker,
         };
-        self.sessions.insert(
-            conn,
-            Session {
-                caller: Arc::new(caller),
-                identity,
-                stage,
-            },
-        );
+        Session(Some(Peer {
+            caller: Arc::new(caller),
+            identity,
+            stage,
+        }))
     }
+}
 
-    pub(super) fn close(&mut self, conn: ConnId) {
-        self.sessions.remove(&conn);
+impl Session {
+    fn authenticated(&self) -> Option<&Peer> {
+        self.0
+            .as_ref()
+            .filter(|peer| matches!(peer.stage, Stage::Authenticated))
     }
 
     /// `None` until the peer is authenticated.
-    pub(super) fn caller(&self, conn: ConnId) -> Option<&Arc<Caller>> {
-        self.sessions
-            .get(&conn)
-            .filter(|session| matches!(session.stage, Stage::Authenticated))
-            .map(|session| &session.caller)
+    pub(super) fn caller(&self) -> Option<&Arc<Caller>> {
+        self.authenticated().map(|peer| &peer.caller)
     }
 
     /// Whether the peer may act as broker `node`. Without TLS or an authorizer, its claim is trusted.
-    pub(super) fn may_act_as_broker(&self, conn: ConnId, node: u32) -> bool {
-        self.caller(conn)
-            .and(self.sessions.get(&conn))
-            .is_some_and(
-                |Session { identity, .. }| match identity.is_encrypted || self.has_authorizer {
-                    true => identity.broker == Some(node),
-                    false => true,
-                },
-            )
+    pub(super) fn may_act_as_broker(&self, policies: &Policies, node: u32) -> bool {
+        self.authenticated().is_some_and(|Peer { identity, .. }| {
+            match identity.is_encrypted || policies.has_authorizer {
+                true => identity.broker == Some(node),
+                false => true,
+            }
+        })
     }
 
-    pub(super) fn awaits_raw_token(&self, conn: ConnId) -> bool {
-        self.sessions
-            .get(&conn)
-            .is_some_and(|session| matches!(session.stage, Stage::AwaitsToken { is_raw: true, .. }))
+    pub(super) fn awaits_raw_token(&self) -> bool {
+        self.0
+            .as_ref()
+            .is_some_and(|peer| matches!(peer.stage, Stage::AwaitsToken { is_raw: true, .. }))
     }
 
-    pub(super) fn handshake(&mut self, conn: ConnId, name: &str, is_raw: bool) -> SaslHandshakeResponse {
-        let Some(session) = self
-            .sessions
-            .get_mut(&conn)
-            .filter(|session| matches!(session.stage, Stage::AwaitsHandshake))
+    pub(super) fn handshake(
+        &mut self,
+        policies: &Policies,
+        name: &str,
+        is_raw: bool,
+    ) -> SaslHandshakeResponse {
+        let Some(peer) = self
+            .0
+            .as_mut()
+            .filter(|peer| matches!(peer.stage, Stage::AwaitsHandshake))
         else {
             return SaslHandshakeResponse {
                 error: ILLEGAL_SASL_STATE,
                 mechanisms: Vec::new(),
             };
         };
-        let enabled = &self.policies[usize::from(session.caller.listener)].mechanisms;
+        let enabled = &policies.by_listener[usize::from(peer.caller.listener)].mechanisms;
         let chosen = enabled.iter().find(|mechanism| mechanism.name() == name);
-        session.stage = chosen.map_or(Stage::Blocked, |mechanism| Stage::AwaitsToken {
+        peer.stage = chosen.map_or(Stage::Blocked, |mechanism| Stage::AwaitsToken {
             server: Server::First(*mechanism),
             is_raw,
         });
@@ -151,34 +148,28 @@ impl Sessions {
         }
     }
 
-    pub(super) fn token(
-        &mut self,
-        conn: ConnId,
-        state: &SecurityState,
-        token: &[u8],
-    ) -> Result<Progress, SaslError> {
-        let session = self.sessions.get_mut(&conn).ok_or(SaslError::Malformed)?;
-        let Stage::AwaitsToken { server, is_raw } = std::mem::replace(&mut session.stage, Stage::Blocked)
-        else {
+    pub(super) fn token(&mut self, state: &SecurityState, token: &[u8]) -> Result<Progress, SaslError> {
+        let peer = self.0.as_mut().ok_or(SaslError::Malformed)?;
+        let Stage::AwaitsToken { server, is_raw } = std::mem::replace(&mut peer.stage, Stage::Blocked) else {
             return Err(SaslError::Malformed);
         };
         Ok(match server.step(state, token)? {
             ServerStep::Continue(server, token) => {
-                session.stage = Stage::AwaitsToken { server, is_raw };
+                peer.stage = Stage::AwaitsToken { server, is_raw };
                 Progress::Respond(token)
             }
             ServerStep::Check(check) => Progress::Check(check),
             ServerStep::Done { user, token } => {
-                self.logged_in(conn, &user);
+                self.logged_in(&user);
                 Progress::Respond(token)
             }
         })
     }
 
-    pub(super) fn logged_in(&mut self, conn: ConnId, user: &str) {
-        if let Some(session) = self.sessions.get_mut(&conn) {
-            Arc::make_mut(&mut session.caller).principal = Caller::principal_of(Some(user));
-            session.stage = Stage::Authenticated;
+    pub(super) fn logged_in(&mut self, user: &str) {
+        if let Some(peer) = self.0.as_mut() {
+            Arc::make_mut(&mut peer.caller).principal = Caller::principal_of(Some(user));
+            peer.stage = Stage::Authenticated;
         }
     }
 }

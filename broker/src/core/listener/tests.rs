@@ -1,7 +1,11 @@
 //! Tests of framing, limits and response order, event by event.
 
+use ringfence_engine::io::NetOp;
+use ringfence_engine::io::buf::AppendBuf;
+use ringfence_engine::types::Now;
+
 use super::*;
-use crate::protocol::native::{Request, Response};
+use crate::protocol::native::{HELLO_MAX_FRAME, Request, Response};
 use proptest::prelude::*;
 
 const CONN: ConnId = ConnId {
@@ -601,9 +605,9 @@ fn a_request_is_timed_from_its_last_byte_to_its_response() {
     bench.listener.received(at(0), CONN, &frame[..21], &mut bench.net);
     bench.receive(CONN, &frame[21..]);
     let seq = bench.frames()[0].seq;
-    assert_eq!(bench.stats.private().request_latencies.used().count(), 0);
+    assert_eq!(bench.stats.request_latencies.used().count(), 0);
     bench.answer(seq, 0);
-    let used = bench.stats.private().request_latencies.used();
+    let used = bench.stats.request_latencies.used();
     let used: Vec<_> = used
         .map(|(protocol, api, histogram)| (protocol, api, histogram.read().1))
         .collect();

@@ -210,7 +210,7 @@ impl Access {
     pub(crate) fn check(&self, operation: AclOperation, kind: ResourceType, name: &str) -> bool {
         let is_allowed = self.allows(operation, kind, name);
         if let Some(authorizer) = self.authorizer.as_ref().filter(|_| !is_allowed) {
-            authorizer.stats.private().authorization_denials.add(1);
+            authorizer.stats.authorization_denials.add(1);
             if authorizer.log.take(self.now) {
                 let (
                     Caller {

@@ -15,7 +15,7 @@ impl Shard {
     pub(super) fn forget_topic(&mut self, now: Now, topic: TopicId, out: &mut Outbox) {
         self.metadata.remove_topic(topic);
         self.groups.topic_deleted(topic);
-        self.stats.private().events.topic_deleted(topic);
+        self.stats.events.topic_deleted(topic);
         self.resync_guard.on_metadata(topic);
         self.review_resyncs(now, out);
     }

@@ -47,7 +47,7 @@ impl Shard {
         }
         self.stats.partitions.set(self.partitions.len() as u64);
         self.stats.partitions_leading.set(leading);
-        self.stats.private().partitions_below_default_factor.set(short);
+        self.stats.partitions_below_default_factor.set(short);
         self.stats.partitions_memory.set(memory);
         self.stats.partitions_under_replicated.set(under_replicated);
         self.stats.partitions_under_min_isr.set(under_min);

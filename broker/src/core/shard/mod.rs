@@ -325,7 +325,7 @@ impl Shard {
             }
             Action::FollowerGone(peer) => self.follower_sessions.close(peer.session),
             Action::Report(call, partition) => {
-                let report = Report::of(&self.store, &self.stats.private().events, partition);
+                let report = Report::of(&self.store, &self.stats.events, partition);
                 self.with_frontend(now, out, |frontend, cx| {
                     frontend.respond_with_report(cx, call, &report);
                 });

@@ -29,13 +29,13 @@ impl Shard {
         let gauges = self.store.gauges();
         self.publish_partitions(now);
         let step_ms = self.store.wall_time(now).step_ms().unsigned_abs();
-        self.stats.private().clock_step_seconds.set(step_ms / 1000);
-        self.stats.private().groups.set(self.groups.group_count() as u64);
+        self.stats.clock_step_seconds.set(step_ms / 1000);
+        self.stats.groups.set(self.groups.group_count() as u64);
         let (mean, p99) = self
             .sync_latency
             .update(now.mono, &self.stats.journal_write_latency);
-        self.stats.private().journal_write_mean_us.set(mean / 1000);
-        self.stats.private().journal_write_p99_us.set(p99 / 1000);
+        self.stats.journal_write_mean_us.set(mean / 1000);
+        self.stats.journal_write_p99_us.set(p99 / 1000);
         self.stats.publish_store(&self.store, &gauges);
         self.stats.publish_stalls(&self.store, now.mono);
     }

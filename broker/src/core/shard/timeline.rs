@@ -19,7 +19,7 @@ impl Shard {
             if let Some(change) =
                 Change::between(old, new, now.wall_ms).filter(|_| new.replicas.contains(&me))
             {
-                self.stats.private().events.observed(&after.name, id, change);
+                self.stats.events.observed(&after.name, id, change);
             }
         }
     }
@@ -41,7 +41,7 @@ impl Shard {
                 .0,
             cause,
         };
-        self.stats.private().events.truncated(id, truncation);
+        self.stats.events.truncated(id, truncation);
     }
 
     /// Counts and logs the deletion of a failed replica.

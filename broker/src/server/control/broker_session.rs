@@ -35,7 +35,7 @@ use crate::protocol::native::{
     Refusal, ReplicaEnd, Request, Response, Role, SessionRequest, SessionResponse,
 };
 use crate::server::store::etcd::Etcd;
-use crate::server::tls::Gateway;
+use crate::server::tls::{Gateway, TlsState};
 use crate::settings::HostPort;
 use std::sync::Arc;
 
@@ -75,7 +75,7 @@ pub(super) enum SessionEvent {
         origin: ShardId,
         node: u32,
         shard: ShardId,
-        socket: Option<Socket>,
+        socket: Option<(Socket, TlsState)>,
     },
     /// The controller's response to a forwarded admin request.
     AdminResponse {
@@ -302,7 +302,7 @@ fn not_controller(message: &str) -> ClientError {
     ClientError::refused(WireError::NotController, message)
 }
 
-async fn connect(gateway: &Gateway, address: String, node: u32) -> Option<Socket> {
+async fn connect(gateway: &Gateway, address: String, node: u32) -> Option<(Socket, TlsState)> {
     let name = address.clone();
     // Names are resolved there too.
     let dial = move || {

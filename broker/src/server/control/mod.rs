@@ -363,7 +363,11 @@ impl Control {
                 }
                 Post::Listening { address, result } => self.on_listening(address, result)?,
                 Post::Ended => self.alive -= 1,
-                Post::Local(_) | Post::Listen(_) | Post::StopListening | Post::Fault { .. } => {}
+                Post::WithTls(..)
+                | Post::Local(_)
+                | Post::Listen(_)
+                | Post::StopListening
+                | Post::Fault { .. } => {}
             }
         }
         self.send(commands);
@@ -678,7 +682,12 @@ impl Control {
                 node,
                 shard,
                 socket,
-            } => commands.push((origin, ControlCommand::Dialed { node, shard, socket })),
+            } => {
+                let (socket, state) = socket.unzip();
+                let command = ControlCommand::Dialed { node, shard, socket };
+                let post = Post::with_tls(Message::Command(command), state);
+                self.outgoing.send(&mut self.endpoint, origin.0.into(), post);
+            }
             SessionEvent::AdminResponse { origin, response } => {
                 self.admin_service
                     .on_controller_response(origin, *response, &mut commands);

@@ -29,7 +29,7 @@ impl GroupLags {
         let lags = self.clone();
         let measure_for_ever = move || loop {
             thread::sleep(interval);
-            let has_groups = stats.iter().any(|shard| shard.private().groups.get() > 0);
+            let has_groups = stats.iter().any(|shard| shard.groups.get() > 0);
             let measured = if has_groups {
                 measure(client())
             } else {

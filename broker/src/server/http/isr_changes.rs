@@ -8,7 +8,7 @@ use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
 use ringfence_engine::io::uring::now;
 
-use super::encode_value;
+use super::encoding::encode_value;
 use crate::core::stats::{Kind, ShardStats};
 
 const WINDOW_MS: i64 = 600_000;
@@ -24,7 +24,7 @@ impl Collector for IsrChanges {
         let shards = self
             .0
             .iter()
-            .flat_map(|stats| stats.private().events.isr_changes(&window_ms, MAX_SERIES));
+            .flat_map(|stats| stats.events.isr_changes(&window_ms, MAX_SERIES));
         let mut partitions: Vec<_> = shards.collect();
         partitions.sort_by_key(|(.., count)| std::cmp::Reverse(*count));
         let help = "ISR changes that this broker's replica saw in the last 10 minutes, by topic and partition; the 100 highest";

@@ -11,7 +11,7 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
 
-use super::encode_value;
+use super::encoding::encode_value;
 use crate::core::metadata::MetadataError;
 use crate::core::stats::Kind;
 use crate::server::store::etcd::DatabaseSize;

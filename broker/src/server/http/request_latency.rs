@@ -8,7 +8,7 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
 
-use super::encode_histogram;
+use super::encoding::encode_histogram;
 use crate::core::stats::{Histogram, ShardStats};
 
 #[derive(Debug)]
@@ -18,7 +18,7 @@ impl Collector for RequestLatencyMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut apis: BTreeMap<(&str, String), Vec<&Histogram>> = BTreeMap::new();
         for stats in &self.0 {
-            for (protocol, api, histogram) in stats.private().request_latencies.used() {
+            for (protocol, api, histogram) in stats.request_latencies.used() {
                 apis.entry((protocol, api)).or_default().push(histogram);
             }
         }

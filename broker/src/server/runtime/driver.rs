@@ -195,9 +195,10 @@ impl Driver {
                 false => Peer::Shard(ShardId(from as u16)),
             };
             match post {
-                Post::Message(message) => {
-                    self.shard
-                        .step(now(), Event::Message { from, message }, &mut self.out)
+                Post::Message(message) => self.deliver(from, message),
+                Post::WithTls(message, state) => {
+                    self.tls.attach(state);
+                    self.deliver(from, *message);
                 }
                 Post::Listen(address) => {
                     let result = self.reactor.listen(address).map(drop);
@@ -225,6 +226,11 @@ impl Driver {
         }
     }
 
+    fn deliver(&mut self, from: Peer, message: Message) {
+        self.shard
+            .step(now(), Event::Message { from, message }, &mut self.out);
+    }
+
     fn send_messages(&mut self) {
         self.outgoing.flush(&mut self.endpoint);
         for (peer, message) in self.out.messages.drain(..) {
@@ -232,13 +238,19 @@ impl Driver {
                 Peer::Shard(shard) => usize::from(shard.0),
                 Peer::Control => self.control,
             };
-            match message {
-                Message::CheckPassword(call) => self
-                    .tls
-                    .check_password(call.conn, call.address, move || call.run()),
-                message => self.outgoing.send(&mut self.endpoint, to, Post::Message(message)),
+            if let Message::CheckPassword(call) = message {
+                self.tls
+                    .check_password(call.conn, call.address, move || call.run());
+                continue;
             }
+            let tls = match &message {
+                Message::Handover(handover) => self.tls.detach(&handover.socket),
+                _ => None,
+            };
+            self.outgoing
+                .send(&mut self.endpoint, to, Post::with_tls(message, tls));
         }
+        self.tls.turn_end();
     }
 
     /// Notifies the control thread of this thread's exit, after all other messages.

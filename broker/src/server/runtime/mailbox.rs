@@ -9,11 +9,14 @@ use ringfence_engine::io::mailbox::{Endpoint, Full};
 
 use crate::core::message::Message;
 use crate::server::control::faults::{FaultCommand, RuleCount};
+use crate::server::tls::TlsState;
 
 /// The content of a mailbox: a [`Message`], or a driver's own operation, which no state machine sees.
 #[derive(Debug)]
 pub(crate) enum Post {
     Message(Message),
+    /// To a shard: a message that carries a socket, and the TLS state of that socket.
+    WithTls(Box<Message>, TlsState),
     /// To a shard: listen on this address.
     Listen(SocketAddr),
     /// To control: the result of `Listen`.
@@ -37,6 +40,15 @@ pub(crate) enum Post {
     },
     /// To control: the sender's thread is exiting.
     Ended,
+}
+
+impl Post {
+    pub(crate) fn with_tls(message: Message, tls: Option<TlsState>) -> Post {
+        match tls {
+            Some(state) => Post::WithTls(Box::new(message), state),
+            None => Post::Message(message),
+        }
+    }
 }
 
 /// Messages waiting for a full mailbox, in order per receiver. Bounded by the state machines' limits on requests in

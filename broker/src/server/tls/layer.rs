@@ -1,9 +1,12 @@
 //! The TLS layer between a shard's reactor and its core: decrypts received data and encrypts sends.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
@@ -57,7 +60,7 @@ enum Origin {
 }
 
 #[derive(Debug)]
-pub(super) struct Link {
+struct Link {
     peer: SocketAddr,
     origin: Origin,
     state: State,
@@ -88,14 +91,6 @@ impl Link {
             is_scheduled: false,
             _permit: None,
         }
-    }
-
-    pub(super) fn dialed(peer: SocketAddr, tls: Option<rustls::Connection>) -> Link {
-        Link::new(
-            peer,
-            Origin::Dialed,
-            tls.map_or(State::Plaintext, |tls| State::Encrypted(Session::new(tls))),
-        )
     }
 
     fn identify(&mut self, conn: ConnId, gateway: &Gateway, deliver: &mut Deliver<'_>) {
@@ -129,6 +124,24 @@ impl Link {
     }
 }
 
+/// The TLS session and admission of a socket that moves to a shard. It travels in the same message as the socket, so
+/// that both are dropped together.
+#[derive(Debug)]
+pub(crate) struct TlsState {
+    fd: RawFd,
+    link: Box<Link>,
+}
+
+impl TlsState {
+    pub(super) fn dialed(socket: &Socket, peer: SocketAddr, tls: Option<rustls::Connection>) -> TlsState {
+        let state = tls.map_or(State::Plaintext, |tls| State::Encrypted(Session::new(tls)));
+        TlsState {
+            fd: socket.as_raw_fd(),
+            link: Box::new(Link::new(peer, Origin::Dialed, state)),
+        }
+    }
+}
+
 /// A result from a worker thread.
 enum Finished {
     Handshake(ConnId, Box<Session>, io::Result<Vec<u8>>),
@@ -139,6 +152,8 @@ pub(crate) struct TlsLayer {
     gateway: Arc<Gateway>,
     policies: Vec<Policy>,
     links: HashMap<ConnId, Link>,
+    /// The links of sockets that pass through the core in this turn, from the reactor to a message or the reverse.
+    passing: HashMap<RawFd, Link>,
     /// The reactor completes adoptions in order.
     adopting: VecDeque<Option<Link>>,
     writable: VecDeque<ConnId>,
@@ -159,6 +174,7 @@ impl TlsLayer {
             gateway,
             policies: Policy::of_shards(settings),
             links: HashMap::new(),
+            passing: HashMap::new(),
             adopting: VecDeque::new(),
             writable: VecDeque::new(),
             ops: Vec::new(),
@@ -177,6 +193,25 @@ impl TlsLayer {
         self.ops.push(NetOp::Adopt { socket, tag: 0 });
     }
 
+    /// Takes the state of a socket that the core is sending to another shard.
+    pub(crate) fn detach(&mut self, socket: &Socket) -> Option<TlsState> {
+        let (fd, link) = self.passing.remove_entry(&socket.as_raw_fd())?;
+        Some(TlsState {
+            fd,
+            link: Box::new(link),
+        })
+    }
+
+    /// Takes over the state of an arriving socket, which the core must adopt in this turn.
+    pub(crate) fn attach(&mut self, state: TlsState) {
+        self.passing.insert(state.fd, *state.link);
+    }
+
+    /// Drops the state of the sockets that the core has dropped. Call it after the core's output is handled.
+    pub(crate) fn turn_end(&mut self) {
+        self.passing.clear();
+    }
+
     pub(crate) fn on_event(&mut self, event: NetEvent<'_>, deliver: &mut Deliver<'_>) {
         match event {
             NetEvent::Accepted { conn, listener, peer } if !self.accept(conn, listener, peer) => return,
@@ -185,17 +220,10 @@ impl TlsLayer {
             NetEvent::Adopted { conn, tag } => return self.adopted(conn, tag, deliver),
             NetEvent::Closed { conn } => drop(self.links.remove(&conn)),
             NetEvent::Released { conn, ref socket } => {
-                self.gateway
-                    .in_transit()
-                    .extend(self.links.remove(&conn).map(|link| {
-                        (
-                            socket.as_raw_fd(),
-                            Link {
-                                is_scheduled: false,
-                                ..link
-                            },
-                        )
-                    }));
+                if let Some(mut link) = self.links.remove(&conn) {
+                    link.is_scheduled = false;
+                    self.passing.insert(socket.as_raw_fd(), link);
+                }
             }
             NetEvent::Accepted { .. } | NetEvent::Filled { .. } => {}
         }
@@ -403,7 +431,7 @@ impl TlsLayer {
         };
         link.identify(conn, &self.gateway, deliver);
         if let State::Encrypted(session) = &mut link.state {
-            self.stats.private().tls_handshakes.add(1);
+            self.stats.tls_handshakes.add(1);
             session.decrypt(conn, &rest, &mut |event| deliver(Input::Net(event)))?;
         } else if !rest.is_empty() {
             self.received(conn, &rest, deliver);
@@ -418,7 +446,7 @@ impl TlsLayer {
         if let Err(error) = result
             && let Some(link) = self.links.get_mut(&conn)
         {
-            self.stats.private().tls_failures.add(1);
+            self.stats.tls_failures.add(1);
             self.gateway.report(link.peer, &error);
             let abort = matches!(
                 std::mem::replace(&mut link.state, State::Closing),
@@ -465,8 +493,7 @@ impl TlsLayer {
             | NetOp::Close { conn, abort: false }
             | NetOp::Release { conn } => *conn,
             NetOp::Adopt { socket, .. } => {
-                self.adopting
-                    .push_back(self.gateway.in_transit().remove(&socket.as_raw_fd()));
+                self.adopting.push_back(self.passing.remove(&socket.as_raw_fd()));
                 return self.ops.push(op);
             }
             _ => return self.ops.push(op),

@@ -5,15 +5,14 @@ mod layer;
 mod session;
 mod worker;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::{AsRawFd, RawFd};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) use certificates::Certificates;
-pub(crate) use layer::{Input, TlsLayer};
+pub(crate) use layer::{Input, TlsLayer, TlsState};
 use ringfence_engine::io::Socket;
 use ringfence_engine::io::uring::now;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -41,9 +40,6 @@ pub(crate) struct Gateway {
     /// Spaces out the handshakes of the control thread, which also sends the heartbeats.
     turnstile: Worker,
     pub(crate) passwords: Worker,
-    /// The state of sockets being handed over to a shard. The handover messages are public types and cannot carry it.
-    /// The sender always replaces the entry of its descriptor, so a stale entry is never used.
-    in_transit: Mutex<HashMap<RawFd, layer::Link>>,
     log: LogBudget,
 }
 
@@ -102,10 +98,6 @@ impl Gateway {
         }
     }
 
-    fn in_transit(&self) -> std::sync::MutexGuard<'_, HashMap<RawFd, layer::Link>> {
-        self.in_transit.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// This broker's credentials for connections to `node`, or to any broker.
     pub(crate) fn credentials(&self, node: Option<u32>) -> Credentials {
         Credentials::of_broker(self.certificates.client(), self.brokers.clone(), node)
@@ -117,7 +109,7 @@ impl Gateway {
         socket: std::net::TcpStream,
         address: &str,
         node: u32,
-    ) -> io::Result<Socket> {
+    ) -> io::Result<(Socket, TlsState)> {
         let peer = socket.peer_addr()?;
         socket.set_nonblocking(true)?;
         let (socket, session) = match secure(
@@ -135,9 +127,9 @@ impl Gateway {
         };
         let socket = socket.into_std()?;
         socket.set_nonblocking(false)?;
-        self.in_transit()
-            .insert(socket.as_raw_fd(), layer::Link::dialed(peer, session));
-        Ok(socket.into())
+        let socket = Socket::from(socket);
+        let state = TlsState::dialed(&socket, peer, session);
+        Ok((socket, state))
     }
 
     /// Runs the handshake on the control thread's ports. `refusal` is sent to a client that uses plaintext where TLS is

@@ -16,6 +16,7 @@ use super::handler::at_least_0;
 use super::records::FetchLayout;
 use super::{Origin, Output};
 use crate::core::frontend::Context;
+use crate::core::frontend::connections::Listener;
 use crate::core::frontend::operation::{OperationResult, ReplyTo};
 use crate::core::message::{Message, Watcher};
 use crate::core::metadata_cache::NodeInfo;
@@ -38,8 +39,9 @@ const MAX_ROUNDS: u32 = 8;
 /// No topic has a longer name, and sessions refuse to store one.
 const MAX_NAME_BYTES: usize = 249;
 
+/// The fetch session of one connection.
 #[derive(Debug)]
-struct Session {
+pub(in crate::core::frontend) struct FetchSession {
     id: i32,
     next_epoch: i32,
     by_topic_id: bool,
@@ -59,6 +61,7 @@ struct InProgress {
     is_hurried: bool,
 }
 
+/// What the fetch sessions of a shard share. The sessions themselves are stored with their connections.
 #[derive(Debug)]
 pub(in crate::core::frontend) struct FetchSessions {
     shard: ShardId,
@@ -67,10 +70,13 @@ pub(in crate::core::frontend) struct FetchSessions {
     /// How many more partitions the sessions may hold.
     room: usize,
     last_id: i32,
-    sessions: BTreeMap<ConnId, Session>,
     /// Deadlines of the requests without a round.
     parked: BTreeSet<(u64, ConnId)>,
     outputs: VecDeque<Output>,
+}
+
+fn session_of(listener: &mut Listener, conn: ConnId) -> Option<&mut FetchSession> {
+    listener.state_mut(conn)?.fetch_session.as_deref_mut()
 }
 
 fn successor(number: i32) -> i32 {
@@ -85,7 +91,6 @@ impl FetchSessions {
             max_wait_ms: limits.max_fetch_wait_ms,
             room: number_or_default(&node.settings, "max.incremental.fetch.session.partitions") as usize,
             last_id: 0,
-            sessions: BTreeMap::new(),
             parked: BTreeSet::new(),
             outputs: VecDeque::new(),
         }
@@ -103,19 +108,20 @@ impl FetchSessions {
     pub(super) fn fetch(
         &mut self,
         cx: &Context<'_>,
+        slot: &mut Option<Box<FetchSession>>,
         origin: Origin,
         mut request: FetchRequest,
     ) -> Option<(Origin, FetchRequest)> {
         let (conn, by_topic_id) = (origin.conn, origin.header.shape.version >= BY_TOPIC_ID);
         if matches!(request.session_epoch, FINAL_EPOCH | INITIAL_EPOCH)
-            && !self.reopen(conn, by_topic_id, &mut request)
+            && !self.reopen(conn, slot, by_topic_id, &mut request)
         {
             return Some((origin, request));
         }
         let deadline = cx
             .now
             .after_ms(u64::from(at_least_0(request.max_wait_ms)).min(self.max_wait_ms));
-        match self.update(conn, by_topic_id, &mut request) {
+        match self.update(conn, slot, by_topic_id, &mut request) {
             Ok(session) => {
                 session.request = Some(InProgress {
                     origin,
@@ -125,7 +131,7 @@ impl FetchSessions {
                     rounds: 0,
                     is_hurried: false,
                 });
-                self.start_round(cx, conn);
+                self.start_round(cx, conn, session);
             }
             Err(error) => self.outputs.push_back(origin.respond(&FetchResponse {
                 error,
@@ -136,12 +142,18 @@ impl FetchSessions {
     }
 
     /// Handles a full fetch, which ends the connection's session. Returns whether a new session was opened.
-    fn reopen(&mut self, conn: ConnId, by_topic_id: bool, request: &mut FetchRequest) -> bool {
-        if let Some(old) = self.sessions.get(&conn) {
+    fn reopen(
+        &mut self,
+        conn: ConnId,
+        slot: &mut Option<Box<FetchSession>>,
+        by_topic_id: bool,
+        request: &mut FetchRequest,
+    ) -> bool {
+        if let Some(old) = slot {
             if old.request.is_some() || (request.session_epoch == FINAL_EPOCH && request.session != old.id) {
                 return false;
             }
-            self.close(conn);
+            self.close(conn, slot);
         }
         let count: usize = request.topics.iter().map(|topic| topic.partitions.len()).sum();
         if request.session_epoch == FINAL_EPOCH
@@ -153,30 +165,26 @@ impl FetchSessions {
         self.last_id = successor(self.last_id);
         request.session = self.last_id;
         request.forgotten.clear();
-        let partitions = Partitions::default();
-        self.sessions.insert(
-            conn,
-            Session {
-                id: self.last_id,
-                next_epoch: INITIAL_EPOCH,
-                by_topic_id,
-                partitions,
-                request: None,
-            },
-        );
+        *slot = Some(Box::new(FetchSession {
+            id: self.last_id,
+            next_epoch: INITIAL_EPOCH,
+            by_topic_id,
+            partitions: Partitions::default(),
+            request: None,
+        }));
         true
     }
 
     /// Moves the request's partitions into its session. A session without partitions is closed with the error code 0.
-    fn update(
+    fn update<'a>(
         &mut self,
         conn: ConnId,
+        slot: &'a mut Option<Box<FetchSession>>,
         by_topic_id: bool,
         request: &mut FetchRequest,
-    ) -> Result<&mut Session, i16> {
-        let session = self
-            .sessions
-            .get_mut(&conn)
+    ) -> Result<&'a mut FetchSession, i16> {
+        let session = slot
+            .as_deref_mut()
             .filter(|session| session.id == request.session)
             .ok_or(SESSION_NOT_FOUND)?;
         if session.next_epoch != request.session_epoch || session.request.is_some() {
@@ -196,20 +204,15 @@ impl FetchSessions {
         let count = session.partitions.len();
         if !(1..=self.room).contains(&count) {
             session.partitions = Partitions::default();
-            self.close(conn);
+            self.close(conn, slot);
             return Err(if count == 0 { 0 } else { SESSION_NOT_FOUND });
         }
         self.room -= count;
-        self.sessions.get_mut(&conn).ok_or(SESSION_NOT_FOUND)
+        slot.as_deref_mut().ok_or(SESSION_NOT_FOUND)
     }
 
-    fn start_round(&mut self, cx: &Context<'_>, conn: ConnId) {
-        let Some(Session {
-            partitions,
-            request: Some(request),
-            ..
-        }) = self.sessions.get_mut(&conn)
-        else {
+    fn start_round(&mut self, cx: &Context<'_>, conn: ConnId, session: &mut FetchSession) {
+        let (partitions, Some(request)) = (&mut session.partitions, &mut session.request) else {
             return;
         };
         self.parked.remove(&(request.deadline, conn));
@@ -237,10 +240,11 @@ impl FetchSessions {
     pub(in crate::core::frontend) fn fetched(
         &mut self,
         cx: &Context<'_>,
+        listener: &mut Listener,
         conn: ConnId,
         result: OperationResult,
     ) {
-        let Some(session) = self.sessions.get_mut(&conn) else {
+        let Some(session) = session_of(listener, conn) else {
             return;
         };
         let Some(request) = &mut session.request else {
@@ -257,7 +261,7 @@ impl FetchSessions {
             && bytes < at_least_0(request.template.min_bytes) as usize
             && !parts.any(is_error)
         {
-            return self.start_round(cx, conn);
+            return self.start_round(cx, conn, session);
         }
         response.session = session.id;
         let mut watches: BTreeMap<ShardId, Vec<_>> = BTreeMap::new();
@@ -281,10 +285,11 @@ impl FetchSessions {
     pub(in crate::core::frontend) fn changed(
         &mut self,
         cx: &Context<'_>,
+        listener: &mut Listener,
         conn: ConnId,
         partitions: &[PartitionId],
     ) {
-        let Some(session) = self.sessions.get_mut(&conn) else {
+        let Some(session) = session_of(listener, conn) else {
             return;
         };
         let activated = partitions
@@ -295,29 +300,34 @@ impl FetchSessions {
             return;
         };
         if request.round.is_none() {
-            self.start_round(cx, conn);
+            self.start_round(cx, conn, session);
         } else if !std::mem::replace(&mut request.is_hurried, true) {
             self.outputs.push_back(Output::Hurry(conn));
         }
     }
 
     /// Makes the parked request of one connection, or of all, expire at the next tick.
-    pub(in crate::core::frontend) fn hurry(&mut self, conn: Option<ConnId>) {
-        let sessions = match conn {
-            Some(conn) => self.sessions.range_mut(conn..=conn),
-            None => self.sessions.range_mut(..),
-        };
-        for (conn, session) in sessions {
-            if let Some(request) = &mut session.request
-                && self.parked.remove(&(take(&mut request.deadline), *conn))
-            {
-                self.parked.insert((0, *conn));
+    pub(in crate::core::frontend) fn hurry(&mut self, listener: &mut Listener, conn: Option<ConnId>) {
+        match conn {
+            Some(conn) => self.expire(conn, session_of(listener, conn)),
+            None => {
+                for (conn, state) in listener.states_mut() {
+                    self.expire(conn, state.fetch_session.as_deref_mut());
+                }
             }
         }
     }
 
-    pub(in crate::core::frontend) fn close(&mut self, conn: ConnId) {
-        let Some(session) = self.sessions.remove(&conn) else {
+    fn expire(&mut self, conn: ConnId, session: Option<&mut FetchSession>) {
+        if let Some(request) = session.and_then(|session| session.request.as_mut())
+            && self.parked.remove(&(take(&mut request.deadline), conn))
+        {
+            self.parked.insert((0, conn));
+        }
+    }
+
+    pub(in crate::core::frontend) fn close(&mut self, conn: ConnId, slot: &mut Option<Box<FetchSession>>) {
+        let Some(session) = slot.take() else {
             return;
         };
         self.room += session.partitions.len();
@@ -336,11 +346,14 @@ impl FetchSessions {
         self.parked.first().map(|(deadline, _)| *deadline)
     }
 
-    pub(super) fn tick(&mut self, cx: &Context<'_>) {
+    pub(super) fn tick(&mut self, cx: &Context<'_>, listener: &mut Listener) {
         while self.next_deadline().is_some_and(|due| due <= cx.now.mono)
             && let Some((_, conn)) = self.parked.pop_first()
         {
-            self.start_round(cx, conn);
+            match session_of(listener, conn) {
+                Some(session) => self.start_round(cx, conn, session),
+                None => debug_assert!(false, "closing a session unparks its request"),
+            }
         }
     }
 }

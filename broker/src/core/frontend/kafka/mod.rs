@@ -24,6 +24,7 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::ShardId;
 
 use super::Context;
+use super::connections::Listener;
 use super::operation::{Operation, OperationResult, ReplyTo};
 use crate::core::group::GroupConfig;
 use crate::core::listener::{Incoming, Seq};
@@ -36,6 +37,7 @@ use crate::protocol::error::WireError;
 use crate::protocol::kafka::{self, DecodedRequest, RequestError, RequestHeader};
 use crate::protocol::native::Refusal;
 use crate::settings::Limits;
+pub(super) use fetch_session::FetchSession;
 use fetch_session::FetchSessions;
 use handler::Handler;
 use plan::{Finish, Plan};
@@ -132,6 +134,7 @@ impl KafkaApis {
         cx: &Context<'_>,
         incoming: &Incoming,
         access: Access,
+        session: &mut Option<Box<FetchSession>>,
     ) -> Result<usize, RequestError> {
         let Incoming {
             conn, seq, ref frame, ..
@@ -153,11 +156,11 @@ impl KafkaApis {
         let plan = origin
             .handler(cx)
             .dispatch(frame, &origin.header, body, &self.groups);
-        self.run(cx, origin, plan);
+        self.run(cx, origin, plan, session);
         Ok(items * ITEM_BYTES)
     }
 
-    fn run(&mut self, cx: &Context<'_>, origin: Origin, plan: Plan) {
+    fn run(&mut self, cx: &Context<'_>, origin: Origin, plan: Plan, session: &mut Option<Box<FetchSession>>) {
         let Origin { conn, seq, .. } = origin;
         match plan {
             Plan::Respond(body) => self.outputs.push_back(origin.respond(&*body)),
@@ -176,9 +179,9 @@ impl KafkaApis {
                 ));
             }
             Plan::SessionFetch(request) => {
-                if let Some((origin, request)) = self.sessions.fetch(cx, origin, request) {
+                if let Some((origin, request)) = self.sessions.fetch(cx, session, origin, request) {
                     let plan = origin.handler(cx).sessionless_fetch(request);
-                    self.run(cx, origin, plan);
+                    self.run(cx, origin, plan, session);
                 }
             }
             Plan::Delay(ms, finish) => _ = self.wait(origin, 0, Some(cx.now.after_ms(ms)), finish),
@@ -308,11 +311,11 @@ impl KafkaApis {
             .min()
     }
 
-    pub(super) fn tick(&mut self, cx: &Context<'_>) {
+    pub(super) fn tick(&mut self, cx: &Context<'_>, listener: &mut Listener) {
         while let Some(&(_, key)) = self.deadlines.first().filter(|(due, _)| *due <= cx.now.mono) {
             self.finish(cx, key);
         }
-        self.sessions.tick(cx);
+        self.sessions.tick(cx, listener);
     }
 
     pub(super) fn sessions(&mut self) -> &mut FetchSessions {

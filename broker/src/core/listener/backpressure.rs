@@ -1,0 +1,155 @@
+//! The shard's memory budget: pauses connections that find no room, and resumes them when there is some.
+
+use ringfence_engine::io::{ConnId, NetOp};
+use ringfence_engine::types::Now;
+
+use super::Listener;
+use super::connection::{Connection, Stage};
+
+/// Frames above this size may not use the last quarter of the shard's budget, so that a few of them cannot block all
+/// small ones.
+pub(super) const LARGE_FRAME: usize = 1 << 20;
+
+/// A pass over the starved connections ends after this many have found no room.
+const MAX_MISSES: usize = 16;
+
+impl<S> Listener<S> {
+    /// Bytes of the shard's budget still free.
+    #[must_use]
+    pub fn free_bytes(&self) -> usize {
+        self.limits.max_shard_bytes.saturating_sub(self.held)
+    }
+
+    /// The free bytes that a connection's address may use.
+    pub(crate) fn free_bytes_for(&self, id: Option<ConnId>) -> usize {
+        let conn = id.and_then(|id| self.conns.get(&id));
+        conn.map_or(usize::MAX, |conn| conn.address_room(&self.limits))
+            .min(self.free_bytes())
+    }
+
+    /// Sets how many of the requests in progress are fetches.
+    pub fn note_fetches(&mut self, fetches: usize) {
+        self.fetches = fetches;
+    }
+
+    /// Keeps `data` in the backlog and pauses reading. A connection is starved if it waits for the shard's budget; one
+    /// over its own budget waits only for its own responses.
+    pub(super) fn block(&mut self, id: ConnId, data: &[u8], is_starved: bool, net: &mut Vec<NetOp>) {
+        let Some(conn) = self.conns.get_mut(&id) else {
+            return;
+        };
+        conn.assembler.keep(data);
+        conn.held += data.len();
+        if is_starved && !conn.starved {
+            conn.starved = true;
+            self.starved.push_back(id);
+        }
+        if !conn.paused {
+            conn.paused = true;
+            self.stats.paused_connections.add(1);
+            net.push(NetOp::Pause { conn: id });
+        }
+        let is_crowded_out = is_starved && conn.held.total() < self.limits.max_shard_bytes / 4;
+        self.backlog_bytes += data.len();
+        self.hold(data.len());
+        if is_crowded_out {
+            self.evict_hoarders(net);
+        }
+    }
+
+    /// Closes the stalled connections of an address that is over its share and blocks another address. Bytes that
+    /// arrive before a pause takes effect can push an address past its share.
+    fn evict_hoarders(&mut self, net: &mut Vec<NetOp>) {
+        let eighth = self.limits.max_shard_bytes / 8;
+        if self.backlog_bytes < eighth {
+            return;
+        }
+        let hoards = |conn: &Connection<S>| {
+            conn.stage == Stage::Open
+                && conn.in_flight == 0
+                && conn.address_room(&self.limits) == 0
+                && conn.held.total() > 5 * eighth
+        };
+        let waiting = self.starved.iter().copied();
+        let hoarders: Vec<ConnId> = waiting
+            .filter(|id| self.conns.get(id).is_some_and(hoards))
+            .collect();
+        for id in hoarders {
+            self.close(id, true, net);
+        }
+    }
+
+    /// Resumes a paused connection, and others that wait for the shard's budget.
+    pub(super) fn proceed(&mut self, now: Now, id: ConnId, net: &mut Vec<NetOp>) {
+        self.unpause(now, id, net);
+        self.close_if_drained(id, net);
+        self.feed_starved(now, net);
+    }
+
+    /// Resumes starved connections as far as the shard's budget allows.
+    pub(super) fn feed_starved(&mut self, now: Now, net: &mut Vec<NetOp>) {
+        let mut misses = 0;
+        for _ in 0..self.starved.len() {
+            let Some(next) = self.starved.pop_front() else {
+                break;
+            };
+            if let Some(conn) = self.conns.get_mut(&next) {
+                conn.starved = false;
+                self.unpause(now, next, net);
+                self.close_if_drained(next, net);
+            }
+            // A large frame may find no room where a small one does.
+            misses += usize::from(self.conns.get(&next).is_some_and(|conn| conn.starved));
+            if misses == MAX_MISSES {
+                break;
+            }
+        }
+    }
+
+    fn unpause(&mut self, now: Now, id: ConnId, net: &mut Vec<NetOp>) {
+        let Some(conn) = self.conns.get_mut(&id) else {
+            return;
+        };
+        if !conn.paused
+            || !matches!(conn.stage, Stage::Open)
+            || conn.in_flight >= conn.max_in_flight(&self.limits)
+        {
+            return;
+        }
+        let backlog = conn.assembler.take_backlog();
+        conn.held -= backlog.len();
+        self.backlog_bytes -= backlog.len();
+        self.release(backlog.len());
+        self.feed(now, id, &backlog, net);
+        let Some(conn) = self.conns.get_mut(&id) else {
+            return;
+        };
+        if conn.paused && !conn.assembler.has_backlog() && conn.stage == Stage::Open {
+            conn.paused = false;
+            self.stats.paused_connections.sub(1);
+            net.push(NetOp::Resume { conn: id });
+        }
+    }
+
+    pub(super) fn count(&mut self, in_flight: usize) {
+        self.in_flight = in_flight;
+        self.stats.requests_in_flight.set(in_flight as u64);
+    }
+
+    pub(super) fn hold(&mut self, bytes: usize) {
+        self.held += bytes;
+        self.stats.held_bytes.set(self.held as u64);
+    }
+
+    pub(super) fn release(&mut self, bytes: usize) {
+        self.held -= bytes;
+        self.stats.held_bytes.set(self.held as u64);
+    }
+}
+
+/// Whether a frame of `len` bytes may be reserved with `free` of `budget` bytes left. A large frame must leave a
+/// quarter of the budget free.
+pub(super) fn fits(len: usize, free: usize, budget: usize) -> bool {
+    let keep = if len > LARGE_FRAME { budget / 4 } else { 0 };
+    len.saturating_add(keep) <= free
+}

@@ -1,0 +1,184 @@
+//! One connection: its stage, queues, deadlines and limits.
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::types::Now;
+
+use super::address::{self, Share};
+use super::assembler::Assembler;
+use super::latency::Timer;
+use super::quota::Permit;
+use super::{Protocol, Seq};
+use crate::protocol::native::HELLO_MAX_FRAME;
+use crate::settings::Limits;
+
+/// The largest request before authentication.
+const LOGIN_MAX_FRAME: usize = 16 << 10;
+
+/// A peer that reads none of its responses for this long is disconnected.
+const UNREAD_NS: u64 = 60_000_000_000;
+
+/// The stage of a connection. `Greeting` and `Open` are initial stages, `Open` and `Leaving` follow `Greeting`, and
+/// `Closing` follows any. Only [`Connection::enter`] changes it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stage {
+    /// Waiting for Hello until the deadline.
+    Greeting { deadline: u64 },
+    /// Accepting requests.
+    Open,
+    /// Being handed over to another shard.
+    Leaving,
+    /// No more requests are accepted. Completed responses are still sent.
+    Closing,
+}
+
+/// A request's entry in the response queue.
+#[derive(Debug)]
+pub(super) enum Slot {
+    /// The request is in progress and holds `reserved` bytes.
+    Waiting { reserved: usize, timer: Option<Timer> },
+    /// The response is complete, but waits for an earlier one.
+    Ready(Vec<BufSlice>),
+    /// The request has no response (acks=0).
+    NoResponse,
+}
+
+/// Everything that a shard knows about one connection.
+#[derive(Debug)]
+pub(super) struct Connection<S> {
+    /// What the protocols keep about the connection. The listener only stores it.
+    pub(super) state: S,
+    pub(super) peer: SocketAddr,
+    pub(super) stage: Stage,
+    pub(super) assembler: Assembler,
+    /// Complete frames that are not yet dispatched.
+    pub(super) frames: VecDeque<(BufSlice, Option<Timer>)>,
+    /// The response queue, starting at sequence number `first`.
+    pub(super) slots: VecDeque<Slot>,
+    pub(super) first: u64,
+    /// Complete requests without a response, dispatched or not.
+    pub(super) in_flight: usize,
+    /// Bytes reserved for requests, held by responses, and in the backlog.
+    pub(super) held: Share,
+    /// Set until TLS and SASL are complete.
+    pub(super) login_deadline: Option<u64>,
+    /// Bytes passed to the network but not yet sent, and the time of the last progress.
+    pub(super) unsent: (usize, u64),
+    pub(super) paused: bool,
+    pub(super) starved: bool,
+    /// The peer is a broker, so client requests may depend on its requests.
+    pub(super) is_broker: bool,
+    /// The part of `held` used by requests in progress and by unsent responses.
+    pub(super) busy: usize,
+    /// Dispatch is suspended because `busy` exceeds the connection's budget.
+    pub(super) dispatch_paused: bool,
+    /// No more bytes will be read.
+    pub(super) eof: bool,
+    /// Counts towards `max.connections`; `None` if the connection was refused.
+    pub(super) permit: Option<Permit>,
+    pub(super) last_activity: u64,
+    /// Deadline of the frame being received.
+    pub(super) frame_deadline: Option<u64>,
+    /// The time of the connection's entry in `timers`.
+    pub(super) armed: u64,
+}
+
+impl<S> Connection<S> {
+    pub(super) fn new(
+        now: Now,
+        peer: SocketAddr,
+        protocol: Protocol,
+        stage: Stage,
+        held: Share,
+        state: S,
+    ) -> Connection<S> {
+        Connection {
+            state,
+            peer,
+            stage,
+            assembler: Assembler::new(protocol),
+            frames: VecDeque::new(),
+            slots: VecDeque::new(),
+            first: 0,
+            in_flight: 0,
+            held,
+            login_deadline: None,
+            unsent: (0, 0),
+            paused: false,
+            starved: false,
+            is_broker: false,
+            busy: 0,
+            dispatch_paused: false,
+            eof: false,
+            permit: None,
+            last_activity: now.mono,
+            frame_deadline: None,
+            armed: 0,
+        }
+    }
+
+    pub(super) fn enter(&mut self, stage: Stage) {
+        let legal = matches!(
+            (self.stage, stage),
+            (Stage::Greeting { .. }, Stage::Open | Stage::Leaving) | (_, Stage::Closing)
+        );
+        assert!(legal, "connection may not go from {:?} to {stage:?}", self.stage);
+        self.stage = stage;
+    }
+
+    pub(super) fn deadline(&self, limits: &Limits) -> u64 {
+        let idle = self
+            .last_activity
+            .saturating_add(limits.idle_ms.saturating_mul(1_000_000));
+        match self.stage {
+            Stage::Greeting { deadline } => deadline,
+            _ => self.frame_deadline.unwrap_or(idle).min(self.hard_deadline()),
+        }
+    }
+
+    /// The deadline that applies even while requests are in progress.
+    pub(super) fn hard_deadline(&self) -> u64 {
+        let unread = (self.unsent.0 > 0).then(|| self.unsent.1 + UNREAD_NS);
+        self.login_deadline
+            .into_iter()
+            .chain(unread)
+            .min()
+            .unwrap_or(u64::MAX)
+    }
+
+    /// The bytes of the shard's budget that the peer's address may still use.
+    pub(super) fn address_room(&self, limits: &Limits) -> usize {
+        match self.is_broker || address::is_localhost(self.peer.ip()) {
+            true => usize::MAX,
+            false => (limits.max_shard_bytes / 2).saturating_sub(self.held.total()),
+        }
+    }
+
+    /// The limit on requests in flight. A follower's acknowledgements queue behind its parked fetches, so a low limit
+    /// meant for clients would delay every produce.
+    pub(super) fn max_in_flight(&self, limits: &Limits) -> usize {
+        const MIN_FOR_BROKERS: usize = 64;
+        match self.is_broker {
+            true => limits.max_in_flight.max(MIN_FOR_BROKERS),
+            false => limits.max_in_flight,
+        }
+    }
+
+    /// The largest frame, and the number of requests in flight, that the connection may have at its stage.
+    pub(super) fn request_limits(&self, limits: &Limits) -> (usize, usize) {
+        match self.stage {
+            // Only one frame before Hello completes, because later ones may belong to another shard.
+            Stage::Greeting { .. } => (HELLO_MAX_FRAME, 1),
+            _ if self.login_deadline.is_some() => (LOGIN_MAX_FRAME, 1),
+            _ => (limits.max_request_bytes, self.max_in_flight(limits)),
+        }
+    }
+
+    /// A request's entry in the response queue, unless its response has left.
+    pub(super) fn slot_mut(&mut self, seq: Seq) -> Option<&mut Slot> {
+        let at = seq.0.checked_sub(self.first)?;
+        self.slots.get_mut(usize::try_from(at).ok()?)
+    }
+}

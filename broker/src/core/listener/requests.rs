@@ -1,0 +1,203 @@
+//! From received bytes to dispatched request frames.
+
+use ringfence_engine::io::buf::{AppendBuf, BufSlice};
+use ringfence_engine::io::{ConnId, NetOp};
+use ringfence_engine::types::Now;
+
+use super::assembler::{Assembler, Step};
+use super::backpressure::{LARGE_FRAME, fits};
+use super::connection::{Slot, Stage};
+use super::latency::Timer;
+use super::{Incoming, Listener, Seq, WARNING_INTERVAL_MS};
+use crate::protocol::native::FrameError;
+
+/// The slowest tolerated sender: a frame's deadline is the base timeout plus one second per this many bytes.
+const SLOWEST_BYTES_PER_SECOND: u64 = 1 << 20;
+
+impl<S> Listener<S> {
+    /// Handles bytes from the network, or those left over from a handover.
+    pub fn received(&mut self, now: Now, id: ConnId, data: &[u8], net: &mut Vec<NetOp>) {
+        let Some(conn) = self.conns.get_mut(&id) else {
+            return;
+        };
+        self.stats.received_bytes.add(data.len() as u64);
+        conn.last_activity = now.mono;
+        if conn.stage == Stage::Closing || conn.eof {
+            return;
+        }
+        if conn.paused || conn.stage == Stage::Leaving || conn.assembler.has_backlog() {
+            conn.assembler.keep(data);
+            conn.held += data.len();
+            self.backlog_bytes += data.len();
+            self.hold(data.len());
+            return;
+        }
+        self.feed(now, id, data, net);
+    }
+
+    /// Takes back a buffer from [`Listener::lend_buffers`], with the received bytes appended.
+    pub fn filled(&mut self, now: Now, id: ConnId, buf: AppendBuf, net: &mut Vec<NetOp>) {
+        let Some(conn) = self.conns.get_mut(&id) else {
+            return;
+        };
+        conn.last_activity = now.mono;
+        if conn.stage == Stage::Closing {
+            return;
+        }
+        let (arrived, step) = conn.assembler.filled(buf);
+        self.stats.received_bytes.add(arrived as u64);
+        if let Step::Whole(frame) = step {
+            self.complete(now, id, frame);
+        }
+        self.feed(now, id, &[], net);
+    }
+
+    /// Lets the driver read the rest of large frames directly into their buffers. Call it after all events of a turn,
+    /// because a buffer that is lent out cannot take bytes from [`Listener::received`].
+    pub fn lend_buffers(&mut self, net: &mut Vec<NetOp>) {
+        for id in self.large.drain(..) {
+            let Some(conn) = self.conns.get_mut(&id) else {
+                continue;
+            };
+            if conn.stage != Stage::Open || conn.eof {
+                continue;
+            }
+            if let Some((buf, len)) = conn.assembler.lend() {
+                net.push(NetOp::Fill { conn: id, buf, len });
+            }
+        }
+    }
+
+    fn complete(&mut self, now: Now, id: ConnId, frame: BufSlice) {
+        let Some(conn) = self.conns.get_mut(&id) else {
+            return;
+        };
+        conn.frame_deadline = None;
+        conn.in_flight += 1;
+        if conn.frames.is_empty() {
+            self.runnable.push_back(id);
+        }
+        let timer = Timer::start(now.mono, conn.assembler.protocol(), &frame);
+        conn.frames.push_back((frame, timer));
+        self.count(self.in_flight + 1);
+    }
+
+    /// Extracts frames from `data` until it is consumed or a limit is reached. The rest goes to the backlog.
+    pub(super) fn feed(&mut self, now: Now, id: ConnId, mut data: &[u8], net: &mut Vec<NetOp>) {
+        let limits = self.limits.clone();
+        loop {
+            let free = match self.held == self.backlog_bytes {
+                // Only backlogs hold memory, so waiting would free none. Ignore the budget to avoid a deadlock.
+                true => usize::MAX,
+                false => self.free_bytes(),
+            };
+            let at_request_limit = self.in_flight.saturating_sub(self.fetches) >= limits.max_requests;
+            let Some(conn) = self.conns.get_mut(&id) else {
+                return;
+            };
+            let (max_frame, max_in_flight) = conn.request_limits(&limits);
+            // A first frame is small and must get through however busy the shard is.
+            let greeting = matches!(conn.stage, Stage::Greeting { .. });
+            let mut is_starved = false;
+            let address_room = if free == usize::MAX {
+                free
+            } else {
+                conn.address_room(&limits)
+            };
+            let step = if conn.in_flight >= max_in_flight {
+                Step::Blocked
+            } else {
+                conn.assembler.feed(&mut data, max_frame, |len| {
+                    let has_own = len <= limits.max_connection_bytes.saturating_sub(conn.held.own());
+                    // Admit small frames from brokers regardless of the budget: the produces that hold it wait for
+                    // followers' acknowledgements.
+                    let is_awaited = conn.is_broker && len <= LARGE_FRAME;
+                    // One request may be larger than the share.
+                    let is_over_share = len.min(limits.max_shard_bytes / 4) > address_room;
+                    let has_room = is_awaited
+                        || (!at_request_limit && !is_over_share && fits(len, free, limits.max_shard_bytes));
+                    is_starved = has_own && !has_room;
+                    greeting || (has_own && has_room)
+                })
+            };
+            match step {
+                Step::More => {
+                    if conn.assembler.wants_fill() {
+                        self.large.push(id);
+                    }
+                    break;
+                }
+                Step::Started { len } => {
+                    conn.held += len;
+                    let seconds = (len as u64).div_ceil(SLOWEST_BYTES_PER_SECOND);
+                    let deadline = now.after_ms(limits.handshake_ms.saturating_add(seconds * 1000));
+                    conn.frame_deadline = Some(deadline);
+                    self.hold(len);
+                }
+                Step::Whole(frame) => self.complete(now, id, frame),
+                Step::Blocked => return self.block(id, data, is_starved, net),
+                Step::Garbage(error) => return self.refuse(now, id, error, net),
+            }
+        }
+        self.arm(id);
+    }
+
+    fn refuse(&mut self, now: Now, id: ConnId, error: FrameError, net: &mut Vec<NetOp>) {
+        self.stats.malformed.add(1);
+        // Log the reason, because the client sees only a disconnect. The rate limit keeps garbage from flooding the
+        // log.
+        if let Some(conn) = self
+            .conns
+            .get(&id)
+            .filter(|_| self.malformed_muted_until <= now.mono)
+        {
+            self.malformed_muted_until = now.after_ms(WARNING_INTERVAL_MS);
+            tracing::warn!(
+                peer = %conn.peer, %error,
+                "closing a connection: invalid request length, or above socket.request.max.bytes (this \
+                 message is rate-limited)"
+            );
+        }
+        match self.conns.get_mut(&id).filter(|conn| conn.in_flight > 0) {
+            Some(conn) => {
+                conn.assembler = Assembler::new(conn.assembler.protocol());
+                self.end_of_input(id, net);
+            }
+            None => self.close(id, true, net),
+        }
+    }
+
+    /// Dispatches the next complete frame, round-robin over the connections.
+    pub fn next_frame(&mut self) -> Option<Incoming> {
+        while let Some(id) = self.runnable.pop_front() {
+            let Some(conn) = self.conns.get_mut(&id) else {
+                continue;
+            };
+            if conn.busy > self.limits.max_connection_bytes {
+                // Stop serving a peer that does not read its responses, or it would exhaust the shard's budget.
+                conn.dispatch_paused = true;
+                continue;
+            }
+            let Some((frame, timer)) = conn.frames.pop_front() else {
+                continue;
+            };
+            if !conn.frames.is_empty() {
+                self.runnable.push_back(id);
+            }
+            let seq = Seq(conn.first + conn.slots.len() as u64);
+            conn.busy += frame.len();
+            conn.slots.push_back(Slot::Waiting {
+                reserved: frame.len(),
+                timer,
+            });
+            return Some(Incoming {
+                conn: id,
+                seq,
+                frame,
+                greeted: matches!(conn.stage, Stage::Open),
+                protocol: conn.assembler.protocol(),
+            });
+        }
+        None
+    }
+}

@@ -1,0 +1,183 @@
+//! The table of a shard's metrics, in the order in which they are exported.
+
+use std::ops::Deref;
+use std::sync::Mutex;
+
+use ringfence_engine::io::fault::Effect;
+use ringfence_engine::io::uring::CLASS_ROWS;
+use ringfence_engine::store::Shortage;
+
+use super::{Followers, Group, Histogram, Kind, Metric, MetricCell, TruncationKind};
+use crate::core::listener::latency::RequestLatencies;
+use crate::core::timeline::EventLog;
+use crate::protocol::error::WireError;
+use crate::protocol::native::Api;
+
+macro_rules! define_metrics {
+    (@by_shard) => { false };
+    (@by_shard shard) => { true };
+    ($($kind:ident $(pub $field:ident)? $(pub(crate) $internal:ident)? $(by $scope:ident)? $help:literal;)*) => {
+        /// The fields of [`ShardStats`] that are not part of the Rust API.
+        #[derive(Debug, Default)]
+        pub struct InternalStats {
+            $($(#[doc = $help] pub(crate) $internal: MetricCell,)?)*
+            pub(crate) request_latencies: RequestLatencies,
+            pub(crate) events: EventLog,
+            pub(super) shortage: Mutex<Option<Shortage>>,
+        }
+
+        /// The metrics of one shard.
+        #[derive(Debug, Default)]
+        pub struct ShardStats {
+            $($(#[doc = $help] pub $field: MetricCell,)?)*
+            /// The monotonic time in nanoseconds at which the shard last read its clock; 0 before the first time.
+            pub turned_at: MetricCell,
+            /// The monotonic time in nanoseconds at which the current disk stall began; 0 if there is none.
+            pub stalled_since: MetricCell,
+            /// The lag of the followers of the partitions led here.
+            pub followers: Followers,
+            /// Requests by api, in the order of [`Api::ALL`].
+            pub requests: Group<{ Api::ALL.len() }>,
+            /// Errors sent, by code, in the order of [`WireError::ALL`].
+            pub errors: Group<{ WireError::ALL.len() }>,
+            /// Log truncations by cause, in the order of [`TruncationKind::ALL`].
+            pub cuts: Group<{ TruncationKind::ALL.len() }>,
+            /// Bytes of records removed by those truncations.
+            pub cut_bytes: Group<{ TruncationKind::ALL.len() }>,
+            /// Injected faults by file class and effect: the engine's `FiredCounts`, flattened row by row.
+            pub fault_hits: Group<{ CLASS_ROWS * Effect::ALL.len() }>,
+            /// The time from receiving a whole produce request to handing its response to the socket. Excludes
+            /// `acks=0`.
+            pub produce_latency: Histogram,
+            /// From submission to completion of journal writes.
+            pub journal_write_latency: Histogram,
+        }
+
+        /// Every metric of [`ShardStats`] that is a single number.
+        pub const METRICS: &[Metric] = &[$(Metric {
+            name: stringify!($($field)? $($internal)?),
+            help: $help,
+            kind: Kind::$kind,
+            by_shard: define_metrics!(@by_shard $($scope)?),
+            get: |stats| stats $(.$field)? $(.$internal)?.get(),
+        }),*];
+    };
+}
+
+// Programs may construct `ShardStats` with a struct literal, which any further field would break. The internal fields
+// are therefore stored in `followers`, whose layout is private, and read like the others through this.
+#[doc(hidden)]
+impl Deref for ShardStats {
+    type Target = InternalStats;
+
+    fn deref(&self) -> &InternalStats {
+        &self.followers.internal
+    }
+}
+
+// A new row must be `pub(crate)`: the `pub` fields are released and cannot grow.
+define_metrics! {
+    Gauge pub connections "Open connections.";
+    Counter pub connections_accepted "Connections accepted or taken over.";
+    Counter pub connections_refused "Connections closed at once because the limit was reached.";
+    Counter pub connections_expired "Connections closed by a timeout: no Hello, incomplete frame, or idle.";
+    Counter pub isr_shrinks "ISR shrinks without a leader change.";
+    Counter pub isr_expands "ISR expansions.";
+    Gauge pub partitions_under_replicated "Partitions led here whose ISR lacks a replica.";
+    Gauge pub partitions_under_min_isr "Partitions led here whose ISR is below min.insync.replicas: acks=all is refused.";
+    Counter pub catch_up_bytes "Bytes of record batches read for replicas outside the ISR.";
+    Counter pub replicas_stopped "Replicas that stopped following instead of truncating committed records.";
+    Counter pub handovers "Connections handed to the shard their Hello named.";
+    Counter pub kafka_requests "Kafka protocol requests.";
+    Counter pub malformed "Connections closed because of a malformed frame.";
+    Counter pub ring_enters "Calls of io_uring_enter.";
+    Counter pub ring_requests "Operations submitted to io_uring.";
+    Counter pub ring_retries "Disk operations submitted again after a short transfer or an interruption.";
+    Counter pub receive_buffers_missing "Receives that waited because no buffer was free.";
+    Counter pub accept_errors "Connections that could not be accepted.";
+    Counter pub received_bytes "Bytes received.";
+    Counter pub sent_bytes "Bytes sent.";
+    Gauge pub paused_connections "Connections on which reading is paused by a limit.";
+    Gauge pub held_bytes "Bytes of requests in flight and of unsent responses.";
+    Gauge pub requests_in_flight "Requests in flight.";
+    Counter pub forwarded "Parts of requests forwarded to another shard.";
+    Counter pub produced_batches "Record batches appended.";
+    Counter pub produced_bytes "Bytes of record batches appended.";
+    Counter pub produced_duplicates "Batches recognised as retries.";
+    Counter pub fetched_bytes "Bytes of record batches in fetch responses.";
+    Gauge pub parked_produces "Batches waiting for their acknowledgement.";
+    Gauge pub parked_fetches "Fetches waiting for data or their deadline.";
+    Counter pub timed_out_produces "Batches not acknowledged within the request's timeout.";
+    Gauge pub partitions "Partition replicas hosted here.";
+    Gauge pub partitions_leading "Partitions led here.";
+    Gauge pub partitions_fenced "Partitions that refuse writes because of a fault.";
+    Gauge pub partitions_memory "Partitions with durability=memory.";
+    Gauge pub partitions_stray "Partitions on disk but not in the metadata; kept, not served.";
+    Gauge pub shard_fenced "Shards that refuse all writes until a restart.";
+    Counter pub refused_no_space "Batches refused because the disk is full.";
+    Counter pub refused_busy "Batches refused because memory or journal was used up.";
+    Counter pub journal_frames "Journal frames written.";
+    Counter pub journal_bytes "Bytes of journal frames written.";
+    Counter pub journal_marks "Empty journal frames that carried the durable end.";
+    Counter pub journal_stalls "Event loop turns in which the journal had no free file.";
+    Gauge pub journal_frames_in_flight "Journal writes in flight.";
+    Gauge pub journal_room_bytes "Free journal capacity for batches.";
+    Gauge pub journal_oldest_write_ms by shard "Age of the oldest journal write in flight.";
+    Gauge pub disk_full by shard "1 while the disk is full and new records are refused.";
+    Gauge pub disk_stalled by shard "1 while the disk is stalled beyond log.stall.limit.ms and new records are refused.";
+    Counter pub disk_stalls by shard "Disk stalls beyond log.stall.limit.ms.";
+    Counter pub disk_stalled_ms by shard "Total duration of disk stalls.";
+    Gauge pub appends_waiting "Appends waiting for segment allocation, memory or journal space.";
+    Counter pub write_backs "Write-back operations completed.";
+    Counter pub written_back_bytes "Bytes written back to segments.";
+    Counter pub extents "Batches written straight to their segments.";
+    Counter pub extent_bytes "Bytes of blocks written straight to segments.";
+    Gauge pub write_backs_in_flight "Write-back operations in flight.";
+    Gauge pub dirty_bytes "Accepted bytes not yet in segments: the write-back backlog.";
+    Gauge pub memory_bytes "Bytes of partition tails in memory.";
+    Counter pub checkpoints "Checkpoints completed.";
+    Counter pub checkpoint_slices "Slices of checkpoint work.";
+    Gauge pub snapshot_bytes "Bytes of the last snapshot.";
+    Counter pub segments_removed "Segment files removed.";
+    Counter pub segment_read_bytes "Bytes read from segments.";
+    Counter pub memory_reads "Reads served from memory.";
+    Counter pub disk_reads "Reads served from disk.";
+    Counter pub damage_found "Reads that found corrupt data.";
+    Gauge pub damaged_ranges "Ranges of offsets that are damaged and refused; `ringfence cluster` shows them.";
+    Gauge pub damaged_offsets "Offsets in damaged ranges.";
+    Gauge pub given_up_offsets "Offsets given up with `ringfence repair`; counted until retention passes them.";
+    Counter pub scrubbed_bytes "Bytes of segment files verified by the scrub.";
+    Counter pub scrub_rounds "Completed scrub rounds.";
+    Gauge pub scrub_last_round_seconds by shard "Unix time at which the last scrub round completed; 0 if none has since startup.";
+    Counter pub scrub_found "Damaged ranges that the scrub found.";
+    Counter pub scrub_healed "Damaged ranges that the scrub found intact again.";
+    Counter pub scrub_mended "Corrupt byte ranges that the scrub rewrote from memory.";
+    Counter pub restored_ranges "Damaged ranges repaired from another replica.";
+    Counter pub restored_bytes "Bytes repaired from another replica.";
+    Gauge pub fault_injection "Shards with fault injection enabled.";
+    Gauge pub fault_rules "Active fault rules, summed over the shards.";
+    Counter pub faults_fired "Disk operations hit by an injected fault.";
+    Gauge pub(crate) write_shortage by shard "1 while the shard lacks space, inodes, quota, descriptors or a writable file system for new records.";
+    Gauge pub(crate) written_once_percent by shard "Share of the latest bytes in segments that bypassed the journal.";
+    Gauge pub(crate) clock_step_seconds by shard "Size of a step of the host's clock that has not lasted long enough to be followed.";
+    Gauge pub(crate) partitions_below_default_factor "Partitions led here that have fewer replicas than the default replication factor that their topic was created with.";
+    Gauge pub(crate) groups "Consumer groups that this broker coordinates.";
+    Counter pub(crate) group_errors "Group requests that the coordinator refused, rebalances in progress included.";
+    Counter pub(crate) authorization_denials "Items of requests that the authorizer denied.";
+    Counter pub(crate) authentication_failures "Failed SASL logins.";
+    Counter pub(crate) tls_handshakes "Completed TLS handshakes on the Kafka and native ports.";
+    Counter pub(crate) tls_failures "Connections to the Kafka and native ports that were closed by a TLS error.";
+    Counter pub(crate) connections_drained "Connections whose peer closed them while requests were still to be processed.";
+    Counter pub(crate) cleaner_passes "Completed passes of the cleaner over a compacted partition.";
+    Counter pub(crate) cleaner_failures "Passes that ended with an error; the broker's log has it.";
+    Counter pub(crate) cleaner_read_bytes "Bytes that the cleaner read.";
+    Counter pub(crate) cleaner_written_bytes "Bytes of the segments that the cleaner swapped in.";
+    Counter pub(crate) cleaner_removed_records "Records that compaction removed.";
+    Counter pub(crate) cleaner_purged_tombstones "Tombstones removed after delete.retention.ms.";
+    Counter pub(crate) cleaner_busy_ms "Time during which a pass was running, waits included.";
+    Gauge pub(crate) cleaner_backlog_bytes "Sealed bytes of compacted partitions that no pass has reached.";
+    Gauge pub(crate) cleaner_blocked_partitions "Compacted partitions that are not cleaned, because of damage or a failed pass.";
+    Gauge pub(crate) cleaner_map_bytes "Memory of the key map of the current or last pass.";
+    Gauge pub(crate) journal_write_mean_us by shard "Mean duration of journal writes in the last 5 to 10 s; 0 without any.";
+    Gauge pub(crate) journal_write_p99_us by shard "99th percentile of journal writes in the last 5 to 10 s, estimated from the histogram.";
+}
