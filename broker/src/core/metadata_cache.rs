@@ -11,9 +11,9 @@ use crate::core::security::SecurityState;
 use crate::core::space::DiskSpace;
 use crate::core::table::Map;
 use crate::protocol::native::{BrokerInfo, ClusterId, NodeId};
-use crate::settings::HostPort;
 use crate::settings::listeners::shard_listener_names;
 use crate::settings::security::needs_state;
+use crate::settings::{BrokerSettings, HostPort};
 
 /// What a shard knows about its node.
 #[derive(Debug, Clone, Default)]
@@ -47,6 +47,7 @@ pub struct NodeInfo {
 #[derive(Debug)]
 pub(crate) struct MetadataCache {
     node: NodeInfo,
+    settings: BrokerSettings,
     /// Names of the shard's listeners, by index.
     listener_names: Vec<String>,
     /// `None` while a node that needs users and ACLs has not loaded them yet.
@@ -68,6 +69,7 @@ impl MetadataCache {
     pub(crate) fn new(node: NodeInfo) -> MetadataCache {
         MetadataCache {
             controller: node.node,
+            settings: BrokerSettings::of(&node.settings),
             listener_names: shard_listener_names(&node.settings),
             security: (!needs_state(&node.settings)).then(Arc::default),
             node,
@@ -108,6 +110,10 @@ impl MetadataCache {
 
     pub(crate) fn node(&self) -> &NodeInfo {
         &self.node
+    }
+
+    pub(crate) fn settings(&self) -> &BrokerSettings {
+        &self.settings
     }
 
     pub(crate) fn topic(&self, id: TopicId) -> Option<&Arc<Topic>> {

@@ -3,3 +3,4 @@
 pub(crate) mod error;
 pub(crate) mod kafka;
 pub(crate) mod native;
+pub(crate) mod sasl;

@@ -1,28 +1,17 @@
-//! Compaction settings. New fields in the public `TopicSettings` would break programs, so these are parsed from the
-//! topic's or broker's settings as text.
-use std::collections::{BTreeMap, BTreeSet};
+//! What a topic's cleanup settings mean for its log.
+
+use std::collections::BTreeSet;
 
 use ringfence_engine::compaction::CompactionPolicy;
 use ringfence_engine::store::LogSettings;
 
-use super::keys::number;
-use super::topic::{TopicConfig, TopicConfigError, TopicSettings};
+use super::{TopicConfig, TopicConfigError, TopicOptions, TopicSettings};
 
-pub(super) const POLICY: &str = "cleanup.policy";
-pub(crate) const DIRTY_RATIO: &str = "min.cleanable.dirty.ratio";
-pub(crate) const MIN_LAG: &str = "min.compaction.lag.ms";
-pub(crate) const MAX_LAG: &str = "max.compaction.lag.ms";
-pub(crate) const DELETE_RETENTION: &str = "delete.retention.ms";
-/// Each topic setting with the broker setting that gives its default.
-pub(super) const TUNING: [(&str, &str); 4] = [
-    (DIRTY_RATIO, "log.cleaner.min.cleanable.ratio"),
-    (MIN_LAG, "log.cleaner.min.compaction.lag.ms"),
-    (MAX_LAG, "log.cleaner.max.compaction.lag.ms"),
-    (DELETE_RETENTION, "log.cleaner.delete.retention.ms"),
-];
+const MIN_LAG: &str = "min.compaction.lag.ms";
+const MAX_LAG: &str = "max.compaction.lag.ms";
 
 /// `cleanup.policy`. With neither, records stay for ever.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Cleanup {
     pub(crate) compacts: bool,
     pub(crate) deletes: bool,
@@ -49,69 +38,23 @@ impl Cleanup {
             deletes: items.contains(&"delete"),
         })
     }
-}
 
-/// Sets one of [`TUNING`] by its topic name.
-pub(super) fn tune(policy: &mut CompactionPolicy, key: &str, text: &str) -> Result<(), String> {
-    let milliseconds = |min| number(text, min, i64::MAX as u64);
-    match key {
-        DIRTY_RATIO => {
-            let ratio = text.parse().ok().filter(|ratio| (0.0..=1.0).contains(ratio));
-            policy.min_dirty_ratio = ratio.ok_or("expected a number between 0 and 1")?;
-        }
-        MIN_LAG => policy.min_lag_ms = milliseconds(0)?,
-        MAX_LAG => policy.max_lag_ms = milliseconds(1)?,
-        DELETE_RETENTION => policy.delete_retention_ms = milliseconds(0)?,
-        _ => {}
+    /// Without spaces and repetitions, in the given order.
+    pub(super) fn canonical(text: &str) -> String {
+        let mut seen = BTreeSet::new();
+        let items = text.split(',').map(str::trim).filter(|item| seen.insert(*item));
+        items.collect::<Vec<_>>().join(",")
     }
-    Ok(())
-}
-
-/// A valid value as Kafka describes it, so that tools which compare settings find no drift.
-pub(super) fn canonical(key: &str, text: &str) -> String {
-    match (key, text.parse::<f64>()) {
-        (DIRTY_RATIO, Ok(ratio)) => format!("{ratio:?}"),
-        (POLICY, _) => {
-            let mut seen = BTreeSet::new();
-            let items = text.split(',').map(str::trim).filter(|item| seen.insert(*item));
-            items.collect::<Vec<_>>().join(",")
-        }
-        _ => text.to_owned(),
-    }
-}
-
-pub(super) fn check(key: &str, text: &str) -> Result<(), String> {
-    tune(&mut CompactionPolicy::default(), key, text)
-}
-
-/// The broker's defaults for topics without their own settings.
-pub(crate) fn defaults(given: &BTreeMap<String, String>) -> CompactionPolicy {
-    let mut policy = CompactionPolicy::default();
-    for (key, text) in TUNING
-        .iter()
-        .filter_map(|(key, broker_key)| Some((key, given.get(*broker_key)?)))
-    {
-        // It was validated at startup.
-        let _ = tune(&mut policy, key, text);
-    }
-    policy
-}
-
-/// One shard's part of `log.cleaner.dedupe.buffer.size`, if that is set.
-pub(crate) fn cleaner_memory(given: &BTreeMap<String, String>, shards: u16) -> Option<usize> {
-    let bytes = number(given.get("log.cleaner.dedupe.buffer.size")?, 0, u64::MAX).ok()?;
-    usize::try_from(bytes / u64::from(shards.max(1))).ok()
 }
 
 impl TopicConfig {
     pub(crate) fn cleanup(&self) -> Cleanup {
-        let own = self.get(POLICY).and_then(|text| Cleanup::parse(text).ok());
-        own.unwrap_or(Cleanup::DELETE)
+        self.options().cleanup.over(TopicOptions::built_in().cleanup)
     }
 
     /// `None` unless the topic is compacted.
-    pub(crate) fn compaction(&self, defaults: CompactionPolicy) -> Option<CompactionPolicy> {
-        let mut policy = self.cleanup().compacts.then(|| self.tuned(defaults))?;
+    pub(crate) fn compaction(&self, defaults: TopicOptions) -> Option<CompactionPolicy> {
+        let mut policy = self.cleanup().compacts.then(|| self.tuned(&defaults))?;
         if self.is_suspended {
             (policy.min_lag_ms, policy.max_lag_ms, policy.delete_retention_ms) =
                 (u64::MAX, u64::MAX, u64::MAX);
@@ -119,11 +62,12 @@ impl TopicConfig {
         Some(policy)
     }
 
-    fn tuned(&self, mut policy: CompactionPolicy) -> CompactionPolicy {
-        for (key, text) in self.overrides() {
-            // A record written by another version may hold a value unknown here: the default stays.
-            let _ = tune(&mut policy, key, text);
-        }
+    fn tuned(&self, defaults: &TopicOptions) -> CompactionPolicy {
+        let (own, mut policy) = (self.options(), CompactionPolicy::default());
+        policy.min_dirty_ratio = own.min_dirty_ratio.over(defaults.min_dirty_ratio).0;
+        policy.min_lag_ms = own.min_lag_ms.over(defaults.min_lag_ms);
+        policy.max_lag_ms = own.max_lag_ms.over(defaults.max_lag_ms);
+        policy.delete_retention_ms = own.delete_retention_ms.over(defaults.delete_retention_ms);
         policy
     }
 
@@ -141,7 +85,7 @@ impl TopicConfig {
             min_lag_ms,
             max_lag_ms,
             ..
-        } = self.tuned(CompactionPolicy::default());
+        } = self.tuned(TopicOptions::built_in());
         match min_lag_ms <= max_lag_ms {
             true => Ok(()),
             false => Err(TopicConfigError::BadValue {
@@ -156,6 +100,9 @@ impl TopicConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::settings::BrokerSettings;
+
+    const POLICY: &str = "cleanup.policy";
 
     #[test]
     fn retention_applies_only_with_delete() {
@@ -168,7 +115,7 @@ mod tests {
             let config = TopicConfig::new([(POLICY, policy), ("retention.bytes", "1")]).unwrap();
             let log = config.log(&config.over(&TopicSettings::default()));
             assert_eq!(
-                config.compaction(CompactionPolicy::default()).is_some(),
+                config.compaction(*TopicOptions::built_in()).is_some(),
                 compacts,
                 "{policy}"
             );
@@ -184,10 +131,15 @@ mod tests {
 
     #[test]
     fn a_topic_overrides_the_brokers_defaults() {
-        let given =
-            [(TUNING[1].1, "5"), (TUNING[3].1, "7")].map(|(key, value)| (key.to_owned(), value.to_owned()));
-        let config = TopicConfig::new([(POLICY, "compact"), (DELETE_RETENTION, "9")]).unwrap();
-        let policy = config.compaction(defaults(&given.into())).unwrap();
+        let given = [
+            ("log.cleaner.min.compaction.lag.ms", "5"),
+            ("log.cleaner.delete.retention.ms", "7"),
+        ]
+        .map(|(key, value)| (key.to_owned(), value.to_owned()));
+        let config = TopicConfig::new([(POLICY, "compact"), ("delete.retention.ms", "9")]).unwrap();
+        let policy = config
+            .compaction(BrokerSettings::of(&given.into()).topic.options)
+            .unwrap();
         assert_eq!(
             (
                 policy.min_lag_ms,

@@ -3,7 +3,10 @@
 use std::ffi::OsString;
 
 use super::security::is_overridable;
-use super::{ConfigError, ENV_PREFIX, KEYS, Layer, Source, foreign};
+use super::{ConfigError, KEYS, Layer, Source, foreign};
+
+/// Prefix of environment variables: `log.dirs` is `RINGFENCE_LOG_DIRS`.
+pub const ENV_PREFIX: &str = "RINGFENCE_";
 
 /// Variables with our prefix that are not broker settings.
 const OTHERS: [&str; 4] = ["BOOTSTRAP", "COMMAND_CONFIG", "CONFIG", "LOG"];

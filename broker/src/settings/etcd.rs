@@ -1,4 +1,4 @@
-//! The address and credentials of a cluster's etcd.
+//! The settings of a cluster's etcd: address, credentials and compaction.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -115,6 +115,29 @@ fn endpoint(text: &str) -> Result<String, EtcdAddressError> {
         Ok(format!("{host}:{port}"))
     } else {
         Err(wrong())
+    }
+}
+
+/// The setting `etcd.compaction`. Compaction is global: it discards the history of etcd's other users too.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) enum CompactionMode {
+    /// Only while etcd holds no keys but this cluster's.
+    #[default]
+    Auto,
+    Always,
+    Never,
+}
+
+impl FromStr for CompactionMode {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<CompactionMode, String> {
+        match text {
+            "auto" => Ok(CompactionMode::Auto),
+            "always" => Ok(CompactionMode::Always),
+            "never" => Ok(CompactionMode::Never),
+            _ => Err("expected auto, always or never".to_owned()),
+        }
     }
 }
 

@@ -8,6 +8,28 @@ use java_properties::PropertiesIter;
 use super::{ConfigError, Layer, Source};
 
 impl Layer {
+    /// Reads the text of a configuration file. Dotted keys and tables mean the same: `log.dirs = "x"` and
+    /// `[log]` with `dirs = "x"`.
+    ///
+    /// # Errors
+    /// [`ConfigError::Syntax`] when the text is not TOML.
+    pub fn from_toml(text: &str) -> Result<Layer, ConfigError> {
+        let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
+            // Without the line's text, which may hold a password.
+            let line = text[..error.span().map_or(0, |span| span.start)]
+                .matches('\n')
+                .count()
+                + 1;
+            ConfigError::Syntax(format!("line {line}: {}", error.message()))
+        })?;
+        let mut entries = Vec::new();
+        flatten("", &table, &mut entries);
+        Ok(Layer {
+            from: Source::File,
+            entries,
+        })
+    }
+
     /// Reads TOML if the content is that, and otherwise properties unless it was evidently meant as TOML.
     pub(crate) fn from_file(path: &Path, bytes: Vec<u8>) -> Result<Layer, ConfigError> {
         // Java writes properties in Latin-1.
@@ -32,6 +54,31 @@ impl Layer {
                 entries: entries.into_iter().collect(),
             }),
         }
+    }
+}
+
+fn flatten(prefix: &str, table: &toml::Table, entries: &mut Vec<(String, String)>) {
+    for (name, value) in table {
+        let key = if prefix.is_empty() {
+            name.clone()
+        } else {
+            format!("{prefix}.{name}")
+        };
+        match value {
+            toml::Value::Table(inner) => flatten(&key, inner, entries),
+            toml::Value::Array(items) => {
+                let items: Vec<String> = items.iter().map(plain).collect();
+                entries.push((key, items.join(",")));
+            }
+            other => entries.push((key, plain(other))),
+        }
+    }
+}
+
+fn plain(value: &toml::Value) -> String {
+    match value {
+        toml::Value::String(text) => text.clone(),
+        other => other.to_string(),
     }
 }
 

@@ -48,16 +48,6 @@ fn is_misplaced_security(key: &str) -> bool {
         && endings.any(|ending| is_security(ending) && KEYS.iter().any(|known| known.name == ending))
 }
 
-/// The synonyms of a setting that take precedence over it in Kafka.
-pub(super) fn finer_units(key: &str) -> &'static [&'static str] {
-    match key {
-        "log.retention.hours" => &["log.retention.minutes", "log.retention.ms"],
-        "log.retention.minutes" => &["log.retention.ms"],
-        "log.roll.hours" => &["log.roll.ms"],
-        _ => &[],
-    }
-}
-
 /// Our name of a setting that has several in Kafka.
 pub(super) fn canonical(key: &str) -> &str {
     match key {

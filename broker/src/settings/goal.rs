@@ -1,11 +1,8 @@
 //! The target replication factor of a topic that was created with the default factor while there were too few brokers.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 
-use super::number_or_default;
-use crate::core::group::topic::NAME as OFFSETS_TOPIC;
+use super::{BrokerSettings, OFFSETS_TOPIC};
 use crate::protocol::native::CreateTopic;
 
 /// The meaning of factor 0, given enough brokers.
@@ -48,10 +45,10 @@ pub(crate) struct Factors {
 }
 
 impl Factors {
-    pub(crate) fn new(given: &BTreeMap<String, String>) -> Factors {
+    pub(crate) fn new(settings: &BrokerSettings) -> Factors {
         Factors {
-            default: number_or_default(given, DEFAULT_FACTOR) as u16,
-            offsets: number_or_default(given, OFFSETS_FACTOR) as u16,
+            default: settings.replication_factor,
+            offsets: settings.groups.replication_factor,
         }
     }
 

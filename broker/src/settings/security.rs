@@ -1,16 +1,16 @@
 //! The security settings of listeners, and the rules between them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use super::listeners::{ADMIN, CONTROLLER, KAFKA, NATIVE, canonical, shard_listener_names};
 use super::{Config, MetadataChoice};
-use crate::core::security::sasl::Mechanism;
+use crate::protocol::sasl::Mechanism;
 
 pub(crate) type Settings = BTreeMap<String, String>;
 
 pub(super) const MAP: &str = "listener.security.protocol.map";
-pub(crate) const CLUSTER_NAME: &str = "security.cluster.name";
+pub(super) const CLUSTER_NAME: &str = "security.cluster.name";
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct SecurityProtocol {
@@ -67,7 +67,7 @@ pub(super) fn protocol_map(text: &str) -> Result<Vec<(String, SecurityProtocol)>
         .collect()
 }
 
-pub(crate) fn address_limits(text: &str) -> Result<BTreeMap<IpAddr, usize>, String> {
+pub(super) fn address_limits(text: &str) -> Result<BTreeMap<IpAddr, usize>, String> {
     let parse = |entry: &str| {
         let (address, count) = entry.rsplit_once(':')?;
         address
@@ -80,6 +80,10 @@ pub(crate) fn address_limits(text: &str) -> Result<BTreeMap<IpAddr, usize>, Stri
     list(text)
         .map(|entry| parse(entry).ok_or_else(|| "expected IP:COUNT, such as 10.0.0.5:200".to_owned()))
         .collect()
+}
+
+pub(super) fn users(text: &str) -> BTreeSet<String> {
+    text.split(';').map(|user| user.trim().to_owned()).collect()
 }
 
 pub(super) fn principals(text: &str) -> Result<(), String> {
@@ -129,12 +133,6 @@ pub(super) fn split_override(key: &str) -> Option<(&str, &str)> {
 
 pub(super) fn is_overridable(key: &str) -> bool {
     key.starts_with("ssl.") || key == "sasl.enabled.mechanisms"
-}
-
-pub(crate) fn flag(settings: &Settings, key: &str) -> bool {
-    settings
-        .get(key)
-        .is_some_and(|value| value.eq_ignore_ascii_case("true"))
 }
 
 pub(crate) fn has_authorizer(settings: &Settings) -> bool {

@@ -1,5 +1,6 @@
 //! A security setting takes effect or is refused, whichever source it comes from.
 
+use std::net::IpAddr;
 use std::os::unix::ffi::OsStringExt;
 
 use super::security::{ClientAuth, Policy};
@@ -96,7 +97,7 @@ fn the_finest_unit_wins_within_each_source_and_a_later_source_over_an_earlier() 
         ),
     ] {
         let config = config.unwrap();
-        let described = describe::Describer::new(&config.given).topic_defaults();
+        let described = config.settings().topic.settings;
         assert_eq!(
             [config.topic_defaults.retention_ms, described.retention_ms],
             [expected; 2]

@@ -11,7 +11,6 @@ use x509_cert::ext::pkix::name::GeneralName;
 use super::{Material, TlsError, parse};
 use crate::core::security::Identity;
 use crate::settings::Config;
-use crate::settings::security::CLUSTER_NAME;
 
 /// How certificates name the brokers of this cluster: a URI of this prefix and a node id. A single node has no such names.
 #[derive(Debug, Clone, Default)]
@@ -19,7 +18,7 @@ pub(crate) struct BrokerNames(Option<Arc<str>>);
 
 impl BrokerNames {
     pub(crate) fn of(config: &Config) -> BrokerNames {
-        let cluster = config.given.get(CLUSTER_NAME).map(|name| format!("{name}:"));
+        let cluster = config.settings().cluster_name.map(|name| format!("{name}:"));
         let prefix = format!("urn:ringfence:broker:{}", cluster.unwrap_or_default());
         BrokerNames(config.is_clustered().then(|| prefix.into()))
     }

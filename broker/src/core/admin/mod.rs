@@ -30,9 +30,9 @@ use crate::protocol::native::{
     TopicCreated, TopicDeletion, TopicDescription, TopicListed, TopicName, TopicSetting,
 };
 use crate::server::http::UNRECONCILED;
-use crate::settings::TopicConfig;
 use crate::settings::describe::Describer;
 use crate::settings::goal::{Factors, warn_of_shortfall};
+use crate::settings::{BrokerSettings, TopicConfig};
 
 /// Identifies an admin request that waits for its response at a shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -104,6 +104,7 @@ pub(crate) struct AdminService<S> {
     node: NodeInfo,
     epoch: LeaderEpoch,
     default_partitions: u32,
+    factors: Factors,
     open: HashMap<u64, PendingJob>,
     next_token: u64,
     fenced: BTreeSet<ShardId>,
@@ -133,6 +134,7 @@ impl<S: MetadataStore> AdminService<S> {
             is_verified: false,
             producer_ids: None,
             created: Vec::new(),
+            factors: Factors::new(&BrokerSettings::of(&node.settings)),
             node,
             epoch,
             default_partitions,
@@ -614,7 +616,7 @@ impl<S: MetadataStore> AdminService<S> {
         );
         let (partitions, replication_factor) = of_new(request, &[self.node.node.0])?.unwrap_or(counted);
         let mut config = TopicConfig::new(settings)?;
-        config.goal = Factors::new(&self.node.settings).shortfall(request, replication_factor);
+        config.goal = self.factors.shortfall(request, replication_factor);
         let new = NewTopic {
             name: &request.name,
             id,

@@ -10,113 +10,32 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_engine::batch::TimestampType;
 use ringfence_engine::types::{Offset, PartitionId, TopicId};
 use serde::{Deserialize, Serialize};
 
 use crate::canary::Mutant;
 use crate::core::metadata::catalog::Topic;
 use crate::protocol::native::{ReplicaEnd, Setting};
+use crate::settings::agreement::{EXTRAS, Extra, RULES, Rule};
 use crate::settings::goal::{DEFAULT_FACTOR, Factors, OFFSETS_FACTOR, ReplicaGoal};
-use crate::settings::{Durability, TopicSettings, compaction, number_or_default};
+use crate::settings::{BrokerSettings, TopicSettings, TopicValues};
 
 const CARRIER: TopicId = TopicId(*b"broker-defaults.");
-const UNLIMITED: u64 = i64::MAX as u64;
 const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 const MAX_BATCH_BYTES: &str = "journal.max.batch.bytes";
+const BATCH_POSITION: u32 = 0;
 const DIFFERENT: &str = "brokers differ in a topic default, and all use this value; configure them alike";
-
-/// A topic default as a number of which the largest wins.
-struct Rule {
-    key: &'static str,
-    get: fn(&TopicSettings) -> u64,
-    /// Raises the setting to a value above the present one.
-    set: fn(&mut TopicSettings, u64),
-}
-
-/// Positions are part of the protocol: add rules at the end.
-const RULES: &[Rule] = &[
-    Rule {
-        key: "retention.ms",
-        get: |s| s.retention_ms.unwrap_or(UNLIMITED),
-        set: |s, v| s.retention_ms = (v < UNLIMITED).then_some(v),
-    },
-    Rule {
-        key: "retention.bytes",
-        get: |s| s.retention_bytes.unwrap_or(UNLIMITED),
-        set: |s, v| s.retention_bytes = (v < UNLIMITED).then_some(v),
-    },
-    Rule {
-        key: "segment.bytes",
-        get: |s| s.segment_bytes,
-        set: |s, v| s.segment_bytes = v,
-    },
-    Rule {
-        key: "segment.ms",
-        get: |s| s.segment_ms,
-        set: |s, v| s.segment_ms = v,
-    },
-    Rule {
-        key: MAX_MESSAGE_BYTES,
-        get: |s| s.max_message_bytes as u64,
-        set: |s, v| s.max_message_bytes = v as usize,
-    },
-    Rule {
-        key: "min.insync.replicas",
-        get: |s| s.min_insync_replicas.into(),
-        set: |s, v| s.min_insync_replicas = v as u32,
-    },
-    Rule {
-        key: "message.timestamp.type",
-        get: |s| (s.timestamp_type == TimestampType::CreateTime).into(),
-        set: |s, _| s.timestamp_type = TimestampType::CreateTime,
-    },
-    Rule {
-        key: "message.timestamp.before.max.ms",
-        get: |s| s.timestamp_bounds.0.cast_unsigned(),
-        set: |s, v| s.timestamp_bounds.0 = v.cast_signed(),
-    },
-    Rule {
-        key: "message.timestamp.after.max.ms",
-        get: |s| s.timestamp_bounds.1.cast_unsigned(),
-        set: |s, v| s.timestamp_bounds.1 = v.cast_signed(),
-    },
-    Rule {
-        key: "unclean.leader.election.enable",
-        get: |s| (!s.unclean).into(),
-        set: |s, _| s.unclean = false,
-    },
-    Rule {
-        key: "durability",
-        get: |s| (s.durability == Durability::Sync).into(),
-        set: |s, _| s.durability = Durability::Sync,
-    },
-];
-
 const PARTITIONS: &str = "num.partitions";
-/// The defaults outside [`TopicSettings`], at the positions from [`FIRST_EXTRA`] on. The largest wins here too.
-const EXTRAS: [&str; 7] = [
-    compaction::DELETE_RETENTION,
-    compaction::MIN_LAG,
-    compaction::MAX_LAG,
-    compaction::DIRTY_RATIO,
-    DEFAULT_FACTOR,
-    OFFSETS_FACTOR,
-    PARTITIONS,
-];
-/// The first this many [`EXTRAS`] are settings of compacted topics.
-const COMPACTION_EXTRAS: usize = 4;
-const FIRST_EXTRA: u32 = 100;
 /// Carries a topic's [`ReplicaGoal`] among its settings, to brokers that report the extras.
 const GOAL: &str = "replica.goal";
 
 fn key_at(index: u32) -> Option<&'static str> {
-    match index.checked_sub(FIRST_EXTRA) {
-        Some(extra) => EXTRAS.get(extra as usize).copied(),
-        None => std::iter::once(MAX_BATCH_BYTES)
-            .chain(RULES.iter().map(|rule| rule.key))
-            .nth(index as usize),
-    }
+    let rules = RULES.iter().map(|rule| (rule.position(), rule.key));
+    let extras = EXTRAS.iter().map(|extra| (extra.position, extra.key));
+    let mut all = std::iter::once((BATCH_POSITION, MAX_BATCH_BYTES))
+        .chain(rules)
+        .chain(extras);
+    all.find_map(|(position, key)| (position == index).then_some(key))
 }
 
 fn entry((index, value): (u32, u64)) -> ReplicaEnd {
@@ -132,28 +51,10 @@ fn entry((index, value): (u32, u64)) -> ReplicaEnd {
 
 /// The rest of a broker's [`report`], from the settings that it was given.
 pub(crate) fn report_extras(given: &BTreeMap<String, String>) -> impl Iterator<Item = ReplicaEnd> {
-    let policy = compaction::defaults(given);
-    // Non-negative floats sort like their bit patterns.
-    let ratio = policy.min_dirty_ratio.abs().to_bits();
-    let compaction = [
-        policy.delete_retention_ms,
-        policy.min_lag_ms,
-        policy.max_lag_ms,
-        ratio,
-    ];
-    let others = EXTRAS[COMPACTION_EXTRAS..]
+    let settings = BrokerSettings::of(given);
+    EXTRAS
         .iter()
-        .map(|key| number_or_default(given, key));
-    (FIRST_EXTRA..)
-        .zip(compaction.into_iter().chain(others))
-        .map(entry)
-}
-
-fn show_extra(key: &str, value: u64) -> String {
-    match key {
-        compaction::DIRTY_RATIO => f64::from_bits(value).to_string(),
-        _ => value.to_string(),
-    }
+        .map(move |extra| entry((extra.position, extra.get(&settings))))
 }
 
 /// Removes and returns the goal that [`ClusterDefaults::complete`] has added to a topic's settings.
@@ -165,8 +66,10 @@ pub(crate) fn take_goal(settings: &mut Vec<Setting>) -> Option<ReplicaGoal> {
 /// What a broker adds to the `ends` of each heartbeat: its topic defaults, and the largest batch that it can store.
 #[must_use]
 pub fn report(defaults: &TopicSettings, max_batch_bytes: usize) -> Vec<ReplicaEnd> {
-    let values = std::iter::once(max_batch_bytes as u64).chain(RULES.iter().map(|rule| (rule.get)(defaults)));
-    (0..).zip(values).map(entry).collect()
+    let defaults = TopicValues::new(defaults.clone());
+    let rules = RULES.iter().map(|rule| (rule.position(), rule.get(&defaults)));
+    let batch = (BATCH_POSITION, max_batch_bytes as u64);
+    std::iter::once(batch).chain(rules).map(entry).collect()
 }
 
 /// What one broker reported; empty for an older one. Its field is part of the broker's record.
@@ -188,6 +91,10 @@ impl Profile {
     fn get(&self, key: &str) -> Option<u64> {
         self.profile.get(key).copied()
     }
+
+    fn is_overruled(&self, rule: &Rule, agreed: &TopicValues) -> bool {
+        self.get(rule.key).is_some_and(|own| own != rule.get(agreed))
+    }
 }
 
 #[derive(Serialize)]
@@ -202,13 +109,14 @@ struct WithProfile<T> {
 #[derive(Debug)]
 pub(super) struct ClusterDefaults {
     /// The defaults of the controller's own broker.
-    own: TopicSettings,
-    agreed: TopicSettings,
+    own: TopicValues,
+    agreed: TopicValues,
     profiles: BTreeMap<u32, Profile>,
 }
 
 impl ClusterDefaults {
     pub(super) fn new(own: TopicSettings) -> ClusterDefaults {
+        let own = TopicValues::new(own);
         ClusterDefaults {
             agreed: own.clone(),
             own,
@@ -217,7 +125,7 @@ impl ClusterDefaults {
     }
 
     pub(super) fn agreed(&self) -> &TopicSettings {
-        &self.agreed
+        &self.agreed.settings
     }
 
     /// Sets a broker's profile. Returns whether the settings of topics may have changed.
@@ -236,16 +144,11 @@ impl ClusterDefaults {
         std::mem::replace(&mut self.agreed, agreed) != self.agreed || differs
     }
 
-    fn agree(&self) -> TopicSettings {
+    fn agree(&self) -> TopicValues {
         let mut agreed = self.own.clone();
-        for rule in RULES {
-            let most = self
-                .profiles
-                .values()
-                .filter_map(|profile| profile.get(rule.key))
-                .max();
-            if let Some(most) = most.filter(|most| *most > (rule.get)(&agreed)) {
-                (rule.set)(&mut agreed, most);
+        for rule in RULES.iter() {
+            if let Some(largest) = self.largest(rule.key).filter(|rank| *rank > rule.get(&agreed)) {
+                rule.set(&mut agreed, largest);
             }
         }
         agreed
@@ -259,9 +162,9 @@ impl ClusterDefaults {
     }
 
     /// The agreed value of one of the [`EXTRAS`], if this profile has another.
-    fn overruling(&self, profile: &Profile, key: &str) -> Option<String> {
-        let (own, agreed) = (profile.get(key)?, self.largest(key)?);
-        (own != agreed).then(|| show_extra(key, agreed))
+    fn overruling(&self, profile: &Profile, extra: &Extra) -> Option<String> {
+        let (own, agreed) = (profile.get(extra.key)?, self.largest(extra.key)?);
+        (own != agreed).then(|| extra.show(agreed))
     }
 
     /// The default replication factors, which must not depend on which broker is the controller. `own` is this broker's
@@ -284,20 +187,20 @@ impl ClusterDefaults {
         for (node, profile) in &self.profiles {
             for (setting, value) in EXTRAS
                 .iter()
-                .filter_map(|key| Some((key, self.overruling(profile, key)?)))
+                .filter_map(|extra| Some((extra.key, self.overruling(profile, extra)?)))
             {
                 tracing::warn!(setting, value, overruled = node, "{DIFFERENT}");
             }
         }
-        for rule in RULES {
+        for rule in RULES.iter() {
             let overruled: Vec<_> = self
                 .profiles
                 .iter()
-                .filter(|(_, own)| rule.overrules(own, &self.agreed))
+                .filter(|(_, own)| own.is_overruled(rule, &self.agreed))
                 .map(|(node, _)| node)
                 .collect();
             if !overruled.is_empty() {
-                let (setting, value) = (rule.key, &self.agreed.describe()[rule.key]);
+                let (setting, value) = (rule.key, rule.show(&self.agreed));
                 tracing::warn!(setting, value, ?overruled, "{DIFFERENT}");
             }
         }
@@ -320,22 +223,20 @@ impl ClusterDefaults {
             key: key.to_owned(),
             value,
         };
-        for rule in RULES.iter().filter(|rule| rule.overrules(profile, &self.agreed)) {
+        for rule in RULES
+            .iter()
+            .filter(|rule| profile.is_overruled(rule, &self.agreed))
+        {
             if settings.iter().all(|own| own.key != rule.key) {
-                settings.extend(
-                    self.agreed
-                        .describe()
-                        .remove(rule.key)
-                        .map(|value| setting(rule.key, value)),
-                );
+                settings.push(setting(rule.key, rule.show(&self.agreed)));
             }
         }
-        for key in EXTRAS[..COMPACTION_EXTRAS]
-            .iter()
-            .filter(|_| topic.config.cleanup().compacts)
-        {
-            if settings.iter().all(|own| own.key != *key) {
-                settings.extend(self.overruling(profile, key).map(|value| setting(key, value)));
+        for extra in EXTRAS.iter().filter(|extra| extra.applies_to(&topic.config)) {
+            if settings.iter().all(|own| own.key != extra.key) {
+                settings.extend(
+                    self.overruling(profile, extra)
+                        .map(|value| setting(extra.key, value)),
+                );
             }
         }
         if let Some(goal) = topic
@@ -372,18 +273,14 @@ impl ClusterDefaults {
     }
 }
 
-impl Rule {
-    fn overrules(&self, profile: &Profile, agreed: &TopicSettings) -> bool {
-        profile.get(self.key).is_some_and(|own| own != (self.get)(agreed))
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use ringfence_engine::batch::TimestampType;
+
     use super::*;
     use crate::core::metadata::records::{PartitionRecord, ThrottleRecord, decode, encode};
     use crate::protocol::native::TopicState;
-    use crate::settings::TopicConfig;
+    use crate::settings::{Durability, TopicConfig};
 
     const LARGE: usize = 8 << 20;
 
@@ -481,8 +378,8 @@ mod tests {
         cluster.complete(3, &topic, &mut newer.settings);
         let told = newer.into_topic(None, &careful()).config;
         let own =
-            compaction::defaults(&[("log.cleaner.delete.retention.ms".to_owned(), "5".to_owned())].into());
-        let policy = told.compaction(own).unwrap();
+            BrokerSettings::of(&[("log.cleaner.delete.retention.ms".to_owned(), "5".to_owned())].into());
+        let policy = told.compaction(own.topic.options).unwrap();
         assert_eq!(
             (policy.delete_retention_ms, policy.min_dirty_ratio),
             (86_400_000, 0.75)

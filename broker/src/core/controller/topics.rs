@@ -17,7 +17,6 @@ use super::unclean::SurveyScope;
 use super::writes::{MetadataBatch, Waiter, Write, chunk_bytes};
 use super::{ChunkId, Controller, Outbox, StoredTopic, chunk_of, respond};
 use crate::core::features::FeatureLevel;
-use crate::core::group::topic::{NAME as OFFSETS_TOPIC, check_stored_name};
 use crate::core::metadata::assignment::{check_added, check_brokers, of_new};
 use crate::core::metadata::catalog::{Topic, TopicError, authorize_deletion, check_replicas};
 use crate::core::metadata::records::{
@@ -29,9 +28,9 @@ use crate::protocol::native::{
     AddPartitions, AlterTopic, CreateTopic, DeleteTopic, ElectRequest, ElectionKind, NodeId, ReassignRequest,
     Refusal, Request, Response, TopicCreated,
 };
-use crate::settings::TopicConfig;
 use crate::settings::compaction::Cleanup;
 use crate::settings::goal::{Factors, MIN_ISR, warn_of_shortfall};
+use crate::settings::{OFFSETS_TOPIC, TopicConfig, check_stored_name};
 
 /// Fewer chunks than this share a transaction with the topic's record.
 const INLINE_CHUNK_LIMIT: usize = 8;

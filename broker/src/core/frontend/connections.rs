@@ -14,7 +14,7 @@ use super::operation::NativeCall;
 use super::sessions::{Policies, Session};
 use super::{Context, NATIVE_LISTENER};
 use crate::core::listener::{self, Removed};
-use crate::core::message::{Handover, Message, Peer};
+use crate::core::message::{Handover, Message};
 use crate::core::replica::leader::FollowerIdentity as Replica;
 use crate::core::security::{Caller, Identity};
 use crate::core::stats::ShardStats;

@@ -6,7 +6,6 @@
 
 mod assignor;
 mod classic;
-mod config;
 mod consumer;
 mod context;
 mod entry;
@@ -25,7 +24,7 @@ use ringfence_engine::clock::Clock;
 use ringfence_engine::types::{LeaderEpoch, Now, PartitionId, TopicId};
 
 use crate::core::metadata_cache::MetadataCache;
-pub(crate) use config::GroupConfig;
+pub(crate) use crate::settings::GroupConfig;
 pub(crate) use consumer::subscription::validate as validate_consumer_heartbeat;
 pub(crate) use log::{LogOperation, LogResult};
 use partition::OffsetsPartition;

@@ -12,6 +12,7 @@ use crate::core::shard::tests::rig;
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::groups::*;
 use crate::protocol::kafka::wire::Blob;
+use crate::settings::BrokerSettings;
 
 const TOPIC: TopicId = TopicId([1; 16]);
 const SESSION_MS: i32 = 10_000;
@@ -41,7 +42,7 @@ impl Rig {
         let mut metadata = MetadataCache::new(NodeInfo::default());
         metadata.put_topic(rig::topic(1, 4, &[]));
         let mut rig = Rig {
-            coordinator: GroupCoordinator::new(GroupConfig::new(&settings)),
+            coordinator: GroupCoordinator::new(BrokerSettings::of(&settings).groups),
             metadata,
             now: Now::default(),
             term: Term {

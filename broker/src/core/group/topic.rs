@@ -5,9 +5,7 @@ use ringfence_engine::types::PartitionId;
 use crate::canary::Mutant;
 use crate::core::metadata::catalog::Topic;
 use crate::protocol::native::{CreateTopic, Setting};
-use crate::settings::{TopicNameError, check_topic_name};
-
-pub(crate) const NAME: &str = "__consumer_offsets";
+pub(crate) use crate::settings::OFFSETS_TOPIC as NAME;
 
 pub(crate) const PARTITIONS: u32 = 50;
 
@@ -42,15 +40,6 @@ pub(crate) fn creation(replication_factor: u16) -> CreateTopic {
 /// The coordinator applies `max.message.bytes` to new records. Its snapshots and tombstones repeat stored ones, which may be larger.
 pub(crate) fn limits_itself(topic: &Topic) -> bool {
     topic.name == NAME && !Mutant::LimitAppliesToStoredGroups.is_on()
-}
-
-/// The name check of the metadata stores, which hold this topic too. The frontend keeps clients from creating it.
-pub(crate) fn check_stored_name(name: &str) -> Result<(), TopicNameError> {
-    if name == NAME {
-        Ok(())
-    } else {
-        check_topic_name(name)
-    }
 }
 
 /// Kafka's mapping: Java's string hash, without its sign.

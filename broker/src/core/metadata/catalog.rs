@@ -18,10 +18,9 @@ use super::records::{
     topic_id, topic_key,
 };
 use super::{Commit, MetadataError, MetadataStore, Transaction, Version};
-use crate::core::group::topic::check_stored_name;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{AddPartitions, Refusal};
-use crate::settings::{TopicConfig, TopicConfigError, TopicNameError, TopicSettings};
+use crate::settings::{TopicConfig, TopicConfigError, TopicNameError, TopicSettings, check_stored_name};
 
 /// The broker count of a single node.
 const NODES: u16 = 1;

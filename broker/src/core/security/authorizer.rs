@@ -7,7 +7,8 @@ use std::sync::Arc;
 use super::acl::{ALLOW, Acl, CLUSTER_NAME, LITERAL, PREFIXED, WILDCARD};
 use super::{AclOperation, LogBudget, ResourceType, SecurityState};
 use crate::core::stats::ShardStats;
-use crate::settings::security::{flag, has_authorizer};
+use crate::settings::BrokerSettings;
+use crate::settings::security::has_authorizer;
 
 const EVERYBODY: &str = "User:*";
 
@@ -106,14 +107,11 @@ impl Authorizer {
         settings: &BTreeMap<String, String>,
         stats: Arc<ShardStats>,
     ) -> Option<Arc<Authorizer>> {
-        let super_users = settings
-            .get("super.users")
-            .into_iter()
-            .flat_map(|users| users.split(';'));
         has_authorizer(settings).then(|| {
+            let settings = BrokerSettings::of(settings);
             Arc::new(Authorizer {
-                super_users: super_users.map(|user| user.trim().to_owned()).collect(),
-                allows_unlisted: flag(settings, "allow.everyone.if.no.acl.found"),
+                super_users: settings.super_users,
+                allows_unlisted: settings.allows_unlisted,
                 state: None,
                 log: Arc::default(),
                 stats,

@@ -8,35 +8,7 @@ use zeroize::Zeroizing;
 
 use super::SecurityState;
 use super::scram::{self, Hash, ITERATIONS, Verifier};
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Mechanism {
-    Plain,
-    Scram(Hash),
-}
-
-impl Mechanism {
-    pub(crate) const ALL: [Mechanism; 3] = [
-        Mechanism::Plain,
-        Mechanism::Scram(Hash::Sha256),
-        Mechanism::Scram(Hash::Sha512),
-    ];
-
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Mechanism::Plain => "PLAIN",
-            Mechanism::Scram(Hash::Sha256) => "SCRAM-SHA-256",
-            Mechanism::Scram(Hash::Sha512) => "SCRAM-SHA-512",
-        }
-    }
-
-    pub(crate) fn named(name: &str) -> Result<Mechanism, String> {
-        let found = Mechanism::ALL
-            .into_iter()
-            .find(|mechanism| mechanism.name().eq_ignore_ascii_case(name.trim()));
-        found.ok_or_else(|| "the SASL mechanisms are PLAIN, SCRAM-SHA-256 and SCRAM-SHA-512".to_owned())
-    }
-}
+pub(crate) use crate::protocol::sasl::Mechanism;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SaslError {

@@ -10,14 +10,10 @@ use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
 use zeroize::Zeroizing;
 
+pub(crate) use crate::protocol::sasl::Hash;
+
 pub(crate) const ITERATIONS: RangeInclusive<u32> = 4096..=16_384;
 const SALT_BYTES: usize = 24;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum Hash {
-    Sha256 = 1,
-    Sha512 = 2,
-}
 
 /// For salts and nonces.
 pub(crate) fn random() -> [u8; SALT_BYTES] {
@@ -31,12 +27,6 @@ fn xor(left: &[u8], right: &[u8]) -> Vec<u8> {
 }
 
 impl Hash {
-    pub(crate) const ALL: [Hash; 2] = [Hash::Sha256, Hash::Sha512];
-
-    pub(crate) fn from_code(code: i8) -> Option<Hash> {
-        Hash::ALL.into_iter().find(|hash| *hash as i8 == code)
-    }
-
     fn algorithms(self) -> (hmac::Algorithm, pbkdf2::Algorithm) {
         match self {
             Hash::Sha256 => (hmac::HMAC_SHA256, pbkdf2::PBKDF2_HMAC_SHA256),

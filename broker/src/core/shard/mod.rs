@@ -38,7 +38,6 @@ mod watches;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use ringfence_engine::compaction::CompactionPolicy;
 use ringfence_engine::io::{NetEvent, NetOp};
 use ringfence_engine::store::{Store, StoreEvent};
 use ringfence_engine::types::{LeaderEpoch, Now, PartitionId, ShardId};
@@ -46,7 +45,7 @@ use ringfence_engine::validation::Validator;
 
 use crate::core::event::{Event, Outbox};
 use crate::core::frontend::{Action, Context, Frontend};
-use crate::core::group::{GroupConfig, GroupCoordinator};
+use crate::core::group::GroupCoordinator;
 use crate::core::listener::ConnectionQuota;
 use crate::core::metadata_cache::MetadataCache;
 pub(crate) use crate::core::metadata_cache::NodeInfo;
@@ -56,8 +55,7 @@ use crate::core::stats::{RecentLatency, ShardStats};
 use crate::core::table::{Map, Table};
 use crate::core::timeline::Report;
 use crate::core::work::CallRef;
-use crate::settings::produce::validates_compressed;
-use crate::settings::{Limits, compaction};
+use crate::settings::{BrokerSettings, Limits, TopicOptions};
 use commands::PendingCommands;
 use follower_session::{FollowerSessions, PendingRequest};
 use partition::Partition;
@@ -97,7 +95,7 @@ pub(crate) struct Shard {
     unknown_producers: UnknownProducers,
     validator: Validator,
     validates_compressed: bool,
-    compaction_defaults: CompactionPolicy,
+    compaction_defaults: TopicOptions,
     /// (partition slot, fetch task), of parked fetches.
     waiters: BTreeSet<(u32, u64)>,
     /// (fetch task, partition slot) to check again in this step.
@@ -165,14 +163,15 @@ impl Shard {
         mut store: Store,
         stats: Arc<ShardStats>,
     ) -> Shard {
-        if let Some(bytes) = compaction::cleaner_memory(&node.settings, node.shards) {
+        let settings = BrokerSettings::of(&node.settings);
+        if let Some(bytes) = settings.cleaner_memory(node.shards) {
             store.set_cleaner_memory(bytes);
         }
         let follower_sessions =
             FollowerSessions::new(follower_session::share_of(limits.catch_up_rate, node.shards));
         Shard {
             id,
-            groups: GroupCoordinator::new(GroupConfig::new(&node.settings)),
+            groups: GroupCoordinator::new(settings.groups),
             watches: Watches::default(),
             roles_changed: false,
             frontend: Frontend::new(id, &node, &limits, &stats),
@@ -182,8 +181,8 @@ impl Shard {
                     .max_shard_bytes
                     .saturating_add(limits.max_forward_bytes.saturating_mul(node.shards.into())),
             ),
-            validates_compressed: validates_compressed(&node.settings),
-            compaction_defaults: compaction::defaults(&node.settings),
+            validates_compressed: settings.validates_compressed,
+            compaction_defaults: settings.topic.options,
             session_expires_at: None,
             in_controlled_shutdown: false,
             metadata: MetadataCache::new(node),

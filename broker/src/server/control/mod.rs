@@ -58,9 +58,9 @@ use crate::protocol::error::WireError;
 use crate::protocol::native::{DiskId, InSync, IsrProposal, NodeId, Refusal, Response};
 use crate::server::store::embedded::Embedded;
 use crate::server::store::etcd::Etcd;
-use crate::settings::HostPort;
 use crate::settings::etcd::EtcdConfig;
 use crate::settings::security::needs_state;
+use crate::settings::{BrokerSettings, HostPort};
 use broker_session::{BrokerSession, SessionEvent, SessionSetup};
 use candidate::ControllerCandidate;
 use controller_watch::{ControllerIdentity, own_loopback};
@@ -251,10 +251,7 @@ impl Control {
         };
         tokio::task::spawn_local(http::serve(listener, site));
         tokio::task::spawn_local(watch_space(setup.node.clone()));
-        let interval = Duration::from_millis(crate::settings::number_or_default(
-            &setup.node.settings,
-            "group.lag.interval.ms",
-        ));
+        let interval = Duration::from_millis(BrokerSettings::of(&setup.node.settings).group_lag_interval_ms);
         if !interval.is_zero() {
             let client =
                 move || GroupClient::new(vec![own.address.clone()], Transport::new((own.credentials)()));

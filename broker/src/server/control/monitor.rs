@@ -11,7 +11,9 @@ use crate::core::metadata::{MetadataError, Version};
 use crate::core::shard::NodeInfo;
 use crate::protocol::native::ClusterId;
 use crate::server::http::{Blocker, Blockers, Health};
-use crate::server::store::etcd::{CompactionMode, Compactor, Etcd, Failure, FailureKind};
+use crate::server::store::etcd::{Compactor, Etcd, Failure, FailureKind};
+use crate::settings::BrokerSettings;
+use crate::settings::etcd::CompactionMode;
 
 /// The delay between two probes; each costs etcd one log entry.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -42,7 +44,7 @@ impl Monitor {
             health: Rc::clone(health),
             last_response_at: Rc::clone(last_response_at),
             session,
-            mode: CompactionMode::of(&node.settings),
+            mode: BrokerSettings::of(&node.settings).etcd_compaction,
             compactor: None,
         }
     }

@@ -8,8 +8,8 @@ use hyper::HeaderMap;
 use hyper::header::HOST;
 use hyper::http::uri::Authority;
 
-use crate::settings::listeners;
-use crate::settings::security::{Settings, list};
+use crate::settings::security::Settings;
+use crate::settings::{BrokerSettings, listeners};
 
 pub(super) const ALLOWED_HOSTS: &str = "admin.allowed.hosts";
 
@@ -29,10 +29,8 @@ pub(super) struct KnownHosts(Vec<String>);
 
 impl KnownHosts {
     pub(super) fn new(settings: &Settings) -> KnownHosts {
-        let allowed = settings
-            .get(ALLOWED_HOSTS)
-            .into_iter()
-            .flat_map(|names| list(names));
+        let allowed = BrokerSettings::of(settings).admin_hosts;
+        let allowed = allowed.iter().map(String::as_str);
         KnownHosts(allowed.chain(listeners::hosts(settings)).map(normal).collect())
     }
 

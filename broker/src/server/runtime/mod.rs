@@ -52,7 +52,6 @@ use crate::core::stats::ShardStats;
 use crate::protocol::native::{ClusterId, DiskId, NodeId};
 use crate::server::store::embedded::Embedded;
 use crate::settings::listeners::KafkaListener;
-use crate::settings::produce::set_producer_limits;
 use crate::settings::{Config, Cores, HostPort, MetadataChoice, is_loopback};
 
 /// Retries of a bind to an address in use.
@@ -330,7 +329,7 @@ fn open_layout(data: &DataDir, config: &Config) -> Result<Ownership, ServeError>
         // Refuse another node's directory before anything is moved.
         data.identity(config.node_id)?;
     }
-    let ownership = layout::open(data, config.journal_dir()).map_err(bad_layout)?;
+    let ownership = layout::open(data, config.settings().journal_dir.as_deref()).map_err(bad_layout)?;
     for dir in layout::other_file_systems(data.path(), ownership.external()) {
         // Never fatal: the probe fails on a full disk, where a node must still start.
         for finding in layout::examine(&dir).filter(|finding| finding.verdict != Verdict::Ok) {
@@ -658,10 +657,7 @@ fn own_host(native: SocketAddr) -> String {
 }
 
 fn device_queue(config: &Config) -> DeviceQueue {
-    DeviceQueue::new(crate::settings::number_or_default(
-        &config.given,
-        "log.io.queue.bytes",
-    ))
+    DeviceQueue::new(config.settings().io_queue_bytes)
 }
 
 fn topic_limits(config: &Config) -> TopicLimits {
@@ -677,9 +673,10 @@ fn store_config(config: &Config, shard: ShardId) -> StoreConfig {
     store.linger_ns = config.linger_us.saturating_mul(1000);
     store.stall_ns = config.stall_limit_ms.saturating_mul(1_000_000);
     store.delete_delay_ms = config.delete_delay_ms;
-    set_producer_limits(&config.given, &mut store);
-    let check_ms = crate::settings::number_or_default(&config.given, "log.retention.check.interval.ms");
-    store.retention_check_ms = store.retention_check_ms.min(check_ms);
+    let settings = config.settings();
+    store.producers = settings.max_producers;
+    store.producer_expiry_ms = settings.producer_expiry_ms;
+    store.retention_check_ms = store.retention_check_ms.min(settings.retention_check_ms);
     store.epoch_entries = config.epoch_entries;
     store.scrub_interval_ms = config.scrub_interval_ms;
     let bytes = config

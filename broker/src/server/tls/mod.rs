@@ -24,8 +24,8 @@ use crate::client::Credentials;
 use crate::client::channel::{Stream, secure};
 use crate::core::listener::address::{PerAddress, Share, is_localhost};
 use crate::core::security::{Identity, LogBudget};
-use crate::settings::security::{Policy, address_limits};
-use crate::settings::{Config, Exposure, number_or_default};
+use crate::settings::security::Policy;
+use crate::settings::{Config, Exposure};
 use crate::tls::{self, BrokerNames, TlsError};
 
 #[derive(Debug, Default)]
@@ -48,20 +48,15 @@ impl Gateway {
         for Exposure { found, fix } in config.exposures() {
             tracing::warn!("{found}; {fix}");
         }
-        let given = &config.given;
-        let overrides = given
-            .get("max.connections.per.ip.overrides")
-            .and_then(|text| address_limits(text).ok());
-        let waiting = number_or_default(given, "max.handshakes.per.ip") as usize;
+        let settings = config.settings();
+        let waiting = settings.max_handshakes_per_ip;
         Ok(Gateway {
             node: config.node_id,
             brokers: BrokerNames::of(config),
             certificates: Arc::new(Certificates::load(config)?),
             limits: (
-                overrides.unwrap_or_default(),
-                given
-                    .get("max.connections.per.ip")
-                    .and_then(|text| text.parse().ok()),
+                settings.max_connections_overrides,
+                settings.max_connections_per_ip,
                 config.limits.max_connections.div_ceil(2),
             ),
             handshakes: Worker::new("handshakes", waiting),

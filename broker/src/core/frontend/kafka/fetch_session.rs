@@ -21,7 +21,7 @@ use crate::core::frontend::operation::{OperationResult, ReplyTo};
 use crate::core::message::{Message, Watcher};
 use crate::core::metadata_cache::NodeInfo;
 use crate::protocol::kafka::records::{FetchRequest, FetchResponse};
-use crate::settings::{Limits, number_or_default};
+use crate::settings::{BrokerSettings, Limits};
 use partitions::{Partitions, is_error};
 
 /// Session epochs of a full fetch: without a session, and for a new one.
@@ -89,7 +89,7 @@ impl FetchSessions {
             shard,
             shards: node.shards,
             max_wait_ms: limits.max_fetch_wait_ms,
-            room: number_or_default(&node.settings, "max.incremental.fetch.session.partitions") as usize,
+            room: BrokerSettings::of(&node.settings).max_fetch_session_partitions,
             last_id: 0,
             parked: BTreeSet::new(),
             outputs: VecDeque::new(),

@@ -36,7 +36,7 @@ use crate::core::table::Table;
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::{self, DecodedRequest, RequestError, RequestHeader};
 use crate::protocol::native::Refusal;
-use crate::settings::Limits;
+use crate::settings::{BrokerSettings, Limits};
 pub(super) use fetch_session::FetchSession;
 use fetch_session::FetchSessions;
 use handler::Handler;
@@ -119,7 +119,7 @@ impl KafkaApis {
     pub(super) fn new(id: ShardId, node: &NodeInfo, limits: &Limits) -> KafkaApis {
         KafkaApis {
             max_timeout_ms: limits.max_request_timeout_ms,
-            groups: GroupConfig::new(&node.settings),
+            groups: BrokerSettings::of(&node.settings).groups,
             sessions: FetchSessions::new(id, node, limits),
             pending: Table::default(),
             deadlines: BTreeSet::new(),

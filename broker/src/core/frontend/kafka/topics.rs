@@ -119,7 +119,7 @@ impl Handler<'_> {
                 let config = settings(&asked)
                     .and_then(|given| parse_settings(&given))
                     .unwrap_or_default();
-                describer.topic(&config, &config.over(&describer.topic_defaults()))
+                describer.topic(&config, &config.over(&self.metadata.settings().topic.settings))
             }
         });
         CreatedTopic {

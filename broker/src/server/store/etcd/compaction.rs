@@ -3,49 +3,16 @@
 //! Growth triggers a compaction, not time: a few broker restarts write many times the size of the live records, and a
 //! quiet cluster writes nothing.
 
-use std::collections::BTreeMap;
-use std::str::FromStr;
-
 use super::Etcd;
 use super::failure::Failure;
 use crate::core::metadata::Version;
+use crate::settings::etcd::CompactionMode;
 
 /// Less history than this is not worth a compaction.
 const MIN_GROWTH_BYTES: u64 = 1 << 20;
 /// The maximum number of revisions between compactions. etcd may not report its size, and counts freed pages only after
 /// further writes.
 const REVISIONS: u64 = 200;
-
-/// The setting `etcd.compaction`. Compaction is global: it discards the history of etcd's other users too.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) enum CompactionMode {
-    /// Only while etcd holds no keys but this cluster's.
-    #[default]
-    Auto,
-    Always,
-    Never,
-}
-
-impl CompactionMode {
-    /// From a node's validated settings.
-    pub(crate) fn of(settings: &BTreeMap<String, String>) -> CompactionMode {
-        let given = settings.get("etcd.compaction");
-        given.and_then(|text| text.parse().ok()).unwrap_or_default()
-    }
-}
-
-impl FromStr for CompactionMode {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<CompactionMode, String> {
-        match text {
-            "auto" => Ok(CompactionMode::Auto),
-            "always" => Ok(CompactionMode::Always),
-            "never" => Ok(CompactionMode::Never),
-            _ => Err("expected auto, always or never".to_owned()),
-        }
-    }
-}
 
 /// Compacts during one controller term.
 #[derive(Debug)]

@@ -25,7 +25,7 @@ use etcd_client::{
 };
 
 use crate::settings::etcd::EtcdConfig;
-pub(crate) use compaction::{CompactionMode, Compactor};
+pub(crate) use compaction::Compactor;
 pub(crate) use failure::{Failure, FailureKind};
 pub use leadership::{Campaign, Controller, Leadership, Renewal};
 pub(crate) use maintenance::DatabaseSize;

@@ -1,7 +1,8 @@
 //! Topic settings of Kafka that have no effect here. Scripts set them and tools read them, so they are validated, stored and shown.
 
-use super::describe::ValueType;
-use super::keys::truth;
+use super::keys::UNLIMITED;
+use crate::settings::key::ValueType;
+use crate::settings::parse::truth;
 
 /// The values that a setting takes.
 #[derive(Clone, Copy)]
@@ -14,10 +15,10 @@ enum Allowed {
     DefaultOnly(ValueType),
 }
 
-pub(super) struct InertKey {
-    pub(super) name: &'static str,
+pub(in crate::settings) struct InertKey {
+    pub(in crate::settings) name: &'static str,
     /// Kafka's default.
-    pub(super) default: &'static str,
+    pub(in crate::settings) default: &'static str,
     allowed: Allowed,
 }
 
@@ -29,10 +30,8 @@ const fn key(name: &'static str, default: &'static str, allowed: Allowed) -> Ine
     }
 }
 
-pub(super) const UNLIMITED: &str = "9223372036854775807";
-
 #[rustfmt::skip]
-pub(super) const INERT_KEYS: &[InertKey] = &[
+pub(in crate::settings) const INERT_KEYS: &[InertKey] = &[
     // Everything is synced before it is acknowledged.
     key("flush.messages", UNLIMITED, Allowed::LongFrom(1)),
     key("flush.ms", UNLIMITED, Allowed::LongFrom(0)),
@@ -63,11 +62,11 @@ pub(super) const INERT_KEYS: &[InertKey] = &[
 ];
 
 impl InertKey {
-    pub(super) fn find(name: &str) -> Option<&'static InertKey> {
+    pub(in crate::settings) fn find(name: &str) -> Option<&'static InertKey> {
         INERT_KEYS.iter().find(|key| key.name == name)
     }
 
-    pub(super) fn value_type(&self) -> ValueType {
+    pub(in crate::settings) fn value_type(&self) -> ValueType {
         match self.allowed {
             Allowed::Int(..) => ValueType::Int,
             Allowed::LongFrom(_) => ValueType::Long,

@@ -1,0 +1,47 @@
+//! The SASL mechanisms, by their names and numbers on the wire.
+
+use serde::{Deserialize, Serialize};
+
+/// The hash of a SCRAM mechanism, with Kafka's numbers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Hash {
+    Sha256 = 1,
+    Sha512 = 2,
+}
+
+impl Hash {
+    pub(crate) const ALL: [Hash; 2] = [Hash::Sha256, Hash::Sha512];
+
+    pub(crate) fn from_code(code: i8) -> Option<Hash> {
+        Hash::ALL.into_iter().find(|hash| *hash as i8 == code)
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mechanism {
+    Plain,
+    Scram(Hash),
+}
+
+impl Mechanism {
+    pub(crate) const ALL: [Mechanism; 3] = [
+        Mechanism::Plain,
+        Mechanism::Scram(Hash::Sha256),
+        Mechanism::Scram(Hash::Sha512),
+    ];
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Mechanism::Plain => "PLAIN",
+            Mechanism::Scram(Hash::Sha256) => "SCRAM-SHA-256",
+            Mechanism::Scram(Hash::Sha512) => "SCRAM-SHA-512",
+        }
+    }
+
+    pub(crate) fn named(name: &str) -> Result<Mechanism, String> {
+        let found = Mechanism::ALL
+            .into_iter()
+            .find(|mechanism| mechanism.name().eq_ignore_ascii_case(name.trim()));
+        found.ok_or_else(|| "the SASL mechanisms are PLAIN, SCRAM-SHA-256 and SCRAM-SHA-512".to_owned())
+    }
+}

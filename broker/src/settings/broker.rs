@@ -1,0 +1,101 @@
+//! The typed values of the broker settings that the public [`Config`](super::Config) has no field for.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::LazyLock;
+
+use super::etcd::CompactionMode;
+use super::{Draft, KEYS, TopicValues};
+
+static DEFAULTS: LazyLock<BrokerSettings> = LazyLock::new(|| Draft::default().settings);
+
+/// One field per row. Get it from [`BrokerSettings::of`]: `default()` is the blank state before the rows' defaults.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct BrokerSettings {
+    /// The defaults of topics.
+    pub(crate) topic: TopicValues,
+    pub(crate) num_partitions: u32,
+    /// 0 is three, or as many as there are brokers.
+    pub(crate) replication_factor: u16,
+    pub(crate) groups: GroupConfig,
+    /// 0 is off.
+    pub(crate) group_lag_interval_ms: u64,
+    pub(crate) journal_dir: Option<PathBuf>,
+    pub(crate) io_queue_bytes: u64,
+    pub(crate) retention_check_ms: u64,
+    /// Over all shards; `None` lets the engine choose.
+    pub(super) cleaner_bytes: Option<u64>,
+    pub(crate) validates_compressed: bool,
+    pub(crate) producer_expiry_ms: u64,
+    pub(crate) max_producers: usize,
+    pub(crate) max_fetch_session_partitions: usize,
+    pub(crate) etcd_compaction: CompactionMode,
+    pub(crate) cluster_name: Option<String>,
+    pub(crate) admin_hosts: Vec<String>,
+    pub(crate) super_users: BTreeSet<String>,
+    /// Whether a resource without any ACL is open to all.
+    pub(crate) allows_unlisted: bool,
+    pub(crate) max_connections_per_ip: Option<usize>,
+    pub(crate) max_connections_overrides: BTreeMap<IpAddr, usize>,
+    pub(crate) max_handshakes_per_ip: usize,
+}
+
+impl BrokerSettings {
+    /// Parses `Config::given` or `NodeInfo::settings`, the only form in which those public types can carry these values.
+    /// Call it at startup and keep the fields that you need.
+    pub(crate) fn of(given: &BTreeMap<String, String>) -> BrokerSettings {
+        let mut settings = DEFAULTS.clone();
+        // In reverse, so that milliseconds override hours.
+        for key in KEYS.iter().rev() {
+            if let Some(text) = given.get(key.name) {
+                // `Config::from_layers` has refused bad values.
+                let _ = key.set_field(&mut settings, text);
+            }
+        }
+        settings
+    }
+
+    /// One shard's part of the cleaner's memory, if that is set.
+    pub(crate) fn cleaner_memory(&self, shards: u16) -> Option<usize> {
+        usize::try_from(self.cleaner_bytes? / u64::from(shards.max(1))).ok()
+    }
+}
+
+/// The settings of the group coordinator.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct GroupConfig {
+    pub(crate) session_timeout_ms: Bounds,
+    pub(crate) initial_rebalance_delay_ms: i32,
+    pub(crate) consumer_session_timeout_ms: i32,
+    pub(crate) consumer_heartbeat_interval_ms: i32,
+    pub(crate) max_members: usize,
+    pub(crate) max_groups: usize,
+    pub(crate) max_metadata_bytes: usize,
+    pub(crate) retention_ms: i64,
+    pub(crate) retention_check_ms: u64,
+    pub(crate) commit_timeout_ms: u64,
+    pub(crate) snapshot_min_bytes: usize,
+    /// 0 is three, or as many as there are brokers.
+    pub(crate) replication_factor: u16,
+}
+
+impl GroupConfig {
+    /// Members that one LeaveGroup may name. A group can have more than `group.max.size`, from before that was lowered.
+    pub(crate) fn max_leaving(&self) -> usize {
+        self.max_members.max(DEFAULTS.groups.max_members)
+    }
+}
+
+/// An inclusive range whose ends are two settings.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Bounds {
+    pub(super) min: i32,
+    pub(super) max: i32,
+}
+
+impl Bounds {
+    pub(crate) fn contains(self, value: &i32) -> bool {
+        (self.min..=self.max).contains(value)
+    }
+}

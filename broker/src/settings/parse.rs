@@ -1,0 +1,102 @@
+//! Parsers of values. An error states the allowed values.
+
+use std::path::PathBuf;
+use std::str::FromStr;
+
+use super::{Cores, MetadataChoice};
+
+/// The largest values of Kafka's types.
+pub(super) const INT_MAX: u64 = i32::MAX as u64;
+pub(super) const LONG_MAX: u64 = i64::MAX as u64;
+
+/// Stores a value; the last step of every setting.
+pub(super) fn put<T>(slot: &mut T, value: T) -> Result<(), String> {
+    *slot = value;
+    Ok(())
+}
+
+/// Reads a whole number within `min..=max`.
+pub(super) fn number<T: TryFrom<u64>>(text: &str, min: u64, max: u64) -> Result<T, String> {
+    let value = u64::from_str(text).map_err(|_| "expected a whole number".to_owned())?;
+    let fitting = T::try_from(value).ok().filter(|_| (min..=max).contains(&value));
+    fitting.ok_or_else(|| format!("expected a number between {min} and {max}"))
+}
+
+/// Stores a whole number, then checks its range: a program may put any number into `Config::given`, and that applies.
+pub(super) fn put_number<T: TryFrom<u64>>(
+    slot: &mut T,
+    text: &str,
+    min: u64,
+    max: u64,
+) -> Result<(), String> {
+    if let Ok(value) = number(text, 0, u64::MAX) {
+        *slot = value;
+    }
+    number::<T>(text, min, max).map(drop)
+}
+
+/// Converts a number to a smaller unit; -1 stays -1.
+pub(super) fn times(text: &str, factor: i64) -> Result<String, String> {
+    let value = i64::from_str(text).map_err(|_| "expected a whole number".to_owned())?;
+    if value == -1 {
+        return Ok("-1".to_owned());
+    }
+    let scaled = value.checked_mul(factor).ok_or("the number is too large")?;
+    Ok(scaled.to_string())
+}
+
+pub(super) fn non_empty(text: &str) -> Result<(), String> {
+    (!text.is_empty())
+        .then_some(())
+        .ok_or_else(|| "expected a value; leave the setting out instead".to_owned())
+}
+
+pub(super) fn directory(text: &str) -> Result<PathBuf, String> {
+    if text.is_empty() || text.contains(',') {
+        return Err("expected one directory; several are not supported".to_owned());
+    }
+    Ok(PathBuf::from(text))
+}
+
+pub(super) fn metadata(text: &str) -> Result<MetadataChoice, String> {
+    match text {
+        "embedded" => Ok(MetadataChoice::Embedded),
+        _ => match text.parse() {
+            Ok(etcd) => Ok(MetadataChoice::Etcd(etcd)),
+            Err(error) => Err(format!("expected 'embedded' or the address of etcd: {error}")),
+        },
+    }
+}
+
+pub(super) fn truth(text: &str) -> Result<bool, String> {
+    text.to_ascii_lowercase()
+        .parse()
+        .map_err(|_| "expected true or false".to_owned())
+}
+
+pub(super) fn cores(text: &str) -> Result<Cores, String> {
+    let core = |text: &str| number::<u16>(text, 0, 1023);
+    if !text.contains([',', '-']) {
+        return match core(text)? {
+            0 => Err("expected at least 1 core".to_owned()),
+            count => Ok(Cores::Count(count)),
+        };
+    }
+    let mut list = Vec::new();
+    for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
+        let (first, last) = part.split_once('-').unwrap_or((part, part));
+        let (first, last) = (core(first.trim())?, core(last.trim())?);
+        if first > last {
+            return Err(format!("'{part}' is not a range of cores"));
+        }
+        list.extend(first..=last);
+    }
+    let mut sorted = list.clone();
+    sorted.sort_unstable();
+    sorted.dedup();
+    match list.len() {
+        0 => Err("expected at least 1 core".to_owned()),
+        n if n != sorted.len() => Err("a core is named twice".to_owned()),
+        _ => Ok(Cores::List(list)),
+    }
+}

@@ -1,0 +1,186 @@
+use std::path::PathBuf;
+
+use super::*;
+
+fn flags(entries: &[(&str, &str)]) -> Layer {
+    Layer::flags(entries.iter().map(|(k, v)| ((*k).into(), (*v).into())).collect())
+}
+
+fn build(entries: &[(&str, &str)]) -> Result<Config, ConfigError> {
+    let mut all = vec![("log.dirs", "data")];
+    all.extend_from_slice(entries);
+    Config::from_layers(&[flags(&all)])
+}
+
+#[test]
+fn later_layers_win() {
+    let file = Layer::from_toml(
+        "node.id = 3\n[log]\ndirs = \"from-file\"\nretention.hours = 2\n[log.segment]\nbytes = 1048576\n",
+    )
+    .unwrap();
+    let env = Layer::from_env(
+        [
+            ("RINGFENCE_LOG_DIRS".to_owned(), "from-env".to_owned()),
+            ("RINGFENCE_NODE_ID".to_owned(), "4".to_owned()),
+            ("RINGFENCE_BOOTSTRAP".to_owned(), "not a setting".to_owned()),
+            ("PATH".to_owned(), "/bin".to_owned()),
+        ]
+        .into_iter(),
+    );
+    let config = Config::from_layers(&[file, env, flags(&[("node.id", "5")])]).unwrap();
+    assert_eq!(config.node_id, 5);
+    assert_eq!(config.data_dir, PathBuf::from("from-env"));
+    assert_eq!(config.topic_defaults.segment_bytes, 1 << 20);
+    assert_eq!(config.topic_defaults.retention_ms, Some(2 * 3_600_000));
+}
+
+#[test]
+fn listeners_and_cores() {
+    let config = build(&[
+        ("listeners", "NATIVE://0.0.0.0:19192, ADMIN://[::1]:1"),
+        ("advertised.listeners", "NATIVE://broker.example:7"),
+        ("shard.cores", "0,2-4"),
+    ])
+    .unwrap();
+    assert_eq!(config.native, "0.0.0.0:19192".parse().unwrap());
+    assert_eq!(config.admin, "[::1]:1".parse().unwrap());
+    assert_eq!(config.advertised_native.unwrap().to_string(), "broker.example:7");
+    assert_eq!(config.cores, Cores::List(vec![0, 2, 3, 4]));
+    assert_eq!(build(&[("shard.cores", "4")]).unwrap().cores, Cores::Count(4));
+    assert_eq!(
+        build(&[("shard.cores", "3-3")]).unwrap().cores,
+        Cores::List(vec![3])
+    );
+}
+
+#[test]
+fn bad_values_are_refused_by_name() {
+    for (key, value, part) in [
+        ("node.id", "-1", "whole number"),
+        ("shard.cores", "0", "at least 1"),
+        ("shard.cores", "1,1", "twice"),
+        ("shard.cores", "5-2", "range"),
+        ("log.segment.bytes", "10", "between"),
+        ("log.retention.ms", "-2", "-1"),
+        ("listeners", "OTHER://127.0.0.1:1", "NATIVE"),
+        ("listeners", "NATIVE://nonsense", "HOST:PORT"),
+        (
+            "listeners",
+            "KAFKA://127.0.0.1:1,KAFKA://127.0.0.1:2",
+            "one KAFKA listener",
+        ),
+        ("log.message.timestamp.type", "Sometimes", "CreateTime"),
+        ("log.durability", "maybe", "sync"),
+        ("metadata.store", "zookeeper://h:1", "embedded"),
+        ("metadata.store", "etcd://h:x", "etcd"),
+        ("etcd.ssl.key", "k", "must be set together"),
+        ("log.dirs", "a,b", "one directory"),
+    ] {
+        let error = build(&[(key, value)]).unwrap_err();
+        let text = error.to_string();
+        assert!(text.contains(key) && text.contains(part), "{key}={value}: {text}");
+    }
+    assert!(matches!(
+        build(&[("no.such.key", "1")]),
+        Err(ConfigError::UnknownKey { .. })
+    ));
+    assert!(matches!(
+        Config::from_layers(&[]),
+        Err(ConfigError::Missing { key: "log.dirs", .. })
+    ));
+    assert!(matches!(Layer::from_toml("= 3"), Err(ConfigError::Syntax(_))));
+    assert!(matches!(
+        build(&[("socket.request.max.bytes", "200000000")]),
+        Err(ConfigError::Contradiction(_))
+    ));
+}
+
+#[test]
+fn brokers_of_several_hosts_name_addresses_that_lead_to_them() {
+    const FAR: (&str, &str) = ("metadata.store", "etcd://10.0.0.1:2379");
+    const NEAR: (&str, &str) = ("metadata.store", "etcd://127.0.0.1:2379,localhost,[::1]:5");
+    const BOTH: &str = "NATIVE://10.0.0.2:9192,CONTROLLER://0.0.0.0:9193";
+    for (entries, refused) in [
+        (&[NEAR][..], None),
+        (&[FAR], Some("--native 10.0.0.12:9192")),
+        (&[FAR, ("listeners", "NATIVE://10.0.0.2:9192")], Some("--control")),
+        // Each host may have an etcd of its own.
+        (
+            &[NEAR, ("listeners", "NATIVE://10.0.0.2:9192")],
+            Some("--control"),
+        ),
+        (&[FAR, ("listeners", BOTH)], None),
+        (
+            &[
+                FAR,
+                (
+                    "advertised.listeners",
+                    "NATIVE://127.0.0.1:9192,CONTROLLER://127.0.0.1:9193",
+                ),
+            ],
+            None,
+        ),
+    ] {
+        let error = build(entries).err().map(|error| error.to_string());
+        assert_eq!(error.is_some(), refused.is_some(), "{entries:?}: {error:?}");
+        let error = error.unwrap_or_default();
+        assert!(
+            error.contains(refused.unwrap_or_default()),
+            "{entries:?}: {error}"
+        );
+    }
+}
+
+#[test]
+fn keys_are_unique_and_documented() {
+    let mut names: Vec<&str> = KEYS.iter().map(|key| key.name).collect();
+    names.sort_unstable();
+    names.dedup();
+    assert_eq!(names.len(), KEYS.len());
+    assert!(KEYS.iter().all(|key| !key.doc.is_empty()));
+}
+
+#[test]
+fn stated_defaults_agree_with_those_of_the_topic_settings() {
+    for key in KEYS {
+        let mut draft = Draft::default();
+        if let Some(default) = key.default {
+            key.set(&mut draft, default).expect(key.name);
+        }
+        assert_eq!(draft.config, Draft::default().config, "{}", key.name);
+        assert_eq!(draft.settings.topic, TopicValues::default(), "{}", key.name);
+    }
+}
+
+#[test]
+fn settings_outside_config_are_typed_too() {
+    let config = build(&[
+        ("group.max.size", "7"),
+        ("offsets.retention.minutes", "1h"),
+        ("etcd.compaction", "never"),
+        ("super.users", "User:a; User:b"),
+        ("num.partitions", "3"),
+    ])
+    .unwrap();
+    let settings = config.settings();
+    assert_eq!(
+        (settings.groups.max_members, settings.groups.max_leaving()),
+        (7, 10_000)
+    );
+    assert_eq!(settings.groups.retention_ms, 3_600_000);
+    assert_eq!(settings.etcd_compaction, etcd::CompactionMode::Never);
+    assert_eq!(Vec::from_iter(&settings.super_users), ["User:a", "User:b"]);
+    assert_eq!((settings.num_partitions, config.num_partitions), (3, 3));
+    assert!(settings.validates_compressed && settings.journal_dir.is_none());
+}
+
+#[test]
+fn settings_that_a_program_adds_unchecked_apply_if_they_parse() {
+    let given = [
+        ("group.min.session.timeout.ms", "0"),
+        ("group.max.size", "many"),
+        ("no.such.key", "1"),
+    ];
+    let groups = BrokerSettings::of(&given.map(|(key, value)| (key.into(), value.into())).into()).groups;
+    assert_eq!((groups.session_timeout_ms.min, groups.max_members), (0, 10_000));
+}

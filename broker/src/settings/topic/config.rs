@@ -1,0 +1,311 @@
+//! A topic's overrides.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::{Deserialize, Deserializer, Serialize};
+use thiserror::Error;
+
+use super::{InertKey, TOPIC_KEYS, TopicKey, TopicOptions, TopicSettings, TopicValues};
+use crate::settings::goal::{MIN_ISR, ReplicaGoal};
+use crate::settings::suggestion;
+
+/// Why a topic setting is refused.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum TopicConfigError {
+    #[error("unknown topic setting '{0}'{suggestion}", suggestion = suggestion(.0, TOPIC_KEYS.iter().map(|key| key.name)))]
+    UnknownKey(String),
+    #[error("topic setting '{key}' = '{value}': {reason}")]
+    BadValue {
+        key: String,
+        value: String,
+        reason: String,
+    },
+    #[error("'{0}' is set twice")]
+    Twice(String),
+}
+
+/// A topic's overrides, as validated text.
+#[derive(Clone, PartialEq, Eq, Default, Serialize)]
+#[serde(transparent)]
+pub struct TopicConfig {
+    overrides: BTreeMap<String, String>,
+    /// Parsed from `overrides` whenever they change.
+    #[serde(skip)]
+    options: TopicOptions,
+    /// Stored and sent apart from the settings: older brokers discard all of them when one is unknown.
+    #[serde(skip)]
+    pub(crate) goal: Option<ReplicaGoal>,
+    /// Retention and compaction wait: the metadata was restored, and a missing broker may know newer settings.
+    #[serde(skip)]
+    pub(crate) is_suspended: bool,
+}
+
+impl<'de> Deserialize<'de> for TopicConfig {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<TopicConfig, D::Error> {
+        let mut config = TopicConfig {
+            overrides: BTreeMap::deserialize(deserializer)?,
+            ..TopicConfig::default()
+        };
+        config.parse_options();
+        Ok(config)
+    }
+}
+
+/// Leaves out `options`, which repeat the overrides.
+impl fmt::Debug for TopicConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TopicConfig")
+            .field("overrides", &self.overrides)
+            .field("goal", &self.goal)
+            .field("is_suspended", &self.is_suspended)
+            .finish()
+    }
+}
+
+impl TopicConfig {
+    /// A topic's own settings from (key, value) pairs.
+    ///
+    /// # Errors
+    /// The first pair that is unknown, out of range or given twice.
+    pub fn new<'a>(
+        pairs: impl IntoIterator<Item = (&'a str, &'a str)>,
+    ) -> Result<TopicConfig, TopicConfigError> {
+        let mut config = TopicConfig::default();
+        for (key, value) in pairs {
+            if config.overrides.contains_key(key) {
+                return Err(TopicConfigError::Twice(key.to_owned()));
+            }
+            config.set(key, value)?;
+        }
+        Ok(config)
+    }
+
+    /// Sets one key.
+    ///
+    /// # Errors
+    /// When it is unknown or its value out of range; nothing is changed then.
+    pub fn set(&mut self, key: &str, value: &str) -> Result<(), TopicConfigError> {
+        let value = value.trim();
+        let mut values = TopicValues {
+            settings: TopicSettings::default(),
+            options: self.options,
+        };
+        let stored = match InertKey::find(key) {
+            Some(inert) => inert.check(value).map(|()| value.to_owned()),
+            None => {
+                let known = find(key)?;
+                known.set(&mut values, value).map(|()| (known.canonical)(value))
+            }
+        };
+        let stored = stored.map_err(|reason| TopicConfigError::BadValue {
+            key: key.to_owned(),
+            value: value.to_owned(),
+            reason,
+        })?;
+        self.overrides.insert(key.to_owned(), stored);
+        self.options = values.options;
+        self.note_min_isr(key, false);
+        Ok(())
+    }
+
+    /// Goes back to the node's default for one key; true when it was set.
+    ///
+    /// # Errors
+    /// When the key is unknown.
+    pub fn unset(&mut self, key: &str) -> Result<bool, TopicConfigError> {
+        if InertKey::find(key).is_none() {
+            find(key)?;
+        }
+        self.note_min_isr(key, true);
+        let was_set = self.overrides.remove(key).is_some();
+        self.parse_options();
+        Ok(was_set)
+    }
+
+    fn note_min_isr(&mut self, key: &str, is_derived: bool) {
+        if let Some(goal) = self.goal.as_mut().filter(|_| key == MIN_ISR) {
+            goal.derives_min_isr = is_derived;
+        }
+    }
+
+    /// Stores a derived `min.insync.replicas`, which does not count as the user's choice.
+    pub(crate) fn derive_min_isr(&mut self, replicas: u32) {
+        self.overrides.insert(MIN_ISR.to_owned(), replicas.to_string());
+    }
+
+    /// The settings that this topic overrides.
+    pub fn overrides(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.overrides.iter().map(|(k, v)| (k.as_str(), v.as_str()))
+    }
+
+    /// The overrides that [`TopicSettings`] has no field for.
+    pub(crate) fn options(&self) -> &TopicOptions {
+        &self.options
+    }
+
+    /// The codec of `compression.type`; `None` keeps the producer's.
+    pub(crate) fn codec(&self) -> Option<u16> {
+        self.options
+            .compression
+            .over(TopicOptions::built_in().compression)
+            .0
+    }
+
+    /// The complete settings over the node's `defaults`.
+    #[must_use]
+    pub fn over(&self, defaults: &TopicSettings) -> TopicSettings {
+        self.apply(TopicValues::new(defaults.clone())).settings
+    }
+
+    /// Every effective setting as text, plus overrides that have no effect. `settings` is the result of [`Self::over`].
+    #[must_use]
+    pub fn describe(&self, settings: &TopicSettings) -> BTreeMap<&str, String> {
+        let values = TopicValues {
+            settings: settings.clone(),
+            options: self.apply(TopicValues::default()).options,
+        };
+        let mut all: BTreeMap<&str, String> = values.describe();
+        for (key, value) in self.overrides() {
+            if TopicKey::find(key).is_none_or(|known| known.is_of_compaction) {
+                all.insert(key, value.to_owned());
+            }
+        }
+        all
+    }
+
+    fn parse_options(&mut self) {
+        let unset = TopicValues {
+            settings: TopicSettings::default(),
+            options: TopicOptions::default(),
+        };
+        self.options = self.apply(unset).options;
+    }
+
+    fn apply(&self, mut values: TopicValues) -> TopicValues {
+        for (key, value) in self.overrides() {
+            // A record written by another version may hold a key or value unknown here: the default stays.
+            if let Some(known) = TopicKey::find(key) {
+                let _ = known.set(&mut values, value);
+            }
+        }
+        values
+    }
+}
+
+fn find(key: &str) -> Result<&'static TopicKey, TopicConfigError> {
+    TopicKey::find(key).ok_or_else(|| TopicConfigError::UnknownKey(key.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_default_is_shown_as_its_row_states_it() {
+        let shown = TopicSettings::default().describe();
+        assert_eq!(shown.len(), TOPIC_KEYS.len());
+        for key in TOPIC_KEYS {
+            assert_eq!(shown[key.name], key.default, "{}", key.name);
+        }
+    }
+
+    #[test]
+    fn options_follow_the_overrides() {
+        let pairs = [
+            ("compression.type", "zstd"),
+            ("cleanup.policy", "compact, compact"),
+        ];
+        let mut config = TopicConfig::new(pairs).unwrap();
+        assert_eq!((config.codec(), config.cleanup().compacts), (Some(4), true));
+        let text = serde_json::to_string(&config).unwrap();
+        assert_eq!(text, r#"{"cleanup.policy":"compact","compression.type":"zstd"}"#);
+        assert_eq!(serde_json::from_str::<TopicConfig>(&text).unwrap(), config);
+        assert!(config.set("compression.type", "none").is_err());
+        assert_eq!(
+            config.describe(&TopicSettings::default())["compression.type"],
+            "zstd"
+        );
+        for (key, _) in pairs {
+            assert_eq!(config.unset(key), Ok(true));
+        }
+        assert_eq!(config, TopicConfig::default());
+    }
+
+    #[test]
+    fn stored_values_of_another_version_leave_the_defaults() {
+        let text = r#"{"compression.type":"brotli","later":"1"}"#;
+        let config: TopicConfig = serde_json::from_str(text).unwrap();
+        let shown = config.describe(&TopicSettings::default());
+        assert_eq!(
+            (config.codec(), &*shown["compression.type"], &*shown["later"]),
+            (None, "producer", "1")
+        );
+        assert_eq!(serde_json::to_string(&config).unwrap(), text);
+    }
+
+    #[test]
+    fn a_topic_keeps_only_what_was_set() {
+        let mut config = TopicConfig::new([("retention.ms", "-1"), ("durability", "memory")]).unwrap();
+        let defaults = TopicSettings {
+            segment_bytes: 1 << 20,
+            ..TopicSettings::default()
+        };
+        let settings = config.over(&defaults);
+        assert_eq!(settings.retention_ms, None);
+        assert_eq!(settings.segment_bytes, 1 << 20);
+        assert!(settings.log().memory);
+        assert_eq!(config.describe(&config.over(&defaults))["retention.ms"], "-1");
+        assert_eq!(
+            config.describe(&config.over(&defaults))["segment.bytes"],
+            "1048576"
+        );
+        assert_eq!(config.unset("durability"), Ok(true));
+        assert_eq!(config.unset("durability"), Ok(false));
+        assert!(!config.over(&defaults).log().memory);
+        let text = serde_json::to_string(&config).unwrap();
+        assert_eq!(text, r#"{"retention.ms":"-1"}"#);
+        assert_eq!(serde_json::from_str::<TopicConfig>(&text).unwrap(), config);
+    }
+
+    #[test]
+    fn bad_settings_change_nothing() {
+        let mut config = TopicConfig::default();
+        for (key, value) in [
+            ("retention.ms", "-2"),
+            ("retention.bytes", "x"),
+            ("segment.bytes", "1"),
+            ("segment.bytes", "99999999999"),
+            ("segment.ms", "0"),
+            ("max.message.bytes", "0"),
+            ("min.insync.replicas", "0"),
+            ("message.timestamp.type", "createtime"),
+            ("message.timestamp.after.max.ms", "-1"),
+            ("durability", "fsync"),
+            ("compression.type", "none"),
+            ("remote.storage.enable", "true"),
+            ("unclean.leader.election.enable", "perhaps"),
+        ] {
+            assert!(
+                matches!(config.set(key, value), Err(TopicConfigError::BadValue { .. })),
+                "{key}={value}"
+            );
+        }
+        for (key, value) in [("flush.messages", "1"), ("remote.storage.enable", "false")] {
+            let mut idle = TopicConfig::default();
+            idle.set(key, value).unwrap();
+            assert_eq!(idle.over(&TopicSettings::default()), TopicSettings::default());
+            assert_eq!(idle.describe(&TopicSettings::default())[key], value);
+            assert_eq!(idle.unset(key), Ok(true));
+        }
+        assert_eq!(
+            config.set("nope", "1"),
+            Err(TopicConfigError::UnknownKey("nope".into()))
+        );
+        assert_eq!(config, TopicConfig::default());
+        assert!(matches!(
+            TopicConfig::new([("segment.ms", "1"), ("segment.ms", "2")]),
+            Err(TopicConfigError::Twice(_))
+        ));
+    }
+}

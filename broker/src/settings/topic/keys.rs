@@ -1,0 +1,75 @@
+//! The table of topic settings, in the order of the reference.
+
+use ringfence_engine::limits::MAX_BATCH_BYTES;
+
+use super::key::{Field, Ranking, TopicKey, field, is_same, key};
+use super::value::{Compression, Rank, Ratio, Show, durability, limit, segment_bytes, timestamp_type};
+use crate::settings::compaction::Cleanup;
+use crate::settings::key::ValueType::{Boolean, Double, Int, List, Long, Text};
+use crate::settings::parse::{LONG_MAX, number, truth};
+
+pub(super) const UNLIMITED: &str = "9223372036854775807";
+
+#[rustfmt::skip]
+pub(in crate::settings) const TOPIC_KEYS: &[TopicKey] = &[
+    key("retention.ms", Long, "604800000",
+        "Age after which a segment is deleted; -1 is unlimited.",
+        field!(settings.retention_ms, limit, agreed = 1)),
+    key("retention.bytes", Long, "-1",
+        "Partition size above which the oldest segments are deleted; -1 is unlimited.",
+        field!(settings.retention_bytes, limit, agreed = 2)),
+    key("segment.bytes", Int, "1073741824",
+        "Size at which a segment rolls.",
+        field!(settings.segment_bytes, segment_bytes, agreed = 3)),
+    key("segment.ms", Long, "604800000",
+        "Age at which a segment rolls.",
+        field!(settings.segment_ms, |v| number::<u64>(v, 1, LONG_MAX), agreed = 4)),
+    key("max.message.bytes", Int, "1048588",
+        "Maximum size of a record batch.",
+        field!(settings.max_message_bytes, |v| number::<usize>(v, 61, MAX_BATCH_BYTES as u64), agreed = 5)),
+    key("min.insync.replicas", Int, "1",
+        "Smallest ISR that accepts acks=all. Topics created with three or more replicas get 2.",
+        field!(settings.min_insync_replicas, |v| number::<u32>(v, 1, 1000), agreed = 6)),
+    key("message.timestamp.type", Text, "CreateTime",
+        "CreateTime, or LogAppendTime to stamp records with the broker's clock.",
+        field!(settings.timestamp_type, timestamp_type, agreed = 7)),
+    key("message.timestamp.before.max.ms", Long, UNLIMITED,
+        "How far a record's timestamp may be behind the broker's clock.",
+        field!(settings.timestamp_bounds.0, |v| number::<i64>(v, 0, LONG_MAX), agreed = 8)),
+    key("message.timestamp.after.max.ms", Long, UNLIMITED,
+        "How far a record's timestamp may be ahead of the broker's clock.",
+        field!(settings.timestamp_bounds.1, |v| number::<i64>(v, 0, LONG_MAX), agreed = 9)),
+    key("cleanup.policy", List, "delete",
+        "delete applies retention, compact keeps the latest record of each key, compact,delete does both.",
+        field!(options.cleanup, Cleanup::parse))
+        .of_compaction().stored_as(Cleanup::canonical).described_for_brokers_as("log.cleanup.policy"),
+    key("min.cleanable.dirty.ratio", Double, "0.5",
+        "Share of a compacted log that is not cleaned yet at which cleaning begins.",
+        field!(options.min_dirty_ratio, Ratio::parse, agreed = 103))
+        .of_compaction().stored_as(Ratio::canonical),
+    key("min.compaction.lag.ms", Long, "0",
+        "Age below which a record is not compacted.",
+        field!(options.min_lag_ms, |v| number::<u64>(v, 0, LONG_MAX), agreed = 101))
+        .of_compaction(),
+    key("max.compaction.lag.ms", Long, UNLIMITED,
+        "Age at which a record's segment is rolled and cleaned, whatever the ratio.",
+        field!(options.max_lag_ms, |v| number::<u64>(v, 1, LONG_MAX), agreed = 102))
+        .of_compaction(),
+    key("delete.retention.ms", Long, "86400000",
+        "How long a tombstone stays after it was first cleaned.",
+        field!(options.delete_retention_ms, |v| number::<u64>(v, 0, LONG_MAX), agreed = 100))
+        .of_compaction(),
+    key("compression.type", Text, "producer",
+        "producer keeps each batch's codec; with uncompressed, gzip, snappy, lz4 or zstd the leader recompresses.",
+        field!(options.compression, Compression::parse))
+        .described_for_brokers_as("compression.type"),
+    key("unclean.leader.election.enable", Boolean, "false",
+        "Whether a replica that lacks committed records may become leader.",
+        field!(settings.unclean, truth, agreed = 10)),
+    key("deletion.protection", Boolean, "false",
+        "Whether requests to delete the topic are refused.",
+        field!(settings.protected, truth)),
+    key("durability", Text, "sync",
+        "sync, or memory to acknowledge records before they are synced.",
+        field!(settings.durability, durability, agreed = 11)),
+];

@@ -1,0 +1,21 @@
+//! The settings and the name of a topic.
+//!
+//! A topic record stores only its overrides ([`TopicConfig`]). The broker's defaults fill in the rest, so a changed
+//! default applies to every topic that does not override it.
+
+mod config;
+mod inert;
+mod key;
+mod keys;
+mod name;
+mod value;
+mod values;
+
+pub use config::{TopicConfig, TopicConfigError};
+pub(super) use inert::{INERT_KEYS, InertKey};
+pub(super) use key::{Ranking, TopicKey};
+pub(super) use keys::TOPIC_KEYS;
+pub(crate) use name::{OFFSETS_TOPIC, check_stored_name};
+pub use name::{TopicNameError, check_topic_name};
+pub use values::{Durability, TopicSettings};
+pub(crate) use values::{TopicOptions, TopicValues};
