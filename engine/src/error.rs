@@ -109,7 +109,7 @@ fn why_unknown(sequence: i32, full: bool) -> String {
 impl AppendError {
     /// The error for an append whose segment allocation failed with `error`.
     #[must_use]
-    pub fn of_place(error: crate::io::DiskError) -> AppendError {
+    pub(crate) fn of_allocation(error: crate::io::DiskError) -> AppendError {
         match error {
             crate::io::DiskError::NoSpace => AppendError::NoSpace,
             other => AppendError::Place(other),

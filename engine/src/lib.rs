@@ -41,6 +41,8 @@ pub mod names;
 mod partition;
 mod paths;
 pub mod recovery;
+#[cfg(not(test))]
+mod renamed;
 mod stats;
 pub mod store;
 pub mod types;

@@ -41,7 +41,7 @@ pub mod refill {
 
 /// Repair of damaged ranges in place.
 pub mod restore {
-    pub use crate::partition::repair::in_place::{Restoring, Wound};
+    pub use crate::partition::repair::in_place::{RepairableRange, RepairableRange as Wound, Restoring};
 }
 
 /// Detection of a disk that hangs without failing.

@@ -5,8 +5,10 @@ use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use super::Remote;
 use super::groups::printable;
 use super::output::{self, CliError, Table};
-use crate::core::security::acl::{ALLOW, ANY, CLUSTER_NAME, DENY, LITERAL, PREFIXED, WILDCARD};
-use crate::core::security::{AclOperation, Caller, ResourceType};
+use crate::core::security::Caller;
+use crate::protocol::acl::{
+    ALLOW, ANY, AclOperation, CLUSTER_NAME, DENY, LITERAL, PREFIXED, ResourceType, WILDCARD,
+};
 use crate::protocol::kafka::Api;
 use crate::protocol::kafka::security::{
     AclBinding, AclFilter, CreateAclsRequest, CreateAclsResponse, DeleteAclsRequest, DeleteAclsResponse,

@@ -5,8 +5,9 @@
 use serde_json::{Value, json};
 
 use super::cluster::REQUEST_TIMEOUT;
-use super::output::{Table, joined};
+use super::output::Table;
 use crate::client::Client;
+use crate::core::text::joined;
 use crate::protocol::native::{NodeId, TopicDeletion};
 
 /// All pending deletions. Only the controller knows them; if it does not respond, this warns on stderr and returns

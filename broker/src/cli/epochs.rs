@@ -8,8 +8,10 @@ use clap::Args;
 use super::Remote;
 use super::cluster::REQUEST_TIMEOUT;
 use super::damage::time;
-use super::output::{self, CliError, Table, joined, or_dash};
-use crate::core::timeline::{Detail, ReplicaLog, Timeline};
+use super::output::{self, CliError, Table, or_dash};
+use crate::core::text::joined;
+use crate::core::timeline::{Detail, Timeline};
+use crate::protocol::timeline::ReplicaLog;
 
 /// Offsets on the axis; older ones are left to `--json`.
 const MAX_TICKS: usize = 10;

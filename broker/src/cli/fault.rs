@@ -9,10 +9,11 @@ use ringfence_engine::io::fault::{CERTAIN, Effect, OpKind};
 use ringfence_engine::types::{PartitionId, ShardId};
 use serde_json::{Value, json};
 
-use super::output::{self, CliError, Table, joined, line};
+use super::output::{self, CliError, Table, line};
 use super::{Remote, read_plan};
 use crate::client::Client;
 use crate::core::fault::{MAX_STALL_MS, bound, per_million, sentence};
+use crate::core::text::joined;
 use crate::protocol::native::{FaultPlanInfo, FaultRule, FaultStatus};
 
 /// Inject disk faults into a broker that runs with --enable-fault-injection

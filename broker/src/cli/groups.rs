@@ -10,7 +10,8 @@ use super::consume::choose_partitions;
 use super::output::{self, CliError, Table, or_dash};
 use crate::client::Client;
 use crate::client::groups::{GroupClient, GroupClientError, Positions, TopicPartition, lag};
-use crate::core::group::GroupError;
+use crate::core::text::joined;
+use crate::protocol::group_error::GroupError;
 use crate::protocol::native::{TIMESTAMP_EARLIEST, TIMESTAMP_LATEST};
 
 /// List, describe, reset and delete consumer groups
@@ -150,7 +151,7 @@ async fn list(groups: &mut GroupClient, as_json: bool) -> Result<(), CliError> {
     for listed in groups.lags().await? {
         let (group, total) = (listed.group, listed.topics.values().copied().sum::<Option<i64>>());
         objects.push(json!({"group": group.group, "protocol": group.group_type, "state": group.state, "lag": total, "topics": listed.topics}));
-        let topics = output::joined(&listed.topics.keys().collect::<Vec<_>>());
+        let topics = joined(&listed.topics.keys().collect::<Vec<_>>());
         table.row(vec![
             printable(&group.group),
             group.group_type,

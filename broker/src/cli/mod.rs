@@ -41,7 +41,6 @@ use crate::protocol::kafka::wire::Field;
 use crate::settings::units;
 use crate::version::VERSION;
 use output::CliError;
-pub(crate) use output::joined;
 
 /// Exit status for wrong usage; clap uses the same.
 const USAGE: u8 = 2;

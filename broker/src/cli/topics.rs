@@ -8,9 +8,10 @@ use serde_json::{Value, json};
 
 use super::cluster::{self, state};
 use super::damage::{self, Named};
-use super::output::{CliError, Table, joined, line, or_dash};
+use super::output::{CliError, Table, line, or_dash};
 use super::{Remote, deletions, key_value, output};
 use crate::client::{Client, ClientError, ClusterView, NewTopic};
+use crate::core::text::joined;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
     Inspected, Inspection, NodeId, PartitionInfo, PartitionStatus, TopicDescription, TopicListed,

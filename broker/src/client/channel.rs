@@ -13,12 +13,12 @@ use tokio_rustls::client::TlsStream;
 use super::credentials::server_name;
 use super::login::{LoginExchange, rejected};
 use super::{Bytes, ClientError, Credentials};
-use crate::core::timeline::Report;
 use crate::protocol::error::WireError;
 use crate::protocol::kafka;
 use crate::protocol::native::{
     Api, Frame, Header, HelloRequest, HelloResponse, Request, Response, envelope, report,
 };
+use crate::protocol::timeline::Report;
 use crate::tls;
 
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin {}

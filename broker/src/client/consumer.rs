@@ -14,11 +14,10 @@ use ringfence_engine::types::{Offset, PartitionId, ShardId};
 use tokio::sync::mpsc;
 
 use super::{Bytes, Client, ClientError, Leader, Lookups, backoff};
-use crate::core::frontend::READS_SPARSE_BATCHES;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
-    FetchPartition, FetchRequest, FetchedPartition, Isolation, NodeId, Records, Request, Response,
-    TIMESTAMP_EARLIEST, TIMESTAMP_LATEST,
+    FetchPartition, FetchRequest, FetchedPartition, Isolation, NodeId, READS_SPARSE_BATCHES, Records,
+    Request, Response, TIMESTAMP_EARLIEST, TIMESTAMP_LATEST,
 };
 
 /// Limit on a decompressed batch; no producer builds a larger one.

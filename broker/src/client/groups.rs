@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use super::ClientError;
 use super::transport::Transport;
-use crate::core::group::GroupError;
 use crate::protocol::error::WireError;
+use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::groups::{
     CommitPartition, CommitTopic, CommittedGroup, ConsumerAssignment, ConsumerDescribeRequest,
     ConsumerDescribeResponse, ConsumerHeartbeatRequest, ConsumerHeartbeatResponse, DeleteGroupsRequest,

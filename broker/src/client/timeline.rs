@@ -8,9 +8,10 @@ use ringfence_engine::types::PartitionId;
 use super::channel::Channel;
 use super::groups::address;
 use super::{Client, ClientError, client_hello};
-use crate::core::timeline::{Report, Timeline};
+use crate::core::timeline::Timeline;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{BrokerInfo, MetadataRequest, Request, Response, Scope};
+use crate::protocol::timeline::Report;
 
 impl Client {
     /// A broker that does not respond within `timeout` appears with that error.

@@ -16,9 +16,9 @@ use super::native::{
     ProducedPartition, RecordsCut, RecordsDeleted, RepairOrder, Repaired, ReplicaEnd, Request, Response,
     ShardStanding,
 };
+pub use crate::core::call::CallRef;
 use crate::core::message::Message;
 pub use crate::core::message::{Handover, Peer};
-pub use crate::core::work::CallRef;
 use crate::core::{command, event, work};
 
 /// Defines a frozen enum whose variants each equal one of an internal enum, and the conversions in both directions.

@@ -6,9 +6,11 @@ use std::sync::Arc;
 use ringfence_engine::io::{ConnId, NetOp};
 use ringfence_engine::types::Now;
 
+pub use crate::core::call::Seq;
 use crate::core::listener::Removed;
-pub use crate::core::listener::{Incoming, Listener, Protocol, Seq};
+pub use crate::core::listener::{Incoming, Listener};
 use crate::core::stats::ShardStats;
+pub use crate::protocol::Protocol;
 use crate::settings::Limits;
 
 /// The state that moves with a connection to its new shard.

@@ -1,13 +1,13 @@
 //! The released items of `metadata`.
 
-pub use crate::core::metadata::{
-    Commit, ControllerEpoch, MetadataError, MetadataStore, Transaction, Version, Versioned,
-};
+pub use crate::core::metadata::{Commit, MetadataError, MetadataStore, Transaction, Version, Versioned};
+pub use crate::protocol::native::ControllerEpoch;
 
 pub mod catalog {
-    pub use crate::core::metadata::catalog::{
-        Boot, Catalog, NewTopic, PRODUCER_BLOCK, Start, Topic, TopicError, TopicLimits, boot, cluster_id,
-    };
+    pub use crate::core::metadata::boot::{Boot, Start, boot, cluster_id};
+    pub use crate::core::metadata::catalog::{Catalog, NewTopic, PRODUCER_BLOCK};
+    pub use crate::core::metadata::topic::Topic;
+    pub use crate::core::metadata::validation::{TopicError, TopicLimits};
 }
 
 pub mod copy {

@@ -14,6 +14,8 @@ pub mod kafka;
 pub mod listener;
 pub mod metadata;
 pub mod native;
+#[cfg(not(test))]
+mod renamed;
 pub mod replica;
 pub mod shard;
 pub mod shell;

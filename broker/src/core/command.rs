@@ -8,7 +8,7 @@ use ringfence_engine::io::Socket;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId, TopicId};
 
-use crate::core::metadata::catalog::Topic;
+use crate::core::metadata::topic::Topic;
 use crate::protocol::native::{
     BrokerInfo, NodeId, PartitionStatus, ReplicaEnd, Request, Response, ShardStatus,
 };

@@ -7,13 +7,13 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::{ConnId, Socket};
 use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId};
 
+use crate::core::call::{CallRef, Seq};
 use crate::core::command::{ControlCommand, ShardEvent};
 use crate::core::group::{GroupCall, GroupResult, Ticket};
-use crate::core::listener::Seq;
 use crate::core::security::admin::AdminRequest;
 use crate::core::security::sasl::PasswordCheck;
 use crate::core::security::{Identity, SecurityState};
-use crate::core::work::{CallRef, Work, WorkDone};
+use crate::core::work::{Work, WorkDone};
 use crate::protocol::kafka::RequestHeader;
 use crate::protocol::native::HelloRequest;
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use ringfence_engine::types::{PartitionId, TopicId};
 
-use crate::core::metadata::catalog::Topic;
 use crate::core::metadata::records::PartitionRecord;
+use crate::core::metadata::topic::Topic;
 use crate::core::security::SecurityState;
 use crate::core::space::DiskSpace;
 use crate::core::table::Map;
@@ -42,6 +42,23 @@ pub struct NodeInfo {
     pub space: Arc<DiskSpace>,
     /// The settings that were configured explicitly.
     pub settings: Arc<BTreeMap<String, String>>,
+}
+
+/// This node, as clients see it.
+pub(crate) fn broker_info(node: &NodeInfo) -> BrokerInfo {
+    BrokerInfo {
+        node: node.node,
+        generation: node.generation,
+        host: node.host.clone(),
+        port: node.port,
+        shards: node.shards,
+        kafka_host: node
+            .kafka
+            .as_ref()
+            .map_or_else(String::new, |kafka| kafka.host.clone()),
+        kafka_port: node.kafka.as_ref().map_or(0, |kafka| kafka.port),
+        rack: node.rack.clone(),
+    }
 }
 
 #[derive(Debug)]

@@ -1,6 +1,7 @@
 //! The sans-IO state machines. The server drives them with io_uring, and the simulator with simulated time and faults.
 
 pub(crate) mod admin;
+pub(crate) mod call;
 pub(crate) mod command;
 pub(crate) mod controller;
 pub(crate) mod event;
@@ -18,5 +19,6 @@ pub(crate) mod shard;
 pub(crate) mod space;
 pub(crate) mod stats;
 pub(crate) mod table;
+pub(crate) mod text;
 pub(crate) mod timeline;
 pub(crate) mod work;

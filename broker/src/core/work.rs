@@ -5,22 +5,14 @@
 //! shard's own partitions use the same structures without a mailbox.
 
 use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{PartitionId, ShardId};
+use ringfence_engine::types::PartitionId;
 
+use crate::core::call::CallRef;
 use crate::protocol::native::{
     Acks, EpochEnd, EpochLookup, FetchPartition, FetchedPartition, Inspected, Inspection, OffsetFound,
     OffsetLookup, PartitionProducers, ProduceBatch, ProducedPartition, RecordDeletion, RecordsDeleted,
     RepairCommand, Repaired,
 };
-
-/// Identifies a request in flight at its home shard.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct CallRef {
-    /// The shard with the connection.
-    pub home: ShardId,
-    /// The request's id on that shard.
-    pub call: u64,
-}
 
 /// The part of a request that one owning shard executes. Each item is paired with its index in the request.
 #[derive(Debug)]

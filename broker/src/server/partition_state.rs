@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use crate::core::text::joined;
 use crate::protocol::native::{NodeId, PartitionStatus};
-
-use crate::cli::joined;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum State {

@@ -19,10 +19,12 @@ use super::datadir::io_error;
 use super::runtime::ServeError;
 use crate::core::controller::restored::LEADER_EPOCH_STEP;
 use crate::core::group;
-use crate::core::metadata::catalog::{Boot, Catalog, Topic};
+use crate::core::metadata::boot::Boot;
+use crate::core::metadata::catalog::Catalog;
 use crate::core::metadata::copy::{Head, MetadataCopy};
 use crate::core::metadata::records::{FOLLOWED, PARTITIONS, PartitionRecord, TOPICS};
 use crate::core::metadata::stamp::Stamp;
+use crate::core::metadata::topic::Topic;
 use crate::core::metadata::{MetadataStore, Transaction};
 use crate::protocol::native::ClusterId;
 use crate::server::store::embedded::Embedded;
@@ -118,7 +120,9 @@ fn import_logs(logs: &Path, node: u32, stamp: Stamp) -> Result<Transaction, Serv
             .entry(at.topic)
             .or_insert_with(|| found_topic(at.topic, &entry.path()));
         let count = topic.partitions.len().max(at.index as usize + 1);
-        topic.partitions.resize(count, PartitionRecord::unled(Vec::new()));
+        topic
+            .partitions
+            .resize(count, PartitionRecord::without_leader(Vec::new()));
         topic.partitions[at.index as usize] = PartitionRecord::single(node, last_epoch(at, &entry.path()));
     }
     tracing::warn!(
@@ -154,7 +158,7 @@ fn found_topic(id: TopicId, dir: &Path) -> Topic {
         name,
         config: TopicConfig::new(settings.iter().copied()).expect("these settings are valid"),
         settings: TopicSettings::default(),
-        partitions: vec![PartitionRecord::unled(Vec::new()); partitions as usize],
+        partitions: vec![PartitionRecord::without_leader(Vec::new()); partitions as usize],
     }
 }
 

@@ -46,4 +46,4 @@ pub use key::Key;
 pub use keys::KEYS;
 pub use layer::{Layer, Source};
 pub use topic::{Durability, TopicConfig, TopicConfigError, TopicNameError, TopicSettings, check_topic_name};
-pub(crate) use topic::{OFFSETS_TOPIC, TopicOptions, TopicValues, check_stored_name};
+pub(crate) use topic::{OFFSETS_TOPIC, TopicOptions, TopicValues};

@@ -121,7 +121,7 @@ impl<'a> RetainedLog<'a> {
         let mut newest = -1;
         for segment in log.segments.iter().filter(|s| s.base >= base) {
             let stated = segment.max_timestamp().ok_or(NeedsIndex(segment.base))?;
-            if log.tells_age(segment, time) {
+            if log.has_known_age(segment, time) {
                 return Ok(time.has_outlived(newest.max(stated), keep));
             }
             if segment.last_append_ms > 0 {

@@ -108,8 +108,8 @@ impl AppendTimes {
     }
 
     /// Whether retention uses the segment's largest timestamp rather than the time of its last append.
-    pub(crate) fn tells_age(&self, segment: &Segment, wall_ms: i64) -> bool {
-        segment.tells_age(wall_ms) && !self.of(segment).has_untimed_batch
+    pub(crate) fn has_known_age(&self, segment: &Segment, wall_ms: i64) -> bool {
+        segment.has_known_age(wall_ms) && !self.of(segment).has_untimed_batch
     }
 
     /// A lower bound of the segment's largest timestamp.

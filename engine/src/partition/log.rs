@@ -418,7 +418,7 @@ impl Log {
     /// Whether accepted bytes lie beyond the allocated space. An append is accepted only with allocated space, but a
     /// power loss can undo the allocations of an earlier run.
     #[must_use]
-    pub fn lacks_place(&self) -> bool {
+    pub(crate) fn lacks_allocated_space(&self) -> bool {
         let unsealed = self
             .segments
             .iter()
@@ -474,7 +474,7 @@ impl Log {
     /// Whether a truncation is applied in memory but its record is not durable yet. Until then, the files above it must
     /// stay.
     #[must_use]
-    pub fn is_cut_undecided(&self) -> bool {
+    pub(crate) fn is_truncation_pending(&self) -> bool {
         matches!(self.state, LogState::Cutting { recorded: true, .. })
     }
 
@@ -550,17 +550,20 @@ impl Log {
 
     /// Whether all records of a segment are older than `keep_ms`, by their timestamps or else by its last append.
     pub(crate) fn is_older(&self, segment: &Segment, keep_ms: u64, time: WallTime) -> bool {
-        match segment.max_timestamp().filter(|_| self.tells_age(segment, time)) {
+        match segment
+            .max_timestamp()
+            .filter(|_| self.has_known_age(segment, time))
+        {
             Some(newest) => time.has_outlived(newest, keep_ms),
             None => time.age(segment.last_append_ms) > keep_ms,
         }
     }
 
     /// Whether a segment's largest timestamp gives its age. It does not if compaction left only empty batches.
-    pub(crate) fn tells_age(&self, segment: &Segment, time: WallTime) -> bool {
+    pub(crate) fn has_known_age(&self, segment: &Segment, time: WallTime) -> bool {
         let is_emptied =
             segment.max_timestamp() == Some(0) && segment.base < self.compaction.progress.horizon().removed;
-        self.append_times.tells_age(segment, time.earliest()) && !is_emptied
+        self.append_times.has_known_age(segment, time.earliest()) && !is_emptied
     }
 
     /// Whether the active segment may be past `retention.ms`, and only its index, which is not loaded, can tell.
@@ -648,7 +651,7 @@ impl Log {
     /// Requests a rewrite of the leader-epoch checkpoint, once per run. The engine never reads that file, so it cannot
     /// know what an earlier run left there. The file is for operators, and for tools that have the segments without the
     /// journal.
-    pub fn look_after_epochs(&mut self) {
+    pub(crate) fn request_epoch_checkpoint(&mut self) {
         self.epochs_dirty |= !std::mem::replace(&mut self.epochs_told, true) && !self.epochs.is_empty();
     }
 
@@ -716,7 +719,13 @@ impl Log {
 
     /// Applies a new or replayed truncation in memory and returns the segments removed above it. `offset` is at byte
     /// `pos` of `segment`, and `prefix` holds the bytes of that block before `pos`.
-    pub fn cut(&mut self, offset: Offset, segment: Offset, pos: Pos, prefix: &[u8]) -> Vec<Segment> {
+    pub(crate) fn truncate(
+        &mut self,
+        offset: Offset,
+        segment: Offset,
+        pos: Pos,
+        prefix: &[u8],
+    ) -> Vec<Segment> {
         let last = self.active();
         let removes_nothing =
             (last.base, last.end()) == (segment, pos) && last.state() == SegmentState::Active;

@@ -230,13 +230,13 @@ impl Tail {
         let at = (from.0 - floor.0) as usize;
         if rest[at..at + bytes.len()] != *bytes {
             rest[at..at + bytes.len()].copy_from_slice(bytes);
-            self.cut(floor);
+            self.truncate(floor);
             self.append(&rest);
         }
     }
 
     /// Truncates the tail to `to`, which must be in memory or be the start of a block.
-    pub fn cut(&mut self, to: Pos) {
+    pub(crate) fn truncate(&mut self, to: Pos) {
         let floor = to.floor(B);
         let prefix = match to > floor {
             true => self.copy_of(floor, to),
@@ -482,7 +482,7 @@ impl Segment {
     pub fn reopen(&mut self, id: PartitionId, pos: Pos, next: Offset, prefix: &[u8]) {
         let floor = pos.floor(B);
         if self.tail.start() <= floor && pos <= self.tail.end() {
-            self.tail.cut(pos);
+            self.tail.truncate(pos);
         } else {
             self.tail = Tail::new(floor, prefix);
         }
@@ -566,7 +566,7 @@ impl Segment {
     /// Whether the largest timestamp gives the segment's age: it has records, all timestamps are known, and none is in
     /// the future.
     #[must_use]
-    pub fn tells_age(&self, wall_ms: i64) -> bool {
+    pub(crate) fn has_known_age(&self, wall_ms: i64) -> bool {
         let newest = self.max_timestamp();
         self.next > self.base && !self.is_untimed() && newest.is_some_and(|newest| newest <= wall_ms)
     }
@@ -712,7 +712,7 @@ impl Segment {
     /// Whether all bytes are written and the file is ready to be truncated to its exact length. No allocation may be in
     /// flight, because it could extend the file again.
     #[must_use]
-    pub fn wants_cut(&self) -> bool {
+    pub(crate) fn needs_final_truncation(&self) -> bool {
         self.state == SegmentState::Sealing
             && self.durable == self.end()
             && self.written >= self.end()
@@ -793,7 +793,7 @@ mod tests {
     fn a_cut_keeps_what_lies_below_and_appends_go_on() {
         for cut in [0u64, 1, 4095, 4096, 4097, 12_288, 20_000, 30_000] {
             let (mut tail, data) = filled(30_000);
-            tail.cut(Pos(cut));
+            tail.truncate(Pos(cut));
             assert_eq!(tail.end(), Pos(cut));
             tail.append(b"after");
             let mut expect = data[..cut as usize].to_vec();

@@ -847,7 +847,7 @@ impl State {
                 ..
             } => {
                 // New segments may get the same base offsets, so the old index files must not be used.
-                let gone = log.cut(*offset, *segment, *pos, prefix);
+                let gone = log.truncate(*offset, *segment, *pos, prefix);
                 log.leftovers |= !gone.is_empty();
                 log.stale_indexes.extend(gone.iter().map(|s| s.base));
             }

@@ -171,7 +171,7 @@ impl Store {
     pub(crate) fn directory_ready(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
         if let Some(log) = self.log_mut(no) {
             log.dir = DirState::Made;
-            log.look_after_epochs();
+            log.request_epoch_checkpoint();
         }
         self.advance_open_segments(now, no, out);
     }
@@ -398,7 +398,7 @@ impl Store {
             Ok(_) => {
                 segment.allocated = segment.allocated.max(to);
                 if let Some(log) = self.log_mut(no) {
-                    log.is_displaced &= log.lacks_place();
+                    log.is_displaced &= log.lacks_allocated_space();
                 }
                 self.write_back.full = false;
                 self.shortages.log_recovered(no);
@@ -454,11 +454,11 @@ impl Store {
         log.place_step = MIN_STEP;
         let accepted = log.segments.iter().any(|s| s.dirty() > 0 || !s.is_written());
         if error == DiskError::NoSpace {
-            log.is_displaced = log.lacks_place();
+            log.is_displaced = log.lacks_allocated_space();
             self.write_back.full |= accepted;
             self.carry_unallocated_bytes(no);
         }
-        self.refuse_waiting(no, &AppendError::of_place(error), out);
+        self.refuse_waiting(no, &AppendError::of_allocation(error), out);
         self.write_back.retry.push(no);
     }
 

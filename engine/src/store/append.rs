@@ -338,7 +338,7 @@ impl Store {
         let active = log.active();
         if active.allocated < active.end().plus(len) || !matches!(active.file, FileState::Open(_)) {
             if now.mono < log.place_retry_at {
-                return Err(AppendError::of_place(log.place_error));
+                return Err(AppendError::of_allocation(log.place_error));
             }
             return Ok(Verdict::WaitForAllocation);
         }

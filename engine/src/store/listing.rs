@@ -32,7 +32,7 @@ impl Store {
 
     /// Submits a deferred listing once no rename or undecided truncation is pending.
     pub(crate) fn list_again(&mut self, no: LogNo, out: &mut Outbox) {
-        let due = |log: &Log| log.relist && log.renaming == 0 && !log.is_cut_undecided();
+        let due = |log: &Log| log.relist && log.renaming == 0 && !log.is_truncation_pending();
         if self.log(no).is_some_and(due) {
             self.submit_listing(no, out);
         }
@@ -50,7 +50,7 @@ impl Store {
         let Some(log) = self.log_mut(no) else { return };
         // List again after the truncation. Otherwise the segments that it removed from memory would be set aside as
         // leftovers.
-        if log.relist || log.is_cut_undecided() {
+        if log.relist || log.is_truncation_pending() {
             log.relist = true;
             self.list_again(no, out);
             return;
@@ -76,7 +76,7 @@ impl Store {
         let leftovers = leftovers(log, &names, &superseded);
         let superseded = superseded.iter().map(|name| log.path_of(*name, "log")).collect();
         let missing = missing_below(log);
-        log.look_after_epochs();
+        log.request_epoch_checkpoint();
         log.stale_indexes.clear();
         for name in names.iter().filter(|n| deleted_from(&n.name).is_some()) {
             self.queue_removal(format!("{dir}/{}", name.name), false, now.mono);

@@ -10,7 +10,7 @@ use crate::maintenance::scrub::{Scrub, ScrubView};
 use crate::maintenance::{Conditions, Context};
 use crate::partition::compaction::Horizon;
 use crate::partition::repair::Repair;
-use crate::partition::repair::in_place::Wound;
+use crate::partition::repair::in_place::RepairableRange;
 use crate::partition::segment::SegmentState;
 use crate::partition::task::{Purpose, Task};
 use crate::store::{Outbox, Pending, Store, StoreEvent, report_failure};
@@ -40,7 +40,7 @@ impl Store {
 
     /// Partitions with damage that can be repaired from another replica.
     #[must_use]
-    pub fn wounded(&self) -> Vec<PartitionId> {
+    pub fn repairable_partitions(&self) -> Vec<PartitionId> {
         let served = self.logs.iter().flatten().filter(|log| log.served);
         let hurt = served.filter(|log| !log.damage.is_empty() || !log.unreadable.is_empty());
         hurt.filter(|log| log.repairable_ranges().next().is_some())
@@ -50,15 +50,20 @@ impl Store {
 
     /// Returns the part below `limit` of a partition's `nth` repairable range; `nth` wraps around.
     #[must_use]
-    pub fn wound(&self, partition: PartitionId, nth: usize, limit: Offset) -> Option<Wound> {
+    pub fn repairable_range(
+        &self,
+        partition: PartitionId,
+        nth: usize,
+        limit: Offset,
+    ) -> Option<RepairableRange> {
         let log = self.log(self.find_no(partition)?)?;
         let repairable_ranges = || {
             log.repairable_ranges()
-                .filter(|wound| wound.offsets.start < limit.0)
+                .filter(|range| range.offsets.start < limit.0)
         };
-        let mut wound = repairable_ranges().nth(nth.checked_rem(repairable_ranges().count())?)?;
-        wound.offsets.end = wound.offsets.end.min(limit.0);
-        Some(wound)
+        let mut range = repairable_ranges().nth(nth.checked_rem(repairable_ranges().count())?)?;
+        range.offsets.end = range.offsets.end.min(limit.0);
+        Some(range)
     }
 
     /// Replaces a damaged range, or a prefix of it, with `batches` from another replica; `Done` once they are written.

@@ -263,7 +263,7 @@ impl Store {
     fn rebuild_failed(&mut self, no: LogNo, error: &ReadError, out: &mut Outbox) {
         self.abandon_rebuild(no);
         let error = match error {
-            ReadError::Disk(disk) => AppendError::of_place(*disk),
+            ReadError::Disk(disk) => AppendError::of_allocation(*disk),
             _ => AppendError::Busy,
         };
         self.refuse_waiting(no, &error, out);

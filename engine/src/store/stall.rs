@@ -57,7 +57,7 @@ impl Wait {
     }
 }
 
-/// A transition reported by [`StallWatch::look`].
+/// A transition reported by a [`StallWatch`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StallChange {
     /// A wait reached the limit.
@@ -114,7 +114,7 @@ impl StallWatch {
     }
 
     /// Updates the state from the longest current wait, and returns the transition, if any.
-    pub fn look(&mut self, now: u64, longest: Option<Wait>) -> Option<StallChange> {
+    pub(crate) fn update(&mut self, now: u64, longest: Option<Wait>) -> Option<StallChange> {
         let lasted = longest.map_or(0, |wait| wait.lasted(now));
         match (self.stalled, longest) {
             (None, Some(wait)) if self.limit > 0 && lasted >= self.limit => {
@@ -144,7 +144,7 @@ impl StallWatch {
 
     /// Whether a probe write is needed to find out if the stall is over.
     #[must_use]
-    pub fn wants_trial(&self) -> bool {
+    pub(crate) fn needs_probe(&self) -> bool {
         self.stalled.is_some() && !self.last_write_was_fast
     }
 
@@ -218,7 +218,7 @@ impl Store {
         }
         self.track_room_wait(now);
         let change = match self.fenced {
-            None => self.stalls.watch.look(now.mono, self.longest_wait()),
+            None => self.stalls.watch.update(now.mono, self.longest_wait()),
             Some(_) => self.stalls.watch.give_up(now.mono),
         };
         match change {
@@ -230,7 +230,7 @@ impl Store {
             Some(StallChange::Ended { lasted }) => out.events.push(StoreEvent::StallEnded { lasted }),
             None => {}
         }
-        self.commit.probe_requested = self.stalls.watch.wants_trial();
+        self.commit.probe_requested = self.stalls.watch.needs_probe();
         self.refuse_overdue(now, out);
     }
 
@@ -311,10 +311,10 @@ mod tests {
     fn a_wait_of_the_limit_is_a_stall_and_a_shorter_one_is_not() {
         let mut watch = StallWatch::new(LIMIT);
         assert_eq!(watch.due(hangs_since(10)), Some(1_010));
-        assert_eq!(watch.look(1_009, hangs_since(10)), None);
+        assert_eq!(watch.update(1_009, hangs_since(10)), None);
         let wait = hangs_since(10).unwrap();
-        assert_eq!(watch.look(1_010, Some(wait)), Some(StallChange::Began(wait)));
-        assert_eq!(watch.look(1_500, Some(wait)), None, "it is said once");
+        assert_eq!(watch.update(1_010, Some(wait)), Some(StallChange::Began(wait)));
+        assert_eq!(watch.update(1_500, Some(wait)), None, "it is said once");
         assert_eq!(watch.due(Some(wait)), None);
         assert_eq!((watch.count(), watch.total_ns(1_500)), (1, 1_490));
     }
@@ -323,19 +323,19 @@ mod tests {
     fn it_takes_a_quick_write_to_end_a_stall() {
         let mut watch = StallWatch::new(LIMIT);
         watch.completed(5);
-        watch.look(1_000, hangs_since(0));
+        watch.update(1_000, hangs_since(0));
         assert!(
-            watch.wants_trial(),
+            watch.needs_probe(),
             "what was quick before the stall proves nothing"
         );
         watch.completed(3_000);
-        assert_eq!(watch.look(3_000, None), None);
-        assert!(watch.wants_trial());
+        assert_eq!(watch.update(3_000, None), None);
+        assert!(watch.needs_probe());
         watch.completed(400);
-        assert_eq!(watch.look(3_400, hangs_since(2_600)), None, "another one hangs");
-        assert!(!watch.wants_trial());
+        assert_eq!(watch.update(3_400, hangs_since(2_600)), None, "another one hangs");
+        assert!(!watch.needs_probe());
         let ended = Some(StallChange::Ended { lasted: 3_500 });
-        assert_eq!(watch.look(3_500, hangs_since(3_100)), ended);
+        assert_eq!(watch.update(3_500, hangs_since(3_100)), ended);
         assert_eq!((watch.stalled(), watch.count()), (None, 1));
         assert_eq!(watch.total_ns(9_000), 3_500);
     }
@@ -343,7 +343,7 @@ mod tests {
     #[test]
     fn without_a_limit_nothing_is_a_stall() {
         let mut watch = StallWatch::new(0);
-        assert_eq!(watch.look(u64::MAX, hangs_since(0)), None);
+        assert_eq!(watch.update(u64::MAX, hangs_since(0)), None);
         assert_eq!(watch.due(hangs_since(0)), None);
     }
 }

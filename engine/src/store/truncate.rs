@@ -362,7 +362,7 @@ impl Store {
         let (dirty, memory) = (log.dirty(), log.memory());
         let producers = (!forgets).then(|| log.producers.clone());
         let awaited = log.pin;
-        let gone = log.cut(offset, segment, pos, &prefix);
+        let gone = log.truncate(offset, segment, pos, &prefix);
         let takes_awaited = restarts_checkpoint && log.pin < awaited;
         if let Some(producers) = producers {
             log.producers = producers;
@@ -458,10 +458,10 @@ impl Store {
         else {
             return;
         };
-        let no_place =
+        let no_space =
             log.is_sealing() && log.place_error == DiskError::NoSpace && now.mono < log.place_retry_at;
         // A position lookup in flight must finish first. Otherwise a later truncation could receive its result.
-        if self.reads.is_reading(no) || !(no_place || no_record) {
+        if self.reads.is_reading(no) || !(no_space || no_record) {
             self.truncations.push(no);
             return;
         }

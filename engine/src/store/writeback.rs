@@ -73,7 +73,9 @@ impl Store {
                     || (ready > 0
                         && pin.is_some_and(|(base, pos)| segment.base < base || segment.submitted < pos))
             }
-            SegmentState::Sealing => segment.writable_end() > segment.submitted || segment.wants_cut(),
+            SegmentState::Sealing => {
+                segment.writable_end() > segment.submitted || segment.needs_final_truncation()
+            }
             SegmentState::Sealed => false,
         });
         if worth {
@@ -147,7 +149,7 @@ impl Store {
             .iter()
             .rev()
             .take_while(|s| s.state() != SegmentState::Sealed)
-            .filter(|s| s.writable_end() > s.submitted || s.wants_cut())
+            .filter(|s| s.writable_end() > s.submitted || s.needs_final_truncation())
             .map(|s| s.base)
             .collect();
         for base in open.into_iter().rev() {
@@ -168,7 +170,7 @@ impl Store {
             if segment.refused || segment.in_flight.len() >= PER_SEGMENT {
                 return;
             }
-            if segment.submitted >= end && !segment.wants_cut() {
+            if segment.submitted >= end && !segment.needs_final_truncation() {
                 return;
             }
             let FileState::Open(file) = segment.file else {
@@ -305,7 +307,7 @@ impl Store {
         let Some(segment) = self.log_mut(no).and_then(|log| log.segment_mut(base)) else {
             return;
         };
-        if segment.wants_cut()
+        if segment.needs_final_truncation()
             && let FileState::Open(file) = segment.file
         {
             self.truncate_file(no, base, file, out);

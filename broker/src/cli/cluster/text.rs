@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 
 use super::super::followers;
-use super::super::output::{Table, joined, or_dash};
+use super::super::output::{Table, or_dash};
 use super::{metric_total, names};
 use crate::client::ClusterView;
+use crate::core::metadata::view::UNRECONCILED;
+use crate::core::text::joined;
 use crate::protocol::native::{ClusterInfo, NodeId, PartitionStatus, ShardStatus};
-use crate::server::http::{Blocker, UNRECONCILED};
+use crate::server::http::Blocker;
 use crate::server::partition_state::{State, is_moving, is_under_replicated, observed_state};
 
 pub(super) fn cluster(look: &ClusterView, figures: bool) -> String {

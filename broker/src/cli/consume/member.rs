@@ -13,7 +13,7 @@ use crate::cli::groups;
 use crate::cli::output::CliError;
 use crate::client::groups::{GroupClient, GroupClientError, Positions};
 use crate::client::{Client, StartAt, Topic};
-use crate::core::group::GroupError;
+use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::groups::{AssignedTopic, ConsumerHeartbeatRequest};
 use crate::protocol::native::{TIMESTAMP_EARLIEST, TIMESTAMP_LATEST};
 

@@ -7,8 +7,9 @@ use ringfence_engine::types::{Offset, PartitionId};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::position::Position;
-use crate::cli::output::{self, CliError};
+use crate::cli::output::CliError;
 use crate::client::{Client, ClientError, Consumer, ConsumerConfig, Fetched, Lookups, StartAt};
+use crate::core::text::joined;
 
 /// Reading starts once no lookup has finished for this long. In a healthy cluster all are done by then, so a wrong
 /// `--from` is refused before anything is printed.
@@ -139,5 +140,5 @@ impl Reader {
 }
 
 fn indexes(partitions: impl Iterator<Item = PartitionId>) -> String {
-    output::joined(&partitions.map(|partition| partition.index).collect::<Vec<_>>())
+    joined(&partitions.map(|partition| partition.index).collect::<Vec<_>>())
 }

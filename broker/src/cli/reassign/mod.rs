@@ -17,6 +17,7 @@ use super::Remote;
 use super::cluster;
 use super::output::{self, CliError, Table, line};
 use crate::client::{Client, ClusterView};
+use crate::core::text::joined;
 use crate::protocol::native::{Move, NodeId, PartitionStatus};
 use plan::{Assignment, Plan};
 use progress::{Progress, progress};
@@ -254,7 +255,7 @@ impl Reassign {
                 table.row(vec![
                     assignment.topic.clone(),
                     assignment.partition.to_string(),
-                    output::joined(&assignment.replicas),
+                    joined(&assignment.replicas),
                     progress.to_string(),
                 ]);
             }

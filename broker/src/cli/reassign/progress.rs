@@ -5,10 +5,10 @@ use std::fmt;
 use serde_json::{Value, json};
 
 use super::super::cluster::is_moving;
-use super::super::output::joined;
 use super::plan::Assignment;
 use super::target;
 use crate::client::ClusterView;
+use crate::core::text::joined;
 use crate::protocol::native::{NodeId, PartitionStatus};
 
 #[derive(Debug, Clone, PartialEq, Eq)]

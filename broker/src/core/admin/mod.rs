@@ -13,23 +13,24 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId, TopicId};
 
 use crate::core::command::{ControlCommand, ShardEvent};
-use crate::core::frontend::native::{broker_info, partition_infos};
 use crate::core::metadata::assignment::of_new;
-use crate::core::metadata::catalog::{Catalog, NewTopic, Topic, TopicError};
+use crate::core::metadata::catalog::{Catalog, NewTopic};
 use crate::core::metadata::copy::MetadataCopy;
 use crate::core::metadata::producer_ids::ProducerIds;
 use crate::core::metadata::records::{FollowedRecord, PartitionRecord};
-use crate::core::metadata::view::Records;
-use crate::core::metadata::{ControllerEpoch, MetadataError, MetadataStore};
+use crate::core::metadata::topic::Topic;
+use crate::core::metadata::topic_state::partition_infos;
+use crate::core::metadata::validation::TopicError;
+use crate::core::metadata::view::{Records, UNRECONCILED};
+use crate::core::metadata::{MetadataError, MetadataStore};
+use crate::core::metadata_cache::{NodeInfo, broker_info};
 use crate::core::replica::failed::FailedReplicas;
-use crate::core::shard::NodeInfo;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
-    AlterTopic, ClusterInfo, CreateTopic, DeleteTopic, FailedReplica, MetricValue, NodeId, PartitionInfo,
-    PartitionStatus, PartitionsDropped, Refusal, Request, Response, SessionResponse, ShardStatus,
-    TopicCreated, TopicDeletion, TopicDescription, TopicListed, TopicName, TopicSetting,
+    AlterTopic, ClusterInfo, ControllerEpoch, CreateTopic, DeleteTopic, FailedReplica, MetricValue, NodeId,
+    PartitionInfo, PartitionStatus, PartitionsDropped, Refusal, Request, Response, SessionResponse,
+    ShardStatus, TopicCreated, TopicDeletion, TopicDescription, TopicListed, TopicName, TopicSetting,
 };
-use crate::server::http::UNRECONCILED;
 use crate::settings::describe::Describer;
 use crate::settings::goal::{Factors, warn_of_shortfall};
 use crate::settings::{BrokerSettings, TopicConfig};
@@ -290,7 +291,7 @@ impl<S: MetadataStore> AdminService<S> {
             self.followed = FollowedRecord { epoch, seen };
             self.catalog.follow(self.followed)?;
         }
-        let Some(update) = records.take(response, self.catalog.defaults()) else {
+        let Some(update) = records.apply(response, self.catalog.defaults()) else {
             return Ok(());
         };
         // A broker whose disk is full must still hand over its partitions.
@@ -301,8 +302,8 @@ impl<S: MetadataStore> AdminService<S> {
         {
             tracing::warn!(%error, "cannot update the local copy of the cluster's metadata; retrying with the next change");
         }
-        if !self.is_verified && records.vouch_for(self.node.node.0) {
-            self.catalog.settle()?;
+        if !self.is_verified && records.are_replicas_verified(self.node.node.0) {
+            self.catalog.mark_verified()?;
             self.is_verified = true;
         }
         let brokers = records.brokers().to_vec();
@@ -329,11 +330,11 @@ impl<S: MetadataStore> AdminService<S> {
             );
         }
         let me = self.node.node.0;
-        let resyncs = self.suspects.begin_anew(me, &update.topics);
+        let resyncs = self.suspects.begin_resyncs(me, &update.topics);
         for PartitionsDropped { topic, partitions } in &resyncs {
             tracing::warn!(%topic, ?partitions, "resyncing failed replicas from their leaders");
         }
-        let moved = update.moved_away(me).into_iter().chain(resyncs);
+        let moved = update.reassigned_away(me).into_iter().chain(resyncs);
         // Deletions go first: a replica that is resynced must not report its old offset in the new epoch.
         for dropped in moved {
             let (topic, partitions) = (dropped.topic, dropped.partitions.clone());
@@ -365,7 +366,7 @@ impl<S: MetadataStore> AdminService<S> {
 
     /// The failed replicas to report to the controller.
     pub(crate) fn suspects(&self) -> Vec<FailedReplica> {
-        self.suspects.told()
+        self.suspects.report()
     }
 
     /// Notes that the session with the controller has ended.
@@ -476,7 +477,7 @@ impl<S: MetadataStore> AdminService<S> {
     /// Whether this node has handed over all that it can for a controlled shutdown.
     pub(crate) fn is_handover_complete(&self) -> bool {
         let records = self.records.as_ref();
-        records.is_none_or(|records| records.may_go(self.node.node.0))
+        records.is_none_or(|records| records.is_shutdown_complete(self.node.node.0))
     }
 
     /// Shards that take no writes until the process restarts.
@@ -525,10 +526,10 @@ impl<S: MetadataStore> AdminService<S> {
             ShardEvent::Fenced(reason) => self.on_fenced(shard, reason),
             ShardEvent::ReplicasFailed(partitions) => {
                 for at in partitions {
-                    self.suspects.found(at, self.epoch_of(at));
+                    self.suspects.mark_failed(at, self.epoch_of(at));
                 }
             }
-            ShardEvent::ReplicaRepaired(partition) => self.suspects.sound(partition),
+            ShardEvent::ReplicaRepaired(partition) => self.suspects.mark_healthy(partition),
         }
     }
 

@@ -1,9 +1,11 @@
 //! Admin requests on a real metadata file, with shards that only acknowledge commands.
 
 use super::*;
-use crate::core::metadata::ControllerEpoch;
-use crate::core::metadata::catalog::{Start, TopicLimits, boot};
-use crate::protocol::native::{ClusterId, DescribeTopic, PartitionState, Setting, TopicState};
+use crate::core::metadata::boot::{Start, boot};
+use crate::core::metadata::validation::TopicLimits;
+use crate::protocol::native::{
+    ClusterId, ControllerEpoch, DescribeTopic, PartitionState, Setting, TopicState,
+};
 use crate::server::store::embedded::Embedded;
 use crate::settings::TopicSettings;
 

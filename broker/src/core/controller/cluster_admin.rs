@@ -4,9 +4,13 @@
 //! removes its record in one transaction, and with it its pending deletions. It must hold no replica, so no data is
 //! given up. If it returns, it is a new broker, and its files of unassigned topics are neither served nor deleted.
 
+use std::collections::VecDeque;
+
+use super::admin::Outcome;
 use super::brokers::BrokerState;
 use super::changes::Item;
 use super::defaults::Profile;
+use super::jobs::Finish;
 use super::{Controller, Outbox};
 use crate::core::metadata::records::{PartitionRecord, THROTTLE, ThrottleRecord, broker_key, encode};
 use crate::core::metadata::{Transaction, Version};
@@ -18,13 +22,34 @@ fn refuse<T>(message: String) -> Result<T, Refusal> {
 }
 
 impl Controller {
+    pub(super) fn forget(&mut self, call: u64, node: u32, out: &mut Outbox) -> Result<Outcome, Refusal> {
+        // A pending write may assign it a replica.
+        if !self.is_quiet() {
+            return Ok(Outcome::Busy);
+        }
+        let steps = VecDeque::from([(self.forget_transaction(node)?, Vec::new())]);
+        self.brokers.set_removing(node, true);
+        self.begin(call, steps, Finish::Forget(node), out);
+        Ok(Outcome::Started)
+    }
+
+    pub(super) fn set_throttle(&mut self, call: u64, bytes_per_second: u64, out: &mut Outbox) -> Outcome {
+        // Concurrent writes could commit in either order.
+        if !self.is_quiet() {
+            return Outcome::Busy;
+        }
+        let steps = VecDeque::from([(Controller::throttle_transaction(bytes_per_second), Vec::new())]);
+        self.begin(call, steps, Finish::Throttle(bytes_per_second), out);
+        Outcome::Started
+    }
+
     /// Whether no write is pending or in flight, so that the records in memory reflect all earlier requests.
     pub(super) fn is_quiet(&self) -> bool {
         self.dirty.is_empty() && self.writes.in_flight() == 0
     }
 
     /// The transaction that removes a broker's record.
-    pub(super) fn forget_transaction(&self, node: u32) -> Result<Transaction, Refusal> {
+    fn forget_transaction(&self, node: u32) -> Result<Transaction, Refusal> {
         let broker = self.brokers.get(node);
         if broker.is_none() && !self.recovery.pending.contains(&node) {
             return refuse(format!("there is no broker {node} in the cluster metadata"));
@@ -74,7 +99,7 @@ impl Controller {
     }
 
     /// The transaction that stores the replication throttle.
-    pub(super) fn throttle_transaction(bytes_per_second: u64) -> Transaction {
+    fn throttle_transaction(bytes_per_second: u64) -> Transaction {
         let mut transaction = Transaction::default();
         match bytes_per_second {
             0 => transaction.remove(THROTTLE),

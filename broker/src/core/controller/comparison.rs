@@ -120,7 +120,7 @@ impl Reports {
 
     /// The best replicas. Of equal logs, those with the highest log start come first, then candidates.
     pub(super) fn winners(&self, record: &PartitionRecord) -> Vec<u32> {
-        let is_biased = Mutant::CandidateBeatsLaterEpoch.is_on() && !record.has_nobody();
+        let is_biased = Mutant::CandidateBeatsLaterEpoch.is_on() && !record.has_no_candidate();
         let mut best = self.greatest(|node| !is_biased || is_candidate(record, node));
         let flaws = |node: u32| (self.missing_start(node).is_some(), !is_candidate(record, node));
         let least = best.iter().map(|node| flaws(*node)).min();
@@ -208,7 +208,7 @@ mod tests {
         let record = PartitionRecord {
             isr: Vec::new(),
             eligible: eligible.to_vec(),
-            ..PartitionRecord::unled(vec![1, 2])
+            ..PartitionRecord::without_leader(vec![1, 2])
         };
         reports(logs).verdict(&record).map(|verdict| verdict.isr)
     }

@@ -14,10 +14,11 @@ use ringfence_engine::types::{Offset, PartitionId, TopicId};
 use serde::{Deserialize, Serialize};
 
 use crate::canary::Mutant;
-use crate::core::metadata::catalog::Topic;
+use crate::core::metadata::topic::Topic;
+use crate::core::metadata::topic_state::GOAL;
 use crate::protocol::native::{ReplicaEnd, Setting};
 use crate::settings::agreement::{EXTRAS, Extra, RULES, Rule};
-use crate::settings::goal::{DEFAULT_FACTOR, Factors, OFFSETS_FACTOR, ReplicaGoal};
+use crate::settings::goal::{DEFAULT_FACTOR, Factors, OFFSETS_FACTOR};
 use crate::settings::{BrokerSettings, TopicSettings, TopicValues};
 
 const CARRIER: TopicId = TopicId(*b"broker-defaults.");
@@ -26,8 +27,6 @@ const MAX_BATCH_BYTES: &str = "journal.max.batch.bytes";
 const BATCH_POSITION: u32 = 0;
 const DIFFERENT: &str = "brokers differ in a topic default, and all use this value; configure them alike";
 const PARTITIONS: &str = "num.partitions";
-/// Carries a topic's [`ReplicaGoal`] among its settings, to brokers that report the extras.
-const GOAL: &str = "replica.goal";
 
 fn key_at(index: u32) -> Option<&'static str> {
     let rules = RULES.iter().map(|rule| (rule.position(), rule.key));
@@ -55,12 +54,6 @@ pub(crate) fn report_extras(given: &BTreeMap<String, String>) -> impl Iterator<I
     EXTRAS
         .iter()
         .map(move |extra| entry((extra.position, extra.get(&settings))))
-}
-
-/// Removes and returns the goal that [`ClusterDefaults::complete`] has added to a topic's settings.
-pub(crate) fn take_goal(settings: &mut Vec<Setting>) -> Option<ReplicaGoal> {
-    let at = settings.iter().position(|setting| setting.key == GOAL)?;
-    serde_json::from_str(&settings.remove(at).value).ok()
 }
 
 /// What a broker adds to the `ends` of each heartbeat: its topic defaults, and the largest batch that it can store.
@@ -322,7 +315,7 @@ mod tests {
             name: "t".to_owned(),
             settings: config.over(cluster.agreed()),
             config,
-            partitions: vec![PartitionRecord::unled(replicas.to_vec())],
+            partitions: vec![PartitionRecord::without_leader(replicas.to_vec())],
         };
         let mut state = TopicState::of(&topic);
         cluster.complete(1, &topic, &mut state.settings);

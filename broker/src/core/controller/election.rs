@@ -154,7 +154,7 @@ pub(super) fn next_record(
 /// Whether no replica is known to be complete, so that the longest log must lead. Either all candidates restarted and
 /// lost records acknowledged from memory, or the store was restored and has a `floor`.
 pub(super) fn has_lost_tail(record: &PartitionRecord, settings: &TopicSettings, floor: u32) -> bool {
-    record.has_nobody() && (settings.durability == Durability::Memory || floor > 0)
+    record.has_no_candidate() && (settings.durability == Durability::Memory || floor > 0)
 }
 
 /// Whether a leaderless partition has a live candidate that only a [comparison](super::comparison) can elect.

@@ -10,8 +10,9 @@ use ringfence_engine::types::{Offset, PartitionId, TopicId};
 use super::brokers::BrokerState;
 use super::changes::Item;
 use super::{Controller, MS, Outbox, history, respond};
-use crate::core::metadata::ControllerEpoch;
-use crate::protocol::native::{Response, SessionRequest, SessionResponse, TopicGone, TopicState};
+use crate::protocol::native::{
+    ControllerEpoch, Response, SessionRequest, SessionResponse, TopicGone, TopicState,
+};
 
 /// Time for ISR requests that leaders sent before a decision to reach the controller.
 const QUIET_PERIOD_NS: u64 = 100_000_000;
@@ -102,7 +103,7 @@ impl Controller {
     /// stay unknown until the next controller takes over. A new leader may also just have proposed this broker for the
     /// ISR, and acknowledgements wait for it until a controller refuses that.
     #[must_use]
-    pub fn has_told_all(&self, me: u32) -> bool {
+    pub(crate) fn has_propagated_decisions(&self, me: u32) -> bool {
         let last = self.changes.last();
         let has = |node: u32| {
             self.sessions

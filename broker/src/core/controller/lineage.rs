@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::core::metadata::records::{LAST_WRITE, decode, encode};
 use crate::core::metadata::stamp::Stamp;
-use crate::core::metadata::{ControllerEpoch, MetadataError, Transaction, Versioned};
+use crate::core::metadata::{MetadataError, Transaction, Versioned};
+use crate::protocol::native::ControllerEpoch;
 
 const KEY: &str = "lineage";
 /// Older terms count as known.

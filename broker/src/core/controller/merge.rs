@@ -7,15 +7,16 @@ use std::collections::{BTreeMap, VecDeque};
 
 use ringfence_engine::types::TopicId;
 
+use super::jobs::{put_topic, steps_of};
 use super::restored::Recovery;
-use super::topics::{put_topic, steps_of, tombstone_of};
+use super::topics::tombstone_of;
 use super::writes::{MetadataBatch, chunk_bytes};
 use super::{Controller, StoredTopic};
-use crate::core::metadata::catalog::Topic;
 use crate::core::metadata::copy::{Assignment, CopiedTopic, MetadataCopy};
 use crate::core::metadata::records::{
     CHUNK, PartitionRecord, encode, partitions_key, tombstone_key, topic_key,
 };
+use crate::core::metadata::topic::Topic;
 use crate::core::metadata::{Transaction, Version};
 
 /// Leaves room for the suffix of a renamed topic.
@@ -168,10 +169,12 @@ impl<'a> Merge<'a> {
     /// Gives a topic the partitions and replicas of its copy.
     fn assign(&self, topic: &mut Topic, copied: &CopiedTopic, is_partial: bool) {
         let count = topic.partitions.len().max(copied.partitions.len());
-        topic.partitions.resize(count, PartitionRecord::unled(Vec::new()));
+        topic
+            .partitions
+            .resize(count, PartitionRecord::without_leader(Vec::new()));
         let is_elected = |record: &PartitionRecord| {
             self.late
-                .is_some_and(|recovery| record.leader_epoch >= recovery.floor && !record.has_nobody())
+                .is_some_and(|recovery| record.leader_epoch >= recovery.floor && !record.has_no_candidate())
         };
         let holder = copied
             .partitions
@@ -208,7 +211,7 @@ fn reassigned(record: &PartitionRecord, assignment: &Assignment) -> PartitionRec
         adding: assignment.adding.clone(),
         removing: assignment.removing.clone(),
         dropping: assignment.dropping.clone(),
-        ..PartitionRecord::unled(assignment.replicas.clone())
+        ..PartitionRecord::without_leader(assignment.replicas.clone())
     }
 }
 

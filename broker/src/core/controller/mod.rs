@@ -8,6 +8,7 @@
 //! - Brokers receive only committed metadata, never a decision that could be lost.
 //! - A commit with an unknown outcome ends the term. The next controller starts from the store.
 
+mod admin;
 mod balance;
 mod brokers;
 mod causes;
@@ -20,14 +21,18 @@ pub(crate) mod election;
 pub(crate) mod exhaustion;
 mod heartbeats;
 pub(crate) mod history;
+mod jobs;
 mod lineage;
+mod membership;
 mod merge;
 mod metrics;
+mod partition_admin;
 pub(crate) mod partition_machine;
 mod placement;
 pub(crate) mod replica_machine;
 pub(crate) mod restored;
 mod shortfall;
+mod takeover;
 #[cfg(test)]
 mod tests;
 mod topics;
@@ -40,29 +45,26 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{Now, PartitionId, TopicId};
 
 use crate::canary::{self, Canary};
-use crate::core::features::FeatureLevel;
-use crate::core::metadata::catalog::{Topic, TopicLimits};
-use crate::core::metadata::records::{
-    BROKERS, BrokerRecord, CHUNK, PARTITIONS, PartitionChunk, PartitionRecord, RESTORED, RestoredRecord,
-    THROTTLE, TOMBSTONES, TOPICS, ThrottleRecord, Tombstone, TopicRecord, decode, topic_id,
-};
-use crate::core::metadata::{Commit, ControllerEpoch, MetadataError, Transaction, Version, Versioned};
-use crate::protocol::native::{BrokerInfo, Refusal, Request, Response, SessionRequest};
+use crate::core::metadata::records::{CHUNK, PartitionRecord, RestoredRecord};
+use crate::core::metadata::topic::Topic;
+use crate::core::metadata::validation::TopicLimits;
+use crate::core::metadata::{Commit, MetadataError, Transaction, Version, Versioned};
+use crate::protocol::native::{BrokerInfo, ControllerEpoch, Request, Response};
+use crate::protocol::timeline::Change;
 use crate::settings::TopicSettings;
-use crate::settings::compaction::Cleanup;
 use balance::Balance;
-use brokers::{Brokers, HeartbeatOutcome};
+use brokers::Brokers;
 use changes::{Changes, Item};
-use comparison::{Verdict, is_candidate};
-use defaults::{ClusterDefaults, Profile};
+use comparison::Verdict;
+use defaults::ClusterDefaults;
 use deletion::Deletion;
 use election::{IsrChangeRequest, RequestedElection};
 use heartbeats::Sessions;
 use lineage::Lineage;
 pub use metrics::{ControllerMetrics, ElectionCause};
-use restored::{RECOVERY, Recovery, Restore};
+use restored::{Recovery, Restore};
 use unclean::Survey;
-use writes::{Waiter, Write, Writes};
+use writes::{Waiter, Writes};
 
 const MS: u64 = 1_000_000;
 /// How long a new controller waits for the previous controller's broker, and for brokers that could lead nothing.
@@ -201,7 +203,7 @@ pub struct Controller {
     stepped_at: u64,
     /// The takeover is complete: every registered broker has sent a heartbeat or timed out. Nothing is decided before.
     has_taken_over: bool,
-    /// See [`Controller::doubt`].
+    /// See [`Controller::set_previous_controller`].
     previous_controller: Option<u32>,
     /// The revision of the last change, and its monotonic time.
     changed: (u64, u64),
@@ -231,7 +233,7 @@ pub struct Controller {
     /// Records from the backup still name leaders, so brokers get no metadata.
     has_restored_records: bool,
     /// Changes whose commit completed in the last step.
-    decisions: Vec<(PartitionId, crate::core::timeline::Change)>,
+    decisions: Vec<(PartitionId, Change)>,
     is_term_over: bool,
 }
 
@@ -302,98 +304,6 @@ impl Controller {
         Ok(controller)
     }
 
-    fn load(&mut self, records: Vec<(String, Versioned)>, out: &mut Outbox) -> Result<(), MetadataError> {
-        let mut chunks: BTreeMap<ChunkId, (Version, Vec<PartitionRecord>)> = BTreeMap::new();
-        for (key, found) in &records {
-            let value = &found.value;
-            if let Some(node) = key.strip_prefix(BROKERS) {
-                let record: BrokerRecord = decode(key, value)?;
-                if let Ok(node) = node.parse() {
-                    self.defaults.set(node, decode(key, value)?);
-                    self.brokers.load(node, record, found.version);
-                }
-            } else if let Some(id) = key.strip_prefix(TOMBSTONES) {
-                let record: Tombstone = decode(key, value)?;
-                self.deletions.insert(topic_id(key, id)?, Deletion::of(record));
-            } else if let Some((id, chunk)) = key.strip_prefix(PARTITIONS).and_then(|at| at.split_once('/')) {
-                let record: PartitionChunk = decode(key, value)?;
-                let at = (topic_id(key, id)?, chunk.parse().unwrap_or(u32::MAX));
-                chunks.insert(at, (found.version, record.partitions));
-            } else if key == RESTORED {
-                self.restored = decode(key, value)?;
-            } else if key == RECOVERY {
-                self.recovery = decode(key, value)?;
-                if self.recovery.merged_at == 0 {
-                    self.recovery.merged_at = found.version.0;
-                }
-            } else if key == THROTTLE {
-                self.throttle = decode::<ThrottleRecord>(key, value)?.bytes_per_second;
-            }
-        }
-        self.exempt_former_members();
-        for (key, found) in &records {
-            if let Some(name) = key.strip_prefix(TOPICS) {
-                self.load_topic(key, name, found, &mut chunks)?;
-            }
-        }
-        let partitions = self.topics.values().flat_map(|stored| &stored.topic.partitions);
-        let candidates =
-            partitions.flat_map(|record| record.leader.iter().chain(&record.isr).chain(&record.eligible));
-        self.candidate_brokers = candidates.copied().collect();
-        self.changes.note(Item::Brokers);
-        let gone: Vec<TopicId> = self.deletions.keys().copied().collect();
-        gone.into_iter()
-            .for_each(|id| self.changes.note(Item::Deleted(id)));
-        // Chunks left by an interrupted topic creation or tombstone removal.
-        let orphans = chunks
-            .into_iter()
-            .filter(|((id, _), _)| !self.deletions.contains_key(id));
-        let then = Write::Lineage(orphans.map(|(at, _)| at).collect());
-        self.writes.commit(self.lineage.transaction(), then, out);
-        Ok(())
-    }
-
-    fn load_topic(
-        &mut self,
-        key: &str,
-        name: &str,
-        found: &Versioned,
-        chunks: &mut BTreeMap<ChunkId, (Version, Vec<PartitionRecord>)>,
-    ) -> Result<(), MetadataError> {
-        let record: TopicRecord = decode(key, &found.value)?;
-        let id = topic_id(key, &record.id)?;
-        let (mut versions, mut partitions) = (Vec::new(), Vec::new());
-        for chunk in 0..record.partitions.div_ceil(CHUNK) {
-            let (version, records) = chunks.remove(&(id, chunk)).unwrap_or_default();
-            versions.push(version);
-            partitions.extend(records);
-        }
-        if partitions.len() != record.partitions as usize {
-            return Err(MetadataError::Damaged {
-                key: key.to_owned(),
-                reason: format!(
-                    "{} partitions expected, {} found",
-                    record.partitions,
-                    partitions.len()
-                ),
-            });
-        }
-        self.add_topic(StoredTopic {
-            topic: Topic {
-                id,
-                name: name.to_owned(),
-                settings: record.settings.over(self.defaults.agreed()),
-                config: record.settings,
-                partitions,
-            },
-            created_ms: record.created_ms,
-            version: found.version,
-            chunks: versions,
-            busy: false,
-        });
-        Ok(())
-    }
-
     /// Adds a committed topic.
     fn add_topic(&mut self, mut stored: StoredTopic) {
         // The defaults may have changed while it was written.
@@ -407,22 +317,6 @@ impl Controller {
         }
         self.names.insert(stored.topic.name.clone(), id);
         self.topics.insert(id, stored);
-    }
-
-    /// Starts the takeover's timeouts now, so that the time spent loading records does not count against the brokers.
-    pub(crate) fn start_timeouts(&mut self, now: Now) {
-        (self.began_at, self.stepped_at) = (now.mono, now.mono);
-    }
-
-    /// Names the previous controller's broker. It is probably dead, so the takeover waits only briefly for it.
-    pub fn doubt(&mut self, node: u32) {
-        self.previous_controller = Some(node);
-    }
-
-    /// Sets the store's revision at the start of this term. A broker that saw a later one before this term reveals a
-    /// restore.
-    pub fn begins_at(&mut self, revision: Version) {
-        (self.start_revision, self.latest_revision) = (revision, revision);
     }
 
     /// The controller epoch.
@@ -443,12 +337,6 @@ impl Controller {
         self.topics.values().map(|stored| &stored.topic)
     }
 
-    /// Whether the takeover is complete: every registered broker has sent a heartbeat or timed out.
-    #[must_use]
-    pub fn is_settled(&self) -> bool {
-        self.has_taken_over
-    }
-
     /// The number of brokers that have not reported since the metadata was restored.
     pub(crate) fn unreconciled(&self) -> u32 {
         self.notice().unreconciled
@@ -460,13 +348,13 @@ impl Controller {
     }
 
     /// Elections and ISR changes whose commit completed in the last step, without timestamps.
-    pub(crate) fn take_decisions(&mut self) -> Vec<(PartitionId, crate::core::timeline::Change)> {
+    pub(crate) fn take_decisions(&mut self) -> Vec<(PartitionId, Change)> {
         std::mem::take(&mut self.decisions)
     }
 
     /// The metrics of this term.
     #[must_use]
-    pub fn figures(&self) -> ControllerMetrics {
+    pub(crate) fn metrics(&self) -> ControllerMetrics {
         let partitions = self.topics.values().flat_map(|stored| &stored.topic.partitions);
         ControllerMetrics {
             offline_partitions: partitions.filter(|record| record.leader.is_none()).count() as u64,
@@ -555,266 +443,6 @@ impl Controller {
 
     fn session_ns(&self) -> u64 {
         self.settings.session_ms * MS
-    }
-
-    /// A feature in use that a broker at `level` lacks.
-    fn feature_above(&self, level: FeatureLevel) -> Option<&'static str> {
-        if level < FeatureLevel::GROUPS && self.names.contains_key(crate::core::group::topic::NAME) {
-            return Some("consumer groups");
-        }
-        let mut policies = self.topics.values().map(|stored| stored.topic.config.cleanup());
-        (level < FeatureLevel::COMPACTION && policies.any(|policy| policy != Cleanup::DELETE))
-            .then_some("compaction")
-    }
-
-    fn on_heartbeat(&mut self, now: u64, call: u64, request: Box<SessionRequest>, out: &mut Outbox) {
-        let node = request.broker.node.0;
-        if let Err(refusal) = self.check_history(now, &request) {
-            return respond(call, Response::Refused(refusal), out);
-        }
-        let level = FeatureLevel::of(request.lives.last().copied().unwrap_or(0));
-        if let Some(feature) = self.feature_above(level) {
-            let message =
-                format!("the cluster uses {feature}, which the release on node {node} lacks; upgrade it");
-            let refusal = Refusal::because(crate::protocol::error::WireError::UnsupportedVersion, message);
-            return respond(call, Response::Refused(refusal), out);
-        }
-        self.metrics.returned_brokers += u64::from(self.brokers.was_declared_dead(&request));
-        match self.brokers.on_heartbeat(now, self.session_ns(), &request) {
-            HeartbeatOutcome::Refused(error, why) => {
-                let refusal = Refusal::because(error, why);
-                respond(call, Response::Refused(refusal), out);
-                return;
-            }
-            HeartbeatOutcome::Known => {
-                if request.rebooted {
-                    // The previous controller may have failed before it finished comparing these logs.
-                    self.mark_replicas_unverified(node, |record| {
-                        record.eligible.contains(&node)
-                            || (record.leader.is_none() && is_candidate(record, node))
-                    });
-                }
-                self.has_survivor = true;
-                self.has_unverified_survivor |= self.brokers.has_unverified_replicas(node);
-                self.on_broker_changed(node);
-            }
-            HeartbeatOutcome::Repeated { changed: true } => self.on_broker_changed(node),
-            HeartbeatOutcome::Repeated { changed: false } => {}
-            HeartbeatOutcome::New => {
-                self.on_new_incarnation(node);
-                if request.rebooted {
-                    tracing::info!(
-                        node,
-                        "no clean shutdown: its replicas lead only after catching up, or after a comparison with the other eligible ones"
-                    );
-                    self.mark_replicas_unverified(node, |record| record.replicas.contains(&node));
-                }
-            }
-        }
-        self.apply_profile(node, Profile::reported(&request.ends));
-        for wanted in &request.wanted {
-            let isr_request = IsrChangeRequest {
-                from: node,
-                leader_epoch: wanted.leader_epoch,
-                partition_epoch: wanted.partition_epoch,
-                isr: wanted
-                    .isr
-                    .iter()
-                    .map(|member| (member.node.0, member.generation))
-                    .collect(),
-            };
-            self.isr_requests.insert(wanted.partition, isr_request);
-            self.dirty.insert(chunk_of(wanted.partition));
-        }
-        for dropped in &request.dropped {
-            self.on_dropped(node, dropped);
-        }
-        self.on_log_reports(node, &request.ends);
-        self.park(now, call, &request, out);
-    }
-
-    /// Applies a broker's defaults and limits to all topics, if they change anything.
-    fn apply_profile(&mut self, node: u32, profile: Profile) {
-        if !self.defaults.set(node, profile) {
-            return;
-        }
-        for (id, stored) in &mut self.topics {
-            stored.topic.settings = stored.topic.config.over(self.defaults.agreed());
-            self.changes.note(Item::Topic(*id));
-            self.dirty
-                .extend((0..stored.chunks.len() as u32).map(|chunk| (*id, chunk)));
-        }
-    }
-
-    /// Handles a new incarnation. It is admitted only after the partitions that it led have new leader epochs and it
-    /// has left every ISR for which it may lack data.
-    fn on_new_incarnation(&mut self, node: u32) {
-        let hosted = self.partitions_where(|record| record.replicas.contains(&node));
-        self.discard_comparisons(&hosted);
-        let needs_epoch = match self.brokers.is_rewound(node) {
-            true => hosted,
-            false => self.partitions_where(|record| record.leader == Some(node)),
-        };
-        self.brokers.require_new_epochs(node, needs_epoch.into_iter());
-        let chunks = self.mark_broker_dirty(node);
-        self.waiters.retain(|waiter| !waiter.admits(node));
-        self.waiters.push(Waiter::admission(node, chunks));
-    }
-
-    /// Marks a broker's replicas of these partitions as unverified, where there are others to verify them against.
-    fn mark_replicas_unverified(&mut self, node: u32, concerned: impl Fn(&PartitionRecord) -> bool) {
-        if !canary::has(Canary::CutReplicaLeads) && !canary::has(Canary::LastBackLeads) {
-            let partitions = self.partitions_where(|record| record.replicas.len() > 1 && concerned(record));
-            self.brokers.mark_unverified(node, partitions.into_iter());
-        }
-    }
-
-    fn partitions_where(&self, matches: impl Fn(&PartitionRecord) -> bool) -> Vec<PartitionId> {
-        let found = self.topics().flat_map(|topic| {
-            let records = (0u32..)
-                .zip(&topic.partitions)
-                .filter(|(_, record)| matches(record));
-            records.map(|(index, _)| PartitionId {
-                topic: topic.id,
-                index,
-            })
-        });
-        found.collect()
-    }
-
-    /// Handles a broker that is in session again or has reported a new state.
-    pub(in crate::core::controller) fn on_broker_changed(&mut self, node: u32) {
-        self.changes.note(Item::Brokers);
-        self.mark_broker_dirty(node);
-        for (id, deletion) in &mut self.deletions {
-            if deletion.on_broker_returned(node) {
-                self.changes.note(Item::Deleted(*id));
-            }
-        }
-    }
-
-    /// Marks the chunks that involve a broker as dirty, and returns them.
-    fn mark_broker_dirty(&mut self, node: u32) -> BTreeSet<ChunkId> {
-        let mut chunks = BTreeSet::new();
-        for stored in self.topics.values() {
-            for (chunk, records) in (0u32..).zip(stored.topic.partitions.chunks(CHUNK as usize)) {
-                let concerned = |record: &PartitionRecord| {
-                    record.replicas.contains(&node)
-                        || record.leader == Some(node)
-                        || record.dropping.contains(&node)
-                };
-                if records.iter().any(concerned) {
-                    chunks.insert((stored.topic.id, chunk));
-                }
-            }
-        }
-        self.dirty.extend(&chunks);
-        chunks
-    }
-
-    fn probe(&mut self, node: u32, generation: u64, out: &mut Outbox) {
-        if let Some(broker) = self.brokers.disconnect(node, generation) {
-            out.push(Effect::Probe {
-                broker: broker.clone(),
-            });
-        }
-    }
-
-    fn mark_dead(&mut self, node: u32, generation: u64) {
-        if !self.brokers.mark_dead(node, generation) {
-            return;
-        }
-        self.metrics.lost_brokers += 1;
-        self.sessions.forget(node);
-        self.waiters.retain(|waiter| !waiter.admits(node));
-        self.changes.note(Item::Brokers);
-        self.mark_broker_dirty(node);
-        for deletion in self.deletions.values_mut() {
-            deletion.on_broker_lost(node);
-        }
-    }
-
-    /// Declares brokers dead whose session has timed out, or resigns if this controller may be the one that is cut off.
-    fn expire_sessions(&mut self, now: u64, out: &mut Outbox) {
-        let expired = self.brokers.expired(now.saturating_sub(self.session_ns()));
-        if expired.is_empty() {
-            return;
-        }
-        if self.has_taken_over && self.is_cut_off(now) {
-            self.resign_as_isolated(out);
-            return;
-        }
-        expired
-            .into_iter()
-            .for_each(|(node, generation)| self.mark_dead(node, generation));
-    }
-
-    /// Whether fewer than half of the expected brokers are sending heartbeats. Brokers that are cut off together stop
-    /// within one heartbeat interval of each other, so half a session timeout of silence is enough here.
-    fn is_cut_off(&self, now: u64) -> bool {
-        let since = now.saturating_sub(self.session_ns() / 2);
-        self.brokers.hears_minority(since, &self.absent_brokers()) && !canary::has(Canary::DecidesAlone)
-    }
-
-    /// Resigns in favor of a node that may reach more brokers.
-    ///
-    /// A controller that reaches only the store would otherwise move all partitions to its own broker, and writes that
-    /// need two replicas would fail although the other brokers are healthy. No broker is evicted: the next term gives
-    /// each a new timeout. That term proceeds with the brokers that it hears, however few, so the role does not keep
-    /// rotating.
-    fn resign_as_isolated(&mut self, out: &mut Outbox) {
-        self.is_term_over = true;
-        let why = "no heartbeats from most brokers; resigning".to_owned();
-        out.push(Effect::StandBack { why });
-    }
-
-    /// Completes the takeover once it is known which brokers are alive. After a full outage it waits up to a session
-    /// timeout for missing brokers; otherwise the first one back would lead everything.
-    ///
-    /// A dead host neither sends heartbeats nor refuses connections, so it costs a session timeout. The controller
-    /// waits because the broker may be alive and would lose its partitions. A broker that is no leader, ISR member or
-    /// eligible replica has none to lose, and gets only [`SHORT_SESSION_NS`]. Otherwise one long-dead host would delay
-    /// every controller failover. If it is merely late, it rejoins like any returning broker. It cannot lead anything
-    /// that the records omit, because they are read after the previous term's last write.
-    fn try_complete_takeover(&mut self, now: u64, out: &mut Outbox) {
-        if self.has_taken_over || !self.lineage.is_stored() || self.is_term_over {
-            return;
-        }
-        // After a cluster-wide power cut, the first broker back may have lost records that its disk had acknowledged.
-        // It must not lead alone while brokers with longer logs are still starting.
-        let has_survivor = self.has_survivor && !self.has_unverified_survivor;
-        let is_short_wait_over = now >= self.began_at + SHORT_SESSION_NS;
-        let could_lead = |node: u32| !has_survivor || self.candidate_brokers.contains(&node);
-        let all_heard = {
-            let mut unheard = self.brokers.unheard().map(|broker| broker.info.node.0);
-            unheard.all(|node| {
-                is_short_wait_over && (Some(node) == self.previous_controller || !could_lead(node))
-            })
-        };
-        let late = now >= self.began_at + self.session_ns();
-        if !late && !(all_heard && (has_survivor || !self.brokers.has_dead_broker())) {
-            return;
-        }
-        // Not even the local broker has reached this controller. Proceeding would leave every partition without a
-        // leader.
-        if !self.brokers.has_any_heartbeat() {
-            if late {
-                self.resign_as_isolated(out);
-            }
-            return;
-        }
-        self.has_taken_over = true;
-        let unheard = self.brokers.unheard();
-        let unheard: Vec<_> = unheard
-            .map(|broker| (broker.info.node.0, broker.info.generation))
-            .collect();
-        unheard
-            .into_iter()
-            .for_each(|(node, generation)| self.mark_dead(node, generation));
-        for stored in self.topics.values() {
-            let chunks = 0..stored.chunks.len() as u32;
-            self.dirty.extend(chunks.map(|chunk| (stored.topic.id, chunk)));
-        }
     }
 
     fn resign(&mut self, why: String, out: &mut Outbox) {

@@ -49,7 +49,7 @@ impl ReplicaStage {
 
     /// Whether one write may move a replica to `next`, possibly through intermediate states that are not stored.
     #[must_use]
-    pub fn may_pass_to(self, next: ReplicaStage) -> bool {
+    pub(crate) fn may_reach(self, next: ReplicaStage) -> bool {
         use ReplicaStage::{DeletionStarted, DeletionSuccessful, New, NonExistent, Offline, Online};
         let way: &[ReplicaStage] = match (self, next) {
             _ if self == next => &[],
@@ -101,7 +101,7 @@ mod tests {
         for from in written {
             for to in written {
                 assert_eq!(
-                    from.may_pass_to(to),
+                    from.may_reach(to),
                     !refused.contains(&(from, to)),
                     "{from:?} to {to:?}"
                 );

@@ -14,14 +14,14 @@ use super::merge::Merge;
 use super::writes::Write;
 use super::{Controller, Outbox};
 use crate::canary::{self, Canary, Mutant};
+use crate::core::metadata::Transaction;
 use crate::core::metadata::copy::MetadataCopy;
 use crate::core::metadata::records::{
     CONTROLLER_EPOCH, ControllerEpochRecord, PartitionRecord, RESTORED, RestoredRecord, encode,
 };
 use crate::core::metadata::stamp::{Notice, Stamp};
-use crate::core::metadata::{ControllerEpoch, Transaction};
 use crate::protocol::error::WireError;
-use crate::protocol::native::{Refusal, SessionRequest};
+use crate::protocol::native::{ControllerEpoch, Refusal, SessionRequest};
 
 /// Key of the [`Recovery`].
 pub(super) const RECOVERY: &str = "recovery";
@@ -323,7 +323,7 @@ impl Controller {
             || self
                 .topics()
                 .flat_map(|topic| &topic.partitions)
-                .any(PartitionRecord::has_nobody)
+                .any(PartitionRecord::has_no_candidate)
         {
             return;
         }

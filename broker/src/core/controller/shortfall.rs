@@ -6,7 +6,7 @@ use ringfence_engine::types::{PartitionId, TopicId};
 
 use super::{Controller, MS, Outbox, chunk_of};
 use crate::core::group::topic::NAME as OFFSETS_TOPIC;
-use crate::core::metadata::catalog::Topic;
+use crate::core::metadata::topic::Topic;
 use crate::settings::TopicConfig;
 use crate::settings::goal::ReplicaGoal;
 

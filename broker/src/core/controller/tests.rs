@@ -16,10 +16,11 @@ use ringfence_engine::types::LeaderEpoch;
 
 use super::*;
 use crate::core::metadata::MetadataStore;
-use crate::core::metadata::records::CONTROLLER_EPOCH;
+use crate::core::metadata::records::{CONTROLLER_EPOCH, PARTITIONS, TOMBSTONES, TopicRecord};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
     AddPartitions, DeleteTopic, ElectRequest, ElectionKind, FailedReplica, Move, NodeId, ReassignRequest,
+    SessionRequest,
 };
 use rig::{Rig, assignment, create, create_on};
 
@@ -82,7 +83,7 @@ fn a_new_partition_may_lose_its_only_broker_before_it_is_led() {
     let record = rig.record(id, 0);
     assert_eq!((record.leader, record.leader_epoch), (None, 0), "{record:?}");
     assert!(record.partition_epoch > 0, "{record:?}");
-    assert_eq!(rig.controller.figures().illegal_transitions, 0);
+    assert_eq!(rig.controller.metrics().illegal_transitions, 0);
     rig.start(1, 1);
     rig.run(3);
     assert_eq!(rig.record(id, 0).leader, Some(1));
@@ -355,7 +356,7 @@ fn who_stops_politely_leads_nothing_any_more() {
     );
     let led = rig
         .controller
-        .figures()
+        .metrics()
         .elections_for(ElectionCause::ControlledShutdown);
     assert_eq!(led, 10, "it led a third");
     // The last replica has no successor.
@@ -373,13 +374,16 @@ fn who_stops_with_the_office_waits_until_all_have_heard() {
     let mut rig = Rig::new(3);
     let id = rig.create("t", 30, &[]);
     rig.run(4);
-    assert!(rig.controller.has_told_all(2));
+    assert!(rig.controller.has_propagated_decisions(2));
     rig.brokers.get_mut(&2).unwrap().leaving = true;
     rig.run(1);
     assert!((0..30).all(|index| rig.record(id, index).leader != Some(2)));
-    assert!(!rig.controller.has_told_all(2), "the news are on their way");
+    assert!(
+        !rig.controller.has_propagated_decisions(2),
+        "the news are on their way"
+    );
     rig.run(4);
-    assert!(rig.controller.has_told_all(2));
+    assert!(rig.controller.has_propagated_decisions(2));
 }
 
 /// A leader counts the proposed ISR members until it sees a newer record, so one must be written.
@@ -457,13 +461,13 @@ fn a_deletion_waits_for_who_is_away_and_the_name_does_not() {
     assert!(matches!(rig.answer(delete("t")), Response::DeleteTopic));
     let again = rig.create("t", 1, &[]);
     rig.run(4);
-    assert_eq!(rig.controller.figures().deletions_pending, 1);
+    assert_eq!(rig.controller.metrics().deletions_pending, 1);
     rig.take_over();
     rig.run(70);
-    assert_eq!(rig.controller.figures().deletions_pending, 1);
+    assert_eq!(rig.controller.metrics().deletions_pending, 1);
     rig.start(3, 3);
     rig.run(5);
-    assert_eq!(rig.controller.figures().deletions_pending, 0);
+    assert_eq!(rig.controller.metrics().deletions_pending, 0);
     let left = rig.store.snapshot();
     assert!(
         left.iter().all(|(key, _)| !key.contains(&id.to_string())),
@@ -532,7 +536,7 @@ fn an_unclean_election_takes_the_longest_log() {
     assert_eq!(results[0].leader, Some(NodeId(others[1])));
     let record = rig.record(id, 0);
     assert!(record.unclean && record.isr == [others[1]]);
-    assert_eq!(rig.controller.figures().elections_for(ElectionCause::Unclean), 1);
+    assert_eq!(rig.controller.metrics().elections_for(ElectionCause::Unclean), 1);
 }
 
 #[test]
@@ -555,7 +559,7 @@ fn where_the_topic_says_so_an_unclean_election_comes_by_itself_but_not_at_once()
         record.unclean && record.leader.is_some_and(|node| node != leader),
         "{record:?}"
     );
-    assert_eq!(rig.controller.figures().elections_for(ElectionCause::Unclean), 1);
+    assert_eq!(rig.controller.metrics().elections_for(ElectionCause::Unclean), 1);
     // A complete replica wins if it returns in time.
     rig.start(leader, leader as u8);
     rig.run(3);
@@ -599,7 +603,7 @@ fn preferred_leaders_lead_again_when_asked() {
         record.leader == Some(record.replicas[0])
     }));
     assert_eq!(
-        rig.controller.figures().elections_for(ElectionCause::Preferred),
+        rig.controller.metrics().elections_for(ElectionCause::Preferred),
         2
     );
 }
@@ -628,12 +632,12 @@ fn preferred_leaders_lead_again_by_themselves_when_they_were_in_sync_for_a_while
     rig.run(10 + WHILE / 8);
     assert_eq!(rig.record(id, 0).leader, Some(1));
     assert_eq!(
-        rig.controller.figures().elections_for(ElectionCause::Preferred),
+        rig.controller.metrics().elections_for(ElectionCause::Preferred),
         1
     );
     rig.run(2 * WHILE);
     assert_eq!(
-        rig.controller.figures().elections_for(ElectionCause::Preferred),
+        rig.controller.metrics().elections_for(ElectionCause::Preferred),
         1
     );
 }
@@ -658,7 +662,7 @@ fn a_take_over_at_every_step_of_everything() {
         rig.run(10);
         rig.check_metadata_propagated();
         assert_eq!(rig.resigned, None);
-        assert_eq!(rig.controller.figures().illegal_transitions, 0);
+        assert_eq!(rig.controller.metrics().illegal_transitions, 0);
         let made = rig.controller.topics().find(|topic| topic.name == "comes");
         assert!(made.is_none_or(|topic| topic.partitions.len() == 9_000));
         let ids: Vec<String> = rig

@@ -1,189 +1,30 @@
-//! Admin requests: creating, growing, altering and deleting topics, elections and reassignments.
-//!
-//! An operation of several transactions writes the topic's record last. An interrupted one leaves only orphaned chunks,
-//! which the next controller removes.
+//! Admin requests about topics: creating, growing, altering and deleting them.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
-use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{Now, PartitionId, TopicId};
 
-use super::changes::Item;
-use super::deletion::Deletion;
-use super::election::{PartitionInputs, RequestedElection, next_record};
+use super::admin::{Outcome, Result, nodes, numbers, refuse};
+use super::election::{PartitionInputs, next_record};
+use super::jobs::{Finish, put_topic, steps_of};
 use super::placement::Placement;
-use super::shortfall;
-use super::unclean::SurveyScope;
-use super::writes::{MetadataBatch, Waiter, Write, chunk_bytes};
-use super::{ChunkId, Controller, Outbox, StoredTopic, chunk_of, respond};
+use super::{ChunkId, Controller, Outbox, StoredTopic};
 use crate::core::features::FeatureLevel;
-use crate::core::metadata::assignment::{check_added, check_brokers, of_new};
-use crate::core::metadata::catalog::{Topic, TopicError, authorize_deletion, check_replicas};
-use crate::core::metadata::records::{
-    CHUNK, PartitionRecord, Tombstone, TopicRecord, encode, partitions_key, tombstone_key, topic_key,
-};
-use crate::core::metadata::{MetadataError, Transaction, Version};
+use crate::core::metadata::assignment::{check_added, of_new};
+use crate::core::metadata::records::{CHUNK, PartitionRecord, Tombstone, encode, tombstone_key, topic_key};
+use crate::core::metadata::topic::Topic;
+use crate::core::metadata::validation::{TopicError, authorize_deletion, check_replicas, check_stored_name};
+use crate::core::metadata::{Transaction, Version};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
-    AddPartitions, AlterTopic, CreateTopic, DeleteTopic, ElectRequest, ElectionKind, NodeId, ReassignRequest,
-    Refusal, Request, Response, TopicCreated,
+    AddPartitions, AlterTopic, CreateTopic, DeleteTopic, NodeId, Refusal, Response, TopicCreated,
 };
+use crate::settings::OFFSETS_TOPIC;
+use crate::settings::TopicConfig;
 use crate::settings::compaction::Cleanup;
-use crate::settings::goal::{Factors, MIN_ISR, warn_of_shortfall};
-use crate::settings::{OFFSETS_TOPIC, TopicConfig, check_stored_name};
-
-/// Fewer chunks than this share a transaction with the topic's record.
-const INLINE_CHUNK_LIMIT: usize = 8;
-
-/// An admin operation that is being written to the store.
-#[derive(Debug)]
-pub(super) struct Job {
-    /// `None` for a change that the controller makes by itself.
-    call: Option<u64>,
-    /// The remaining transactions and the chunks in each. The last one makes the change visible.
-    rest: VecDeque<(Transaction, Vec<u32>)>,
-    /// Chunks in the transaction in flight.
-    in_flight: Vec<u32>,
-    /// Versions of the committed chunks.
-    written: BTreeMap<u32, Version>,
-    finish: Finish,
-}
-
-#[derive(Debug)]
-enum Finish {
-    Create(Box<StoredTopic>),
-    Alter(Box<Topic>),
-    Grow(Box<Topic>),
-    Delete {
-        id: TopicId,
-        tombstone: Tombstone,
-    },
-    /// Removes a broker.
-    Forget(u32),
-    /// Sets the cluster's replication throttle.
-    Throttle(u64),
-}
-
-impl Finish {
-    /// The affected topic, if any.
-    fn topic(&self) -> Option<TopicId> {
-        match self {
-            Finish::Create(stored) => Some(stored.topic.id),
-            Finish::Alter(topic) | Finish::Grow(topic) => Some(topic.id),
-            Finish::Delete { id, .. } => Some(*id),
-            Finish::Forget(_) | Finish::Throttle(_) => None,
-        }
-    }
-}
-
-/// The immediate result of an admin request.
-enum Outcome {
-    /// The response follows the commit.
-    Started,
-    /// The response is ready.
-    Ready(Response<BufSlice>),
-    /// A conflicting write is pending; the request is retried later.
-    Busy,
-}
-
-type Result<T> = std::result::Result<T, Refusal>;
-
-fn refuse(error: &TopicError) -> Refusal {
-    error.refusal()
-}
-
-fn numbers(nodes: &[NodeId]) -> Vec<u32> {
-    nodes.iter().map(|node| node.0).collect()
-}
-
-fn nodes(usable_brokers: &[(u32, &str)]) -> Vec<u32> {
-    usable_brokers.iter().map(|broker| broker.0).collect()
-}
+use crate::settings::goal::{Factors, MIN_ISR};
 
 impl Controller {
-    /// Handles an admin request.
-    pub(super) fn on_admin_request(
-        &mut self,
-        now: Now,
-        call: u64,
-        request: Request<BufSlice>,
-        fresh: TopicId,
-        out: &mut Outbox,
-    ) {
-        if !self.has_taken_over {
-            // The live brokers are not known yet. A topic created now would have all replicas on the first to report.
-            return self.delayed.push((call, request, fresh));
-        }
-        let outcome = match &request {
-            Request::CreateTopic(request) => self.create(now, call, request, fresh, out),
-            Request::DeleteTopic(request) => self.delete(now, call, request, out),
-            Request::AlterTopic(request) => self.alter(call, request, out),
-            Request::AddPartitions(request) => self.grow(call, request, out),
-            Request::Elect(request) => self.elect(now, call, request),
-            Request::Reassign(request) => self.reassign(call, request, out),
-            Request::ListDeletions => {
-                let left = self.deletions_left();
-                Ok(Outcome::Ready(Response::ListDeletions(left)))
-            }
-            Request::ForgetBroker(request) => self.forget(call, request.node.0, out),
-            Request::Throttle(request) => Ok(self.set_throttle(call, request.bytes_per_second, out)),
-            other => Err(Refusal::because(
-                WireError::InvalidRequest,
-                format!("{} is not served by the controller", other.api().name()),
-            )),
-        };
-        match outcome {
-            Ok(Outcome::Started) => {}
-            Ok(Outcome::Ready(response)) => respond(call, response, out),
-            Ok(Outcome::Busy) => self.delayed.push((call, request, fresh)),
-            Err(refusal) => {
-                tracing::info!(error = %refusal.message, "admin request refused");
-                respond(call, Response::Refused(refusal), out);
-            }
-        }
-    }
-
-    fn find(&self, name: &str) -> Result<&StoredTopic> {
-        let id = self.names.get(name);
-        let unknown = || refuse(&TopicError::Unknown(name.to_owned()));
-        id.and_then(|id| self.topics.get(id)).ok_or_else(unknown)
-    }
-
-    /// Brokers that can get replicas, with their racks.
-    fn usable_brokers(&self) -> Vec<(u32, &str)> {
-        let live = self
-            .brokers
-            .live()
-            .filter(|broker| !self.brokers.is_shutting_down(broker.info.node.0));
-        live.map(|broker| (broker.info.node.0, broker.info.rack.as_str()))
-            .collect()
-    }
-
-    /// Brokers that are unavailable but expected back. Without them, a topic created during a restart would lack a
-    /// replica for good. A broker without replicas, while others have some, is taken to be decommissioned.
-    pub(super) fn absent_brokers(&self) -> Vec<u32> {
-        let usable_brokers = nodes(&self.usable_brokers());
-        let mut absent_brokers: Vec<u32> = self
-            .brokers
-            .nodes()
-            .filter(|node| !usable_brokers.contains(node))
-            .collect();
-        if !absent_brokers.is_empty() {
-            let records = self.topics.values().flat_map(|stored| &stored.topic.partitions);
-            let holding: BTreeSet<u32> = records.flat_map(|record| &record.replicas).copied().collect();
-            absent_brokers.retain(|node| holding.is_empty() || holding.contains(node));
-        }
-        absent_brokers
-    }
-
-    /// How many brokers can get replicas of new partitions; 0 while none could lead them.
-    fn size(&self) -> u16 {
-        match self.usable_brokers().len() {
-            0 => 0,
-            live => (live + self.absent_brokers().len()) as u16,
-        }
-    }
-
     /// The replica placement for a topic.
     pub(super) fn placement(&self, topic: &Topic) -> Placement<'_> {
         let rack = |node| Some((node, self.brokers.get(node)?.info.rack.as_str()));
@@ -201,7 +42,7 @@ impl Controller {
         self.defaults.factors(self.settings.replication_factor)
     }
 
-    fn create(
+    pub(super) fn create(
         &mut self,
         now: Now,
         call: u64,
@@ -322,7 +163,7 @@ impl Controller {
                 topic: topic.id,
                 index,
             };
-            let unled = PartitionRecord::unled(replicas);
+            let unled = PartitionRecord::without_leader(replicas);
             let record = next_record(
                 &unled,
                 at,
@@ -334,7 +175,7 @@ impl Controller {
         }
     }
 
-    fn grow(&mut self, call: u64, request: &AddPartitions, out: &mut Outbox) -> Result<Outcome> {
+    pub(super) fn grow(&mut self, call: u64, request: &AddPartitions, out: &mut Outbox) -> Result<Outcome> {
         let stored = self.find(&request.name)?;
         let present = stored.topic.partitions.len() as u32;
         let id = stored.topic.id;
@@ -369,7 +210,7 @@ impl Controller {
         Ok(Outcome::Started)
     }
 
-    fn alter(&mut self, call: u64, request: &AlterTopic, out: &mut Outbox) -> Result<Outcome> {
+    pub(super) fn alter(&mut self, call: u64, request: &AlterTopic, out: &mut Outbox) -> Result<Outcome> {
         let stored = self.find(&request.name)?;
         let refused = |error: TopicError| refuse(&error);
         let mut changed = stored.clone();
@@ -421,7 +262,13 @@ impl Controller {
         true
     }
 
-    fn delete(&mut self, now: Now, call: u64, request: &DeleteTopic, out: &mut Outbox) -> Result<Outcome> {
+    pub(super) fn delete(
+        &mut self,
+        now: Now,
+        call: u64,
+        request: &DeleteTopic,
+        out: &mut Outbox,
+    ) -> Result<Outcome> {
         self.settings
             .limits
             .check_deletion()
@@ -454,318 +301,6 @@ impl Controller {
         self.begin(call, steps, Finish::Delete { id, tombstone }, out);
         Ok(Outcome::Started)
     }
-
-    fn forget(&mut self, call: u64, node: u32, out: &mut Outbox) -> Result<Outcome> {
-        // A pending write may assign it a replica.
-        if !self.is_quiet() {
-            return Ok(Outcome::Busy);
-        }
-        let steps = VecDeque::from([(self.forget_transaction(node)?, Vec::new())]);
-        self.brokers.set_removing(node, true);
-        self.begin(call, steps, Finish::Forget(node), out);
-        Ok(Outcome::Started)
-    }
-
-    fn set_throttle(&mut self, call: u64, bytes_per_second: u64, out: &mut Outbox) -> Outcome {
-        // Concurrent writes could commit in either order.
-        if !self.is_quiet() {
-            return Outcome::Busy;
-        }
-        let steps = VecDeque::from([(Controller::throttle_transaction(bytes_per_second), Vec::new())]);
-        self.begin(call, steps, Finish::Throttle(bytes_per_second), out);
-        Outcome::Started
-    }
-
-    fn begin(
-        &mut self,
-        call: impl Into<Option<u64>>,
-        steps: VecDeque<(Transaction, Vec<u32>)>,
-        finish: Finish,
-        out: &mut Outbox,
-    ) {
-        if let Some(stored) = finish.topic().and_then(|id| self.topics.get_mut(&id)) {
-            stored.busy = true;
-        }
-        let job = Job {
-            call: call.into(),
-            rest: steps,
-            in_flight: Vec::new(),
-            written: BTreeMap::new(),
-            finish,
-        };
-        self.next_step(job, out);
-    }
-
-    /// Commits the next transaction of an operation.
-    fn next_step(&mut self, mut job: Job, out: &mut Outbox) {
-        if let Some((transaction, chunks)) = job.rest.pop_front() {
-            job.in_flight = chunks;
-            self.writes.commit(transaction, Write::Step(Box::new(job)), out);
-        }
-    }
-
-    pub(super) fn on_step(&mut self, mut job: Job, version: Version, out: &mut Outbox) {
-        let chunks = std::mem::take(&mut job.in_flight);
-        job.written
-            .extend(chunks.into_iter().map(|chunk| (chunk, version)));
-        if !job.rest.is_empty() {
-            return self.next_step(job, out);
-        }
-        let Job {
-            call,
-            written,
-            finish,
-            ..
-        } = job;
-        let response = match finish {
-            Finish::Create(mut stored) => {
-                let id = stored.topic.id;
-                stored.chunks = written.into_values().collect();
-                stored.version = version;
-                tracing::info!(topic = %stored.topic.name, %id, partitions = stored.topic.partitions.len(), "topic created");
-                let created = TopicCreated {
-                    id,
-                    partitions: stored.topic.partitions.len() as u32,
-                    replication_factor: stored.topic.replication_factor(),
-                };
-                warn_of_shortfall(
-                    &stored.topic.name,
-                    created.replication_factor,
-                    stored.topic.config.goal,
-                );
-                self.add_topic(*stored);
-                self.mark_topic_dirty(id);
-                Response::CreateTopic(created)
-            }
-            Finish::Alter(topic) => {
-                let id = topic.id;
-                if let Some(stored) = self.topics.get_mut(&id) {
-                    stored.topic.config = topic.config;
-                    stored.topic.settings = stored.topic.config.over(self.defaults.agreed());
-                    (stored.version, stored.busy) = (version, false);
-                }
-                self.changes.note(Item::Topic(id));
-                self.mark_topic_dirty(id);
-                Response::AlterTopic
-            }
-            Finish::Grow(topic) => {
-                self.on_grown(*topic, written, version);
-                Response::AddPartitions
-            }
-            Finish::Delete { id, tombstone } => {
-                self.on_deleted(id, tombstone);
-                Response::DeleteTopic
-            }
-            Finish::Forget(node) => {
-                self.on_forgotten(node, out);
-                Response::ForgetBroker
-            }
-            Finish::Throttle(bytes_per_second) => {
-                self.on_throttled(bytes_per_second);
-                Response::Throttle
-            }
-        };
-        if let Some(call) = call {
-            respond(call, response, out);
-        }
-    }
-
-    /// Fails an operation that a full store rejected, and releases what it had reserved.
-    pub(super) fn abort_job(&mut self, job: Job, error: &MetadataError, out: &mut Outbox) {
-        let Job { call, finish, .. } = job;
-        match &finish {
-            Finish::Create(stored) => {
-                self.names.remove(&stored.topic.name);
-            }
-            Finish::Grow(topic) => {
-                // Its last chunk may have been reserved.
-                self.writes.release((topic.id, self.count_of(topic.id) / CHUNK));
-            }
-            Finish::Delete { id, .. } => self.writes.release_topic(*id),
-            Finish::Forget(node) => self.brokers.set_removing(*node, false),
-            Finish::Alter(_) | Finish::Throttle(_) => {}
-        }
-        if let Some(stored) = finish.topic().and_then(|id| self.topics.get_mut(&id)) {
-            stored.busy = false;
-        }
-        let refusal = Refusal::because(WireError::StorageError, error.to_string());
-        if let Some(call) = call {
-            respond(call, Response::Refused(refusal), out);
-        }
-    }
-
-    fn count_of(&self, id: TopicId) -> u32 {
-        self.topics
-            .get(&id)
-            .map_or(0, |stored| stored.topic.partitions.len() as u32)
-    }
-
-    /// Marks all chunks of a topic as dirty, because the live brokers may have changed during a write.
-    fn mark_topic_dirty(&mut self, id: TopicId) {
-        let chunks = self
-            .topics
-            .get(&id)
-            .map_or(0, |stored| stored.chunks.len() as u32);
-        self.dirty.extend((0..chunks).map(|chunk| (id, chunk)));
-    }
-
-    fn on_grown(&mut self, topic: Topic, written: BTreeMap<u32, Version>, version: Version) {
-        let id = topic.id;
-        let Some(stored) = self.topics.get_mut(&id) else {
-            return;
-        };
-        let first = stored.topic.partitions.len() as u32;
-        for (chunk, version) in written {
-            self.writes.release((id, chunk));
-            match stored.chunks.get_mut(chunk as usize) {
-                Some(present) => *present = version,
-                None => stored.chunks.push(version),
-            }
-        }
-        stored
-            .topic
-            .partitions
-            .extend(topic.partitions.into_iter().skip(first as usize));
-        (stored.version, stored.busy) = (version, false);
-        let count = stored.topic.partitions.len() as u32;
-        self.changes.note(Item::Topic(id));
-        for index in first..count {
-            self.changes
-                .note(Item::Partition(PartitionId { topic: id, index }));
-        }
-        self.mark_topic_dirty(id);
-    }
-
-    fn on_deleted(&mut self, id: TopicId, tombstone: Tombstone) {
-        let Some(stored) = self.topics.remove(&id) else {
-            return;
-        };
-        tracing::info!(topic = %stored.topic.name, %id, "topic deleted");
-        self.names.remove(&stored.topic.name);
-        self.changes.forget(Item::Topic(id));
-        for index in 0..stored.topic.partitions.len() as u32 {
-            self.changes
-                .forget(Item::Partition(PartitionId { topic: id, index }));
-        }
-        self.writes.release_topic(id);
-        self.discard_pending(id);
-        let absent_brokers = tombstone.replicas.clone().into_iter();
-        let absent_brokers =
-            absent_brokers.filter(|node| self.brokers.live().all(|broker| broker.info.node.0 != *node));
-        let mut deletion = Deletion::of(tombstone);
-        absent_brokers.for_each(|node| deletion.on_broker_lost(node));
-        self.deletions.insert(id, deletion);
-        self.changes.note(Item::Deleted(id));
-    }
-
-    /// Discards the pending requests and elections of a topic's partitions.
-    fn discard_pending(&mut self, id: TopicId) {
-        self.isr_requests.retain(|at, _| at.topic != id);
-        self.requested_elections.retain(|at, _| at.topic != id);
-        self.dropped.retain(|at, _| at.topic != id);
-        self.moves.retain(|at, _| at.topic != id);
-        self.surveys.retain(|at, _| at.topic != id);
-        self.verdicts.retain(|at, _| at.topic != id);
-        self.leaderless.retain(|at, _| at.topic != id);
-        self.balance.forget(id);
-    }
-
-    /// The partitions that a request names; all when it names none.
-    fn named(&self, name: &str, partitions: &[u32]) -> Result<Vec<PartitionId>> {
-        let topic = &self.find(name)?.topic;
-        let count = topic.partitions.len() as u32;
-        if let Some(wrong) = partitions.iter().find(|index| **index >= count) {
-            let message = format!("topic '{name}' has {count} partitions, no partition {wrong}");
-            return Err(Refusal::because(WireError::UnknownTopicOrPartition, message));
-        }
-        let all = (0..count).filter(|index| partitions.is_empty() || partitions.contains(index));
-        Ok(all
-            .map(|index| PartitionId {
-                topic: topic.id,
-                index,
-            })
-            .collect())
-    }
-
-    fn elect(&mut self, now: Now, call: u64, request: &ElectRequest) -> Result<Outcome> {
-        let partitions = self.named(&request.topic, &request.partitions)?;
-        for at in &partitions {
-            match request.kind {
-                ElectionKind::Preferred => {
-                    self.requested_elections.insert(*at, RequestedElection::Preferred);
-                }
-                ElectionKind::Unclean => self.survey(now.mono, *at, SurveyScope::Responding),
-            }
-            self.dirty.insert(chunk_of(*at));
-        }
-        self.waiters
-            .push(Waiter::elections(call, request.kind, partitions));
-        Ok(Outcome::Started)
-    }
-
-    fn reassign(&mut self, call: u64, request: &ReassignRequest, out: &mut Outbox) -> Result<Outcome> {
-        let indexes: Vec<u32> = request.moves.iter().map(|wanted| wanted.partition).collect();
-        if indexes.is_empty() {
-            let message = "no partition is named";
-            return Err(Refusal::because(WireError::InvalidRequest, message));
-        }
-        self.named(&request.topic, &indexes)?;
-        let stored = self.find(&request.topic)?;
-        // Its minimum ISR may be changing.
-        if stored.busy {
-            return Ok(Outcome::Busy);
-        }
-        let topic = &stored.topic;
-        let (id, least) = (topic.id, topic.settings.min_insync_replicas as usize);
-        let usable_brokers = nodes(&self.usable_brokers());
-        let mut moves = Vec::new();
-        for wanted in &request.moves {
-            let target = numbers(&wanted.replicas);
-            let record = &topic.partitions[wanted.partition as usize];
-            if target.is_empty() && record.adding.is_empty() && record.removing.is_empty() {
-                return Err(Refusal::of(WireError::NoReassignmentInProgress));
-            }
-            let copies = match target.len() {
-                0 if !record.before.is_empty() => record.before.len(),
-                0 => record.replicas.len() - record.adding.len(),
-                copies => copies,
-            };
-            check_count(copies, least)?;
-            // An existing replica may stay even if its broker is down.
-            let able = [&usable_brokers[..], &record.replicas].concat();
-            check_brokers(&wanted.replicas, &able).map_err(|error| refuse(&error))?;
-            let at = PartitionId {
-                topic: id,
-                index: wanted.partition,
-            };
-            moves.push((at, target));
-        }
-        let reduces = |(at, target): &(PartitionId, Vec<u32>)| {
-            target.len() < topic.partitions[at.index as usize].copies().into()
-        };
-        if moves.iter().any(reduces) && topic.config.goal != shortfall::overruled(topic) {
-            // Store the goal first, or the replicas would be added again.
-            let mut config = topic.config.clone();
-            config.goal = shortfall::overruled(topic);
-            self.store_config(None, id, config, out);
-            return Ok(Outcome::Busy);
-        }
-        let partitions: Vec<PartitionId> = moves.iter().map(|(at, _)| *at).collect();
-        self.dirty.extend(partitions.iter().map(|at| chunk_of(*at)));
-        self.moves.extend(moves);
-        self.waiters.push(Waiter::moves(call, partitions));
-        Ok(Outcome::Started)
-    }
-}
-
-/// With fewer replicas than `min.insync.replicas`, every `acks=all` write would be refused.
-fn check_count(replicas: usize, least: usize) -> Result<()> {
-    if replicas >= least {
-        return Ok(());
-    }
-    let message =
-        format!("{replicas} replicas would be fewer than min.insync.replicas ({least}): lower it first");
-    Err(Refusal::because(WireError::InvalidReplicaAssignment, message))
 }
 
 pub(super) fn tombstone_of(topic: &Topic, deleted_ms: i64) -> Tombstone {
@@ -777,59 +312,4 @@ pub(super) fn tombstone_of(topic: &Topic, deleted_ms: i64) -> Tombstone {
         deleted_ms,
         replicas: nodes.copied().collect::<BTreeSet<u32>>().into_iter().collect(),
     }
-}
-
-/// Transactions that write the chunks of a topic from `first` on, and in the last one the topic's record.
-pub(super) fn steps_of(stored: &StoredTopic, first: u32) -> VecDeque<(Transaction, Vec<u32>)> {
-    let id = stored.topic.id;
-    let (mut batch, mut chunks) = (MetadataBatch::default(), Vec::new());
-    let all = (0u32..).zip(stored.topic.partitions.chunks(CHUNK as usize));
-    let (mut named, mut last) = (Vec::new(), Transaction::default());
-    for (chunk, records) in all.skip(first as usize) {
-        let (key, bytes) = (partitions_key(id, chunk), chunk_bytes(records));
-        match stored.chunks.get(chunk as usize) {
-            // An existing chunk must change atomically with the partition count.
-            Some(version) => {
-                last.guard(key.as_str(), *version);
-                last.put(key, bytes);
-                named.push(chunk);
-            }
-            None => {
-                if batch.put(key, Version(0), bytes) {
-                    chunks.push(Vec::new());
-                }
-                if let Some(part) = chunks.last_mut() {
-                    part.push(chunk);
-                }
-            }
-        }
-    }
-    let mut steps: VecDeque<(Transaction, Vec<u32>)> = batch.finish().into_iter().zip(chunks).collect();
-    // A small topic is one transaction.
-    let small = steps
-        .back()
-        .is_some_and(|(transaction, _)| transaction.writes.len() < INLINE_CHUNK_LIMIT);
-    if small && let Some((only, part)) = steps.pop_back() {
-        last.guards.extend(only.guards);
-        last.writes.extend(only.writes);
-        named.extend(part);
-    }
-    put_topic(&mut last, stored);
-    steps.push_back((last, named));
-    steps
-}
-
-pub(super) fn put_topic(transaction: &mut Transaction, stored: &StoredTopic) {
-    let topic = &stored.topic;
-    let key = topic_key(&topic.name);
-    transaction.guard(key.as_str(), stored.version);
-    transaction.put(
-        key,
-        encode(TopicRecord {
-            id: topic.id.to_string(),
-            partitions: topic.partitions.len() as u32,
-            settings: topic.config.clone(),
-            created_ms: stored.created_ms,
-        }),
-    );
 }

@@ -10,18 +10,18 @@ use ringfence_engine::types::{Now, PartitionId, TopicId};
 
 use super::changes::Item;
 use super::election::{PartitionInputs, has_lost_tail, has_unverified_candidate, next_record};
+use super::jobs::Job;
 use super::lineage::LastWrite;
 use super::partition_machine::PartitionStage;
 use super::replica_machine::ReplicaStage;
-use super::topics::Job;
 use super::{ChunkId, Controller, Effect, ElectionCause, MS, Outbox, chunk_of, respond};
 use crate::core::metadata::records::{
     CHUNK, LAST_WRITE, PartitionChunk, PartitionRecord, broker_key, encode, partitions_key, tombstone_key,
 };
 use crate::core::metadata::{Commit, MetadataError, Transaction, Version};
-use crate::core::timeline;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{ElectionKind, ElectionResult, NodeId, Refusal, Response};
+use crate::protocol::timeline;
 use crate::settings::Durability;
 
 /// Operations per transaction; etcd allows 128.
@@ -669,7 +669,7 @@ fn illegal_transition(record: &PartitionRecord, next: &PartitionRecord) -> Optio
     let copies = [&record.replicas, &record.dropping, &next.replicas, &next.dropping];
     copies.into_iter().flatten().find_map(|node| {
         let (from, to) = (ReplicaStage::of(record, *node), ReplicaStage::of(next, *node));
-        (!from.may_pass_to(to)).then(|| format!("node {node} from {from:?} to {to:?}"))
+        (!from.may_reach(to)).then(|| format!("node {node} from {from:?} to {to:?}"))
     })
 }
 

@@ -13,11 +13,8 @@ use ringfence_engine::types::Offset;
 use super::connections::Listener;
 use super::fetch_plan::{headers, length};
 use super::operation::{Fetch, NativeCall};
-use crate::core::listener::Seq;
+use crate::core::call::Seq;
 use crate::protocol::native::{FetchResponse, FetchedPartition, Response};
-
-/// The bit of a consumer's `generation` by which it accepts sparse batches. Older brokers ignore the field.
-pub(crate) const READS_SPARSE_BATCHES: u64 = 1;
 
 /// Bytes that are decompressed and written per turn.
 const TURN_BYTES: usize = 512 << 10;

@@ -27,28 +27,29 @@ use ringfence_engine::io::{ConnId, NetEvent};
 use ringfence_engine::types::PartitionId;
 use ringfence_engine::types::{Now, ShardId};
 
+use crate::core::call::{CallRef, Seq};
 use crate::core::event::Outbox;
 use crate::core::group::{GroupResult, LogOperation, LogResult, Term};
-use crate::core::listener::Seq;
-use crate::core::listener::{ConnectionQuota, Incoming, Protocol, Removed};
+use crate::core::listener::{ConnectionQuota, Incoming, Removed};
 use crate::core::message::{Handover, Message, PasswordCall, SecurityEvent};
 use crate::core::metadata_cache::{MetadataCache, NodeInfo};
 use crate::core::replica::leader::FollowerIdentity as Replica;
-use crate::core::security::{Access, AclOperation, Authorizer, LogBudget};
+use crate::core::security::{Access, Authorizer, LogBudget};
 use crate::core::stats::ShardStats;
 use crate::core::table::Table;
-use crate::core::timeline::Report;
-use crate::core::work::{CallRef, Work, WorkDone};
+use crate::core::work::{Work, WorkDone};
+use crate::protocol::Protocol;
+use crate::protocol::acl::AclOperation;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
     Ack, Acks, Api, FetchRequest, FetchedPartition, Frame, Refusal, Request, Response,
 };
 use crate::protocol::native::{FLAG_RESPONSE, Role, envelope, report};
+use crate::protocol::timeline::Report;
 use crate::settings::Limits;
 pub(crate) use connections::SOFTWARE;
 use connections::{ConnectionState, Connections, Listener};
 use dense::DenseFetches;
-pub(crate) use dense::READS_SPARSE_BATCHES;
 use kafka::KafkaApis;
 use native::Dispatch;
 use native_access::{DENIED, Screen};

@@ -3,18 +3,16 @@
 pub(super) mod response;
 
 use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{LeaderEpoch, PartitionId};
 
-use super::READS_SPARSE_BATCHES;
 use super::operation::{Fetch, Inspect, Operation, Produce};
-use crate::core::metadata::catalog::Topic;
-use crate::core::metadata_cache::{MetadataCache, NodeInfo};
+use crate::core::metadata::topic::Topic;
+use crate::core::metadata::topic_state::partition_infos;
+use crate::core::metadata_cache::{MetadataCache, broker_info};
 use crate::core::replica::leader::FollowerIdentity as Replica;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
-    Ack, BrokerInfo, FLAG_RESPONSE, FetchPartition, FetchRequest, Frame, FrameError, Isolation,
-    MetadataRequest, MetadataResponse, NodeId, PartitionInfo, Refusal, Request, Response, Scope, Setting,
-    TopicInfo,
+    Ack, FLAG_RESPONSE, FetchPartition, FetchRequest, Frame, FrameError, Isolation, MetadataRequest,
+    MetadataResponse, READS_SPARSE_BATCHES, Refusal, Request, Response, Scope, Setting, TopicInfo,
 };
 
 const NOT_A_BROKER: &str = "the replica id does not match this connection's Hello";
@@ -161,23 +159,6 @@ pub(super) fn open_request(frame: &Frame<BufSlice>) -> Result<Request<BufSlice>,
         .map_err(|error| Refusal::because(WireError::InvalidRequest, error.to_string()))
 }
 
-/// This node, as clients see it.
-pub(crate) fn broker_info(node: &NodeInfo) -> BrokerInfo {
-    BrokerInfo {
-        node: node.node,
-        generation: node.generation,
-        host: node.host.clone(),
-        port: node.port,
-        shards: node.shards,
-        kafka_host: node
-            .kafka
-            .as_ref()
-            .map_or_else(String::new, |kafka| kafka.host.clone()),
-        kafka_port: node.kafka.as_ref().map_or(0, |kafka| kafka.port),
-        rack: node.rack.clone(),
-    }
-}
-
 /// A topic's config overrides in wire form.
 fn own_settings(topic: &Topic) -> Vec<Setting> {
     let setting = |(key, value): (&str, &str)| Setting {
@@ -185,28 +166,6 @@ fn own_settings(topic: &Topic) -> Vec<Setting> {
         value: value.to_owned(),
     };
     topic.config.overrides().map(setting).collect()
-}
-
-/// A topic's partitions in wire form.
-pub(crate) fn partition_infos(topic: &Topic, shards_of: impl Fn(Option<u32>) -> u16) -> Vec<PartitionInfo> {
-    let nodes = |ids: &[u32]| ids.iter().map(|id| NodeId(*id)).collect();
-    (0u32..)
-        .zip(&topic.partitions)
-        .map(|(index, state)| PartitionInfo {
-            error: state.leader.is_none().then_some(WireError::LeaderNotAvailable),
-            index,
-            leader: state.leader.map(NodeId),
-            leader_epoch: LeaderEpoch(state.leader_epoch),
-            partition_epoch: state.partition_epoch,
-            shard: PartitionId {
-                topic: topic.id,
-                index,
-            }
-            .shard(shards_of(state.leader)),
-            replicas: nodes(&state.replicas),
-            isr: nodes(&state.isr),
-        })
-        .collect()
 }
 
 fn topic_info(topic: &Topic, cache: &MetadataCache) -> TopicInfo {

@@ -5,8 +5,9 @@ use ringfence_engine::types::{PartitionId, TopicId};
 
 use super::native::response::insert_failed;
 use crate::core::metadata_cache::MetadataCache;
-use crate::core::security::AclOperation::{self, *};
-use crate::core::security::{Access, ResourceType};
+use crate::core::security::Access;
+use crate::protocol::acl::AclOperation::{self, *};
+use crate::protocol::acl::ResourceType;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{Inspection, Refusal, Request, Response, Scope, TopicInfo};
 

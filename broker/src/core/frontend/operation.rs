@@ -4,9 +4,10 @@ use ringfence_engine::io::ConnId;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::PartitionId;
 
-use crate::core::group::{GroupCall, GroupError, GroupResult, Term};
-use crate::core::listener::Seq;
+use crate::core::call::Seq;
+use crate::core::group::{GroupCall, GroupResult, Term};
 use crate::protocol::error::WireError;
+use crate::protocol::group_error::GroupError;
 use crate::protocol::native::{
     self, Acks, Api, EpochEnd, EpochLookup, FetchPartition, FetchedPartition, Inspected, Inspection,
     OffsetFound, OffsetLookup, PartitionProducers, ProduceBatch, ProducedPartition, ProducerAssigned,

@@ -12,14 +12,16 @@ use super::fetch_plan::{FetchLimits, FetchPlan, length};
 use super::offsets_topic;
 use super::operation::{Fetch, Inspect, Operation, OperationResult, Produce, ReplyTo};
 use super::{Action, Context};
+use crate::core::call::CallRef;
 use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
-use crate::core::group::{self, GroupCall, GroupError, GroupRequest, GroupResult};
+use crate::core::group::{self, GroupCall, GroupRequest, GroupResult};
 use crate::core::message::Message;
 use crate::core::stats::ShardStats;
 use crate::core::table::Table;
-use crate::core::work::{CallRef, Work, WorkDone, WorkKind, WorkResult};
+use crate::core::work::{Work, WorkDone, WorkKind, WorkResult};
 use crate::protocol::error::WireError;
+use crate::protocol::group_error::GroupError;
 use crate::protocol::native::{
     Acks, FetchPartition, ProduceBatch, ProducerAssigned, RecordDeletion, Request, Response,
 };

@@ -11,8 +11,9 @@ use ringfence_engine::clock::Correction;
 
 use super::context::{Context, Env};
 use super::records::{ClassicValue, Key};
-use super::{Client, GroupError, GroupResponse, Ticket};
+use super::{Client, GroupResponse, Ticket};
 use crate::canary::Mutant;
+use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::groups::{
     ConsumerSubscription, DescribedGroup, DescribedMember, HeartbeatRequest, JoinGroupRequest,
     JoinGroupResponse, JoinedMember, LeavingMember, OffsetCommitRequest, SyncAssignment, SyncGroupRequest,

@@ -10,12 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::types::PartitionId;
 
+use super::Client;
 use super::assignor::Assignor;
 use super::context::{Context, Env, Stored};
 use super::entry::MODERN_COMMIT;
 use super::records::{EpochValue, Key, MemberValue, RecordError, Value};
-use super::{Client, GroupError};
 use crate::core::metadata_cache::MetadataCache;
+use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::groups::{
     Assignment, ConsumerHeartbeatRequest, ConsumerHeartbeatResponse, DescribedConsumer,
     DescribedConsumerGroup, LeavingMember, NamedAssignment, NamedTopic, OffsetCommitRequest,

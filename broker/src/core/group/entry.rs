@@ -10,7 +10,8 @@ use super::consumer::ConsumerGroup;
 use super::context::{Context, Effects, Env, Stored};
 use super::offsets::Offsets;
 use super::records::{Key, OffsetValue, Record, RecordError, Value};
-use super::{Client, GroupError, GroupRequest, GroupResponse, GroupResult, Ticket};
+use super::{Client, GroupRequest, GroupResponse, GroupResult, Ticket};
+use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::groups::{
     ConsumerHeartbeatRequest, HeartbeatRequest, JoinGroupRequest, LeavingMember, LeftMember, ListedGroup,
     TopicPartitions,

@@ -24,11 +24,12 @@ use ringfence_engine::clock::Clock;
 use ringfence_engine::types::{LeaderEpoch, Now, PartitionId, TopicId};
 
 use crate::core::metadata_cache::MetadataCache;
+use crate::protocol::group_error::GroupError;
 pub(crate) use crate::settings::GroupConfig;
 pub(crate) use consumer::subscription::validate as validate_consumer_heartbeat;
 pub(crate) use log::{LogOperation, LogResult};
 use partition::OffsetsPartition;
-pub(crate) use request::{Client, GroupCall, GroupError, GroupRequest, GroupResponse, GroupResult, Ticket};
+pub(crate) use request::{Client, GroupCall, GroupRequest, GroupResponse, GroupResult, Ticket};
 
 /// One leadership of one partition of the offsets topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

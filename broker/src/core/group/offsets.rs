@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use ringfence_engine::clock::Correction;
 
-use super::GroupError;
 use super::context::Context;
 use super::records::{Key, OffsetValue, RECORD_OVERHEAD, Record, Value};
 use crate::core::metadata_cache::MetadataCache;
+use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::groups::{
     CommittedPartition, CommittedTopic, OffsetCommitRequest, TopicPartitions,
 };

@@ -12,12 +12,12 @@ use super::context::{Effects, Env};
 use super::entry::Group;
 use super::log::{LogWriter, Position};
 use super::{
-    GroupCall, GroupConfig, GroupError, GroupRequest, GroupResponse, GroupResult, LogOperation, LogResult,
-    Term, Ticket,
+    GroupCall, GroupConfig, GroupRequest, GroupResponse, GroupResult, LogOperation, LogResult, Term, Ticket,
 };
 use crate::canary::Mutant;
 use crate::core::metadata_cache::MetadataCache;
 use crate::protocol::error::WireError;
+use crate::protocol::group_error::GroupError;
 use loader::Loader;
 use snapshot::Snapshots;
 

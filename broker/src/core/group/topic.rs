@@ -3,7 +3,7 @@
 use ringfence_engine::types::PartitionId;
 
 use crate::canary::Mutant;
-use crate::core::metadata::catalog::Topic;
+use crate::core::metadata::topic::Topic;
 use crate::protocol::native::{CreateTopic, Setting};
 pub(crate) use crate::settings::OFFSETS_TOPIC as NAME;
 

@@ -2,8 +2,8 @@
 
 use ringfence_engine::io::buf::{AppendBuf, BufSlice};
 
-use crate::protocol::kafka;
 use crate::protocol::native::{FrameError, HEADER, Header};
+use crate::protocol::{Protocol, kafka};
 
 /// A frame of up to this length is allocated in full at once, so it is never copied.
 const MAX_PREALLOCATED_BYTES: usize = 2 << 20;
@@ -16,16 +16,6 @@ const GROWTH: usize = 16;
 const MIN_FILL_BYTES: usize = 64 << 10;
 /// A buffer with less free space than this is grown before it is lent out.
 const MIN_ROOM_BYTES: usize = 4 << 10;
-
-/// The protocol of a connection, which determines its framing.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Protocol {
-    /// See [`crate::protocol::native`].
-    #[default]
-    Native,
-    /// See [`crate::protocol::kafka`].
-    Kafka,
-}
 
 impl Protocol {
     /// The number of bytes needed to determine a frame's length.

@@ -8,9 +8,10 @@ use ringfence_engine::types::Now;
 
 use super::address::{self, Share};
 use super::assembler::Assembler;
-use super::latency::Timer;
 use super::quota::Permit;
-use super::{Protocol, Seq};
+use crate::core::call::Seq;
+use crate::core::stats::latency::Timer;
+use crate::protocol::Protocol;
 use crate::protocol::native::HELLO_MAX_FRAME;
 use crate::settings::Limits;
 

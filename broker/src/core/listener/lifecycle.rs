@@ -6,8 +6,10 @@ use ringfence_engine::io::{ConnId, NetOp};
 use ringfence_engine::types::Now;
 
 use super::connection::{Connection, Slot, Stage};
-use super::latency::Timer;
-use super::{Listener, Protocol, Seq, WARNING_INTERVAL_MS};
+use super::{Listener, WARNING_INTERVAL_MS};
+use crate::core::call::Seq;
+use crate::core::stats::latency::Timer;
+use crate::protocol::Protocol;
 
 /// What remains of a removed connection.
 #[derive(Debug)]

@@ -15,7 +15,6 @@ pub(crate) mod address;
 pub(crate) mod assembler;
 mod backpressure;
 mod connection;
-pub(crate) mod latency;
 mod lifecycle;
 mod quota;
 mod requests;
@@ -30,20 +29,17 @@ use std::sync::Arc;
 use ringfence_engine::io::ConnId;
 use ringfence_engine::io::buf::BufSlice;
 
+use crate::core::call::Seq;
 use crate::core::stats::ShardStats;
+use crate::protocol::Protocol;
 use crate::settings::Limits;
 use address::PerAddress;
-pub use assembler::Protocol;
 use connection::Connection;
 pub(crate) use lifecycle::Removed;
 pub(crate) use quota::ConnectionQuota;
 
 /// Minimum milliseconds between two warnings about malformed requests, or about refused connections.
 const WARNING_INTERVAL_MS: u64 = 10_000;
-
-/// The sequence number of a request on its connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Seq(pub u64);
 
 /// A complete request frame and its position in the response order.
 #[derive(Debug)]

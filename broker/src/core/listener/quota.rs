@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::Protocol;
+use crate::protocol::Protocol;
 
 /// A limit on open connections. Clones share the count.
 #[derive(Debug, Clone)]

@@ -7,8 +7,9 @@ use ringfence_engine::types::Now;
 use super::assembler::{Assembler, Step};
 use super::backpressure::{LARGE_FRAME, fits};
 use super::connection::{Slot, Stage};
-use super::latency::Timer;
-use super::{Incoming, Listener, Seq, WARNING_INTERVAL_MS};
+use super::{Incoming, Listener, WARNING_INTERVAL_MS};
+use crate::core::call::Seq;
+use crate::core::stats::latency::Timer;
 use crate::protocol::native::FrameError;
 
 /// The slowest tolerated sender: a frame's deadline is the base timeout plus one second per this many bytes.

@@ -4,8 +4,9 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::{ConnId, NetOp};
 use ringfence_engine::types::Now;
 
+use super::Listener;
 use super::connection::Slot;
-use super::{Listener, Seq};
+use crate::core::call::Seq;
 
 impl<S> Listener<S> {
     /// Queues the response to a request.

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::catalog::TopicError;
+use crate::core::metadata::validation::TopicError;
 use crate::protocol::native::{CreateTopic, NodeId};
 
 fn refuse<T>(message: String) -> Result<T, TopicError> {

@@ -1,4 +1,4 @@
-//! Operations on the cluster id, boots, topics and producer ids. Each is one guarded transaction.
+//! A single node's operations on topics and producer ids. Each is one guarded transaction.
 //!
 //! Absence from the metadata deletes nothing: only a tombstone with the topic's id does. The tombstone is removed once
 //! every shard has made the deletion durable. A topic is identified by its id, so its name can be reused at once.
@@ -6,212 +6,25 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use ringfence_engine::limits::MAX_BATCH_BYTES;
 use ringfence_engine::types::{LeaderEpoch, TopicId};
-use thiserror::Error;
 
 use super::assignment::check_added;
 use super::records::{
-    BOOT, BootRecord, CHUNK, CLEAN_SHUTDOWN, CLUSTER, CleanShutdownRecord, ClusterRecord, FOLLOWED,
-    FollowedRecord, PRODUCER_IDS, PartitionChunk, PartitionRecord, ProducerIdRecord, TOMBSTONES, TOPICS,
-    Tombstone, TopicRecord, decode, encode, fetch, partitions_key, partitions_prefix, tombstone_key,
-    topic_id, topic_key,
+    BOOT, BootRecord, CHUNK, CLEAN_SHUTDOWN, CleanShutdownRecord, FOLLOWED, FollowedRecord, PRODUCER_IDS,
+    PartitionChunk, PartitionRecord, ProducerIdRecord, TOMBSTONES, TOPICS, Tombstone, TopicRecord, decode,
+    encode, fetch, partitions_key, partitions_prefix, tombstone_key, topic_id, topic_key,
 };
+use super::topic::Topic;
+use super::validation::{TopicError, TopicLimits, authorize_deletion, check_replicas, check_stored_name};
 use super::{Commit, MetadataError, MetadataStore, Transaction, Version};
-use crate::protocol::error::WireError;
-use crate::protocol::native::{AddPartitions, Refusal};
-use crate::settings::{TopicConfig, TopicConfigError, TopicNameError, TopicSettings, check_stored_name};
+use crate::protocol::native::AddPartitions;
+use crate::settings::{TopicConfig, TopicSettings};
 
 /// The broker count of a single node.
 const NODES: u16 = 1;
 
 /// Producer ids in one durable block.
 pub const PRODUCER_BLOCK: i64 = 1000;
-
-/// A topic's metadata. It is immutable: a change replaces the whole value.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Topic {
-    /// The topic id.
-    pub id: TopicId,
-    /// The topic name.
-    pub name: String,
-    /// The topic's config overrides.
-    pub config: TopicConfig,
-    /// The effective settings on this node.
-    pub settings: TopicSettings,
-    /// State of each partition, by index.
-    pub partitions: Vec<PartitionRecord>,
-}
-
-impl Topic {
-    /// The smallest replica count of any partition once its reassignment completes. It bounds `min.insync.replicas`.
-    #[must_use]
-    pub fn replication_factor(&self) -> u16 {
-        self.copies().min().unwrap_or(0)
-    }
-
-    /// The replica count for added partitions: the largest of any partition. Otherwise a partition added while the
-    /// replication factor is being raised would keep the old factor.
-    #[must_use]
-    pub(crate) fn max_replica_count(&self) -> u16 {
-        self.copies().max().unwrap_or(0)
-    }
-
-    /// Whether a partition has fewer replicas than the topic's goal requires with this many brokers.
-    pub(crate) fn lacks_replicas(&self, index: u32, brokers: usize) -> bool {
-        let record = self.config.goal.zip(self.partitions.get(index as usize));
-        record.is_some_and(|(goal, record)| record.replicas.len() - record.adding.len() < goal.due(brokers))
-    }
-
-    /// The target replica count of each partition, skipping those whose record this broker has not received yet.
-    fn copies(&self) -> impl Iterator<Item = u16> {
-        let copies = self.partitions.iter().map(PartitionRecord::copies);
-        copies.filter(|count| *count > 0)
-    }
-}
-
-/// The broker's limits on topics.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct TopicLimits {
-    /// The maximum partition count.
-    pub partitions: u32,
-    /// The maximum size of a record batch, which is the most that a journal accepts in one append.
-    pub message_bytes: usize,
-    /// `delete.topic.enable`.
-    pub deletion: bool,
-}
-
-impl Default for TopicLimits {
-    fn default() -> TopicLimits {
-        TopicLimits {
-            partitions: 100_000,
-            message_bytes: MAX_BATCH_BYTES,
-            deletion: true,
-        }
-    }
-}
-
-impl TopicLimits {
-    pub(crate) fn check_partitions(self, asked: u32) -> Result<(), TopicError> {
-        let most = self.partitions;
-        match (1..=most).contains(&asked) {
-            true => Ok(()),
-            false => Err(TopicError::Partitions { asked, most }),
-        }
-    }
-
-    pub(crate) fn check_deletion(self) -> Result<(), TopicError> {
-        match self.deletion {
-            true => Ok(()),
-            false => Err(TopicError::NoDeletion),
-        }
-    }
-
-    /// Checks only the topic's overrides, because a default may exceed the limit of a small journal.
-    pub(crate) fn check_settings(self, config: &TopicConfig) -> Result<(), TopicError> {
-        self.check_change(&TopicConfig::default(), config)
-    }
-
-    /// Checks a change from the overrides `stored`. Stored values stay valid when the journal shrinks.
-    pub(crate) fn check_change(self, stored: &TopicConfig, config: &TopicConfig) -> Result<(), TopicError> {
-        config.check_lags()?;
-        let own_limit = |config: &TopicConfig| {
-            let is_set = config.overrides().any(|(key, _)| key == "max.message.bytes");
-            is_set.then(|| config.over(&TopicSettings::default()).max_message_bytes)
-        };
-        let most = self.message_bytes;
-        match own_limit(config) {
-            Some(asked) if asked > most && Some(asked) > own_limit(stored) => {
-                Err(TopicError::MessageBytes { asked, most })
-            }
-            _ => Ok(()),
-        }
-    }
-}
-
-/// Refuses the deletion of a topic that has `deletion.protection`. ACLs are checked by the frontend.
-pub(crate) fn authorize_deletion(topic: &Topic) -> Result<(), TopicError> {
-    match topic.settings.protected {
-        true => Err(TopicError::Protected(topic.name.clone())),
-        false => Ok(()),
-    }
-}
-
-/// Why a topic command was refused; nothing was changed.
-#[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub enum TopicError {
-    #[error(transparent)]
-    Name(#[from] TopicNameError),
-    #[error(transparent)]
-    Config(#[from] TopicConfigError),
-    #[error("topic '{0}' exists already")]
-    Exists(String),
-    #[error("there is no topic '{0}'")]
-    Unknown(String),
-    #[error("topic '{name}' has id {found}, not {wanted}")]
-    OtherId {
-        name: String,
-        wanted: TopicId,
-        found: TopicId,
-    },
-    #[error("{asked} partitions are outside 1..={most}")]
-    Partitions { asked: u32, most: u32 },
-    #[error(
-        "max.message.bytes {asked} exceeds the journal's batch limit ({most}); start the broker with a larger --journal-bytes"
-    )]
-    MessageBytes { asked: usize, most: usize },
-    #[error("the topic has {present} partitions; {asked} is not more")]
-    FewerPartitions { present: u32, asked: u32 },
-    #[error("replication factor {asked} is outside 1..={nodes}, the number of nodes")]
-    ReplicationFactor { asked: u16, nodes: u16 },
-    #[error(
-        "no broker can take partitions now: each is starting, stopping or failed; `ringfence cluster` shows them"
-    )]
-    NoBroker,
-    #[error("min.insync.replicas {min} is above the replication factor {factor}")]
-    MinInsync { min: u32, factor: u16 },
-    #[error("{0}")]
-    Assignment(String),
-    #[error("a replica assignment already determines partition count and replication factor; omit those")]
-    Counted,
-    #[error("topic deletion is disabled (delete.topic.enable=false)")]
-    NoDeletion,
-    #[error("topic '{0}' is protected: set its deletion.protection to false first")]
-    Protected(String),
-    /// Another writer changed the same records concurrently.
-    #[error("the topic was changed concurrently; retry")]
-    Conflict,
-    #[error(transparent)]
-    Store(#[from] MetadataError),
-}
-
-impl TopicError {
-    /// The error and message for the client.
-    #[must_use]
-    pub fn refusal(&self) -> Refusal {
-        let kind = match self {
-            TopicError::Name(_) => WireError::InvalidTopic,
-            TopicError::Config(_) | TopicError::MinInsync { .. } | TopicError::MessageBytes { .. } => {
-                WireError::InvalidConfig
-            }
-            TopicError::Exists(_) => WireError::TopicAlreadyExists,
-            TopicError::Unknown(_) => WireError::UnknownTopicOrPartition,
-            TopicError::OtherId { .. } => WireError::UnknownTopicId,
-            TopicError::Partitions { .. } | TopicError::FewerPartitions { .. } => {
-                WireError::InvalidPartitions
-            }
-            TopicError::ReplicationFactor { .. } | TopicError::NoBroker => {
-                WireError::InvalidReplicationFactor
-            }
-            TopicError::Assignment(_) => WireError::InvalidReplicaAssignment,
-            TopicError::NoDeletion | TopicError::Protected(_) => WireError::TopicDeletionDisabled,
-            TopicError::Counted => WireError::InvalidRequest,
-            TopicError::Conflict => WireError::NotController,
-            TopicError::Store(_) => WireError::StorageError,
-        };
-        Refusal::because(kind, self.to_string())
-    }
-}
 
 /// A topic to create.
 #[derive(Debug, Clone)]
@@ -236,106 +49,6 @@ pub struct Catalog<S> {
     epoch: LeaderEpoch,
     defaults: TopicSettings,
     limits: TopicLimits,
-}
-
-/// The result of [`boot`].
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Boot {
-    /// The cluster id; new if the store was empty.
-    pub cluster_id: [u8; 16],
-    /// The number of this start, from 1. It is the leader epoch of every partition that this node leads.
-    pub epoch: LeaderEpoch,
-    /// When the store was created, in milliseconds since 1970.
-    pub created_ms: i64,
-    /// See [`BootRecord::rebooted`].
-    pub rebooted: bool,
-    /// See [`BootRecord::lives`]; the last one is the current incarnation.
-    pub lives: Vec<u64>,
-}
-
-/// The inputs of [`boot`].
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Start<'a> {
-    /// A random cluster id, used if the store has none.
-    pub fresh_id: [u8; 16],
-    /// A random id for this incarnation.
-    pub life: u64,
-    /// The kernel's boot id; empty if unknown.
-    pub machine: &'a str,
-    /// Milliseconds since 1970.
-    pub now_ms: i64,
-}
-
-impl Boot {
-    /// A number that rises with every incarnation of the node, even across a replaced disk.
-    #[must_use]
-    pub fn generation(&self) -> u64 {
-        // The result stays below 2^53, so JSON readers do not round it.
-        const STARTS: u64 = 1 << 20;
-        self.created_ms.unsigned_abs() / 1000 * STARTS + u64::from(self.epoch.0)
-    }
-}
-
-/// Returns the cluster id, if the store has one.
-///
-/// # Errors
-/// When the store fails or the record is damaged.
-pub fn cluster_id(store: &impl MetadataStore) -> Result<Option<[u8; 16]>, MetadataError> {
-    match fetch::<ClusterRecord>(store, CLUSTER)? {
-        Some((record, _)) => Ok(Some(topic_id(CLUSTER, &record.cluster_id)?.0)),
-        None => Ok(None),
-    }
-}
-
-/// Durably increments the boot counter, and reads or creates the cluster id.
-///
-/// # Errors
-/// When the store fails, a record is damaged, or the counter is exhausted.
-pub fn boot(store: &mut impl MetadataStore, start: Start<'_>) -> Result<Boot, MetadataError> {
-    let Start { fresh_id, now_ms, .. } = start;
-    let mut transaction = Transaction::default();
-    let cluster_id = match cluster_id(store)? {
-        Some(known) => known,
-        None => {
-            transaction.guard(CLUSTER, Version(0));
-            let cluster_id = TopicId(fresh_id).to_string();
-            transaction.put(
-                CLUSTER,
-                encode(ClusterRecord {
-                    cluster_id,
-                    created_ms: now_ms,
-                }),
-            );
-            fresh_id
-        }
-    };
-    let created_ms = fetch::<ClusterRecord>(store, CLUSTER)?.map_or(now_ms, |(record, _)| record.created_ms);
-    let (mut record, version) = fetch::<BootRecord>(store, BOOT)?.unwrap_or_default();
-    if record.starts >= i32::MAX as u32 {
-        return Err(MetadataError::Damaged {
-            key: BOOT.to_owned(),
-            reason: format!("boot counter {} is used up", record.starts),
-        });
-    }
-    let shutdown = fetch::<CleanShutdownRecord>(store, CLEAN_SHUTDOWN)?;
-    let was_clean = shutdown.is_some_and(|(shutdown, _)| shutdown.starts == record.starts);
-    record.restart(start.life, start.machine, was_clean);
-    transaction.guard(BOOT, version);
-    transaction.put(BOOT, encode(&record));
-    match store.commit(transaction)? {
-        Commit::Applied(_) => Ok(Boot {
-            cluster_id,
-            epoch: LeaderEpoch(record.starts),
-            created_ms,
-            rebooted: record.rebooted,
-            lives: record.lives,
-        }),
-        // This process holds the store exclusively, so a conflict indicates damage.
-        Commit::Conflict { key } => Err(MetadataError::Damaged {
-            key,
-            reason: "it changed during start-up".to_owned(),
-        }),
-    }
 }
 
 impl<S: MetadataStore> Catalog<S> {
@@ -597,15 +310,15 @@ impl<S: MetadataStore> Catalog<S> {
         self.put_record(FOLLOWED, encode(followed))
     }
 
-    /// Records that the cluster has verified this node's replicas ([`BootRecord::settle`]).
+    /// Records that the cluster has verified this node's replicas ([`BootRecord::mark_verified`]).
     ///
     /// # Errors
     /// When the store fails.
-    pub fn settle(&mut self) -> Result<(), MetadataError> {
+    pub(crate) fn mark_verified(&mut self) -> Result<(), MetadataError> {
         let Some((mut record, _)) = fetch::<BootRecord>(&self.store, BOOT)? else {
             return Ok(());
         };
-        record.settle();
+        record.mark_verified();
         self.put_record(BOOT, encode(record))
     }
 
@@ -667,23 +380,6 @@ impl<S: MetadataStore> Catalog<S> {
     }
 }
 
-/// Checks that `nodes` brokers can hold `factor` replicas, and that these satisfy `min.insync.replicas`.
-pub(crate) fn check_replicas(settings: &TopicSettings, factor: u16, nodes: u16) -> Result<(), TopicError> {
-    if nodes == 0 {
-        return Err(TopicError::NoBroker);
-    }
-    if !(1..=nodes).contains(&factor) {
-        return Err(TopicError::ReplicationFactor { asked: factor, nodes });
-    }
-    if settings.min_insync_replicas > u32::from(factor) {
-        return Err(TopicError::MinInsync {
-            min: settings.min_insync_replicas,
-            factor,
-        });
-    }
-    Ok(())
-}
-
 fn put_chunks(transaction: &mut Transaction, id: TopicId, states: &[PartitionRecord], first: u32) {
     for (chunk, partitions) in (0u32..).zip(states.chunks(CHUNK as usize)).skip(first as usize) {
         transaction.put(
@@ -698,6 +394,8 @@ fn put_chunks(transaction: &mut Transaction, id: TopicId, states: &[PartitionRec
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::metadata::boot::{Boot, Start, boot};
+    use crate::protocol::error::WireError;
     use crate::protocol::native::NodeId;
     use crate::server::store::embedded::Embedded;
 

@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, VecDeque};
 use ringfence_engine::types::TopicId;
 use serde::{Deserialize, Serialize};
 
-use super::catalog::Topic;
 use super::records::{PartitionRecord, TopicRecord, decode, encode, fetch};
 use super::stamp::{Stamp, carried, carrier_id};
 use super::{MetadataError, MetadataStore, Transaction};
+use crate::core::metadata::topic::Topic;
 use crate::core::metadata::view::{Records, Update};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{PartitionsDropped, SessionRequest};

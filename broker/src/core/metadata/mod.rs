@@ -3,9 +3,10 @@
 //! A record is a value under a key, with a version that changes at every write. A transaction names the versions that
 //! it was based on and applies atomically (compare-and-set), so a decision based on stale records cannot be written. A
 //! transaction is durable before `commit` returns. [`records`] defines the records, and [`catalog`] the topic
-//! operations. A single node stores them in a file ([`embedded`]), a cluster in etcd ([`etcd`]).
+//! operations. A single node stores them in a file, a cluster in etcd ([`crate::server::store`]).
 
 pub(crate) mod assignment;
+pub(crate) mod boot;
 pub(crate) mod catalog;
 pub(crate) mod copy;
 pub(crate) mod memory;
@@ -13,7 +14,9 @@ pub(crate) mod producer_ids;
 pub(crate) mod records;
 pub(crate) mod stamp;
 mod stored_topic;
+pub(crate) mod topic;
 pub(crate) mod topic_state;
+pub(crate) mod validation;
 pub(crate) mod view;
 
 use thiserror::Error;
@@ -21,10 +24,6 @@ use thiserror::Error;
 /// Version of a record: the store's revision at its last write; 0 is "does not exist".
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Version(pub u64);
-
-/// The number of a controller's term, from 1. A higher epoch fences commands from a lower one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct ControllerEpoch(pub u32);
 
 /// A record as read.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -130,7 +130,7 @@ impl BootRecord {
     }
 
     /// Records that the cluster knows this incarnation, and that all its replicas were compared or have caught up.
-    pub fn settle(&mut self) {
+    pub(crate) fn mark_verified(&mut self) {
         self.rebooted = false;
         self.lives.drain(..self.lives.len().saturating_sub(1));
     }
@@ -236,13 +236,13 @@ pub struct PartitionRecord {
 impl PartitionRecord {
     /// The replica count once any ongoing reassignment completes.
     #[must_use]
-    pub fn copies(&self) -> u16 {
+    pub(crate) fn target_replica_count(&self) -> u16 {
         self.replicas.len().saturating_sub(self.removing.len()) as u16
     }
 
     /// Whether the partition has no leader and no candidate for a clean election.
     #[must_use]
-    pub fn has_nobody(&self) -> bool {
+    pub(crate) fn has_no_candidate(&self) -> bool {
         self.leader.is_none() && self.isr.is_empty() && self.eligible.is_empty()
     }
 
@@ -266,7 +266,7 @@ impl PartitionRecord {
 
     /// A partition that has never had a leader. All its replicas are empty, so all are in the ISR.
     #[must_use]
-    pub fn unled(replicas: Vec<u32>) -> PartitionRecord {
+    pub(crate) fn without_leader(replicas: Vec<u32>) -> PartitionRecord {
         PartitionRecord {
             leader: None,
             isr: replicas.clone(),
@@ -413,11 +413,11 @@ mod tests {
         record.begin(4, "b");
         assert!(record.rebooted, "nobody has looked at it since");
         assert_eq!(record.lives, [1, 2, 3, 4]);
-        record.settle();
+        record.mark_verified();
         record.begin(5, "b");
         assert!(!record.rebooted);
         assert_eq!(record.lives, [4, 5]);
-        record.settle();
+        record.mark_verified();
         record.begin(6, "");
         assert!(record.rebooted, "it is not known");
     }

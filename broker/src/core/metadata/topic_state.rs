@@ -1,11 +1,16 @@
-//! Conversion between topics and their form in heartbeat responses.
+//! Conversion between topics and their forms in heartbeat and metadata responses.
 
-use ringfence_engine::types::LeaderEpoch;
+use ringfence_engine::types::{LeaderEpoch, PartitionId};
 
-use crate::core::metadata::catalog::Topic;
 use crate::core::metadata::records::PartitionRecord;
-use crate::protocol::native::{NodeId, PartitionState, Setting, TopicState};
+use crate::core::metadata::topic::Topic;
+use crate::protocol::error::WireError;
+use crate::protocol::native::{NodeId, PartitionInfo, PartitionState, Setting, TopicState};
+use crate::settings::goal::ReplicaGoal;
 use crate::settings::{TopicConfig, TopicSettings};
+
+/// Carries a topic's [`ReplicaGoal`] among its settings, to brokers that report the extras.
+pub(crate) const GOAL: &str = "replica.goal";
 
 impl TopicState {
     /// The wire form of a topic, without its partitions.
@@ -45,7 +50,7 @@ impl TopicState {
     /// Builds the topic over the receiving broker's `defaults`. Partitions that this update omits come from `known`.
     #[must_use]
     pub fn into_topic(mut self, known: Option<&Topic>, defaults: &TopicSettings) -> Topic {
-        let goal = crate::core::controller::defaults::take_goal(&mut self.settings);
+        let goal = take_goal(&mut self.settings);
         let pairs = self
             .settings
             .iter()
@@ -57,7 +62,10 @@ impl TopicState {
         });
         config.goal = goal;
         let mut partitions = known.map_or_else(Vec::new, |known| known.partitions.clone());
-        partitions.resize_with(self.count as usize, || PartitionRecord::unled(Vec::new()));
+        partitions.resize_with(
+            self.count as usize,
+            || PartitionRecord::without_leader(Vec::new()),
+        );
         for state in self.partitions {
             if let Some(place) = partitions.get_mut(state.index as usize) {
                 *place = state.into();
@@ -90,4 +98,32 @@ impl From<PartitionState> for PartitionRecord {
             dropping: nodes(state.dropping),
         }
     }
+}
+
+/// Removes and returns the goal that the controller has added to a topic's settings.
+pub(crate) fn take_goal(settings: &mut Vec<Setting>) -> Option<ReplicaGoal> {
+    let at = settings.iter().position(|setting| setting.key == GOAL)?;
+    serde_json::from_str(&settings.remove(at).value).ok()
+}
+
+/// A topic's partitions in wire form.
+pub(crate) fn partition_infos(topic: &Topic, shards_of: impl Fn(Option<u32>) -> u16) -> Vec<PartitionInfo> {
+    let nodes = |ids: &[u32]| ids.iter().map(|id| NodeId(*id)).collect();
+    (0u32..)
+        .zip(&topic.partitions)
+        .map(|(index, state)| PartitionInfo {
+            error: state.leader.is_none().then_some(WireError::LeaderNotAvailable),
+            index,
+            leader: state.leader.map(NodeId),
+            leader_epoch: LeaderEpoch(state.leader_epoch),
+            partition_epoch: state.partition_epoch,
+            shard: PartitionId {
+                topic: topic.id,
+                index,
+            }
+            .shard(shards_of(state.leader)),
+            replicas: nodes(&state.replicas),
+            isr: nodes(&state.isr),
+        })
+        .collect()
 }

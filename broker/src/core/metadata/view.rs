@@ -8,11 +8,13 @@ use std::sync::Arc;
 use ringfence_engine::types::TopicId;
 
 use crate::canary::Mutant;
-use crate::core::metadata::ControllerEpoch;
-use crate::core::metadata::catalog::Topic;
 use crate::core::metadata::stamp::{Notice, Stamp};
-use crate::protocol::native::{BrokerInfo, PartitionsDropped, SessionResponse, TopicGone};
+use crate::core::metadata::topic::Topic;
+use crate::protocol::native::{BrokerInfo, ControllerEpoch, PartitionsDropped, SessionResponse, TopicGone};
 use crate::settings::TopicSettings;
+
+/// The name of the metric for [`Records::unreconciled`], which `ringfence cluster` shows too.
+pub(crate) const UNRECONCILED: &str = "metadata_unreconciled_brokers";
 
 /// The cluster metadata as one broker has it.
 #[derive(Debug, Default)]
@@ -51,7 +53,7 @@ pub struct Update {
 impl Update {
     /// The replicas that a node must delete because they were reassigned away.
     #[must_use]
-    pub fn moved_away(&self, node: u32) -> Vec<PartitionsDropped> {
+    pub(crate) fn reassigned_away(&self, node: u32) -> Vec<PartitionsDropped> {
         let moved = self.topics.iter().map(|topic| {
             let partitions = (0u32..).zip(&topic.partitions);
             let moved = partitions.filter(|(_, record)| record.dropping.contains(&node));
@@ -81,7 +83,11 @@ impl Records {
     }
 
     /// Applies a heartbeat response. Returns the update once its last page has arrived.
-    pub fn take(&mut self, mut response: SessionResponse, defaults: &TopicSettings) -> Option<Update> {
+    pub(crate) fn apply(
+        &mut self,
+        mut response: SessionResponse,
+        defaults: &TopicSettings,
+    ) -> Option<Update> {
         if response.controller_epoch < self.epoch {
             if response.controller_epoch != self.refused {
                 tracing::error!(
@@ -167,7 +173,7 @@ impl Records {
     /// Whether all of a node's replicas are verified: each is in the ISR of a partition with a leader, or cannot be
     /// elected. The controller sends a broker no records until they reflect its restart.
     #[must_use]
-    pub fn vouch_for(&self, node: u32) -> bool {
+    pub(crate) fn are_replicas_verified(&self, node: u32) -> bool {
         let mut records = self.topics.values().flat_map(|topic| &topic.partitions);
         records.all(|record| {
             !record.eligible.contains(&node) && (record.leader.is_some() || !record.isr.contains(&node))
@@ -177,7 +183,7 @@ impl Records {
     /// Whether a node's controlled shutdown is complete: it leads nothing that another ISR member could lead, and
     /// follows in an ISR only where the others are too few.
     #[must_use]
-    pub fn may_go(&self, node: u32) -> bool {
+    pub(crate) fn is_shutdown_complete(&self, node: u32) -> bool {
         !self.topics().any(|topic| {
             let min_isr = topic.settings.min_insync_replicas as usize;
             topic.partitions.iter().any(|record| match record.leader {

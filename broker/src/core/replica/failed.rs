@@ -14,8 +14,8 @@ use std::sync::Arc;
 use ringfence_engine::types::{LeaderEpoch, PartitionId, TopicId};
 
 use crate::canary::{self, Canary};
-use crate::core::metadata::catalog::Topic;
 use crate::core::metadata::records::PartitionRecord;
+use crate::core::metadata::topic::Topic;
 use crate::protocol::native::{FailedReplica, PartitionsDropped};
 
 /// Resyncs per replica and broker incarnation, so that a failing disk is not refilled for ever.
@@ -38,13 +38,13 @@ pub struct FailedReplicas {
 
 impl FailedReplicas {
     /// Notes that a replica failed in this leader epoch or an earlier one.
-    pub fn found(&mut self, at: PartitionId, epoch: u32) {
+    pub(crate) fn mark_failed(&mut self, at: PartitionId, epoch: u32) {
         let replica = self.failed.entry(at).or_default();
         replica.last_reported_epoch = replica.last_reported_epoch.max(epoch);
     }
 
     /// Notes that a replica accepts writes again.
-    pub fn sound(&mut self, at: PartitionId) {
+    pub(crate) fn mark_healthy(&mut self, at: PartitionId) {
         self.failed.remove(&at);
     }
 
@@ -56,7 +56,7 @@ impl FailedReplicas {
     }
 
     /// Returns the replicas that node `me` must delete for a resync, given the new records of `topics`.
-    pub fn begin_anew(&mut self, me: u32, topics: &[Arc<Topic>]) -> Vec<PartitionsDropped> {
+    pub(crate) fn begin_resyncs(&mut self, me: u32, topics: &[Arc<Topic>]) -> Vec<PartitionsDropped> {
         if self.failed.is_empty() {
             return Vec::new();
         }
@@ -86,7 +86,7 @@ impl FailedReplicas {
 
     /// The failed replicas to report in heartbeats. Epoch 0 means that one needs no new leader epoch.
     #[must_use]
-    pub fn told(&self) -> Vec<FailedReplica> {
+    pub(crate) fn report(&self) -> Vec<FailedReplica> {
         let waits = |at: &PartitionId, replica: &ResyncState| {
             !replica.is_deleting && self.resyncs.get(at).is_none_or(|times| *times < MAX_RESYNCS)
         };
@@ -139,7 +139,7 @@ mod tests {
     #[test]
     fn a_copy_begins_anew_when_another_leads_in_a_later_epoch() {
         let mut suspects = FailedReplicas::default();
-        suspects.found(AT, 5);
+        suspects.mark_failed(AT, 5);
         for (records, why) in [
             (topic(Some(2), 5, &[2], &[]), "it leads"),
             (topic(None, 6, &[], &[2]), "nobody leads"),
@@ -149,18 +149,18 @@ mod tests {
                 "the leader of this epoch may know how far it got",
             ),
         ] {
-            assert!(suspects.begin_anew(2, &records).is_empty(), "{why}");
+            assert!(suspects.begin_resyncs(2, &records).is_empty(), "{why}");
         }
         assert_eq!(
-            suspects.told()[0].epoch,
+            suspects.report()[0].epoch,
             LeaderEpoch(7),
             "it waits for the next one"
         );
-        let dropped = suspects.begin_anew(2, &topic(Some(1), 8, &[1], &[]));
+        let dropped = suspects.begin_resyncs(2, &topic(Some(1), 8, &[1], &[]));
         assert_eq!(dropped[0].partitions, [0]);
-        assert_eq!(suspects.told().len(), 1, "until it is gone");
+        assert_eq!(suspects.report().len(), 1, "until it is gone");
         suspects.dropped(&dropped[0]);
-        assert!(suspects.told().is_empty());
+        assert!(suspects.report().is_empty());
     }
 
     #[test]
@@ -168,12 +168,12 @@ mod tests {
         let mut suspects = FailedReplicas::default();
         let mut begun = 0;
         for epoch in 1..20 {
-            suspects.found(AT, epoch);
-            let dropped = suspects.begin_anew(2, &topic(Some(1), epoch + 1, &[1], &[]));
+            suspects.mark_failed(AT, epoch);
+            let dropped = suspects.begin_resyncs(2, &topic(Some(1), epoch + 1, &[1], &[]));
             begun += dropped.len();
             dropped.iter().for_each(|dropped| suspects.dropped(dropped));
         }
         assert_eq!(begun, MAX_RESYNCS as usize);
-        assert_eq!(suspects.told()[0].epoch, LeaderEpoch(0), "it waits for nothing");
+        assert_eq!(suspects.report()[0].epoch, LeaderEpoch(0), "it waits for nothing");
     }
 }

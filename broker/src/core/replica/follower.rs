@@ -120,7 +120,7 @@ impl Follower {
     /// truncates to 0. Node 1 dies, node 2 is elected, and committed records are silently lost. If node 2 keeps the
     /// damaged log, it repairs it when node 1 returns.
     #[must_use]
-    pub fn may_cut_deeper(&self) -> bool {
+    pub(crate) fn may_truncate_further(&self) -> bool {
         !(self.in_sync || self.eligible) || canary::has(Canary::DeepCutInSync)
     }
 
@@ -166,24 +166,24 @@ impl Follower {
     }
 
     /// Records the leader's high watermark `leader_high_watermark`. The local log ends at `log_end`.
-    pub fn heard(&mut self, leader_high_watermark: Offset, log_end: Offset) {
+    pub(crate) fn on_leader_high_watermark(&mut self, leader_high_watermark: Offset, log_end: Offset) {
         self.leader_high_watermark = self.leader_high_watermark.max(leader_high_watermark);
-        self.grew(log_end);
+        self.on_appended(log_end);
     }
 
     /// Records that the local log matches the leader's and ends at `log_end`.
-    pub fn grew(&mut self, log_end: Offset) {
+    pub(crate) fn on_appended(&mut self, log_end: Offset) {
         self.high_watermark = self.high_watermark.max(self.leader_high_watermark.min(log_end));
     }
 
     /// Records a truncation to `offset` and caps the high watermark there. After an unclean election the new leader's
     /// log may be shorter. Without the cap, its new records below the old high watermark would count as committed.
-    pub fn cut(&mut self, offset: Offset) {
+    pub(crate) fn begin_truncation(&mut self, offset: Offset) {
         self.enter(Stage::Busy);
         if canary::has(Canary::WatermarkOutlivesCut) {
             return;
         }
-        self.shrank(offset);
+        self.on_truncated(offset);
     }
 
     /// Records that the log is cleared and restarts at `start`, whether or not a fetch is in flight.
@@ -191,18 +191,18 @@ impl Follower {
         if self.stage == Stage::Ready {
             self.enter(Stage::Asking(start));
         }
-        self.cut(start);
+        self.begin_truncation(start);
     }
 
     /// Caps the high watermark at `log_end`, which may be below the requested truncation point.
-    pub fn shrank(&mut self, log_end: Offset) {
+    pub(crate) fn on_truncated(&mut self, log_end: Offset) {
         self.high_watermark = self.high_watermark.min(log_end);
         self.leader_high_watermark = self.leader_high_watermark.min(log_end);
     }
 
     /// Decides how to apply a fetch response to the local log `own`. `end_of` returns the largest local epoch that is
     /// not above its argument, and that epoch's end offset.
-    pub fn judge<B>(
+    pub(crate) fn next_step<B>(
         &self,
         response: &FetchedPartition<B>,
         own: &PartitionView,
@@ -304,7 +304,7 @@ mod tests {
     #[test]
     fn logs_are_cut_where_they_part() {
         let follower = following(&[1], 100);
-        let judge = |diverging| follower.judge(&response(diverging), &own(0, 300), end_of);
+        let judge = |diverging| follower.next_step(&response(diverging), &own(0, 300), end_of);
         assert_eq!(judge(None), Step::Take);
         assert_eq!(judge(Some((2, 280))), Step::Cut(Offset(280)));
         // The leader never had epoch 2: truncate to the local end of the last common epoch.
@@ -315,7 +315,8 @@ mod tests {
     #[test]
     fn who_is_in_sync_lets_go_of_nothing_committed() {
         let in_sync = following(&[1, 2], 260);
-        let judge = |follower: &Follower, at| follower.judge(&response(Some((2, at))), &own(0, 300), end_of);
+        let judge =
+            |follower: &Follower, at| follower.next_step(&response(Some((2, at))), &own(0, 300), end_of);
         assert_eq!(judge(&in_sync, 260), Step::Cut(Offset(260)));
         assert_eq!(judge(&in_sync, 259), Step::Stop);
         assert_eq!(judge(&following(&[1], 260), 259), Step::Cut(Offset(259)));
@@ -329,16 +330,16 @@ mod tests {
     #[test]
     fn what_is_cut_is_committed_no_more() {
         let mut follower = following(&[1], 260);
-        follower.heard(Offset(290), Offset(300));
-        follower.cut(Offset(240));
+        follower.on_leader_high_watermark(Offset(290), Offset(300));
+        follower.begin_truncation(Offset(240));
         assert_eq!(follower.high_watermark(), Offset(240));
-        follower.grew(Offset(280));
+        follower.on_appended(Offset(280));
         assert_eq!(
             follower.high_watermark(),
             Offset(240),
             "by another leader's word only"
         );
-        follower.heard(Offset(270), Offset(280));
+        follower.on_leader_high_watermark(Offset(270), Offset(280));
         assert_eq!(follower.high_watermark(), Offset(270));
     }
 
@@ -349,7 +350,7 @@ mod tests {
             log_start: Some(Offset(400)),
             ..response(None)
         };
-        let judge = |follower: Follower| follower.judge(&gone, &own(0, 300), end_of);
+        let judge = |follower: Follower| follower.next_step(&gone, &own(0, 300), end_of);
         assert_eq!(judge(following(&[1], 0)), Step::StartAt(Offset(400)));
         assert_eq!(judge(following(&[1, 2], 0)), Step::Rest);
     }
@@ -357,11 +358,14 @@ mod tests {
     #[test]
     fn answers_to_other_questions_are_dropped() {
         let follower = following(&[1], 0);
-        assert_eq!(follower.judge(&response(None), &own(0, 299), end_of), Step::Again);
+        assert_eq!(
+            follower.next_step(&response(None), &own(0, 299), end_of),
+            Step::Again
+        );
         let old = FetchedPartition {
             epoch: Some(LeaderEpoch(6)),
             ..response(Some((1, 0)))
         };
-        assert_eq!(follower.judge(&old, &own(0, 300), end_of), Step::Again);
+        assert_eq!(follower.next_step(&old, &own(0, 300), end_of), Step::Again);
     }
 }

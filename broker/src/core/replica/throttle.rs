@@ -28,7 +28,7 @@ impl Throttle {
     }
 
     /// Changes the rate and clears the debt. Otherwise one batch sent at a byte per second would block reads for days.
-    pub fn change(&mut self, rate: u64) {
+    pub(crate) fn set_rate(&mut self, rate: u64) {
         if rate != self.rate {
             *self = Throttle::new(rate);
         }
@@ -48,7 +48,7 @@ impl Throttle {
 
     /// The recommended maximum size of one read, in bytes. Larger reads make the rate uneven.
     #[must_use]
-    pub fn portion(&self) -> usize {
+    pub(crate) fn max_read_bytes(&self) -> usize {
         match self.rate {
             0 => usize::MAX,
             rate => {
@@ -58,13 +58,13 @@ impl Throttle {
     }
 
     /// Charges `bytes` to the throttle.
-    pub fn spend(&mut self, now: u64, bytes: usize) {
+    pub(crate) fn charge(&mut self, now: u64, bytes: usize) {
         let saved = now.saturating_sub(BURST_NS);
         self.paid_at = self.paid_at.max(saved).saturating_add(self.time(bytes));
     }
 
     /// Refunds `bytes` that were charged but not used.
-    pub fn give_back(&mut self, bytes: usize) {
+    pub(crate) fn refund(&mut self, bytes: usize) {
         self.paid_at = self.paid_at.saturating_sub(self.time(bytes));
     }
 
@@ -89,8 +89,8 @@ mod tests {
         while now < begin + 10 * SECOND {
             match throttle.is_open(now) {
                 true => {
-                    throttle.spend(now, 2 * batch);
-                    throttle.give_back(batch);
+                    throttle.charge(now, 2 * batch);
+                    throttle.refund(batch);
                     bytes += batch;
                 }
                 false => now = throttle.opens_at(),
@@ -123,10 +123,10 @@ mod tests {
     #[test]
     fn a_new_pace_owes_nothing_of_the_old_one() {
         let mut throttle = Throttle::new(1);
-        throttle.spend(SECOND, 1 << 20);
-        throttle.change(1);
+        throttle.charge(SECOND, 1 << 20);
+        throttle.set_rate(1);
         assert!(!throttle.is_open(100 * SECOND));
-        throttle.change(1_000_000);
+        throttle.set_rate(1_000_000);
         assert!(throttle.is_open(SECOND));
         let passed = passes(&mut throttle, SECOND, 1_000);
         assert!((9_900_000..=10_200_000).contains(&passed), "{passed}");
@@ -135,7 +135,7 @@ mod tests {
     #[test]
     fn without_a_rate_it_is_always_open() {
         let mut throttle = Throttle::new(0);
-        throttle.spend(5, usize::MAX);
+        throttle.charge(5, usize::MAX);
         assert!(throttle.is_open(5));
     }
 }

@@ -37,7 +37,7 @@ struct UnknownProducer {
 
 impl UnknownProducers {
     /// Records that a batch with this producer id and base sequence was rejected, for any reason.
-    pub fn refused(&mut self, now: u64, partition: PartitionId, (producer, sequence): (i64, i32)) {
+    pub(crate) fn on_rejected(&mut self, now: u64, partition: PartitionId, (producer, sequence): (i64, i32)) {
         if now >= self.sweep_at {
             self.sweep_at = now + REJECT_PERIOD_NS;
             self.refused.retain(|_, state| now <= state.lowest_at + EXPIRY_NS);
@@ -60,7 +60,12 @@ impl UnknownProducers {
 
     /// Whether the producer may start at this sequence if the partition does not know it.
     #[must_use]
-    pub fn may_begin(&self, now: u64, partition: PartitionId, (producer, sequence): (i64, i32)) -> bool {
+    pub(crate) fn may_start_at(
+        &self,
+        now: u64,
+        partition: PartitionId,
+        (producer, sequence): (i64, i32),
+    ) -> bool {
         let state = self.refused.get(&(partition, producer));
         canary::has(Canary::StrangersAtOnce)
             || state.is_some_and(|state| {
@@ -86,8 +91,10 @@ mod tests {
         let mut strangers = UnknownProducers::default();
         let mut waiting: Vec<i64> = (0..MAX_PRODUCERS as i64 + 10).collect();
         for now in (0..20).map(|second| second * REJECT_PERIOD_NS) {
-            waiting.retain(|id| !strangers.may_begin(now, at, (*id, 5)));
-            waiting.iter().for_each(|id| strangers.refused(now, at, (*id, 5)));
+            waiting.retain(|id| !strangers.may_start_at(now, at, (*id, 5)));
+            waiting
+                .iter()
+                .for_each(|id| strangers.on_rejected(now, at, (*id, 5)));
         }
         assert_eq!(waiting, [0; 0]);
     }
@@ -96,9 +103,9 @@ mod tests {
     fn sequences_go_on_at_0() {
         let at = PartitionId::default();
         let mut strangers = UnknownProducers::default();
-        strangers.refused(1, at, (7, 3));
-        strangers.refused(2, at, (7, i32::MAX - 1));
-        assert!(strangers.may_begin(REJECT_PERIOD_NS + 1, at, (7, i32::MAX - 1)));
-        assert!(!strangers.may_begin(REJECT_PERIOD_NS + 1, at, (7, 3)));
+        strangers.on_rejected(1, at, (7, 3));
+        strangers.on_rejected(2, at, (7, i32::MAX - 1));
+        assert!(strangers.may_start_at(REJECT_PERIOD_NS + 1, at, (7, i32::MAX - 1)));
+        assert!(!strangers.may_start_at(REJECT_PERIOD_NS + 1, at, (7, 3)));
     }
 }

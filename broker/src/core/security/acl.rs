@@ -1,44 +1,16 @@
-//! ACLs and filters for them. Numbers are Kafka's, on the wire and in stored records.
+//! ACLs and filters for them.
 
 use serde::{Deserialize, Serialize};
 
+use crate::protocol::acl::{
+    ALLOW, ANY, AclOperation, CLUSTER_NAME, DENY, LITERAL, MATCH, PREFIXED, ResourceType, WILDCARD,
+};
 use crate::protocol::kafka::security::{AclBinding, AclFilter};
 
-/// The filter value that matches everything.
-pub(crate) const ANY: i8 = 1;
-const MATCH: i8 = 2;
-pub(crate) const LITERAL: i8 = 3;
-pub(crate) const PREFIXED: i8 = 4;
-pub(crate) const DENY: i8 = 2;
-pub(crate) const ALLOW: i8 = 3;
-pub(crate) const WILDCARD: &str = "*";
-pub(crate) const CLUSTER_NAME: &str = "kafka-cluster";
 /// ACLs for Kafka's other resources and operations are stored too, for tools that copy them.
 const LAST_RESOURCE_TYPE: i8 = 7;
 const LAST_OPERATION: i8 = 15;
 pub(super) const MAX_TEXT_BYTES: usize = 1024;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ResourceType {
-    Topic = 2,
-    Group = 3,
-    Cluster = 4,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum AclOperation {
-    All = 2,
-    Read,
-    Write,
-    Create,
-    Delete,
-    Alter,
-    Describe,
-    ClusterAction,
-    DescribeConfigs,
-    AlterConfigs,
-    IdempotentWrite,
-}
 
 impl ResourceType {
     pub(super) fn operations(self) -> &'static [AclOperation] {

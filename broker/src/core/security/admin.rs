@@ -6,7 +6,8 @@ use super::acl::{Acl, MAX_TEXT_BYTES};
 use super::sasl::Mechanism;
 use super::scram::{Hash, ITERATIONS, Verifier};
 use super::state::{Write, write_acl, write_user};
-use super::{Access, AclOperation, CLUSTER_AUTHORIZATION_FAILED, SecurityState};
+use super::{Access, SecurityState};
+use crate::protocol::acl::{AclOperation, CLUSTER_AUTHORIZATION_FAILED};
 use crate::protocol::kafka::security::*;
 use crate::protocol::kafka::wire::Field;
 

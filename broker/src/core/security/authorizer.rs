@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::acl::{ALLOW, Acl, CLUSTER_NAME, LITERAL, PREFIXED, WILDCARD};
-use super::{AclOperation, LogBudget, ResourceType, SecurityState};
+use super::acl::Acl;
+use super::{LogBudget, SecurityState};
 use crate::core::stats::ShardStats;
+use crate::protocol::acl::{ALLOW, AclOperation, CLUSTER_NAME, LITERAL, PREFIXED, ResourceType, WILDCARD};
 use crate::settings::BrokerSettings;
 use crate::settings::security::has_authorizer;
 

@@ -9,11 +9,9 @@ pub(crate) mod state;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use acl::{AclOperation, ResourceType};
 pub(crate) use authorizer::{Access, Authorizer, Caller};
 pub(crate) use state::SecurityState;
 
-pub(crate) const CLUSTER_AUTHORIZATION_FAILED: i16 = 31;
 pub(crate) const UNPROVEN_BROKER: &str = "only a broker may do this, with a certificate that has the name urn:ringfence:broker:ID for its own node id (with security.cluster.name, urn:ringfence:broker:NAME:ID)";
 
 /// What the transport knows of a connection's peer.

@@ -8,12 +8,12 @@ use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use ring::digest;
 use serde::{Deserialize, Serialize};
 
-use super::ResourceType;
 use super::acl::Acl;
 use super::authorizer::Patterns;
 use super::scram::{Hash, Verifier};
 use crate::core::metadata::records::{decode, encode};
 use crate::core::metadata::{MetadataError, Version, Versioned};
+use crate::protocol::acl::ResourceType;
 use crate::settings::security::{Settings, bootstrap_user, has_authorizer};
 
 /// Keys below are relative to this.

@@ -11,6 +11,7 @@ use super::scram::{Hash, Verifier};
 use super::state::{Write, write_acl, write_user};
 use super::*;
 use crate::core::metadata::{Version, Versioned};
+use crate::protocol::acl::*;
 
 fn state_of(writes: impl IntoIterator<Item = Write>) -> SecurityState {
     let records = writes.into_iter().map(|(key, value)| {

@@ -10,8 +10,8 @@ use ringfence_engine::types::{Now, PartitionId};
 
 use super::fetch::FetchTask;
 use super::{Shard, StoreCall};
+use crate::core::call::CallRef;
 use crate::core::event::Outbox;
-use crate::core::work::CallRef;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{EpochLookup, FetchPartition, FetchedPartition};
 

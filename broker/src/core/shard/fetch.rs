@@ -16,11 +16,12 @@ use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 use super::epochs::EpochLookupWaiter;
 use super::{Shard, StoreCall, Task};
 use crate::canary::{self, Canary};
+use crate::core::call::CallRef;
 use crate::core::event::Outbox;
 use crate::core::frontend::fetch_plan::headers;
 use crate::core::replica::acceptance::Acceptance;
 use crate::core::replica::leader::{FollowerIdentity, divergence};
-use crate::core::work::{CallRef, WorkResult};
+use crate::core::work::WorkResult;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{FetchPartition, FetchedPartition};
 

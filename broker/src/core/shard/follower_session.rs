@@ -296,7 +296,7 @@ impl FollowerSessions {
 
     fn begin_read(&mut self, now: Now, read: FollowerRead, token: u64) {
         if read.outside_isr {
-            self.throttle.spend(now.mono, read.max_bytes);
+            self.throttle.charge(now.mono, read.max_bytes);
         }
         if let Some(fetch_session) = self.by_session.get_mut(&read.session)
             && let Some(parked) = fetch_session.fetches.get_mut(&read.slot)
@@ -484,7 +484,7 @@ impl Shard {
             self.limits.catch_up_rate
         };
         let shards = if rate > 0 { self.throttled_shards() } else { 1 };
-        self.follower_sessions.throttle.change(share_of(rate, shards));
+        self.follower_sessions.throttle.set_rate(share_of(rate, shards));
     }
 
     /// Divides the node's rate again, because other shards may have started or finished serving catch-up reads.
@@ -569,7 +569,7 @@ impl Shard {
         if limit <= part.next {
             let view = self.store.view(part.partition);
             let moved = view.is_some_and(|view| view.log_start > leader.log_starts.of(follower_id.node));
-            if (moved && leader.has_replica(follower_id)) || leader.has_news(follower_id) {
+            if (moved && leader.has_replica(follower_id)) || leader.needs_response(follower_id) {
                 self.follower_sessions.enter(session, slot, FetchState::Ready);
             }
             return;
@@ -595,7 +595,7 @@ impl Shard {
         // have room for eight partitions, and the follower would write its journal once per eight.
         let max_bytes = room.min(self.expected_bytes(part.partition, part.next, limit));
         let max_bytes = match outside_isr {
-            true => max_bytes.min(self.follower_sessions.throttle.portion()),
+            true => max_bytes.min(self.follower_sessions.throttle.max_read_bytes()),
             false => max_bytes,
         };
         let read = FollowerRead {
@@ -632,8 +632,8 @@ impl Shard {
         let pieces = result.as_ref().map_or(&[][..], |read| &read.batches);
         let bytes: usize = pieces.iter().map(|piece| piece.len()).sum();
         if read.outside_isr {
-            self.follower_sessions.throttle.give_back(read.max_bytes);
-            self.follower_sessions.throttle.spend(now.mono, bytes);
+            self.follower_sessions.throttle.refund(read.max_bytes);
+            self.follower_sessions.throttle.charge(now.mono, bytes);
             self.stats.catch_up_bytes.add(bytes as u64);
         }
         let Some(fetch_session) = self.follower_sessions.by_session.get_mut(&read.session) else {

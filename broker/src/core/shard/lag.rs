@@ -29,8 +29,8 @@ impl Shard {
                 memory += u64::from(leader.is_memory());
             }
             under_replicated += u64::from(leader.is_under_replicated());
-            under_min += u64::from(!leader.has_enough());
-            for behind in leader.behind(now.mono) {
+            under_min += u64::from(!leader.has_min_isr());
+            for behind in leader.replica_lags(now.mono) {
                 let end = leader.accepted_end();
                 let log_start = self.store.view(*id).map_or(end, |view| view.log_start);
                 let from = behind.end.max(log_start).min(end);

@@ -7,8 +7,9 @@ use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 
 use super::epochs::EpochLookupWaiter;
 use super::{Shard, StoreCall, Task};
+use crate::core::call::CallRef;
 use crate::core::event::Outbox;
-use crate::core::work::{CallRef, WorkResult};
+use crate::core::work::WorkResult;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
     EpochEnd, EpochLookup, OffsetFound, OffsetLookup, TIMESTAMP_EARLIEST, TIMESTAMP_LATEST, TIMESTAMP_NEWEST,
@@ -106,7 +107,7 @@ impl Shard {
         let known = self.leading(id, lookup.current).and_then(|state| {
             let leader = state.leader().ok_or(WireError::LeaderNotAvailable)?;
             let view = self.store.view(id).ok_or(WireError::UnknownTopicOrPartition)?;
-            if lookup.timestamp == TIMESTAMP_LATEST && !leader.knows_committed() {
+            if lookup.timestamp == TIMESTAMP_LATEST && !leader.is_high_watermark_current() {
                 return Err(WireError::OffsetNotAvailable);
             }
             Ok((leader.epoch(), leader.high_watermark(), view.log_start))
@@ -148,7 +149,7 @@ impl Shard {
         let epoch = leader.map(|leader| leader.epoch());
         let result = match result {
             // The record may exist but not yet be known as committed.
-            Ok(None) if leader.is_some_and(|leader| !leader.knows_committed()) => {
+            Ok(None) if leader.is_some_and(|leader| !leader.is_high_watermark_current()) => {
                 Err(WireError::OffsetNotAvailable)
             }
             Ok(found) => Ok(found),

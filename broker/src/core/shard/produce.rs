@@ -9,8 +9,9 @@ use ringfence_engine::validation::{Outcome, Rejection, Rules};
 
 use super::session::SESSION_EXPIRED;
 use super::{Shard, StoreCall, Task};
+use crate::core::call::CallRef;
 use crate::core::event::Outbox;
-use crate::core::work::{CallRef, WorkResult};
+use crate::core::work::WorkResult;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{Acks, ProduceBatch, ProducedPartition};
 
@@ -136,7 +137,7 @@ impl Shard {
                     epoch,
                     batch: batch.records,
                     begins_anywhere: producer.is_some_and(|producer| {
-                        self.unknown_producers.may_begin(now.mono, partition, producer)
+                        self.unknown_producers.may_start_at(now.mono, partition, producer)
                     }),
                     is_awaited: true,
                 };
@@ -317,7 +318,7 @@ impl Shard {
             Some(state) => {
                 state.park(acks, appended.end, key, part);
                 self.stats.parked_produces.add(1);
-                let short = acks == Acks::All && state.leader().is_some_and(|leader| !leader.has_enough());
+                let short = acks == Acks::All && state.leader().is_some_and(|leader| !leader.has_min_isr());
                 for (task, part) in state.acknowledge() {
                     self.acknowledged(now, task, part, out);
                 }
@@ -411,7 +412,7 @@ impl Shard {
         let producer = task.parts.get(part as usize).and_then(|part| part.producer);
         if let (Some(producer), Some(_)) = (producer, result.error) {
             self.unknown_producers
-                .refused(now.mono, result.partition, producer);
+                .on_rejected(now.mono, result.partition, producer);
         }
         if task.settle(part, result) {
             self.finish_produce(now, key, out);

@@ -13,9 +13,10 @@ use ringfence_engine::store::{ReadBytes, ReadRequest};
 use ringfence_engine::types::{Now, Offset, PartitionId};
 
 use super::{Shard, StoreCall, Task};
+use crate::core::call::CallRef;
 use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
-use crate::core::work::{CallRef, WorkResult};
+use crate::core::work::WorkResult;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
     Inspected, Inspection, Loss, LossReport, Neighbour, RepairCommand, RepairKind, Repaired,

@@ -29,12 +29,12 @@ use crate::canary::{self, Canary, Mutant};
 use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
 use crate::core::frontend::SOFTWARE;
-use crate::core::listener::Protocol;
 use crate::core::listener::assembler::{self, Assembler};
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::replica::acceptance::ANNOUNCEMENT;
 use crate::core::replica::follower::{Follower, Stage};
 use crate::core::replica::log_start::REPORT_EPOCH;
+use crate::protocol::Protocol;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
     self, Ack, Api, FetchAck, FetchPartition, FetchRequest, Frame, HelloRequest, Isolation, NodeId, Request,
@@ -301,7 +301,7 @@ impl Shard {
                 continue;
             };
             for (node, broker) in self.metadata.brokers() {
-                if leader.replaced(*node, broker.generation) {
+                if leader.forget_replaced_disk(*node, broker.generation) {
                     // The follower must fetch again to report its position.
                     self.follower_sessions.moved(slot);
                 }
@@ -800,7 +800,7 @@ impl Shard {
         let Some(leader) = state.and_then(|state| state.leader_mut()) else {
             return;
         };
-        leader.listens(|follower_id| self.follower_sessions.heard_at(follower_id));
+        leader.record_idle_sessions(|follower_id| self.follower_sessions.heard_at(follower_id));
         // Judge liveness by the session, because the throttle can delay a single partition for a long time.
         let is_live = |follower_id| {
             self.follower_sessions
@@ -813,7 +813,7 @@ impl Shard {
         {
             leader.log_starts.require(view.log_start);
         }
-        if let Some(isr) = leader.review(now.mono, lag) {
+        if let Some(isr) = leader.propose_isr(now.mono, lag) {
             let isr = isr
                 .into_iter()
                 .map(|node| (node, leader.generation(node)))
@@ -826,7 +826,7 @@ impl Shard {
             };
             out.send_event(event);
         }
-        if leader.is_restless() {
+        if leader.may_change_isr() {
             self.unstable_isrs.insert(id);
         }
     }

@@ -22,7 +22,7 @@ use ringfence_engine::batch;
 use ringfence_engine::compaction::Horizon;
 use ringfence_engine::error::{CommandError, ReadError};
 use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::restore::Wound;
+use ringfence_engine::restore::RepairableRange;
 use ringfence_engine::scheduler::IoClass;
 use ringfence_engine::store::{ReadBytes, ReadRequest};
 use ringfence_engine::types::{Now, Offset, PartitionId};
@@ -30,10 +30,12 @@ use ringfence_engine::types::{Now, Offset, PartitionId};
 use super::partition::Partition;
 use super::replica_fetcher::LinkId;
 use super::{Shard, StoreCall};
+use crate::core::call::CallRef;
 use crate::core::event::Outbox;
+use crate::core::metadata_cache::NodeInfo;
 use crate::core::replica::follower::Follower;
 use crate::core::replica::horizon;
-use crate::core::work::{CallRef, WorkResult};
+use crate::core::work::WorkResult;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{FetchPartition, FetchRequest, FetchedPartition, Isolation, Request};
 
@@ -127,7 +129,7 @@ impl From<Offset> for Piece {
 
 impl Piece {
     /// Builds the fetch request for the piece.
-    pub(super) fn request(self, partition: PartitionId, me: &super::NodeInfo) -> Request<BufSlice> {
+    pub(super) fn request(self, partition: PartitionId, me: &NodeInfo) -> Request<BufSlice> {
         Request::Fetch(FetchRequest {
             max_wait_ms: 0,
             min_bytes: 0,
@@ -150,7 +152,7 @@ impl Piece {
 impl Shard {
     /// Expires timed-out repair reads and starts the attempts that are due. Called periodically.
     pub(super) fn repair_from_replicas(&mut self, now: Now, out: &mut Outbox) {
-        let damaged: BTreeSet<PartitionId> = self.store.wounded().into_iter().collect();
+        let damaged: BTreeSet<PartitionId> = self.store.repairable_partitions().into_iter().collect();
         let in_store =
             |attempt: &Attempt| matches!(attempt.stage, RepairState::Reading | RepairState::Writing);
         self.replica_repairs
@@ -185,14 +187,14 @@ impl Shard {
     }
 
     /// The next damaged range to repair in a partition.
-    fn next_damage(&self, id: PartitionId) -> Option<Wound> {
+    fn next_damage(&self, id: PartitionId) -> Option<RepairableRange> {
         let nth = self
             .replica_repairs
             .attempts
             .get(&id)
             .map_or(0, |attempt| attempt.damage_index);
         // Other replicas need not have records above the high watermark.
-        self.store.wound(id, nth, self.committed(id)?)
+        self.store.repairable_range(id, nth, self.committed(id)?)
     }
 
     /// This replica's high watermark, as leader or follower.
@@ -207,7 +209,7 @@ impl Shard {
     pub(super) fn may_repair(&self, id: PartitionId) -> bool {
         let attempt = self.replica_repairs.attempts.get(&id);
         let denied = |node: &u32| attempt.is_some_and(|attempt| attempt.denied.contains(node));
-        !self.sources(id).iter().all(denied) && self.store.wound(id, 0, Offset(u64::MAX)).is_some()
+        !self.sources(id).iter().all(denied) && self.store.repairable_range(id, 0, Offset(u64::MAX)).is_some()
     }
 
     /// The other live replicas, in the order in which they are tried.
@@ -549,7 +551,7 @@ impl Shard {
 }
 
 /// Whether a response starts with a given-up marker that covers the whole damaged range.
-fn is_given_up(records: &[BufSlice], damage: &Wound) -> bool {
+fn is_given_up(records: &[BufSlice], damage: &RepairableRange) -> bool {
     let first = records.first().and_then(|piece| batch::peek(piece));
     first.is_some_and(|first| {
         first.is_given_up()
@@ -559,7 +561,7 @@ fn is_given_up(records: &[BufSlice], damage: &Wound) -> bool {
 }
 
 /// Returns the batches of a response that lie within the damaged range. `or_given_up` includes given-up markers.
-fn usable(records: &[BufSlice], damage: &Wound, or_given_up: bool) -> Vec<u8> {
+fn usable(records: &[BufSlice], damage: &RepairableRange, or_given_up: bool) -> Vec<u8> {
     let mut bytes: Vec<u8> = records.iter().flat_map(|piece| piece.iter().copied()).collect();
     let within = batch::batches(&bytes)
         .map_while(Result::ok)

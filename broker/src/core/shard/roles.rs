@@ -8,8 +8,8 @@ use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, TopicId};
 use super::partition::{Partition, Role};
 use super::{Shard, StoreCall};
 use crate::core::event::Outbox;
-use crate::core::metadata::catalog::Topic;
 use crate::core::metadata::records::PartitionRecord;
+use crate::core::metadata::topic::Topic;
 use crate::core::replica::leader::Leader;
 use crate::protocol::error::WireError;
 
@@ -221,8 +221,8 @@ impl Shard {
         }
         let altered = leader.alter(&topic.settings);
         let moved = leader.update(now.mono, record) || altered;
-        let short = !leader.has_enough();
-        if leader.is_restless() {
+        let short = !leader.has_min_isr();
+        if leader.may_change_isr() {
             self.unstable_isrs.insert(id);
         }
         // Wake the followers' fetches: one that left the ISR must fetch again before it can rejoin.
@@ -279,7 +279,7 @@ impl Shard {
                         _ => known.max(view.high_watermark),
                     };
                     let leader = Leader::new(epoch, view.log_end, view.durable_end, &topic.settings);
-                    state.lead(leader.among(now.mono, me, record, known));
+                    state.lead(leader.with_replicas(now.mono, me, record, known));
                     self.unstable_isrs.insert(id);
                 }
                 // The command fails now, but a retry opens the partition when space is available.

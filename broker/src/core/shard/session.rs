@@ -40,7 +40,8 @@ impl Shard {
         let since = now.mono.saturating_sub(FOLLOWER_CONTACT_NS);
         self.is_session_expired(now)
             && (self.may_be_deposed_uncleanly(now, at, leader)
-                || !leader.is_in_touch(since, |follower_id| self.follower_sessions.heard_at(follower_id)))
+                || !leader
+                    .has_heard_from_isr(since, |follower_id| self.follower_sessions.heard_at(follower_id)))
     }
 
     /// Whether an unclean election may have chosen another leader. Fetches from the ISR then prove nothing, and the new

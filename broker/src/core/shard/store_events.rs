@@ -8,9 +8,9 @@ use ringfence_engine::types::{LeaderEpoch, Now, PartitionId};
 
 use super::follower_session::FollowerRead;
 use super::{Shard, epochs, repair};
+use crate::core::call::CallRef;
 use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
-use crate::core::work::CallRef;
 use crate::protocol::error::WireError;
 
 /// The purpose of a pending store operation, looked up by its token.

@@ -8,9 +8,10 @@ use super::offsets::LookupTask;
 use super::produce::ProduceTask;
 use super::repair::RepairTask;
 use super::trim::TrimTask;
+use crate::core::call::CallRef;
 use crate::core::event::Outbox;
 use crate::core::message::Message;
-use crate::core::work::{CallRef, Work, WorkDone, WorkKind, WorkResult};
+use crate::core::work::{Work, WorkDone, WorkKind, WorkResult};
 
 /// The part of a request that runs on the shard that owns its partitions.
 #[derive(Debug)]

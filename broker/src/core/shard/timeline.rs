@@ -4,9 +4,9 @@ use ringfence_engine::types::{Now, Offset, PartitionId};
 
 use super::Shard;
 use super::partition::Partition;
-use crate::core::metadata::catalog::Topic;
+use crate::core::metadata::topic::Topic;
 use crate::core::stats::TruncationKind;
-use crate::core::timeline::{Change, Truncation, TruncationCause};
+use crate::protocol::timeline::{Change, Truncation, TruncationCause};
 
 impl Shard {
     /// Adds partition changes to the timeline. Every replica keeps them, because the controller that made them may

@@ -9,8 +9,9 @@ use ringfence_engine::types::{Now, Offset, PartitionId};
 
 use super::{Shard, StoreCall, Task};
 use crate::canary::Mutant;
+use crate::core::call::CallRef;
 use crate::core::event::Outbox;
-use crate::core::work::{CallRef, WorkResult};
+use crate::core::work::WorkResult;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{PartitionProducers, ProducerStatus, RecordDeletion, RecordsDeleted};
 

@@ -5,6 +5,7 @@
 //! defined once, in `table.rs`; /metrics and ClusterInfo derive from it.
 
 mod followers;
+pub(crate) mod latency;
 mod publish;
 mod recent;
 mod table;

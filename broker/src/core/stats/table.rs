@@ -8,7 +8,7 @@ use ringfence_engine::io::uring::CLASS_ROWS;
 use ringfence_engine::store::Shortage;
 
 use super::{Followers, Group, Histogram, Kind, Metric, MetricCell, TruncationKind};
-use crate::core::listener::latency::RequestLatencies;
+use crate::core::stats::latency::RequestLatencies;
 use crate::core::timeline::EventLog;
 use crate::protocol::error::WireError;
 use crate::protocol::native::Api;

@@ -5,23 +5,14 @@ use std::ops::RangeInclusive;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use ringfence_engine::types::{PartitionId, TopicId};
-use serde::{Deserialize, Serialize};
 
 use crate::core::metadata::records::PartitionRecord;
+use crate::protocol::timeline::{Change, Leadership, Truncation};
 
 /// Per kind of event, so that a flapping ISR does not displace a truncation.
 const CAPACITY: usize = 16_384;
 /// Maximum events of each kind in one report.
 const MAX_PER_PARTITION: usize = 100;
-
-/// The part of a partition's record that the timeline follows.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Leadership {
-    pub(crate) leader: Option<u32>,
-    pub(crate) leader_epoch: u32,
-    /// Sorted.
-    pub(crate) isr: Vec<u32>,
-}
 
 impl Leadership {
     fn of(record: &PartitionRecord) -> Leadership {
@@ -33,18 +24,6 @@ impl Leadership {
             isr,
         }
     }
-}
-
-/// An election, an ISR change, or both.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Change {
-    pub(crate) time_ms: i64,
-    pub(crate) partition_epoch: u32,
-    pub(crate) before: Leadership,
-    pub(crate) after: Leadership,
-    pub(crate) unclean: bool,
-    /// Known only to the controller that made the change.
-    pub(crate) cause: Option<String>,
 }
 
 impl Change {
@@ -63,46 +42,6 @@ impl Change {
         };
         (change.before != change.after).then_some(change)
     }
-
-    pub(crate) fn is_election(&self) -> bool {
-        (self.before.leader, self.before.leader_epoch) != (self.after.leader, self.after.leader_epoch)
-    }
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(tag = "kind", rename_all = "kebab-case")]
-pub(crate) enum TruncationCause {
-    /// The leader's log has other records, or none, at these offsets.
-    Diverged,
-    /// The logs diverge below the replica's log start.
-    DivergedBelowStart,
-    /// The leader's log starts after the replica's log end.
-    BehindLogStart {
-        leader_start: u64,
-    },
-    Failed {
-        reason: String,
-    },
-    /// The replica cannot continue its leader's compacted log.
-    Compacted {
-        reason: String,
-    },
-}
-
-/// A replica removed the offsets `to..from`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Truncation {
-    pub(crate) time_ms: i64,
-    pub(crate) from: u64,
-    pub(crate) to: u64,
-    pub(crate) bytes: u64,
-    /// The leader epoch of the first removed record.
-    pub(crate) epoch: u32,
-    /// The replica's high watermark before the truncation.
-    pub(crate) high_watermark: u64,
-    /// The current leader epoch at the time of the truncation.
-    pub(crate) leader_epoch: u32,
-    pub(crate) cause: TruncationCause,
 }
 
 #[derive(Debug)]

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::{Change, ReplicaLog, Report, Truncation, TruncationCause};
 use crate::protocol::native::PartitionInfo;
+use crate::protocol::timeline::{Change, ReplicaLog, Report, Truncation, TruncationCause};
 
 /// Whether committed records were lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]

@@ -6,6 +6,5 @@ mod report;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use events::{Change, EventLog, Truncation, TruncationCause};
+pub(crate) use events::EventLog;
 pub(crate) use merge::{Detail, Timeline};
-pub(crate) use report::{ReplicaLog, Report};

@@ -1,28 +1,10 @@
-//! One broker's report on a partition: its log and its recent events.
+//! Builds a broker's report on a partition from its store and its event log.
 
 use ringfence_engine::store::Store;
 use ringfence_engine::types::PartitionId;
-use serde::{Deserialize, Serialize};
 
-use super::{Change, EventLog, Truncation};
-
-/// The offsets `start..end` were written in this leader epoch.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct EpochRange {
-    pub(crate) epoch: u32,
-    pub(crate) start: u64,
-    pub(crate) end: u64,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ReplicaLog {
-    pub(crate) log_start: u64,
-    pub(crate) high_watermark: u64,
-    pub(crate) durable_end: u64,
-    pub(crate) log_end: u64,
-    pub(crate) fenced: Option<String>,
-    pub(crate) epochs: Vec<EpochRange>,
-}
+use super::EventLog;
+use crate::protocol::timeline::{EpochRange, ReplicaLog, Report};
 
 impl ReplicaLog {
     fn of(store: &Store, partition: PartitionId) -> Option<ReplicaLog> {
@@ -49,14 +31,6 @@ impl ReplicaLog {
             epochs: epochs.collect(),
         })
     }
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Report {
-    /// `None` where the broker has no replica.
-    pub(crate) log: Option<ReplicaLog>,
-    pub(crate) changes: Vec<Change>,
-    pub(crate) truncations: Vec<Truncation>,
 }
 
 impl Report {

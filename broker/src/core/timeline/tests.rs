@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId};
 
-use super::events::Leadership;
 use super::merge::Loss;
 use super::*;
 use crate::protocol::native::{NodeId, PartitionInfo};
+use crate::protocol::timeline::{Change, Leadership, Report, Truncation, TruncationCause};
 
 fn election(epoch: u32, unclean: bool) -> Change {
     let led = |leader_epoch, isr: &[u32]| Leadership {

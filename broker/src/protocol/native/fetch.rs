@@ -8,6 +8,9 @@ use super::produce::{TailSplitter, record_len};
 use super::wire::{DecodeError, NodeId, Reader, Wire, choice, layout};
 use crate::protocol::error::WireError;
 
+/// The bit of a consumer's `generation` by which it accepts sparse batches. Older brokers ignore the field.
+pub(crate) const READS_SPARSE_BATCHES: u64 = 1;
+
 choice! {
     /// What a consumer may see. Without transactions both end at the high watermark.
     pub enum Isolation as u8, "isolation" {

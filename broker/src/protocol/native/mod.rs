@@ -36,6 +36,7 @@ pub use damage::{
 pub use fault::{
     FaultAdd, FaultAdded, FaultClear, FaultCleared, FaultCount, FaultPlanInfo, FaultRule, FaultStatus,
 };
+pub(crate) use fetch::READS_SPARSE_BATCHES;
 pub use fetch::{Ack, FetchAck, FetchPartition, FetchRequest, FetchResponse, FetchedPartition, Isolation};
 #[cfg(test)]
 use frame::seal;
@@ -55,8 +56,8 @@ pub use produce::{Acks, ProduceBatch, ProduceRequest, ProduceResponse, ProducedP
 pub use request::Request;
 pub use response::{Refusal, Response};
 pub use session::{
-    FailedReplica, InSync, IsrProposal, PartitionState, PartitionsDropped, ReplicaEnd, SessionRequest,
-    SessionResponse, TopicGone, TopicState,
+    ControllerEpoch, FailedReplica, InSync, IsrProposal, PartitionState, PartitionsDropped, ReplicaEnd,
+    SessionRequest, SessionResponse, TopicGone, TopicState,
 };
 pub use wire::{ClusterId, DecodeError, DiskId, MAX_STRING, NodeId};
 

@@ -5,7 +5,7 @@ use ringfence_engine::types::{PartitionId, TopicId};
 
 use super::envelope::wrap_as;
 use super::{ApiVersions, FLAG_RESPONSE, Header};
-use crate::core::timeline::Report;
+use crate::protocol::timeline::Report;
 
 /// Not in [`super::Api`], which is exhaustive.
 pub(crate) const API: ApiVersions = ApiVersions {

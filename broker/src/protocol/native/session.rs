@@ -4,7 +4,10 @@ use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, ShardId, TopicId
 
 use super::metadata::{BrokerInfo, Setting};
 use super::wire::{DiskId, NodeId, layout};
-use crate::core::metadata::ControllerEpoch;
+
+/// The number of a controller's term, from 1. A higher epoch fences commands from a lower one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+pub struct ControllerEpoch(pub u32);
 
 layout! {
     /// A heartbeat that long-polls for metadata changes. The broker sends the next one as soon as it gets a response or

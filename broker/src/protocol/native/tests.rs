@@ -7,7 +7,6 @@ use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, ShardId, TopicId
 
 use super::wire::{DecodeError, Wire, decode_all};
 use super::*;
-use crate::core::metadata::ControllerEpoch;
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::tests::decode_within_memory_bound;
 

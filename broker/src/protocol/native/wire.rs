@@ -6,7 +6,7 @@
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, ShardId, TopicId};
 use thiserror::Error;
 
-use crate::core::metadata::ControllerEpoch;
+use super::ControllerEpoch;
 use crate::protocol::error::WireError;
 
 /// Longest string on the wire, in bytes of UTF-8.

@@ -8,7 +8,8 @@ use super::cluster::Cluster;
 use super::{API_PREFIX, brokers, groups, health, operations, records, topics};
 use crate::client::ClientError;
 use crate::client::groups::GroupClientError;
-use crate::core::security::{Access, AclOperation, ResourceType};
+use crate::core::security::Access;
+use crate::protocol::acl::{AclOperation, ResourceType};
 use crate::protocol::error::WireError;
 use crate::settings::check_topic_name;
 

@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 use super::api::{ApiError, Query};
 use super::cluster::Cluster;
 use crate::client::groups::{GroupLag, Member, TopicPartition, lag};
-use crate::core::security::{Access, AclOperation, ResourceType};
+use crate::core::security::Access;
+use crate::protocol::acl::{AclOperation, ResourceType};
 use crate::protocol::native::TIMESTAMP_LATEST;
 
 pub(super) async fn list(cluster: &Cluster, access: &Access, query: &Query) -> Result<Value, ApiError> {

@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 
 use super::api::ApiRequest;
 use super::cluster::{Cluster, Snapshot};
-use crate::cli::joined;
 use crate::core::security::Access;
+use crate::core::text::joined;
 use crate::server::partition_state::{State, observed_state};
 
 const MAX_EXAMPLES: usize = 10;

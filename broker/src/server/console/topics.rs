@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 use super::api::{ApiError, Query};
 use super::cluster::{Cluster, REQUEST_TIMEOUT, Snapshot};
 use super::health::Severity;
-use crate::core::security::{Access, AclOperation, ResourceType};
+use crate::core::security::Access;
+use crate::protocol::acl::{AclOperation, ResourceType};
 use crate::protocol::native::{NodeId, PartitionStatus};
 use crate::server::partition_state::{State, observed_state};
 

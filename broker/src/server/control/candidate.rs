@@ -22,8 +22,8 @@ use super::random_id;
 use super::reachability::{Reporter, outnumbered};
 use crate::core::controller::{Controller, Effect, Event, Outbox, Settings};
 use crate::core::metadata::records::{CLUSTER, LAST_WRITE};
-use crate::core::metadata::{Commit, ControllerEpoch, MetadataError, Transaction, Version};
-use crate::protocol::native::{ClusterId, Response};
+use crate::core::metadata::{Commit, MetadataError, Transaction, Version};
+use crate::protocol::native::{ClusterId, ControllerEpoch, Response};
 use crate::server::http::ControllerStatus;
 use crate::server::store::etcd::{Campaign, Etcd, Leadership, Renewal};
 
@@ -212,10 +212,10 @@ impl ControllerCandidate {
             Err(error) => return error.to_string(),
         };
         controller.start_timeouts(now());
-        controller.begins_at(leadership.create_revision);
+        controller.set_start_revision(leadership.create_revision);
         let restore_detector = RestoreDetector::default();
         if let Some(node) = former.filter(|node| *node != self.identity.node) {
-            controller.doubt(node);
+            controller.set_previous_controller(node);
         }
         let (inbox, port_events) = mpsc::unbounded_channel();
         let (events, completions) = mpsc::unbounded_channel();
@@ -399,7 +399,7 @@ impl Term {
                 _ = clock.tick() => {
                     // Computing the metrics scans all partitions.
                     if metrics_at.is_none_or(|at: Instant| at.elapsed() >= METRICS_INTERVAL) {
-                        self.metrics.publish(Some(self.controller.figures()));
+                        self.metrics.publish(Some(self.controller.metrics()));
                         self.metrics.unreconciled.set(self.controller.unreconciled().into());
                         self.live.replace(self.controller.live().map(|broker| broker.node.0).collect());
                         metrics_at = Some(Instant::now());
@@ -418,10 +418,10 @@ impl Term {
             self.metrics
                 .record(began.wall_ms, self.controller.take_decisions());
             self.has_unacked_decisions
-                .set(!self.controller.has_told_all(self.me));
+                .set(!self.controller.has_propagated_decisions(self.me));
             last_step = now().mono.saturating_sub(began.mono);
             self.metrics.event_time.record(last_step);
-            if self.controller.is_settled()
+            if self.controller.has_taken_over()
                 && let Some(since) = self.takeover_started_at.take()
             {
                 let ms = now().mono.saturating_sub(since) / 1_000_000;

@@ -47,12 +47,11 @@ use crate::core::admin::{AdminService, Commands, RequestOrigin};
 use crate::core::command::{ControlCommand, ShardEvent};
 use crate::core::controller;
 use crate::core::fault::Plan;
-use crate::core::frontend::native::broker_info;
 use crate::core::message::{AdminCall, Message, SecurityEvent};
 use crate::core::metadata::catalog::Catalog;
+use crate::core::metadata_cache::{NodeInfo, broker_info};
 use crate::core::security::admin::STORE_FAILED;
 use crate::core::security::state::ListenersRecord;
-use crate::core::shard::NodeInfo;
 use crate::core::stats::ShardStats;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{DiskId, InSync, IsrProposal, NodeId, Refusal, Response};
@@ -108,7 +107,7 @@ pub(crate) struct Setup {
 pub(crate) struct Membership {
     pub(crate) metadata: EtcdConfig,
     pub(crate) disk: DiskId,
-    /// See [`Boot`](crate::core::metadata::catalog::Boot).
+    /// See [`Boot`](crate::core::metadata::boot::Boot).
     pub(crate) rebooted: bool,
     pub(crate) lives: Vec<u64>,
     /// The control port, already bound, and its advertised address.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::entry::cluster;
 use crate::core::metadata::{MetadataError, Version};
-use crate::core::shard::NodeInfo;
+use crate::core::metadata_cache::NodeInfo;
 use crate::protocol::native::ClusterId;
 use crate::server::http::{Blocker, Blockers, Health};
 use crate::server::store::etcd::{Compactor, Etcd, Failure, FailureKind};

@@ -17,8 +17,8 @@ use tokio::sync::{mpsc, oneshot};
 use super::controller_watch::ControllerWatch;
 use crate::client::channel::Stream;
 use crate::core::listener::address::PerAddress;
+use crate::core::metadata_cache::NodeInfo;
 use crate::core::security::{Identity, UNPROVEN_BROKER};
-use crate::core::shard::NodeInfo;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
     ApiVersions, DecodeError, Encoded, Frame, HELLO_MAX_FRAME, Header, HelloRequest, HelloResponse, Refusal,
@@ -316,7 +316,8 @@ mod tests {
     use super::super::controller_watch::{ActiveController, ControllerIdentity};
     use super::*;
     use crate::client::{ClientConfig, ClientError, Connection};
-    use crate::core::metadata::{ControllerEpoch, Version};
+    use crate::core::metadata::Version;
+    use crate::protocol::native::ControllerEpoch;
     use crate::protocol::native::{BrokerInfo, ClusterId, DeleteTopic, DiskId, NodeId, SessionRequest};
 
     fn active(node: u32, address: &str) -> Option<ActiveController> {

@@ -11,8 +11,9 @@ use ringfence_engine::types::PartitionId;
 
 use super::encoding::{encode_histogram, encode_value};
 use crate::core::controller::{self, ElectionCause};
+use crate::core::metadata::view::UNRECONCILED;
 use crate::core::stats::{Histogram, Kind, MetricCell, ShardStats};
-use crate::core::timeline::Change;
+use crate::protocol::timeline::Change;
 
 /// State and metrics of the controller on this node.
 #[derive(Debug, Default)]
@@ -66,9 +67,6 @@ impl ControllerStatus {
         *self.metrics.lock().unwrap_or_else(PoisonError::into_inner) = metrics;
     }
 }
-
-/// The name of a metric that `ringfence cluster` shows too.
-pub(crate) const UNRECONCILED: &str = "metadata_unreconciled_brokers";
 
 /// Exports the controller's metrics. `controller_active` shows whether this node is the controller.
 #[derive(Debug)]

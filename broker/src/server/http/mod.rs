@@ -31,7 +31,7 @@ use crate::core::space::DiskSpace;
 use crate::core::stats::ShardStats;
 use crate::protocol::error::WireError;
 use controller::ControllerCollector;
-pub(crate) use controller::{ControllerStatus, UNRECONCILED};
+pub(crate) use controller::ControllerStatus;
 use disk_space::SpaceMetrics;
 use group_lag::GroupLags;
 pub(crate) use guard::Guard;

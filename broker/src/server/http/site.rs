@@ -9,7 +9,8 @@ use hyper::{Method, Response, StatusCode};
 
 use super::hosts::{self, ALLOWED_HOSTS};
 use super::{Guard, Health, TEXT};
-use crate::core::security::{Access, AclOperation, Identity};
+use crate::core::security::{Access, Identity};
+use crate::protocol::acl::AclOperation;
 use crate::server::console::{API_PREFIX, ApiRequest, Console, asset};
 
 const JSON: &str = "application/json";

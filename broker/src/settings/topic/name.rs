@@ -47,15 +47,6 @@ pub fn check_topic_name(name: &str) -> Result<(), TopicNameError> {
     }
 }
 
-/// The name check of the metadata stores, which hold the offsets topic too. The frontend keeps clients from creating it.
-pub(crate) fn check_stored_name(name: &str) -> Result<(), TopicNameError> {
-    if name == OFFSETS_TOPIC {
-        Ok(())
-    } else {
-        check_topic_name(name)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

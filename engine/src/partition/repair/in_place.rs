@@ -29,7 +29,7 @@ use crate::types::{Now, Offset, Pos};
 
 /// A damaged range that a copy from another replica can repair.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Wound {
+pub struct RepairableRange {
     /// The offsets to fetch, in order. The first is the base offset of a batch, or the log start.
     pub offsets: Range<u64>,
     /// The size in bytes, if known. At the log start it is an upper bound.
@@ -84,7 +84,7 @@ impl Log {
     }
 
     /// The ranges to fetch from another replica.
-    pub(crate) fn repairable_ranges(&self) -> impl Iterator<Item = Wound> {
+    pub(crate) fn repairable_ranges(&self) -> impl Iterator<Item = RepairableRange> {
         let spliced = match &self.compaction.wanted {
             Some(wanted) => vec![wanted.clone()],
             None if !self.needs_splice(self.log_start) => Vec::new(),
@@ -94,13 +94,13 @@ impl Log {
                     .collect()
             }
         };
-        let spliced = spliced.into_iter().map(|offsets| Wound {
+        let spliced = spliced.into_iter().map(|offsets| RepairableRange {
             offsets,
             bytes: None,
             ask_yourself: false,
         });
-        let is_exact = |wound: &Wound| {
-            self.compaction.wanted.is_none() && !self.needs_splice(Offset(wound.offsets.start))
+        let is_exact = |range: &RepairableRange| {
+            self.compaction.wanted.is_none() && !self.needs_splice(Offset(range.offsets.start))
         };
         spliced.chain(self.byte_identical_ranges().filter(is_exact))
     }
@@ -113,8 +113,8 @@ impl Log {
         base < self.compaction.progress.horizon().removed
     }
 
-    fn byte_identical_ranges(&self) -> impl Iterator<Item = Wound> {
-        let in_place = self.repairable_in_place().map(|damage| Wound {
+    fn byte_identical_ranges(&self) -> impl Iterator<Item = RepairableRange> {
+        let in_place = self.repairable_in_place().map(|damage| RepairableRange {
             offsets: damage.offsets.start.max(self.log_start.0)..damage.offsets.end,
             bytes: Some(damage.bytes.end - damage.bytes.start),
             ask_yourself: false,

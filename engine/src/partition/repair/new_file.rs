@@ -14,7 +14,7 @@
 //! one, which begins with the batch that holds the log start.
 
 use super::Repair;
-use super::in_place::Wound;
+use super::in_place::RepairableRange;
 use crate::error::CommandError;
 use crate::formats::batch::{self, BatchHeader};
 use crate::io::buf::{AppendBuf, BufSlice};
@@ -176,10 +176,10 @@ impl Log {
     }
 
     /// The next range to fetch for each segment that needs a new file.
-    pub(crate) fn ranges_for_refill(&self) -> impl Iterator<Item = Wound> {
+    pub(crate) fn ranges_for_refill(&self) -> impl Iterator<Item = RepairableRange> {
         self.lost_segments().map(|lost| {
             let under_way = self.refills().find(|refill| refill.lost == lost);
-            Wound {
+            RepairableRange {
                 offsets: under_way
                     .map_or(lost.first, |refill| refill.next.max(lost.first))
                     .0..lost.next.0,

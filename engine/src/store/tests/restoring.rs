@@ -22,10 +22,10 @@ impl Rig {
     /// Restores everything that can be, from `log`, a batch per record; `at_once` batches in a piece.
     fn restore_all(&mut self, log: &[Vec<u8>], at_once: usize) -> usize {
         let mut pieces = 0;
-        while let Some(wound) = self.store.wound(P, 0, Offset(u64::MAX)) {
-            let to = wound.offsets.end.min(wound.offsets.start + at_once as u64);
-            let piece = log[wound.offsets.start as usize..to as usize].concat();
-            assert_eq!(self.restore(&piece), Ok(()), "{wound:?}");
+        while let Some(range) = self.store.repairable_range(P, 0, Offset(u64::MAX)) {
+            let to = range.offsets.end.min(range.offsets.start + at_once as u64);
+            let piece = log[range.offsets.start as usize..to as usize].concat();
+            assert_eq!(self.restore(&piece), Ok(()), "{range:?}");
             pieces += 1;
         }
         pieces
@@ -159,7 +159,7 @@ fn bytes_that_are_not_what_stood_there_are_refused() {
         Err(CommandError::NoCopy),
         "readers were led past it"
     );
-    assert!(rig.store.wounded().is_empty());
+    assert!(rig.store.repairable_partitions().is_empty());
 }
 
 #[test]
@@ -280,8 +280,11 @@ fn a_segment_with_a_bad_sector_is_written_anew() {
             .iter()
             .any(|(.., cause)| *cause == crate::partition::damage::Cause::Unreadable)
     );
-    let wound = rig.store.wound(P, 0, Offset(u64::MAX)).expect("a wound");
-    assert_eq!((wound.offsets, wound.ask_yourself), (base..next, true));
+    let range = rig
+        .store
+        .repairable_range(P, 0, Offset(u64::MAX))
+        .expect("a repairable range");
+    assert_eq!((range.offsets, range.ask_yourself), (base..next, true));
     // A new file has sectors of its own.
     rig.restore(&log[0]).expect("taken");
     rig.disk.clear_faults();
@@ -506,7 +509,7 @@ fn a_file_that_nobody_wants_any_more_goes() {
     assert_eq!(rig.done(41), Ok(()));
     rig.scrub_round();
     rig.settle();
-    assert!(rig.store.wounded().is_empty());
+    assert!(rig.store.repairable_partitions().is_empty());
     rig.pass(5_000);
     let left = rig
         .disk
@@ -544,9 +547,9 @@ fn several_files_are_written_anew_by_turns() {
     let mut rig = rig.reopen(|disk| [0, 2].iter().for_each(|at| unlink(disk, all[*at].0)));
     rig.scrub_round();
     let mut turns = 0;
-    while let Some(wound) = rig.store.wound(P, turns, Offset(u64::MAX)) {
-        let at = wound.offsets.start as usize;
-        assert_eq!(rig.restore(&log[at]), Ok(()), "{wound:?}");
+    while let Some(range) = rig.store.repairable_range(P, turns, Offset(u64::MAX)) {
+        let at = range.offsets.start as usize;
+        assert_eq!(rig.restore(&log[at]), Ok(()), "{range:?}");
         turns += 1;
     }
     let missing = [0, 2].map(|at: usize| (all[at].1 - all[at].0) as usize);
@@ -587,8 +590,11 @@ fn an_unreadable_segment_before_a_missing_one_is_repaired() {
     });
     bad_sector(&mut rig.disk, bad.0);
     rig.scrub_round();
-    let wound = rig.store.wound(P, 0, Offset(u64::MAX)).expect("a wound");
-    assert_eq!(wound.offsets, bad.0..gone.1);
+    let range = rig
+        .store
+        .repairable_range(P, 0, Offset(u64::MAX))
+        .expect("a repairable range");
+    assert_eq!(range.offsets, bad.0..gone.1);
     rig.disk.clear_faults();
     assert_eq!(rig.restore(&log[..bad.1 as usize].concat()), Ok(()));
     rig.scrub_round();

@@ -33,7 +33,7 @@ fn each_shortage_lasts_as_long_as_its_cause() {
         let mut rig = Rig::new();
         fail(&mut rig, operation, error);
         rig.append(b"refused");
-        assert_eq!(rig.appended(), Err(AppendError::of_place(error)));
+        assert_eq!(rig.appended(), Err(AppendError::of_allocation(error)));
         for _ in 0..100 {
             rig.pass(100);
             assert_eq!(rig.store.shortage(), Some(expected));

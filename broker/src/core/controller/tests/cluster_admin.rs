@@ -62,7 +62,7 @@ fn a_broker_that_is_gone_for_good_is_forgotten_with_all_that_it_had_to_do() {
     );
     rig.full = false;
     rig.run(25);
-    assert_eq!(rig.controller.figures().deletions_pending, 1);
+    assert_eq!(rig.controller.metrics().deletions_pending, 1);
     // The broker returns just then, and is refused until its record is removed.
     let call = rig.ask(forget(3));
     rig.start(3, 3);
@@ -70,7 +70,7 @@ fn a_broker_that_is_gone_for_good_is_forgotten_with_all_that_it_had_to_do() {
     rig.brokers.get_mut(&3).unwrap().up = false;
     rig.run(3);
     assert!(matches!(rig.answers.remove(&call), Some(Response::ForgetBroker)));
-    assert_eq!(rig.controller.figures().deletions_pending, 0);
+    assert_eq!(rig.controller.metrics().deletions_pending, 0);
     assert!(rig.record(stays, 0).dropping.is_empty());
     let keys: Vec<String> = rig.store.snapshot().into_iter().map(|(key, _)| key).collect();
     assert!(!keys.contains(&format!("{BROKERS}3")) && !keys.iter().any(|key| key.starts_with(TOMBSTONES)));
@@ -99,11 +99,11 @@ fn a_deletion_that_waits_for_others_too_waits_for_no_forgotten_broker() {
     rig.answer(delete("t"));
     rig.run(3);
     assert!(matches!(rig.answer(forget(3)), Response::ForgetBroker));
-    assert_eq!(rig.controller.figures().deletions_pending, 1);
+    assert_eq!(rig.controller.metrics().deletions_pending, 1);
     rig.take_over();
     rig.start(4, 4);
     rig.run(70);
-    assert_eq!(rig.controller.figures().deletions_pending, 0);
+    assert_eq!(rig.controller.metrics().deletions_pending, 0);
 }
 
 /// The duplicate reports before the owner of the node id, whose ISR memberships must not go to an empty disk.

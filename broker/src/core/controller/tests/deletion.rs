@@ -94,7 +94,7 @@ fn a_deletion_knows_of_replicas_that_were_just_added() {
         );
     }
     assert_eq!(
-        rig.controller.figures().deletions_pending,
+        rig.controller.metrics().deletions_pending,
         1,
         "node 4 may have files"
     );

@@ -30,7 +30,7 @@ fn leadership_moves_to_a_replica_that_can_write_and_back_only_by_a_preferred_ele
     assert_eq!(rig.record(id, 0), moved);
     rig.answer(elect(ElectionKind::Preferred));
     assert_eq!(rig.record(id, 0).leader, Some(1));
-    assert_eq!(rig.controller.figures().illegal_transitions, 0);
+    assert_eq!(rig.controller.metrics().illegal_transitions, 0);
 }
 
 #[test]

@@ -166,7 +166,7 @@ fn who_is_no_replica_any_more_is_not_elected() {
         Some(NodeId(2)),
         "of those that are left it has most"
     );
-    assert_eq!(rig.controller.figures().illegal_transitions, 0);
+    assert_eq!(rig.controller.metrics().illegal_transitions, 0);
 }
 
 /// A plan names all replicas, also those that stay.

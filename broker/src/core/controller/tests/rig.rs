@@ -248,7 +248,7 @@ impl Rig {
             return;
         }
         if let Some(Keeper { records, copy, .. }) = self.keepers.get_mut(&node) {
-            if let Some(update) = records.take(answer.clone(), &TopicSettings::default()) {
+            if let Some(update) = records.apply(answer.clone(), &TopicSettings::default()) {
                 copy.save(&mut Memory::default(), records, &update).unwrap();
             }
             fake.followed = answer.controller_epoch;

@@ -61,7 +61,7 @@ fn only_topics_with_the_default_factor_grow_as_brokers_join() {
     join(&mut rig, &[3, 4]);
     assert_eq!(shapes(&rig), [(3, 2), (3, 1), (1, 1), (3, 2)]);
     assert!(rig.controller.topics().all(|topic| topic.config.goal.is_none()));
-    assert_eq!(rig.controller.figures().illegal_transitions, 0);
+    assert_eq!(rig.controller.metrics().illegal_transitions, 0);
 }
 
 #[test]

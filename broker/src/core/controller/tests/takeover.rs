@@ -145,7 +145,7 @@ fn tell(story: &Story, commits: usize, last_is_lost: bool) -> bool {
     );
     rig.check_metadata_propagated();
     assert_eq!(rig.resigned, None, "{context}");
-    assert_eq!(rig.controller.figures().illegal_transitions, 0, "{context}");
+    assert_eq!(rig.controller.metrics().illegal_transitions, 0, "{context}");
     for record in rig.controller.topics().flat_map(|topic| &topic.partitions) {
         let moving = record.adding.len() + record.removing.len() + record.dropping.len();
         assert!(record.leader.is_some() && moving == 0, "{context}: {record:?}");
@@ -231,7 +231,7 @@ fn a_new_controller_speaks_when_the_dead_are_replaced_or_the_store_is_slow() {
             (fake.epoch == rig.controller.epoch()).then(|| fake.topics[&id].partitions[0].leader)
         };
         [2, 3].into_iter().for_each(|node| rig.send_heartbeat(node));
-        assert!(rig.controller.is_settled());
+        assert!(rig.controller.has_taken_over());
         assert_eq!(known(&rig), None);
         if slow {
             rig.now.mono += 300 * MS;
@@ -308,7 +308,7 @@ fn who_comes_after_a_controller_that_stood_back_goes_on_with_those_it_hears() {
     assert!(rig.resigned.is_some());
     rig.take_over();
     rig.run(70);
-    assert!(rig.resigned.is_none() && rig.controller.is_settled());
+    assert!(rig.resigned.is_none() && rig.controller.has_taken_over());
     assert_eq!(rig.record(id, 0).leader, Some(1));
 }
 
@@ -322,7 +322,7 @@ fn a_controller_that_hears_nobody_takes_no_leader_away() {
         rig.now.mono += 50 * MS;
         rig.step(Event::Tick);
     }
-    assert!(rig.resigned.is_some() && !rig.controller.is_settled());
+    assert!(rig.resigned.is_some() && !rig.controller.has_taken_over());
     assert_eq!(rig.record(id, 0), before);
 }
 
@@ -367,8 +367,8 @@ fn slow_loading_does_not_use_up_the_brokers_time() {
     rig.now.mono += 2 * rig.settings.session_ms * MS;
     rig.controller.start_timeouts(rig.now);
     rig.run(3);
-    assert!(rig.controller.is_settled());
-    assert_eq!(rig.controller.figures().lost_brokers, 0);
+    assert!(rig.controller.has_taken_over());
+    assert_eq!(rig.controller.metrics().lost_brokers, 0);
     assert_eq!(rig.record(id, 0), before);
 }
 

@@ -8,8 +8,9 @@ use super::handler::{Handler, Outcome, code_and_message};
 use super::plan::Plan;
 use super::topics::{check_name, dedup_by_name};
 use crate::core::frontend::native_access::{DENIED, require_cluster, require_topic};
-use crate::core::metadata::catalog::{Topic, check_replicas};
-use crate::core::security::{AclOperation, CLUSTER_AUTHORIZATION_FAILED};
+use crate::core::metadata::topic::Topic;
+use crate::core::metadata::validation::check_replicas;
+use crate::protocol::acl::{AclOperation, CLUSTER_AUTHORIZATION_FAILED};
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::topics::{
     AlterConfigsRequest, AlterConfigsResponse, ConfigResource, DescribeConfigsRequest,

@@ -3,8 +3,9 @@
 use super::handler::{Handler, outcome};
 use super::plan::{Plan, finish};
 use crate::core::frontend::operation::Operation;
-use crate::core::group::{GroupConfig, GroupError, topic};
-use crate::core::security::{AclOperation, ResourceType};
+use crate::core::group::{GroupConfig, topic};
+use crate::protocol::acl::{AclOperation, ResourceType};
+use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::metadata::{
     Coordinator, FindCoordinatorRequest, FindCoordinatorResponse, MetadataBroker,
 };

@@ -11,10 +11,10 @@ use super::security::{refuse_sasl_authenticate, refuse_sasl_handshake};
 use crate::core::frontend::native_access::require_delete;
 use crate::core::group::GroupConfig;
 use crate::core::security::Access;
-use crate::core::security::AclOperation::{
+use crate::core::security::admin::AdminRequest;
+use crate::protocol::acl::AclOperation::{
     self, Alter, AlterConfigs, Delete, Describe, DescribeConfigs, Read, Write,
 };
-use crate::core::security::admin::AdminRequest;
 use crate::protocol::kafka::{Api, Request, RequestHeader};
 
 /// Fetch's right on each topic. A fetch session checks it in every round.

@@ -8,10 +8,12 @@ use super::offsets::dedup_partitions;
 use super::plan::Plan;
 use super::topics::dedup_by_name;
 use crate::core::frontend::native_access::DENIED;
-use crate::core::group::{GroupError, GroupRequest, GroupResponse, GroupResult};
-use crate::core::metadata::catalog::Topic;
-use crate::core::security::{Access, AclOperation, ResourceType};
+use crate::core::group::{GroupRequest, GroupResponse, GroupResult};
+use crate::core::metadata::topic::Topic;
+use crate::core::security::Access;
+use crate::protocol::acl::{AclOperation, ResourceType};
 use crate::protocol::error::WireError;
+use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::groups::{
     CommitTopic, CommittedGroup, CommittedPartition, CommittedTopic, OffsetCommitRequest,
     OffsetCommitResponse, OffsetDeleteRequest, OffsetDeleteResponse, OffsetFetchGroup, OffsetFetchRequest,

@@ -9,10 +9,12 @@ use super::plan::Plan;
 use super::topics::dedup_by_name;
 use crate::core::frontend::operation::{Operation, OperationResult};
 use crate::core::group::{
-    self, Client, GroupCall, GroupConfig, GroupError, GroupRequest, GroupResponse, GroupResult, topic,
+    self, Client, GroupCall, GroupConfig, GroupRequest, GroupResponse, GroupResult, topic,
 };
 use crate::core::metadata_cache::MetadataCache;
-use crate::core::security::{Access, AclOperation, ResourceType};
+use crate::core::security::Access;
+use crate::protocol::acl::{AclOperation, ResourceType};
+use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::RequestHeader;
 use crate::protocol::kafka::groups::{
     ConsumerDescribeRequest, ConsumerDescribeResponse, ConsumerHeartbeatRequest, ConsumerHeartbeatResponse,

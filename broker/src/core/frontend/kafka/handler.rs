@@ -6,9 +6,10 @@ use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 
 use crate::core::frontend::native_access::DENIED;
 use crate::core::frontend::operation::OperationResult;
-use crate::core::metadata::catalog::Topic;
+use crate::core::metadata::topic::Topic;
 use crate::core::metadata_cache::MetadataCache;
-use crate::core::security::{Access, AclOperation};
+use crate::core::security::Access;
+use crate::protocol::acl::AclOperation;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{Refusal, Request, Response, TopicCreated};
 

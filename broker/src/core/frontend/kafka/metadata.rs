@@ -8,11 +8,11 @@ use ringfence_engine::types::{PartitionId, TopicId};
 use super::handler::{Handler, code, or_minus_1, outcome};
 use super::plan::{Plan, finish};
 use super::topics::check_name;
-use crate::core::frontend::native::broker_info;
 use crate::core::frontend::native_access::DENIED;
-use crate::core::metadata::catalog::Topic;
 use crate::core::metadata::records::PartitionRecord;
-use crate::core::security::{AclOperation, ResourceType};
+use crate::core::metadata::topic::Topic;
+use crate::core::metadata_cache::broker_info;
+use crate::protocol::acl::{AclOperation, ResourceType};
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::metadata::{
     ApiVersionsResponse, BrokerDescribed, DescribeClusterRequest, DescribeClusterResponse, MetadataBroker,

@@ -11,7 +11,8 @@ use super::plan::{Plan, finish};
 use super::topics::check_name;
 use crate::core::frontend::native_access::DENIED;
 use crate::core::frontend::operation::{Operation, OperationResult};
-use crate::core::security::{Access, AclOperation, CLUSTER_AUTHORIZATION_FAILED};
+use crate::core::security::Access;
+use crate::protocol::acl::{AclOperation, CLUSTER_AUTHORIZATION_FAILED};
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::offsets::{
     ActiveProducer, DeleteRecordsRequest, DeleteRecordsResponse, DescribeProducersRequest,

@@ -15,7 +15,7 @@ use super::handler::{
 use super::offsets::dedup_partitions;
 use super::plan::{Plan, finish};
 use crate::core::frontend::operation::{Fetch, Operation, OperationResult, Produce};
-use crate::core::security::AclOperation;
+use crate::protocol::acl::AclOperation;
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::records::{
     CurrentLeader, DivergingEpoch, Endpoint, FetchRequest, FetchResponse, PartitionAppended,

@@ -8,9 +8,9 @@ use ringfence_engine::types::TopicId;
 use super::handler::{Handler, code, code_and_message, or_minus_1, single_result};
 use super::plan::{Plan, finish};
 use crate::core::frontend::operation::OperationResult;
-use crate::core::metadata::catalog::Topic;
 use crate::core::metadata::records::PartitionRecord;
-use crate::core::security::{AclOperation, CLUSTER_AUTHORIZATION_FAILED};
+use crate::core::metadata::topic::Topic;
+use crate::protocol::acl::{AclOperation, CLUSTER_AUTHORIZATION_FAILED};
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::offsets::TopicIndexes;
 use crate::protocol::kafka::replicas::{

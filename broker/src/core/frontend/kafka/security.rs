@@ -3,8 +3,8 @@
 use super::handler::Handler;
 use super::plan::Plan;
 use crate::core::frontend::sessions::ILLEGAL_SASL_STATE;
-use crate::core::security::AclOperation;
 use crate::core::security::admin::{self, AdminRequest};
+use crate::protocol::acl::AclOperation;
 use crate::protocol::kafka::security::{
     DescribeQuotasRequest, SaslAuthenticateResponse, SaslHandshakeResponse,
 };

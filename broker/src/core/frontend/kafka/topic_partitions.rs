@@ -9,8 +9,8 @@ use super::handler::Handler;
 use super::topics::check_name;
 use crate::core::frontend::native_access::DENIED;
 use crate::core::group;
-use crate::core::metadata::catalog::Topic;
-use crate::core::security::{AclOperation, ResourceType};
+use crate::core::metadata::topic::Topic;
+use crate::protocol::acl::{AclOperation, ResourceType};
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::topic_partitions::{
     Cursor, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse, DescribedPartition,

@@ -8,9 +8,10 @@ use super::configs::parse_settings;
 use super::handler::{AdminItem, Handler, Outcome, refused};
 use super::plan::Plan;
 use crate::core::frontend::native_access::{DENIED, denial, require_topic};
-use crate::core::metadata::catalog::TopicError;
+use crate::core::metadata::validation::TopicError;
 use crate::core::metadata_cache::MetadataCache;
-use crate::core::security::{Access, AclOperation, ResourceType};
+use crate::core::security::Access;
+use crate::protocol::acl::{AclOperation, ResourceType};
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::security::{CreatedTopic, CreatedTopics};
 use crate::protocol::kafka::topics::{

@@ -2,7 +2,8 @@
 
 use crate::core::group::context::{Context, Env};
 use crate::core::group::records::ClassicMemberValue;
-use crate::core::group::{Client, GroupError, Ticket};
+use crate::core::group::{Client, Ticket};
+use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::groups::{JoinGroupRequest, JoinProtocol};
 use crate::protocol::kafka::wire::Blob;
 

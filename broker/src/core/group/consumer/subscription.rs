@@ -6,11 +6,12 @@ use regex_lite::{Regex, RegexBuilder};
 use ring::digest;
 
 use super::{LEAVE, LEAVE_STATIC};
+use crate::core::group::Client;
 use crate::core::group::assignor::{Assignor, Subscriptions};
 use crate::core::group::records::MemberValue;
-use crate::core::group::{Client, GroupError};
-use crate::core::metadata::catalog::Topic;
+use crate::core::metadata::topic::Topic;
 use crate::core::metadata_cache::MetadataCache;
+use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::groups::ConsumerHeartbeatRequest;
 
 /// Bounds the memory of a compiled expression, and so the time of a match.

@@ -1,5 +1,6 @@
 //! Tests of the leader's state machine on scripted event sequences.
 
+use super::isr::FLAP_SHRINKS;
 use super::*;
 
 fn settings(durability: Durability, min_insync_replicas: u32) -> TopicSettings {
@@ -67,7 +68,7 @@ fn a_new_disk_counts_though_its_lives_have_lower_numbers() {
     };
     let settings = settings(Durability::Sync, 1);
     let leader = Leader::new(LeaderEpoch(3), Offset(10), Offset(10), &settings);
-    let mut leader = leader.among(0, 1, &record, Offset(10));
+    let mut leader = leader.with_replicas(0, 1, &record, Offset(10));
     let asker = |generation, session| FollowerIdentity {
         node: 2,
         generation,
@@ -76,7 +77,7 @@ fn a_new_disk_counts_though_its_lives_have_lower_numbers() {
     leader.fetched(1, asker(9, 1), Offset(10), Offset(10));
     leader.fetched(2, asker(5, 2), Offset(10), Offset(10));
     assert_eq!(leader.generation(2), 9, "it may be a late word");
-    assert!(leader.replaced(2, 5) && !leader.replaced(2, 5));
+    assert!(leader.forget_replaced_disk(2, 5) && !leader.forget_replaced_disk(2, 5));
     leader.fetched(3, asker(5, 2), Offset(10), Offset(10));
     assert_eq!(leader.generation(2), 5);
 }
@@ -132,7 +133,12 @@ fn asker(node: u32) -> FollowerIdentity {
 /// Node 1 leads epoch 5 with 100 records, of which 90 are committed.
 fn among_three(isr: &[u32]) -> Leader {
     let settings = settings(Durability::Sync, 2);
-    Leader::new(LeaderEpoch(5), Offset(100), Offset(100), &settings).among(0, 1, &record(1, isr), Offset(90))
+    Leader::new(LeaderEpoch(5), Offset(100), Offset(100), &settings).with_replicas(
+        0,
+        1,
+        &record(1, isr),
+        Offset(90),
+    )
 }
 
 #[test]
@@ -176,10 +182,10 @@ fn who_falls_behind_leaves_and_comes_back_only_with_everything() {
     let mut leader = among_three(&[1, 2, 3]);
     leader.fetched(0, asker(2), Offset(100), Offset(100));
     leader.fetched(0, asker(3), Offset(95), Offset(95));
-    assert_eq!(leader.review(LAG, LAG), None);
+    assert_eq!(leader.propose_isr(LAG, LAG), None);
     leader.fetched(LAG, asker(2), Offset(100), Offset(100));
-    assert_eq!(leader.review(LAG + 1, LAG), Some(vec![1, 2]));
-    assert_eq!(leader.review(LAG + 2, LAG), None, "it was just asked for");
+    assert_eq!(leader.propose_isr(LAG + 1, LAG), Some(vec![1, 2]));
+    assert_eq!(leader.propose_isr(LAG + 2, LAG), None, "it was just asked for");
     // The old ISR counts until the controller decides.
     leader.durable(Offset(110));
     leader.fetched(LAG + 3, asker(2), Offset(110), Offset(110));
@@ -188,9 +194,9 @@ fn who_falls_behind_leaves_and_comes_back_only_with_everything() {
     assert_eq!(leader.high_watermark(), Offset(110));
     // The follower joins once it reaches the high watermark, and the proposed ISR counts at once.
     leader.fetched(LAG + 5, asker(3), Offset(109), Offset(109));
-    assert_eq!(leader.review(LAG + 6, LAG), None);
+    assert_eq!(leader.propose_isr(LAG + 6, LAG), None);
     leader.fetched(LAG + 7, asker(3), Offset(110), Offset(110));
-    assert_eq!(leader.review(LAG + 8, LAG), Some(vec![1, 2, 3]));
+    assert_eq!(leader.propose_isr(LAG + 8, LAG), Some(vec![1, 2, 3]));
     leader.durable(Offset(120));
     leader.fetched(LAG + 9, asker(2), Offset(120), Offset(120));
     assert_eq!(leader.high_watermark(), Offset(110));
@@ -203,19 +209,19 @@ fn who_is_refused_is_waited_for_no_more() {
     for node in [2, 3] {
         leader.fetched(1, asker(node), Offset(100), Offset(100));
     }
-    assert_eq!(leader.review(2, LAG), Some(vec![1, 2, 3]));
+    assert_eq!(leader.propose_isr(2, LAG), Some(vec![1, 2, 3]));
     leader.durable(Offset(110));
     assert!(!leader.fetched(3, asker(2), Offset(110), Offset(110)));
     assert!(leader.update(4, &record(2, &[1, 2])), "node 3 is refused");
     assert_eq!(leader.high_watermark(), Offset(110));
     leader.fetched(5, asker(3), Offset(110), Offset(110));
-    assert_eq!(leader.review(6, LAG), None);
+    assert_eq!(leader.propose_isr(6, LAG), None);
     let next_life = FollowerIdentity {
         generation: 2,
         ..asker(3)
     };
     leader.fetched(7, next_life, Offset(110), Offset(110));
-    assert_eq!(leader.review(8, LAG), Some(vec![1, 2, 3]));
+    assert_eq!(leader.propose_isr(8, LAG), Some(vec![1, 2, 3]));
 }
 
 /// The follower may have another disk by now, so the progress of an earlier incarnation must not bring it into the ISR.
@@ -227,16 +233,16 @@ fn who_left_joins_by_what_it_says_afterwards() {
     }
     assert_eq!(leader.generation(2), 1);
     leader.update(2, &record(2, &[1, 3]));
-    assert_eq!((leader.review(3, LAG), leader.generation(2)), (None, 0));
+    assert_eq!((leader.propose_isr(3, LAG), leader.generation(2)), (None, 0));
     let wiped = FollowerIdentity {
         generation: 2,
         session: 9,
         ..asker(2)
     };
     leader.fetched(4, wiped, Offset(0), Offset(0));
-    assert_eq!(leader.review(5, LAG), None);
+    assert_eq!(leader.propose_isr(5, LAG), None);
     leader.fetched(6, wiped, Offset(100), Offset(100));
-    assert_eq!(leader.review(7, LAG), Some(vec![1, 2, 3]));
+    assert_eq!(leader.propose_isr(7, LAG), Some(vec![1, 2, 3]));
     assert_eq!(leader.generation(2), 2);
 }
 
@@ -248,13 +254,13 @@ fn a_copy_that_begins_anew_is_not_taken_for_the_last_one() {
         leader.fetched(1, asker(node), Offset(100), Offset(100));
     }
     leader.fetched(2, asker(3), Offset(0), Offset(0));
-    assert_eq!(leader.review(3, LAG), None);
+    assert_eq!(leader.propose_isr(3, LAG), None);
     leader.shipped(asker(3), Offset(60));
     leader.acked(4, asker(3), LeaderEpoch(5), Offset(60));
-    assert_eq!(leader.review(5, LAG), None);
+    assert_eq!(leader.propose_isr(5, LAG), None);
     leader.shipped(asker(3), Offset(100));
     leader.acked(6, asker(3), LeaderEpoch(5), Offset(100));
-    assert_eq!(leader.review(7, LAG), Some(vec![1, 2, 3]));
+    assert_eq!(leader.propose_isr(7, LAG), Some(vec![1, 2, 3]));
 }
 
 /// KAFKA-7152: an idle partition lost followers that were caught up.
@@ -265,11 +271,11 @@ fn who_has_everything_stays_in_sync_while_nothing_is_written() {
         let now = turn * LAG / 2;
         leader.fetched(now, asker(2), Offset(100), Offset(100));
         leader.fetched(now, asker(3), Offset(100), Offset(100));
-        assert_eq!(leader.review(now + LAG / 4, LAG), None);
+        assert_eq!(leader.propose_isr(now + LAG / 4, LAG), None);
     }
     // The first record after the idle period does not shrink the ISR either.
     leader.durable(Offset(101));
-    assert_eq!(leader.review(10 * LAG, LAG), None);
+    assert_eq!(leader.propose_isr(10 * LAG, LAG), None);
 }
 
 #[test]
@@ -278,7 +284,7 @@ fn who_is_behind_is_told_since_when() {
     leader.fetched(SECOND, asker(2), Offset(100), Offset(100));
     leader.fetched(SECOND, asker(3), Offset(95), Offset(95));
     let behind = |leader: &Leader, second| {
-        let all = leader.behind(second * SECOND);
+        let all = leader.replica_lags(second * SECOND);
         all.map(|b| (b.node, b.end.0, b.lasts / SECOND))
             .collect::<Vec<_>>()
     };
@@ -303,12 +309,12 @@ fn who_listens_stays_in_sync() {
         leader.fetched(1, asker(node), Offset(100), Offset(100));
     }
     let later = 5 * LAG;
-    leader.listens(|asker| (asker.node == 2).then_some(later));
-    assert_eq!(leader.clone().review(later + 1, LAG), Some(vec![1, 2]));
-    leader.listens(|_| Some(later));
+    leader.record_idle_sessions(|asker| (asker.node == 2).then_some(later));
+    assert_eq!(leader.clone().propose_isr(later + 1, LAG), Some(vec![1, 2]));
+    leader.record_idle_sessions(|_| Some(later));
     leader.durable(Offset(101));
-    assert_eq!(leader.review(later + LAG, LAG), None);
-    assert_eq!(leader.review(later + LAG + 1, LAG), Some(vec![1]));
+    assert_eq!(leader.propose_isr(later + LAG, LAG), None);
+    assert_eq!(leader.propose_isr(later + LAG + 1, LAG), Some(vec![1]));
 }
 
 #[test]
@@ -317,9 +323,9 @@ fn nobody_joins_below_the_start_of_the_epoch() {
     leader.fetched(1, asker(2), Offset(95), Offset(95));
     leader.fetched(1, asker(3), Offset(99), Offset(99));
     assert_eq!(leader.high_watermark(), Offset(95));
-    assert_eq!(leader.review(2, LAG), None, "the epoch began at 100");
+    assert_eq!(leader.propose_isr(2, LAG), None, "the epoch began at 100");
     leader.fetched(3, asker(3), Offset(100), Offset(100));
-    assert_eq!(leader.review(4, LAG), Some(vec![1, 2, 3]));
+    assert_eq!(leader.propose_isr(4, LAG), Some(vec![1, 2, 3]));
 }
 
 #[test]
@@ -334,11 +340,11 @@ fn a_follower_that_flaps_has_to_keep_up_for_a_while() {
     leader.update(10, &record(version + 1, &[1, 2]));
     leader.fetched(SECOND, asker(2), Offset(100), Offset(100));
     leader.fetched(SECOND, asker(3), Offset(100), Offset(100));
-    assert_eq!(leader.review(SECOND, LAG), None);
+    assert_eq!(leader.propose_isr(SECOND, LAG), None);
     for second in 2..=31 {
         leader.fetched(second * SECOND, asker(2), Offset(100), Offset(100));
         leader.fetched(second * SECOND, asker(3), Offset(100), Offset(100));
-        let asked = leader.review(second * SECOND, LAG);
+        let asked = leader.propose_isr(second * SECOND, LAG);
         assert_eq!(asked.is_some(), second == 31, "{second}");
     }
 }
@@ -350,9 +356,9 @@ fn who_flaps_is_welcome_where_too_few_are_in_sync() {
         leader.update(round.into(), &record(2 * round + 2, &[1, 2]));
         leader.update(round.into(), &record(2 * round + 3, &[1]));
     }
-    assert!(!leader.has_enough());
+    assert!(!leader.has_min_isr());
     leader.fetched(SECOND, asker(2), Offset(100), Offset(100));
-    leader.review(SECOND, LAG);
+    leader.propose_isr(SECOND, LAG);
     leader.fetched(2 * SECOND, asker(2), Offset(100), Offset(100));
     let asked = leader.proposals.last().cloned();
     assert_eq!(asked, Some(vec![1, 2]));

@@ -19,8 +19,8 @@ use crate::core::replica::log_start::is_copied_whole;
 use crate::core::shard::epochs::EpochLookupWaiter;
 use crate::core::shard::{Shard, StoreCall};
 use crate::core::stats::TruncationKind;
-use crate::core::timeline::TruncationCause;
 use crate::protocol::native::FetchedPartition;
+use crate::protocol::timeline::TruncationCause;
 
 /// The request with which an eligible replica gives up its eligibility, so that it may truncate below damage or be
 /// resynced.
@@ -73,7 +73,7 @@ impl Shard {
             return;
         }
         let own_end = own_end.and_then(|(_, end)| end.ok().flatten());
-        let mut step = follower.judge(&part, &view, |_| own_end);
+        let mut step = follower.next_step(&part, &view, |_| own_end);
         // If the leader's records are older than the newest local epoch, that epoch is empty. Truncating at the log end
         // removes it.
         let oldest = part
@@ -110,7 +110,7 @@ impl Shard {
             && (follower.leader(), part.epoch) == (Some(from), Some(follower.epoch()))
             && matches!(follower.stage(), Stage::Ready | Stage::Resting(_))
         {
-            follower.heard(leader_high_watermark, view.log_end);
+            follower.on_leader_high_watermark(leader_high_watermark, view.log_end);
             self.store.set_high_watermark(id, follower.high_watermark());
         }
     }
@@ -133,7 +133,7 @@ impl Shard {
             Err(reason) => reason,
             Ok(()) => return false,
         };
-        if !follower.may_cut_deeper() || !matches!(follower.stage(), Stage::Ready | Stage::Asking(_)) {
+        if !follower.may_truncate_further() || !matches!(follower.stage(), Stage::Ready | Stage::Asking(_)) {
             out.messages.extend(withdrawal(id, follower));
             self.fetch_later(now, id);
             return true;
@@ -161,7 +161,7 @@ impl Shard {
         true
     }
 
-    /// Carries out the `step` that [`Follower::judge`] chose for a response.
+    /// Carries out the `step` that [`Follower::next_step`] chose for a response.
     fn apply_step(
         &mut self,
         now: Now,
@@ -182,7 +182,7 @@ impl Shard {
         };
         match step {
             Step::Take => {
-                follower.heard(part.high_watermark.unwrap_or(Offset(0)), view.log_end);
+                follower.on_leader_high_watermark(part.high_watermark.unwrap_or(Offset(0)), view.log_end);
                 let high_watermark = follower.high_watermark();
                 follower.enter(Stage::Busy);
                 state.served();
@@ -191,8 +191,8 @@ impl Shard {
             }
             Step::Cut(offset) => {
                 let (epoch, common) = (follower.epoch().0, part.diverging_epoch.map(|epoch| epoch.0));
-                follower.cut(offset);
-                let may_go_deeper = follower.may_cut_deeper();
+                follower.begin_truncation(offset);
+                let may_go_deeper = follower.may_truncate_further();
                 let withdrawal = withdrawal(id, follower);
                 let is_unreadable = std::mem::take(&mut state.truncation_unreadable);
                 let goes_deeper = is_unreadable && may_go_deeper;
@@ -227,7 +227,7 @@ impl Shard {
                     cause = TruncationKind::BegunAnew.name(),
                     "no overlap with the leader's log; truncating fully and resyncing"
                 );
-                follower.cut(offset);
+                follower.begin_truncation(offset);
                 self.stats.cut(TruncationKind::BegunAnew, bytes);
                 let cause = match part.diverging_epoch {
                     Some(_) => TruncationCause::DivergedBelowStart,
@@ -277,7 +277,7 @@ impl Shard {
         // response raises the start again.
         if base < view.log_start && view.log_start == view.log_end && !Mutant::StartInsideBatchIgnored.is_on()
         {
-            self.partitions.get_mut(&id)?.follower_mut()?.shrank(base);
+            self.partitions.get_mut(&id)?.follower_mut()?.on_truncated(base);
             let token = self.begin_log_change(id);
             self.store.start_at(now, token, id, base, &mut out.disk);
             return Some(base);
@@ -375,7 +375,7 @@ impl Shard {
         match result {
             Ok(appended) => {
                 if let Some(follower) = state.follower_mut() {
-                    follower.grew(appended.end);
+                    follower.on_appended(appended.end);
                     let high_watermark = follower.high_watermark();
                     self.store.set_high_watermark(id, high_watermark);
                 }
@@ -420,7 +420,7 @@ impl Shard {
         if let (Some(follower), Some(view)) = (state.follower_mut(), self.store.view(id))
             && view.log_end < follower.high_watermark()
         {
-            follower.shrank(view.log_end);
+            follower.on_truncated(view.log_end);
         }
         self.fetch_when_idle(now, id);
     }

@@ -8,8 +8,8 @@ use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, ShardId, TopicId
 
 use super::rig::{Client, MS, Rig, at, batch as record, fetch, fetched, limits, produce, produced, topic};
 use crate::core::command::{ControlCommand, ShardEvent};
-use crate::core::metadata::catalog::Topic;
 use crate::core::metadata::records::PartitionRecord;
+use crate::core::metadata::topic::Topic;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
     Acks, BrokerInfo, ClusterId, FetchPartition, FetchRequest, HelloRequest, Isolation, NodeId,

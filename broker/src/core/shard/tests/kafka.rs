@@ -7,7 +7,7 @@ use ringfence_engine::types::{LeaderEpoch, TopicId};
 
 use super::rig::{MS, Rig, at, batch, produce, topic};
 use crate::core::command::ControlCommand;
-use crate::core::metadata::catalog::Topic;
+use crate::core::metadata::topic::Topic;
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::Api;
 use crate::protocol::kafka::metadata::{

@@ -791,7 +791,7 @@ fn a_stop_answers_everyone_and_ends() {
 fn a_mail_of_an_unknown_call_is_ignored() {
     let mut rig = Rig::new(1);
     let client = rig.connect(0);
-    rig.post_message(Message::CompleteNow(crate::core::work::CallRef {
+    rig.post_message(Message::CompleteNow(crate::core::call::CallRef {
         home: ringfence_engine::types::ShardId(0),
         call: 5,
     }));

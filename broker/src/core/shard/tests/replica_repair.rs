@@ -163,7 +163,9 @@ fn what_nobody_has_stays_damaged() {
         }
     }
     for node in [1, 3] {
-        nodes.run_until("it is given up", |n| n.store(node).wounded().is_empty());
+        nodes.run_until("it is given up", |n| {
+            n.store(node).repairable_partitions().is_empty()
+        });
     }
     assert_eq!(batch::batches(&nodes.compare()).count(), 61);
 }

@@ -14,13 +14,15 @@ use ringfence_engine::store::{ReadRequest, Store, StoreEvent};
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, ShardId, TopicId};
 
 use super::rig::{MS, at, batch_of, limits, topic};
+use crate::core::call::CallRef;
 use crate::core::command::{ControlCommand, ShardEvent};
 use crate::core::event::{Event, Outbox};
 use crate::core::message::{Message, Peer};
 use crate::core::metadata::records::PartitionRecord;
-use crate::core::shard::{NodeInfo, Shard};
+use crate::core::metadata_cache::NodeInfo;
+use crate::core::shard::Shard;
 use crate::core::stats::{ShardStats, TruncationKind};
-use crate::core::work::{CallRef, Work, WorkKind, WorkResult};
+use crate::core::work::{Work, WorkKind, WorkResult};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
     Acks, BrokerInfo, ClusterId, FetchPartition, NodeId, ProduceBatch, RecordDeletion,

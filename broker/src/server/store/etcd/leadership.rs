@@ -10,7 +10,8 @@ use etcd_client::{Client, Error, KeyValue, PutOptions, Txn, TxnOp, TxnOpResponse
 use super::failure::has_message;
 use super::{Etcd, revision, version};
 use crate::core::metadata::records::{CONTROLLER, CONTROLLER_EPOCH, ControllerEpochRecord, decode, encode};
-use crate::core::metadata::{ControllerEpoch, MetadataError, Version};
+use crate::core::metadata::{MetadataError, Version};
+use crate::protocol::native::ControllerEpoch;
 
 /// Election attempts. One fails if another broker's whole term fits between the read and the write.
 const ATTEMPTS: usize = 10;

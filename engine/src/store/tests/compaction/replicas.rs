@@ -32,11 +32,11 @@ impl Rig {
     /// Repairs from `lender` for a while; whether no damage is left.
     fn repair_from(&mut self, lender: &mut Rig) -> bool {
         for _ in 0..200 {
-            let Some(wound) = self.store.wound(P, 0, Offset(u64::MAX)) else {
+            let Some(range) = self.store.repairable_range(P, 0, Offset(u64::MAX)) else {
                 return true;
             };
             let batches = lender
-                .batches_from(P, Offset(wound.offsets.start))
+                .batches_from(P, Offset(range.offsets.start))
                 .expect("readable");
             let piece: Vec<u8> = batches.into_iter().take(3).flat_map(|(_, bytes)| bytes).collect();
             let copy = (&BufSlice::copy_of(&piece), lender.store.horizon(P));
@@ -223,15 +223,15 @@ fn no_pass_runs_beside_a_splice_whose_damage_has_gone() {
     let (mut lender, rig) = pair();
     lender.clean();
     let mut rig = rig.damaged_by(1, flip);
-    let wound = rig.store.wound(P, 0, Offset(u64::MAX)).unwrap();
+    let range = rig.store.repairable_range(P, 0, Offset(u64::MAX)).unwrap();
     let batch = lender
-        .batches_from(P, Offset(wound.offsets.start))
+        .batches_from(P, Offset(range.offsets.start))
         .unwrap()
         .remove(0)
         .1;
     let copy = (&BufSlice::copy_of(&batch), lender.store.horizon(P));
     rig.call(|store, now, out| store.restore_from(now, 70, P, copy, out));
-    rig.call(|store, now, out| store.set_log_start(now, 4, P, Offset(wound.offsets.end), out));
+    rig.call(|store, now, out| store.set_log_start(now, 4, P, Offset(range.offsets.end), out));
     rig.store.set_compaction(P, Some(eager()));
     let no = rig.store.find_no(P).unwrap();
     assert!(rig.store.cleaner.is_splicing(no) && rig.store.losses(P).is_empty());
@@ -241,6 +241,6 @@ fn no_pass_runs_beside_a_splice_whose_damage_has_gone() {
     }
     rig.clean();
     let mut wanted = lender.entries();
-    wanted.retain(|entry| entry.0 >= wound.offsets.end);
+    wanted.retain(|entry| entry.0 >= range.offsets.end);
     assert!(rig.entries() == wanted);
 }

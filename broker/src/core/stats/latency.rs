@@ -1,9 +1,8 @@
 //! Request latency by API. A request's histogram is found by its number on the wire, without allocation or hashing.
 
-use super::Protocol;
 use crate::core::stats::Histogram;
-use crate::protocol::kafka;
 use crate::protocol::native::{self, Header, envelope};
+use crate::protocol::{Protocol, kafka};
 
 /// API numbers that each table has room for; a test checks that every served API fits.
 const NUMBERS: usize = 96;
@@ -15,14 +14,14 @@ const ENVELOPED: usize = 2 * NUMBERS;
 
 /// A request that is being timed.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Timer {
+pub(crate) struct Timer {
     histogram: usize,
     started: u64,
 }
 
 impl Timer {
     /// Starts timing a complete frame; `None` if its API number is beyond all that are served.
-    pub(super) fn start(now: u64, protocol: Protocol, frame: &[u8]) -> Option<Timer> {
+    pub(crate) fn start(now: u64, protocol: Protocol, frame: &[u8]) -> Option<Timer> {
         let (table, number) = match protocol {
             Protocol::Kafka => (KAFKA, kafka_key(frame)?),
             Protocol::Native => match Header::peek(frame, usize::MAX).ok()?? {
@@ -37,7 +36,7 @@ impl Timer {
     }
 
     /// Starts timing a Hello that another shard handed over.
-    pub(super) fn hello(now: u64) -> Timer {
+    pub(crate) fn hello(now: u64) -> Timer {
         Timer {
             histogram: NATIVE + usize::from(native::Api::Hello.number()),
             started: now,
@@ -66,7 +65,7 @@ impl Default for RequestLatencies {
 }
 
 impl RequestLatencies {
-    pub(super) fn record(&self, timer: Timer, now: u64) {
+    pub(crate) fn record(&self, timer: Timer, now: u64) {
         self.0[timer.histogram].record(now.saturating_sub(timer.started));
     }
 

@@ -1,0 +1,16 @@
+//! Identifiers of requests in flight, by which a response finds its way back.
+
+use ringfence_engine::types::ShardId;
+
+/// Identifies a request in flight at its home shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct CallRef {
+    /// The shard with the connection.
+    pub home: ShardId,
+    /// The request's id on that shard.
+    pub call: u64,
+}
+
+/// The sequence number of a request on its connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Seq(pub u64);

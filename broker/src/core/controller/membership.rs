@@ -1,0 +1,238 @@
+//! Brokers joining and leaving: heartbeats, new incarnations and expired sessions.
+
+use std::collections::BTreeSet;
+
+use ringfence_engine::types::PartitionId;
+
+use super::brokers::HeartbeatOutcome;
+use super::changes::Item;
+use super::comparison::is_candidate;
+use super::defaults::Profile;
+use super::election::IsrChangeRequest;
+use super::writes::Waiter;
+use super::{ChunkId, Controller, Effect, Outbox, chunk_of, respond};
+use crate::canary::{self, Canary};
+use crate::core::features::FeatureLevel;
+use crate::core::metadata::records::{CHUNK, PartitionRecord};
+use crate::protocol::error::WireError;
+use crate::protocol::native::{Refusal, Response, SessionRequest};
+use crate::settings::compaction::Cleanup;
+
+impl Controller {
+    pub(super) fn on_heartbeat(
+        &mut self,
+        now: u64,
+        call: u64,
+        request: Box<SessionRequest>,
+        out: &mut Outbox,
+    ) {
+        let node = request.broker.node.0;
+        if let Err(refusal) = self.check_history(now, &request) {
+            return respond(call, Response::Refused(refusal), out);
+        }
+        let level = FeatureLevel::of(request.lives.last().copied().unwrap_or(0));
+        if let Some(feature) = self.feature_above(level) {
+            let message =
+                format!("the cluster uses {feature}, which the release on node {node} lacks; upgrade it");
+            let refusal = Refusal::because(WireError::UnsupportedVersion, message);
+            return respond(call, Response::Refused(refusal), out);
+        }
+        self.metrics.returned_brokers += u64::from(self.brokers.was_declared_dead(&request));
+        match self.brokers.on_heartbeat(now, self.session_ns(), &request) {
+            HeartbeatOutcome::Refused(error, why) => {
+                let refusal = Refusal::because(error, why);
+                respond(call, Response::Refused(refusal), out);
+                return;
+            }
+            HeartbeatOutcome::Known => {
+                if request.rebooted {
+                    // The previous controller may have failed before it finished comparing these logs.
+                    self.mark_replicas_unverified(node, |record| {
+                        record.eligible.contains(&node)
+                            || (record.leader.is_none() && is_candidate(record, node))
+                    });
+                }
+                self.has_survivor = true;
+                self.has_unverified_survivor |= self.brokers.has_unverified_replicas(node);
+                self.on_broker_changed(node);
+            }
+            HeartbeatOutcome::Repeated { changed: true } => self.on_broker_changed(node),
+            HeartbeatOutcome::Repeated { changed: false } => {}
+            HeartbeatOutcome::New => {
+                self.on_new_incarnation(node);
+                if request.rebooted {
+                    tracing::info!(
+                        node,
+                        "no clean shutdown: its replicas lead only after catching up, or after a comparison with the other eligible ones"
+                    );
+                    self.mark_replicas_unverified(node, |record| record.replicas.contains(&node));
+                }
+            }
+        }
+        self.apply_profile(node, Profile::reported(&request.ends));
+        for wanted in &request.wanted {
+            let isr_request = IsrChangeRequest {
+                from: node,
+                leader_epoch: wanted.leader_epoch,
+                partition_epoch: wanted.partition_epoch,
+                isr: wanted
+                    .isr
+                    .iter()
+                    .map(|member| (member.node.0, member.generation))
+                    .collect(),
+            };
+            self.isr_requests.insert(wanted.partition, isr_request);
+            self.dirty.insert(chunk_of(wanted.partition));
+        }
+        for dropped in &request.dropped {
+            self.on_dropped(node, dropped);
+        }
+        self.on_log_reports(node, &request.ends);
+        self.park(now, call, &request, out);
+    }
+
+    /// A feature in use that a broker at `level` lacks.
+    fn feature_above(&self, level: FeatureLevel) -> Option<&'static str> {
+        if level < FeatureLevel::GROUPS && self.names.contains_key(crate::core::group::topic::NAME) {
+            return Some("consumer groups");
+        }
+        let mut policies = self.topics.values().map(|stored| stored.topic.config.cleanup());
+        (level < FeatureLevel::COMPACTION && policies.any(|policy| policy != Cleanup::DELETE))
+            .then_some("compaction")
+    }
+
+    /// Applies a broker's defaults and limits to all topics, if they change anything.
+    pub(super) fn apply_profile(&mut self, node: u32, profile: Profile) {
+        if !self.defaults.set(node, profile) {
+            return;
+        }
+        for (id, stored) in &mut self.topics {
+            stored.topic.settings = stored.topic.config.over(self.defaults.agreed());
+            self.changes.note(Item::Topic(*id));
+            self.dirty
+                .extend((0..stored.chunks.len() as u32).map(|chunk| (*id, chunk)));
+        }
+    }
+
+    /// Handles a new incarnation. It is admitted only after the partitions that it led have new leader epochs and it
+    /// has left every ISR for which it may lack data.
+    fn on_new_incarnation(&mut self, node: u32) {
+        let hosted = self.partitions_where(|record| record.replicas.contains(&node));
+        self.discard_comparisons(&hosted);
+        let needs_epoch = match self.brokers.is_rewound(node) {
+            true => hosted,
+            false => self.partitions_where(|record| record.leader == Some(node)),
+        };
+        self.brokers.require_new_epochs(node, needs_epoch.into_iter());
+        let chunks = self.mark_broker_dirty(node);
+        self.waiters.retain(|waiter| !waiter.admits(node));
+        self.waiters.push(Waiter::admission(node, chunks));
+    }
+
+    /// Marks a broker's replicas of these partitions as unverified, where there are others to verify them against.
+    fn mark_replicas_unverified(&mut self, node: u32, concerned: impl Fn(&PartitionRecord) -> bool) {
+        if !canary::has(Canary::CutReplicaLeads) && !canary::has(Canary::LastBackLeads) {
+            let partitions = self.partitions_where(|record| record.replicas.len() > 1 && concerned(record));
+            self.brokers.mark_unverified(node, partitions.into_iter());
+        }
+    }
+
+    fn partitions_where(&self, matches: impl Fn(&PartitionRecord) -> bool) -> Vec<PartitionId> {
+        let found = self.topics().flat_map(|topic| {
+            let records = (0u32..)
+                .zip(&topic.partitions)
+                .filter(|(_, record)| matches(record));
+            records.map(|(index, _)| PartitionId {
+                topic: topic.id,
+                index,
+            })
+        });
+        found.collect()
+    }
+
+    /// Handles a broker that is in session again or has reported a new state.
+    pub(super) fn on_broker_changed(&mut self, node: u32) {
+        self.changes.note(Item::Brokers);
+        self.mark_broker_dirty(node);
+        for (id, deletion) in &mut self.deletions {
+            if deletion.on_broker_returned(node) {
+                self.changes.note(Item::Deleted(*id));
+            }
+        }
+    }
+
+    /// Marks the chunks that involve a broker as dirty, and returns them.
+    pub(super) fn mark_broker_dirty(&mut self, node: u32) -> BTreeSet<ChunkId> {
+        let mut chunks = BTreeSet::new();
+        for stored in self.topics.values() {
+            for (chunk, records) in (0u32..).zip(stored.topic.partitions.chunks(CHUNK as usize)) {
+                let concerned = |record: &PartitionRecord| {
+                    record.replicas.contains(&node)
+                        || record.leader == Some(node)
+                        || record.dropping.contains(&node)
+                };
+                if records.iter().any(concerned) {
+                    chunks.insert((stored.topic.id, chunk));
+                }
+            }
+        }
+        self.dirty.extend(&chunks);
+        chunks
+    }
+
+    pub(super) fn probe(&mut self, node: u32, generation: u64, out: &mut Outbox) {
+        if let Some(broker) = self.brokers.disconnect(node, generation) {
+            out.push(Effect::Probe {
+                broker: broker.clone(),
+            });
+        }
+    }
+
+    pub(super) fn mark_dead(&mut self, node: u32, generation: u64) {
+        if !self.brokers.mark_dead(node, generation) {
+            return;
+        }
+        self.metrics.lost_brokers += 1;
+        self.sessions.forget(node);
+        self.waiters.retain(|waiter| !waiter.admits(node));
+        self.changes.note(Item::Brokers);
+        self.mark_broker_dirty(node);
+        for deletion in self.deletions.values_mut() {
+            deletion.on_broker_lost(node);
+        }
+    }
+
+    /// Declares brokers dead whose session has timed out, or resigns if this controller may be the one that is cut off.
+    pub(super) fn expire_sessions(&mut self, now: u64, out: &mut Outbox) {
+        let expired = self.brokers.expired(now.saturating_sub(self.session_ns()));
+        if expired.is_empty() {
+            return;
+        }
+        if self.has_taken_over && self.is_cut_off(now) {
+            self.resign_as_isolated(out);
+            return;
+        }
+        expired
+            .into_iter()
+            .for_each(|(node, generation)| self.mark_dead(node, generation));
+    }
+
+    /// Whether fewer than half of the expected brokers are sending heartbeats. Brokers that are cut off together stop
+    /// within one heartbeat interval of each other, so half a session timeout of silence is enough here.
+    fn is_cut_off(&self, now: u64) -> bool {
+        let since = now.saturating_sub(self.session_ns() / 2);
+        self.brokers.hears_minority(since, &self.absent_brokers()) && !canary::has(Canary::DecidesAlone)
+    }
+
+    /// Resigns in favor of a node that may reach more brokers.
+    ///
+    /// A controller that reaches only the store would otherwise move all partitions to its own broker, and writes that
+    /// need two replicas would fail although the other brokers are healthy. No broker is evicted: the next term gives
+    /// each a new timeout. That term proceeds with the brokers that it hears, however few, so the role does not keep
+    /// rotating.
+    pub(super) fn resign_as_isolated(&mut self, out: &mut Outbox) {
+        self.is_term_over = true;
+        let why = "no heartbeats from most brokers; resigning".to_owned();
+        out.push(Effect::StandBack { why });
+    }
+}

@@ -1,0 +1,117 @@
+//! Admin requests about partitions: elections and reassignments.
+
+use ringfence_engine::types::{Now, PartitionId};
+
+use super::admin::{Outcome, Result, nodes, numbers, refuse};
+use super::election::RequestedElection;
+use super::shortfall;
+use super::unclean::SurveyScope;
+use super::writes::Waiter;
+use super::{Controller, Outbox, chunk_of};
+use crate::core::metadata::assignment::check_brokers;
+use crate::protocol::error::WireError;
+use crate::protocol::native::{ElectRequest, ElectionKind, ReassignRequest, Refusal};
+
+impl Controller {
+    /// The partitions that a request names; all when it names none.
+    fn named(&self, name: &str, partitions: &[u32]) -> Result<Vec<PartitionId>> {
+        let topic = &self.find(name)?.topic;
+        let count = topic.partitions.len() as u32;
+        if let Some(wrong) = partitions.iter().find(|index| **index >= count) {
+            let message = format!("topic '{name}' has {count} partitions, no partition {wrong}");
+            return Err(Refusal::because(WireError::UnknownTopicOrPartition, message));
+        }
+        let all = (0..count).filter(|index| partitions.is_empty() || partitions.contains(index));
+        Ok(all
+            .map(|index| PartitionId {
+                topic: topic.id,
+                index,
+            })
+            .collect())
+    }
+
+    pub(super) fn elect(&mut self, now: Now, call: u64, request: &ElectRequest) -> Result<Outcome> {
+        let partitions = self.named(&request.topic, &request.partitions)?;
+        for at in &partitions {
+            match request.kind {
+                ElectionKind::Preferred => {
+                    self.requested_elections.insert(*at, RequestedElection::Preferred);
+                }
+                ElectionKind::Unclean => self.survey(now.mono, *at, SurveyScope::Responding),
+            }
+            self.dirty.insert(chunk_of(*at));
+        }
+        self.waiters
+            .push(Waiter::elections(call, request.kind, partitions));
+        Ok(Outcome::Started)
+    }
+
+    pub(super) fn reassign(
+        &mut self,
+        call: u64,
+        request: &ReassignRequest,
+        out: &mut Outbox,
+    ) -> Result<Outcome> {
+        let indexes: Vec<u32> = request.moves.iter().map(|wanted| wanted.partition).collect();
+        if indexes.is_empty() {
+            let message = "no partition is named";
+            return Err(Refusal::because(WireError::InvalidRequest, message));
+        }
+        self.named(&request.topic, &indexes)?;
+        let stored = self.find(&request.topic)?;
+        // Its minimum ISR may be changing.
+        if stored.busy {
+            return Ok(Outcome::Busy);
+        }
+        let topic = &stored.topic;
+        let (id, least) = (topic.id, topic.settings.min_insync_replicas as usize);
+        let usable_brokers = nodes(&self.usable_brokers());
+        let mut moves = Vec::new();
+        for wanted in &request.moves {
+            let target = numbers(&wanted.replicas);
+            let record = &topic.partitions[wanted.partition as usize];
+            if target.is_empty() && record.adding.is_empty() && record.removing.is_empty() {
+                return Err(Refusal::of(WireError::NoReassignmentInProgress));
+            }
+            let copies = match target.len() {
+                0 if !record.before.is_empty() => record.before.len(),
+                0 => record.replicas.len() - record.adding.len(),
+                copies => copies,
+            };
+            check_count(copies, least)?;
+            // An existing replica may stay even if its broker is down.
+            let able = [&usable_brokers[..], &record.replicas].concat();
+            check_brokers(&wanted.replicas, &able).map_err(|error| refuse(&error))?;
+            let at = PartitionId {
+                topic: id,
+                index: wanted.partition,
+            };
+            moves.push((at, target));
+        }
+        let reduces = |(at, target): &(PartitionId, Vec<u32>)| {
+            target.len() < topic.partitions[at.index as usize].target_replica_count().into()
+        };
+        if moves.iter().any(reduces) && topic.config.goal != shortfall::overruled(topic) {
+            // Store the goal first, or the replicas would be added again.
+            let mut config = topic.config.clone();
+            config.goal = shortfall::overruled(topic);
+            self.store_config(None, id, config, out);
+            return Ok(Outcome::Busy);
+        }
+        let partitions: Vec<PartitionId> = moves.iter().map(|(at, _)| *at).collect();
+        self.dirty.extend(partitions.iter().map(|at| chunk_of(*at)));
+        self.moves.extend(moves);
+        self.waiters.push(Waiter::moves(call, partitions));
+        Ok(Outcome::Started)
+    }
+}
+
+/// With fewer replicas than `min.insync.replicas`, every `acks=all` write would be refused.
+fn check_count(replicas: usize, least: usize) -> Result<()> {
+    if replicas >= least {
+        return Ok(());
+    }
+    let message =
+        format!("{replicas} replicas would be fewer than min.insync.replicas ({least}): lower it first");
+    Err(Refusal::because(WireError::InvalidReplicaAssignment, message))
+}

@@ -1,0 +1,186 @@
+//! The start of a term: loading the records, and waiting until it is known which brokers are alive.
+
+use std::collections::BTreeMap;
+
+use ringfence_engine::types::{Now, TopicId};
+
+use super::changes::Item;
+use super::deletion::Deletion;
+use super::restored::RECOVERY;
+use super::writes::Write;
+use super::{ChunkId, Controller, Outbox, SHORT_SESSION_NS, StoredTopic};
+use crate::core::metadata::records::{
+    BROKERS, BrokerRecord, CHUNK, PARTITIONS, PartitionChunk, PartitionRecord, RESTORED, THROTTLE,
+    TOMBSTONES, TOPICS, ThrottleRecord, Tombstone, TopicRecord, decode, topic_id,
+};
+use crate::core::metadata::topic::Topic;
+use crate::core::metadata::{MetadataError, Version, Versioned};
+
+impl Controller {
+    pub(super) fn load(
+        &mut self,
+        records: Vec<(String, Versioned)>,
+        out: &mut Outbox,
+    ) -> Result<(), MetadataError> {
+        let mut chunks: BTreeMap<ChunkId, (Version, Vec<PartitionRecord>)> = BTreeMap::new();
+        for (key, found) in &records {
+            let value = &found.value;
+            if let Some(node) = key.strip_prefix(BROKERS) {
+                let record: BrokerRecord = decode(key, value)?;
+                if let Ok(node) = node.parse() {
+                    self.defaults.set(node, decode(key, value)?);
+                    self.brokers.load(node, record, found.version);
+                }
+            } else if let Some(id) = key.strip_prefix(TOMBSTONES) {
+                let record: Tombstone = decode(key, value)?;
+                self.deletions.insert(topic_id(key, id)?, Deletion::of(record));
+            } else if let Some((id, chunk)) = key.strip_prefix(PARTITIONS).and_then(|at| at.split_once('/')) {
+                let record: PartitionChunk = decode(key, value)?;
+                let at = (topic_id(key, id)?, chunk.parse().unwrap_or(u32::MAX));
+                chunks.insert(at, (found.version, record.partitions));
+            } else if key == RESTORED {
+                self.restored = decode(key, value)?;
+            } else if key == RECOVERY {
+                self.recovery = decode(key, value)?;
+                if self.recovery.merged_at == 0 {
+                    self.recovery.merged_at = found.version.0;
+                }
+            } else if key == THROTTLE {
+                self.throttle = decode::<ThrottleRecord>(key, value)?.bytes_per_second;
+            }
+        }
+        self.exempt_former_members();
+        for (key, found) in &records {
+            if let Some(name) = key.strip_prefix(TOPICS) {
+                self.load_topic(key, name, found, &mut chunks)?;
+            }
+        }
+        let partitions = self.topics.values().flat_map(|stored| &stored.topic.partitions);
+        let candidates =
+            partitions.flat_map(|record| record.leader.iter().chain(&record.isr).chain(&record.eligible));
+        self.candidate_brokers = candidates.copied().collect();
+        self.changes.note(Item::Brokers);
+        let gone: Vec<TopicId> = self.deletions.keys().copied().collect();
+        gone.into_iter()
+            .for_each(|id| self.changes.note(Item::Deleted(id)));
+        // Chunks left by an interrupted topic creation or tombstone removal.
+        let orphans = chunks
+            .into_iter()
+            .filter(|((id, _), _)| !self.deletions.contains_key(id));
+        let then = Write::Lineage(orphans.map(|(at, _)| at).collect());
+        self.writes.commit(self.lineage.transaction(), then, out);
+        Ok(())
+    }
+
+    fn load_topic(
+        &mut self,
+        key: &str,
+        name: &str,
+        found: &Versioned,
+        chunks: &mut BTreeMap<ChunkId, (Version, Vec<PartitionRecord>)>,
+    ) -> Result<(), MetadataError> {
+        let record: TopicRecord = decode(key, &found.value)?;
+        let id = topic_id(key, &record.id)?;
+        let (mut versions, mut partitions) = (Vec::new(), Vec::new());
+        for chunk in 0..record.partitions.div_ceil(CHUNK) {
+            let (version, records) = chunks.remove(&(id, chunk)).unwrap_or_default();
+            versions.push(version);
+            partitions.extend(records);
+        }
+        if partitions.len() != record.partitions as usize {
+            return Err(MetadataError::Damaged {
+                key: key.to_owned(),
+                reason: format!(
+                    "{} partitions expected, {} found",
+                    record.partitions,
+                    partitions.len()
+                ),
+            });
+        }
+        self.add_topic(StoredTopic {
+            topic: Topic {
+                id,
+                name: name.to_owned(),
+                settings: record.settings.over(self.defaults.agreed()),
+                config: record.settings,
+                partitions,
+            },
+            created_ms: record.created_ms,
+            version: found.version,
+            chunks: versions,
+            busy: false,
+        });
+        Ok(())
+    }
+
+    /// Starts the takeover's timeouts now, so that the time spent loading records does not count against the brokers.
+    pub(crate) fn start_timeouts(&mut self, now: Now) {
+        (self.began_at, self.stepped_at) = (now.mono, now.mono);
+    }
+
+    /// Names the previous controller's broker. It is probably dead, so the takeover waits only briefly for it.
+    pub(crate) fn set_previous_controller(&mut self, node: u32) {
+        self.previous_controller = Some(node);
+    }
+
+    /// Sets the store's revision at the start of this term. A broker that saw a later one before this term reveals a
+    /// restore.
+    pub(crate) fn set_start_revision(&mut self, revision: Version) {
+        (self.start_revision, self.latest_revision) = (revision, revision);
+    }
+
+    /// Whether the takeover is complete: every registered broker has sent a heartbeat or timed out.
+    #[must_use]
+    pub(crate) fn has_taken_over(&self) -> bool {
+        self.has_taken_over
+    }
+
+    /// Completes the takeover once it is known which brokers are alive. After a full outage it waits up to a session
+    /// timeout for missing brokers; otherwise the first one back would lead everything.
+    ///
+    /// A dead host neither sends heartbeats nor refuses connections, so it costs a session timeout. The controller
+    /// waits because the broker may be alive and would lose its partitions. A broker that is no leader, ISR member or
+    /// eligible replica has none to lose, and gets only [`SHORT_SESSION_NS`]. Otherwise one long-dead host would delay
+    /// every controller failover. If it is merely late, it rejoins like any returning broker. It cannot lead anything
+    /// that the records omit, because they are read after the previous term's last write.
+    pub(super) fn try_complete_takeover(&mut self, now: u64, out: &mut Outbox) {
+        if self.has_taken_over || !self.lineage.is_stored() || self.is_term_over {
+            return;
+        }
+        // After a cluster-wide power cut, the first broker back may have lost records that its disk had acknowledged.
+        // It must not lead alone while brokers with longer logs are still starting.
+        let has_survivor = self.has_survivor && !self.has_unverified_survivor;
+        let is_short_wait_over = now >= self.began_at + SHORT_SESSION_NS;
+        let could_lead = |node: u32| !has_survivor || self.candidate_brokers.contains(&node);
+        let all_heard = {
+            let mut unheard = self.brokers.unheard().map(|broker| broker.info.node.0);
+            unheard.all(|node| {
+                is_short_wait_over && (Some(node) == self.previous_controller || !could_lead(node))
+            })
+        };
+        let late = now >= self.began_at + self.session_ns();
+        if !late && !(all_heard && (has_survivor || !self.brokers.has_dead_broker())) {
+            return;
+        }
+        // Not even the local broker has reached this controller. Proceeding would leave every partition without a
+        // leader.
+        if !self.brokers.has_any_heartbeat() {
+            if late {
+                self.resign_as_isolated(out);
+            }
+            return;
+        }
+        self.has_taken_over = true;
+        let unheard = self.brokers.unheard();
+        let unheard: Vec<_> = unheard
+            .map(|broker| (broker.info.node.0, broker.info.generation))
+            .collect();
+        unheard
+            .into_iter()
+            .for_each(|(node, generation)| self.mark_dead(node, generation));
+        for stored in self.topics.values() {
+            let chunks = 0..stored.chunks.len() as u32;
+            self.dirty.extend(chunks.map(|chunk| (stored.topic.id, chunk)));
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! Forwarding of admin requests to the controller.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ringfence_engine::io::buf::BufSlice;
+
+use super::{BrokerSession, DIAL_TIMEOUT, SessionEvent, not_controller, timeout_error};
+use crate::client::client_hello;
+use crate::client::{Bytes, ClientConfig, ClientError, Connection};
+use crate::core::admin::RequestOrigin;
+use crate::protocol::error::WireError;
+use crate::protocol::native::{Refusal, Request, Response};
+use crate::server::control::controller_watch::ControllerIdentity;
+use crate::server::tls::Gateway;
+
+/// The timeout of a forwarded admin request, since the controller's host may fail silently.
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(60);
+
+impl BrokerSession {
+    /// Forwards an admin request to the controller. Each uses its own connection: responses are ordered, and a slow one
+    /// must delay neither other requests nor heartbeats.
+    pub(in crate::server::control) fn forward(&self, origin: RequestOrigin, request: Request<BufSlice>) {
+        let mut controller_watch = self.controller_watch.clone();
+        let gateway = Arc::clone(&self.gateway);
+        let session_events = self.session_events.clone();
+        tokio::task::spawn_local(async move {
+            let active = controller_watch.borrow().clone();
+            let response = match (active, to_client_request(request)) {
+                (Some(active), Some(request)) => {
+                    // A frozen controller never responds, and its successor does not know the request.
+                    let replaced = controller_watch.wait_for(|now| now.as_ref() != Some(&active));
+                    tokio::select! {
+                        biased;
+                        response = send_to_controller(&gateway, &active.identity, &request) => response,
+                        _ = replaced => Err(not_controller("the controller has changed; retry")),
+                    }
+                }
+                (_, _) => Err(not_controller("there is no controller at the moment; retry")),
+            };
+            let response = Box::new(response.map_or_else(refused, from_client_response));
+            let _ = session_events.send(SessionEvent::AdminResponse { origin, response });
+        });
+    }
+}
+
+async fn send_to_controller(
+    gateway: &Gateway,
+    ControllerIdentity { node, address, .. }: &ControllerIdentity,
+    request: &Request<Bytes>,
+) -> Result<Response<Bytes>, ClientError> {
+    let config = ClientConfig {
+        connect_timeout: DIAL_TIMEOUT,
+        ..ClientConfig::new(address)
+    };
+    let connection = Connection::open_with(
+        address,
+        client_hello(None, &config.software),
+        &config,
+        &gateway.credentials(Some(*node)),
+    )
+    .await?;
+    let response = tokio::time::timeout(FORWARD_TIMEOUT, connection.request(request));
+    response
+        .await
+        .unwrap_or_else(|_| Err(timeout_error(address, FORWARD_TIMEOUT)))
+}
+
+/// Whether an admin request must be forwarded to the controller.
+pub(super) fn is_for_controller(request: &Request<BufSlice>) -> bool {
+    matches!(
+        request,
+        Request::CreateTopic(_)
+            | Request::DeleteTopic(_)
+            | Request::AlterTopic(_)
+            | Request::AddPartitions(_)
+            | Request::Elect(_)
+            | Request::Reassign(_)
+            | Request::ListDeletions
+            | Request::ForgetBroker(_)
+            | Request::Throttle(_)
+    )
+}
+
+/// Converts a request for the controller to the client library's buffer type.
+fn to_client_request(request: Request<BufSlice>) -> Option<Request<Bytes>> {
+    Some(match request {
+        Request::Elect(request) => Request::Elect(request),
+        Request::Reassign(request) => Request::Reassign(request),
+        Request::CreateTopic(request) => Request::CreateTopic(request),
+        Request::DeleteTopic(request) => Request::DeleteTopic(request),
+        Request::AlterTopic(request) => Request::AlterTopic(request),
+        Request::AddPartitions(request) => Request::AddPartitions(request),
+        Request::ListDeletions => Request::ListDeletions,
+        Request::ForgetBroker(request) => Request::ForgetBroker(request),
+        Request::Throttle(request) => Request::Throttle(request),
+        _ => return None,
+    })
+}
+
+/// Converts the controller's response back.
+fn from_client_response(response: Response<Bytes>) -> Response<BufSlice> {
+    match response {
+        Response::CreateTopic(response) => Response::CreateTopic(response),
+        Response::DeleteTopic => Response::DeleteTopic,
+        Response::AlterTopic => Response::AlterTopic,
+        Response::AddPartitions => Response::AddPartitions,
+        Response::Elect(results) => Response::Elect(results),
+        Response::Reassign => Response::Reassign,
+        Response::ListDeletions(deletions) => Response::ListDeletions(deletions),
+        Response::ForgetBroker => Response::ForgetBroker,
+        Response::Throttle => Response::Throttle,
+        Response::Refused(refusal) => Response::Refused(refusal),
+        other => {
+            tracing::error!(?other, "unexpected response type from the controller");
+            Response::Refused(Refusal::of(WireError::UnknownServerError))
+        }
+    }
+}
+
+fn refused(error: ClientError) -> Response<BufSlice> {
+    Response::Refused(match error {
+        ClientError::Refused { error, message } => Refusal::because(error, message),
+        error => Refusal::because(
+            WireError::NotController,
+            format!("no response from the controller: {error}"),
+        ),
+    })
+}
