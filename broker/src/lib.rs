@@ -2,6 +2,7 @@
 //!
 //! - To produce, consume and administer topics, start with [`client::Client`].
 //! - To run a broker inside a program, pass a [`config::Config`] to [`shell::runtime::serve`].
+//! - To simulate a cluster under faults, enable the feature `sim` and call `sim::run`.
 //!
 //! The other modules are kept for compatibility, and get no new items. `broker/README.md` is the code map.
 
@@ -15,6 +16,8 @@ mod core;
 mod protocol;
 mod server;
 mod settings;
+#[cfg(feature = "sim")]
+pub mod sim;
 mod tls;
 mod version;
 

@@ -3,14 +3,13 @@
 #![forbid(unsafe_code)]
 
 pub mod campaign;
-pub mod cluster;
 pub mod conformance;
 pub mod load;
-pub mod model;
 pub mod node_files;
-mod shared_disk;
 pub mod sim;
 pub mod stream;
 pub mod writer;
 
+use ringfence_broker::sim::shared_disk;
+pub use ringfence_broker::sim::{self as cluster, model};
 pub use ringfence_harness::{batch, etcd, faulty_dir, kafka, members, native, process, relay, volume};

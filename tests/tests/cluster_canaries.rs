@@ -42,14 +42,8 @@ fn simulated(canary: Canary) -> Option<String> {
         _ => None,
     };
     (1..=SEEDS).find_map(|seed| {
-        let plan = Plan {
-            scenario,
-            ..Plan::new(seed, FAULTS)
-        };
-        let broken = Plan {
-            canary: Some(canary),
-            ..plan
-        };
+        let plan = Plan::new(seed, FAULTS).with_scenario(scenario);
+        let broken = plan.with_canary(Some(canary));
         let found = match std::panic::catch_unwind(|| run(broken)) {
             Ok(Ok(_)) => return None,
             Ok(Err(violation)) => violation.to_string(),
@@ -409,13 +403,10 @@ fn bugs_of_the_group_coordinator_are_caught() {
         (Mutant::GroupForgetsGeneration, "two owners in generation"),
         (Mutant::GroupAssignsUnreleased, "before it was revoked"),
     ] {
-        let mut plans = (1..100).map(|seed| Plan {
-            groups: true,
-            ..Plan::new(seed, 12)
-        });
+        let mut plans = (1..100).map(|seed| Plan::new(seed, 12).with_groups(true));
         let canary = Some(Canary::Mutant(mutant));
         let found = plans.find(|plan| {
-            run(Plan { canary, ..*plan }).is_err_and(|violation| violation.to_string().contains(symptom))
+            run(plan.with_canary(canary)).is_err_and(|violation| violation.to_string().contains(symptom))
         });
         let plan = found.unwrap_or_else(|| panic!("no seed catches {mutant:?}"));
         println!("{mutant:?}: seed {}", plan.seed);
@@ -427,12 +418,9 @@ fn bugs_of_the_group_coordinator_are_caught() {
 fn assert_compaction_catches(canary: Canary, script: Compaction, symptoms: &[&str]) {
     let mut others = Vec::new();
     for seed in 1..=20 {
-        let plan = Plan {
-            compaction: Some(script),
-            ..Plan::new(seed, 12)
-        };
+        let plan = Plan::new(seed, 12).with_compaction(Some(script));
         let canary = Some(canary);
-        match run(Plan { canary, ..plan }).map_err(|violation| violation.to_string()) {
+        match run(plan.with_canary(canary)).map_err(|violation| violation.to_string()) {
             Err(found) if symptoms.iter().any(|symptom| found.contains(symptom)) => {
                 println!("{canary:?}: seed {seed}: {found}");
                 run(plan).expect("the seed passes without the bug");
@@ -488,8 +476,8 @@ fn compaction_that_passes_over_damage_is_caught() {
 /// Some random seed of the mode must fail with the symptom, and pass without the bug.
 fn assert_mode_catches(canary: Canary, mode: Plan, symptom: &str) {
     let canary = Some(canary);
-    let found = (1..100).map(|seed| Plan { seed, ..mode }).find(|plan| {
-        run(Plan { canary, ..*plan }).is_err_and(|violation| violation.to_string().contains(symptom))
+    let found = (1..100).map(|seed| mode.with_seed(seed)).find(|plan| {
+        run(plan.with_canary(canary)).is_err_and(|violation| violation.to_string().contains(symptom))
     });
     let plan = found.unwrap_or_else(|| panic!("no seed shows '{symptom}' with {canary:?}"));
     println!("{canary:?}: seed {}", plan.seed);
@@ -497,14 +485,8 @@ fn assert_mode_catches(canary: Canary, mode: Plan, symptom: &str) {
 }
 
 const RECORDS: Plan = Plan::new(0, 12);
-const GROUPS: Plan = Plan {
-    groups: true,
-    ..RECORDS
-};
-const COMPACTION: Plan = Plan {
-    compaction: Some(Compaction::Random),
-    ..RECORDS
-};
+const GROUPS: Plan = RECORDS.with_groups(true);
+const COMPACTION: Plan = RECORDS.with_compaction(Some(Compaction::Random));
 
 #[test]
 fn a_full_leader_that_stays_is_caught_in_every_mode() {
@@ -546,10 +528,7 @@ fn a_trusted_wall_clock_is_caught_in_every_mode() {
 
 #[test]
 fn elections_that_pick_a_stale_log_are_caught() {
-    let told = |scenario| Plan {
-        scenario: Some(scenario),
-        ..RECORDS
-    };
+    let told = |scenario| RECORDS.with_scenario(Some(scenario));
     for (mutant, mode, symptom) in [
         (
             Mutant::FollowersSkipEmptyEpochs,
@@ -570,10 +549,7 @@ fn elections_that_pick_a_stale_log_are_caught() {
 
 #[test]
 fn restored_metadata_that_is_believed_is_caught() {
-    let retention = Plan {
-        scenario: Some(Scenario::StaleRetention),
-        ..RECORDS
-    };
+    let retention = RECORDS.with_scenario(Some(Scenario::StaleRetention));
     for mutant in [
         Mutant::RestoreIgnoresCopies,
         Mutant::RetentionBeforeReconciliation,

@@ -12,18 +12,7 @@ use stateright::{Checker, Expectation, HasDiscoveries, Model};
 
 const THREADS: usize = 2;
 
-/// One record, two epochs, three changes; disks that keep what they are given.
-const SMALL: Bounds = Bounds {
-    min_insync: 2,
-    records: 1,
-    epochs: 2,
-    versions: 4,
-    wishes: 1,
-    quick_disks: true,
-    restarts: 0,
-    words: 0,
-    reconnects: 0,
-};
+const SMALL: Bounds = Bounds::SMALL;
 
 /// Searches everything within the bounds. What is named has to be seen.
 fn holds(bounds: Bounds, seen: &[&str]) {
@@ -75,58 +64,33 @@ fn breaks(flaw: Flaw, name: &'static str, bounds: Bounds, before: &[Action]) {
 
 #[test]
 fn the_rules_hold_with_quick_disks() {
-    let two_records = Bounds { records: 2, ..SMALL };
+    let two_records = SMALL.with_records(2);
     holds(two_records, &[TWO_EPOCHS, TRUNCATED, ISR_EXPANDED]);
-    holds(Bounds { epochs: 3, ..SMALL }, &[TRUNCATED, ISR_EXPANDED]);
+    holds(SMALL.with_epochs(3), &[TRUNCATED, ISR_EXPANDED]);
     holds(
-        Bounds {
-            min_insync: 1,
-            ..two_records
-        },
+        two_records.with_min_insync(1),
         &[TWO_EPOCHS, TRUNCATED, ISR_EXPANDED],
     );
 }
 
 #[test]
 fn the_rules_hold_when_processes_end_before_a_sync() {
-    let slow = Bounds {
-        quick_disks: false,
-        versions: 3,
-        ..SMALL
-    };
-    holds(Bounds { restarts: 1, ..slow }, &[TRUNCATED]);
-    holds(Bounds { versions: 4, ..slow }, &[TRUNCATED, ISR_EXPANDED]);
+    let slow = SMALL.with_quick_disks(false).with_versions(3);
+    holds(slow.with_restarts(1), &[TRUNCATED]);
+    holds(slow.with_versions(4), &[TRUNCATED, ISR_EXPANDED]);
 }
 
 #[test]
 fn the_rules_hold_when_words_are_late() {
-    let late = Bounds { words: 1, ..SMALL };
-    holds(
-        Bounds {
-            epochs: 3,
-            versions: 3,
-            wishes: 0,
-            ..late
-        },
-        &[TRUNCATED],
-    );
-    holds(
-        Bounds {
-            versions: 2,
-            reconnects: 1,
-            ..late
-        },
-        &[TRUNCATED],
-    );
+    let late = SMALL.with_words(1);
+    holds(late.with_epochs(3).with_versions(3).with_wishes(0), &[TRUNCATED]);
+    holds(late.with_versions(2).with_reconnects(1), &[TRUNCATED]);
 }
 
 #[test]
 fn each_rule_is_needed() {
-    let slow = Bounds {
-        quick_disks: false,
-        ..SMALL
-    };
-    let restarts = Bounds { restarts: 1, ..slow };
+    let slow = SMALL.with_quick_disks(false);
+    let restarts = slow.with_restarts(1);
     breaks(Flaw::CutToWatermark, STRONG_ISR, SMALL, &[]);
     breaks(Flaw::UnmatchedAck, STRONG_ISR, SMALL, &[]);
     breaks(Flaw::ForgottenProposal, STRONG_ISR, SMALL, &[]);
@@ -137,12 +101,7 @@ fn each_rule_is_needed() {
 /// Node 2 asked node 1 in epoch 1, and the answer is still under way. Node 1 leads again in epoch 3, with other bytes there.
 #[test]
 fn epochs_have_to_be_compared() {
-    let bounds = Bounds {
-        epochs: 3,
-        versions: 3,
-        words: 2,
-        ..SMALL
-    };
+    let bounds = SMALL.with_epochs(3).with_versions(3).with_words(2);
     let before = [
         Action::Write(1),
         Action::Fetch(2, Pace::Late),

@@ -5,10 +5,7 @@ use ringfence_tests::cluster::{Compaction, Plan, Scenario, run};
 
 fn told(scenario: Scenario, seeds: u64) {
     for seed in 1..=seeds {
-        let plan = Plan {
-            scenario: Some(scenario),
-            ..Plan::new(seed, 0)
-        };
+        let plan = Plan::new(seed, 0).with_scenario(Some(scenario));
         if let Err(violation) = run(plan) {
             panic!("{scenario:?} with seed {seed}: {violation}");
         }
@@ -19,10 +16,7 @@ fn told(scenario: Scenario, seeds: u64) {
 fn a_run_depends_only_on_its_seed() {
     // Seed 5 includes a graceful stop with several connections open.
     for (seed, groups) in [(4, false), (5, false), (1, true), (2, true)] {
-        let plan = Plan {
-            groups,
-            ..Plan::new(seed, 12)
-        };
+        let plan = Plan::new(seed, 12).with_groups(groups);
         let summary = || format!("{:?}", run(plan).expect("no violation"));
         assert_eq!(summary(), summary(), "seed {seed}");
     }
@@ -106,10 +100,7 @@ fn wall_clocks_may_be_days_apart() {
 
 fn compacted(script: Compaction, seeds: u64) {
     for seed in 1..=seeds {
-        let plan = Plan {
-            compaction: Some(script),
-            ..Plan::new(seed, 0)
-        };
+        let plan = Plan::new(seed, 0).with_compaction(Some(script));
         if let Err(violation) = run(plan) {
             panic!("{script:?} with seed {seed}: {violation}");
         }
@@ -119,11 +110,9 @@ fn compacted(script: Compaction, seeds: u64) {
 #[test]
 fn a_run_with_compaction_depends_only_on_its_seed() {
     for seed in [1, 3] {
-        let plan = Plan {
-            compaction: Some(Compaction::Random),
-            rots: seed == 3,
-            ..Plan::new(seed, 12)
-        };
+        let plan = Plan::new(seed, 12)
+            .with_compaction(Some(Compaction::Random))
+            .with_rot(seed == 3);
         let summary = || run(plan).expect("no violation");
         assert_eq!(summary(), summary(), "seed {seed}");
     }
@@ -187,11 +176,7 @@ const FOUND: [(u64, Option<Scenario>, &str); 2] = [
 #[test]
 fn what_was_found_once_stays_mended() {
     for (seed, scenario, was) in FOUND {
-        let plan = Plan {
-            scenario,
-            plain: true,
-            ..Plan::new(seed, 12)
-        };
+        let plan = Plan::new(seed, 12).with_scenario(scenario).with_plain(true);
         if let Err(violation) = run(plan) {
             panic!("seed {seed}: {violation}; once it was: {was}");
         }

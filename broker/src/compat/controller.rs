@@ -12,10 +12,6 @@ pub mod election {
     pub use crate::core::controller::election::{begin_reassignment, elect, set_isr};
 }
 
-pub mod exhaustion {
-    pub use crate::core::controller::exhaustion::report;
-}
-
 pub mod partition_machine {
     pub use crate::core::controller::partition_machine::PartitionStage;
 }

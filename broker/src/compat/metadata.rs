@@ -10,10 +10,6 @@ pub mod catalog {
     pub use crate::core::metadata::validation::{TopicError, TopicLimits};
 }
 
-pub mod copy {
-    pub use crate::core::metadata::copy::MetadataCopy;
-}
-
 pub mod embedded {
     pub use crate::server::store::embedded::Embedded;
 }
@@ -36,9 +32,9 @@ pub mod producer_ids {
 pub mod records {
     pub use crate::core::metadata::records::{
         BOOT, BROKERS, BootRecord, BrokerRecord, CHUNK, CLUSTER, CONTROLLER, CONTROLLER_EPOCH, ClusterRecord,
-        ControllerEpochRecord, FOLLOWED, FollowedRecord, LAST_WRITE, PARTITIONS, PRODUCER_IDS,
-        PartitionChunk, PartitionRecord, ProducerIdRecord, RESTORED, RestoredRecord, THROTTLE, TOMBSTONES,
-        TOPICS, ThrottleRecord, Tombstone, TopicRecord, broker_key, decode, encode, fetch, partitions_key,
+        ControllerEpochRecord, FOLLOWED, FollowedRecord, PARTITIONS, PRODUCER_IDS, PartitionChunk,
+        PartitionRecord, ProducerIdRecord, RESTORED, RestoredRecord, THROTTLE, TOMBSTONES, TOPICS,
+        ThrottleRecord, Tombstone, TopicRecord, broker_key, decode, encode, fetch, partitions_key,
         partitions_prefix, tombstone_key, topic_id, topic_key,
     };
 }

@@ -73,7 +73,7 @@ impl Shard {
     pub fn deliver(&mut self, now: Now, envelope: Envelope, out: &mut Outbox) {
         let (from, message) = (Peer::Shard(envelope.from), envelope.message);
         self.run(out, |shard, out| {
-            shard.step(now, event::Event::Message { from, message }, out)
+            shard.step(now, event::Event::Message { from, message }, out);
         });
     }
 

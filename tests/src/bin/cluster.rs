@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use ringfence_tests::cluster::{Compaction, EXERCISED, Plan, Scenario, run};
-use ringfence_tests::sim::Violation;
 
 /// A sample of at least this many random `--compaction` runs must exercise everything in `EXERCISED`.
 const SAMPLE: u64 = 30;
@@ -93,17 +92,18 @@ fn main() -> ExitCode {
     let work = || {
         while let Ok(at) = next.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take) {
             let seed = args.seed + at;
-            let plan = Plan {
-                // Every third cluster has a disk with bit rot, and no wiped disk.
-                rots: seed.is_multiple_of(3) && !args.no_rot && args.scenario.is_none(),
-                scenario: args.scenario,
-                plain: args.plain,
-                groups: args.groups,
-                compaction: args.compaction,
-                ..Plan::new(seed, args.faults)
-            };
-            let result = catch_unwind(AssertUnwindSafe(|| run(plan)));
-            let result = result.unwrap_or_else(|_| Err(Violation("a panic".to_owned())));
+            // Every third cluster has a disk with bit rot, and no wiped disk.
+            let rots = seed.is_multiple_of(3) && !args.no_rot && args.scenario.is_none();
+            let plan = Plan::new(seed, args.faults)
+                .with_rot(rots)
+                .with_scenario(args.scenario)
+                .with_plain(args.plain)
+                .with_groups(args.groups)
+                .with_compaction(args.compaction);
+            let result = catch_unwind(AssertUnwindSafe(|| {
+                run(plan).map_err(|violation| violation.to_string())
+            }));
+            let result = result.unwrap_or_else(|_| Err("a panic".to_owned()));
             let mut totals = totals.lock().expect("counting does not panic");
             match result {
                 Ok(summary) => {
@@ -153,7 +153,7 @@ fn main() -> ExitCode {
     println!("{runs} runs, {violations} violations");
     let is_sample = args.compaction == Some(Compaction::Random) && runs >= SAMPLE && !args.no_rot;
     let is_missing = |name: &&str| is_sample && totals.get(*name).is_none_or(|count| *count == 0);
-    let missing: Vec<&str> = EXERCISED.into_iter().filter(is_missing).collect();
+    let missing: Vec<&str> = EXERCISED.iter().copied().filter(is_missing).collect();
     if !missing.is_empty() {
         println!("VIOLATION: these runs prove too little, as none had any {missing:?}");
     }

@@ -6,25 +6,12 @@ use ringfence_tests::model::election::{
 };
 use stateright::{Checker, HasDiscoveries, Model};
 
-const FORKS: Bounds = Bounds {
-    min_insync: 2,
-    records: 2,
-    epochs: 3,
-    deletions: 0,
-};
-const LONE_CANDIDATES: Bounds = Bounds {
-    min_insync: 1,
-    epochs: 4,
-    ..FORKS
-};
-const DELETIONS: Bounds = Bounds {
-    epochs: 2,
-    deletions: 1,
-    ..FORKS
-};
+const FORKS: Bounds = Bounds::FORKS;
+const LONE_CANDIDATES: Bounds = FORKS.with_min_insync(1).with_epochs(4);
+const DELETIONS: Bounds = FORKS.with_epochs(2).with_deletions(1);
 
 fn holds(bounds: Bounds, seen: &[&'static str]) {
-    let checker = Election { bounds, flaw: None }.checker();
+    let checker = Election::new(bounds, None).checker();
     let checker = checker
         .finish_when(HasDiscoveries::AnyFailures)
         .spawn_bfs()
@@ -43,11 +30,7 @@ fn holds(bounds: Bounds, seen: &[&'static str]) {
 }
 
 fn breaks(flaw: Flaw, name: &'static str, bounds: Bounds) {
-    let checker = Election {
-        bounds,
-        flaw: Some(flaw),
-    }
-    .checker();
+    let checker = Election::new(bounds, Some(flaw)).checker();
     let checker = checker.finish_when(HasDiscoveries::AllOf([name].into()));
     let path = checker.spawn_dfs().join().discovery(name);
     let path = path.unwrap_or_else(|| panic!("{flaw:?} is not noticed within {bounds:?}"));
@@ -69,13 +52,7 @@ fn no_committed_record_is_lost_with_an_isr_of_one() {
 #[test]
 fn no_deletion_is_undone() {
     for min_insync in [1, 2] {
-        holds(
-            Bounds {
-                min_insync,
-                ..DELETIONS
-            },
-            &[START_ADOPTED],
-        );
+        holds(DELETIONS.with_min_insync(min_insync), &[START_ADOPTED]);
     }
 }
 

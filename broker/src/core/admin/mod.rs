@@ -447,7 +447,7 @@ impl<S: MetadataStore> AdminService<S> {
     }
 
     /// All topics: the controller's, or the node's own.
-    fn topics(&self) -> Result<Vec<Arc<Topic>>, TopicError> {
+    pub(crate) fn topics(&self) -> Result<Vec<Arc<Topic>>, TopicError> {
         match &self.records {
             Some(records) => Ok(records.topics().cloned().collect()),
             None => Ok(self.catalog.topics()?),

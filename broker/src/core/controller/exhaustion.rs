@@ -17,7 +17,7 @@ use crate::core::stats::ShardStats;
 const EXHAUSTED: u16 = 1 << 15;
 
 /// What a broker adds to the `fenced` shards of its heartbeat, given the metrics of all its shards.
-pub fn report<'a>(shards: impl IntoIterator<Item = &'a ShardStats>) -> impl Iterator<Item = ShardId> {
+pub(crate) fn report<'a>(shards: impl IntoIterator<Item = &'a ShardStats>) -> impl Iterator<Item = ShardId> {
     let exhausted = (0..).zip(shards).filter(|(_, stats)| stats.shortage().is_some());
     exhausted.map(|(shard, _)| marked(ShardId(shard)))
 }

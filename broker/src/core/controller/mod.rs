@@ -120,7 +120,7 @@ pub enum Event {
     Hung { node: u32, generation: u64 },
     /// The result of [`Effect::Probe`]: the port of this broker incarnation refuses connections.
     Refused { node: u32, generation: u64 },
-    /// The store has lost writes of this term: it was restored from a backup. The driver checks [`LAST_WRITE`](crate::core::metadata::records::LAST_WRITE)
+    /// The store has lost writes of this term: it was restored from a backup. The driver checks `LAST_WRITE`
     /// before each commit, and from now on discards the transactions that write it.
     Restored,
     /// The result of [`Effect::Commit`].

@@ -73,6 +73,6 @@ fn assert_independent(path: &Path) {
 #[test]
 fn neither_shard_nor_store_is_imported() {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/core");
-    assert_independent(&source.join("core/frontend"));
-    assert_independent(&source.join("core/group"));
+    assert_independent(&source.join("frontend"));
+    assert_independent(&source.join("group"));
 }

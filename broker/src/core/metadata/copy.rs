@@ -107,7 +107,7 @@ struct Deleted {
 
 /// A broker's copy of the cluster's topics; see the module documentation.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct MetadataCopy {
+pub(crate) struct MetadataCopy {
     pub(crate) head: Head,
     /// By id.
     topics: BTreeMap<String, CopiedTopic>,
@@ -119,13 +119,13 @@ pub struct MetadataCopy {
 
 impl MetadataCopy {
     /// The controller refuses a heartbeat with this error to request the copy in the next one.
-    pub const WANTED: WireError = WireError::StaleBrokerEpoch;
+    pub(crate) const WANTED: WireError = WireError::StaleBrokerEpoch;
 
     /// The copy in a broker's own store; empty if there is none.
     ///
     /// # Errors
     /// When the store fails or a record is damaged.
-    pub fn load(store: &impl MetadataStore) -> Result<MetadataCopy, MetadataError> {
+    pub(crate) fn load(store: &impl MetadataStore) -> Result<MetadataCopy, MetadataError> {
         let mut copy = MetadataCopy {
             head: fetch(store, HEAD)?.unwrap_or_default().0,
             deleted: fetch(store, DELETED)?.unwrap_or_default().0,
@@ -158,7 +158,7 @@ impl MetadataCopy {
     ///
     /// # Errors
     /// When the store fails. The copy in memory is current then, and the next call writes what is missing.
-    pub fn save(
+    pub(crate) fn save(
         &mut self,
         store: &mut impl MetadataStore,
         records: &Records,
@@ -230,7 +230,7 @@ impl MetadataCopy {
     }
 
     /// Adds the stamp to a heartbeat, and the whole copy if the controller [requested](MetadataCopy::WANTED) it.
-    pub fn attach(&self, request: &mut SessionRequest, is_wanted: bool) {
+    pub(crate) fn attach(&self, request: &mut SessionRequest, is_wanted: bool) {
         request.ends.push(self.head.stamp.carrier());
         if is_wanted {
             request.dropped.extend(self.pack());

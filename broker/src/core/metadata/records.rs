@@ -32,7 +32,7 @@ pub const CONTROLLER_EPOCH: &str = "controller-epoch";
 /// Key of [`RestoredRecord`]; exists from the first restore of etcd on.
 pub const RESTORED: &str = "restored";
 /// Key that every transaction of a controller writes: its version is the revision of the last one.
-pub const LAST_WRITE: &str = "last-write";
+pub(crate) const LAST_WRITE: &str = "last-write";
 /// Key of [`ThrottleRecord`]; exists while a throttle is set.
 pub const THROTTLE: &str = "throttle";
 /// Prefix of the keys of [`TopicRecord`]s.

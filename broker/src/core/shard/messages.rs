@@ -23,7 +23,7 @@ impl Shard {
             Message::Work(work) => self.begin_work(now, *work, out),
             Message::CompleteNow(call) => self.complete_fetch_now(now, call, out),
             Message::WorkDone(done) => {
-                self.with_frontend(now, out, |frontend, cx| frontend.work_done(cx, *done))
+                self.with_frontend(now, out, |frontend, cx| frontend.work_done(cx, *done));
             }
             Message::Command(command) => self.on_command(now, command, out),
             Message::Group(ticket, call) => self.on_group_call(now, ticket, *call),

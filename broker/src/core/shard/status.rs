@@ -19,6 +19,12 @@ impl Shard {
         self.store.view(at)
     }
 
+    /// The damaged ranges repaired so far. Their metric is published with a delay.
+    #[cfg(feature = "sim")]
+    pub(crate) fn repaired_ranges(&self) -> u64 {
+        self.store.stats().restored_ranges
+    }
+
     /// The partitions that the store has fenced, such as those that recovery found damaged.
     #[must_use]
     pub(crate) fn failed_replicas(&self) -> Vec<PartitionId> {

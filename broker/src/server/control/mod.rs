@@ -346,7 +346,7 @@ impl Control {
         for (shard, post) in posts {
             match post {
                 Post::Message(Message::ShardEvent(event)) => {
-                    self.on_shard_event(shard, event, &mut commands)?
+                    self.on_shard_event(shard, event, &mut commands)?;
                 }
                 Post::Message(Message::SecurityAdmin(call)) => self.on_security_call(shard, call),
                 Post::Message(message) => {
@@ -414,7 +414,7 @@ impl Control {
                 self.on_fault_effect(effect);
             }
             event if self.is_in_cluster() && BrokerSession::takes(&event) => {
-                self.on_cluster_event(shard, event)
+                self.on_cluster_event(shard, event);
             }
             event => {
                 let id = random_id().map_err(|source| ServeError::Io {
@@ -638,7 +638,7 @@ impl Control {
                     .collect(),
             }),
             ShardEvent::AdminRequest { call, request } => {
-                member.forward(RequestOrigin { shard: from, call }, *request)
+                member.forward(RequestOrigin { shard: from, call }, *request);
             }
             ShardEvent::LogEnds(ends) => member.ends(ends),
             _ => {}

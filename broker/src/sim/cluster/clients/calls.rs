@@ -1,0 +1,83 @@
+//! Protocol-independent requests and responses of simulated clients.
+
+use ringfence_engine::types::{PartitionId, TopicId};
+
+use crate::protocol::error::WireError;
+
+pub(super) const PRODUCE_TIMEOUT_MS: u32 = 1_000;
+pub(super) const FETCH_WAIT_MS: u32 = 300;
+
+#[derive(Debug)]
+pub(super) enum Call {
+    Metadata,
+    InitProducer,
+    Produce {
+        partition: PartitionId,
+        epoch: Option<u32>,
+        batch: Vec<u8>,
+    },
+    Fetch {
+        positions: Vec<Position>,
+        min_bytes: u32,
+        max_bytes: u32,
+    },
+    LogStart(PartitionId),
+    /// `None` deletes up to the high watermark.
+    DeleteRecords {
+        partition: PartitionId,
+        before: Option<u64>,
+        timeout_ms: u32,
+    },
+}
+
+/// Where a consumer reads next.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Position {
+    pub(super) partition: PartitionId,
+    pub(super) epoch: Option<u32>,
+    pub(super) offset: u64,
+}
+
+/// A partition's leader, as a broker knows it.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Leader {
+    pub(super) index: u32,
+    pub(super) node: u32,
+    pub(super) epoch: u32,
+}
+
+/// One partition of a fetch response.
+#[derive(Debug)]
+pub(super) struct Fetched {
+    pub(super) epoch: Option<u32>,
+    pub(super) log_start: u64,
+    pub(super) high_watermark: u64,
+    pub(super) batches: Vec<u8>,
+}
+
+#[derive(Debug)]
+pub(super) enum Reply {
+    Failed(WireError),
+    Metadata(TopicId, Vec<Leader>),
+    ProducerId(i64),
+    /// The base offset.
+    Produced(u64),
+    Fetched(Vec<(PartitionId, Result<Fetched, WireError>)>),
+    LogStart(u64),
+    /// The low watermark.
+    Deleted(u64),
+}
+
+impl Reply {
+    pub(super) fn unless(self, error: Option<WireError>) -> Reply {
+        error.map_or(self, Reply::Failed)
+    }
+}
+
+/// One connection's side of a wire protocol, with one request in flight.
+pub(super) trait Codec {
+    fn encode(&mut self, call: Call) -> Vec<u8>;
+
+    /// Takes the response out of the received bytes once it is complete.
+    fn decode(&mut self, inbox: &mut Vec<u8>) -> Result<Option<Reply>, String>;
+}

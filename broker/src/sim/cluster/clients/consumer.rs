@@ -1,0 +1,175 @@
+//! A consumer. It follows the leader of its first partition, and also fetches the others of its assignment that this node leads.
+
+use std::collections::BTreeMap;
+
+use ringfence_engine::types::PartitionId;
+
+use super::calls::{Call, Fetched, Position, Reply};
+use super::role::{Context, Next, Role, Route, retry};
+use crate::protocol::error::WireError;
+use crate::sim::Violation;
+use crate::sim::batch;
+use crate::sim::cluster::compaction::{Reading, Scan};
+
+#[derive(Default)]
+struct Progress {
+    next: u64,
+    /// The leader epoch and high watermark of the last response.
+    seen: (u32, u64),
+    /// The leader epoch and low watermark of the last deletion that was acknowledged before the fetch was sent.
+    deleted: (u32, u64),
+    /// For a compacted topic: the current scan, its start time until it reaches the end, and the send time of the last
+    /// fetch.
+    scan: Scan,
+    began_at: Option<u64>,
+    requested_at: u64,
+}
+
+pub(super) struct Consumer {
+    first: PartitionId,
+    assignment: BTreeMap<PartitionId, Progress>,
+    /// A partition whose position was out of range.
+    resetting: Option<PartitionId>,
+}
+
+impl Consumer {
+    pub(super) fn new(first: PartitionId, assignment: &[PartitionId]) -> Consumer {
+        Consumer {
+            first,
+            assignment: assignment.iter().map(|at| (*at, Progress::default())).collect(),
+            resetting: None,
+        }
+    }
+
+    fn consume(&mut self, cx: &mut Context<'_>, at: PartitionId, fetched: &Fetched) -> Result<(), Violation> {
+        let progress = self.assignment.entry(at).or_default();
+        if let Some(epoch) = fetched.epoch {
+            cx.judge.led(at, epoch, cx.node, fetched.high_watermark)?;
+            progress
+                .check(epoch, fetched)
+                .map_err(|what| Violation(format!("{at}: in epoch {epoch} {what}")))?;
+        }
+        if cx.judge.keyed.is_some() {
+            let scanned = progress.scan(cx, at, fetched);
+            return scanned
+                .map_err(|what| Violation(format!("{at}: for a consumer of node {} {what}", cx.node)));
+        }
+        let mut records = batch::records(&fetched.batches);
+        records.retain(|record| record.offset.0 >= progress.next);
+        cx.judge.consumed(at, progress.next, &records)?;
+        progress.next += records.len() as u64;
+        cx.summary.consumed += records.len() as u64;
+        Ok(())
+    }
+}
+
+impl Progress {
+    /// Continues the scan of a compacted log, and sometimes starts over at its end.
+    fn scan(&mut self, cx: &mut Context<'_>, at: PartitionId, fetched: &Fetched) -> Result<(), String> {
+        let keyed = cx.judge.keyed.as_mut().expect("this run compacts");
+        let reading = Reading {
+            requested_at: self.requested_at,
+            received_at: cx.now,
+            leader_epoch: fetched.epoch,
+            server: Some(cx.node),
+        };
+        self.scan.next = self.next;
+        cx.summary.consumed += self.scan.read(keyed, at, &fetched.batches, reading)?;
+        self.next = self.scan.next;
+        if self.next < fetched.high_watermark {
+            return Ok(());
+        }
+        if let Some(began_at) = self.began_at.take() {
+            keyed.scan_ended(at, began_at, cx.summary);
+        }
+        if keyed.is_settled() || cx.rng.odds(1, 50) {
+            (self.scan, self.next, self.began_at) = (Scan::default(), fetched.log_start, Some(cx.now));
+        }
+        Ok(())
+    }
+
+    fn check(&mut self, epoch: u32, fetched: &Fetched) -> Result<(), String> {
+        let (watermark, start) = (fetched.high_watermark, fetched.log_start);
+        let before = std::mem::replace(&mut self.seen, (epoch, watermark));
+        if epoch == before.0 && watermark < before.1 {
+            return Err(format!("the watermark fell from {} to {watermark}", before.1));
+        }
+        if epoch >= self.deleted.0 && start < self.deleted.1 {
+            return Err(format!(
+                "the log starts at {start}, though records below {} were deleted",
+                self.deleted.1
+            ));
+        }
+        Ok(())
+    }
+}
+
+impl Role for Consumer {
+    fn route(&self) -> Route {
+        Route::LeaderOf(self.first)
+    }
+
+    fn call(&mut self, cx: &mut Context<'_>) -> Option<Call> {
+        if let Some(partition) = self.resetting {
+            return Some(Call::LogStart(partition));
+        }
+        let positions = self.assignment.iter_mut().filter_map(|(&partition, progress)| {
+            let epoch = cx
+                .leads
+                .iter()
+                .find(|led| led.index == partition.index)
+                .map(|led| led.epoch);
+            progress.requested_at = cx.now;
+            progress.deleted = cx.judge.deletions.of(partition).promised();
+            (epoch.is_some() || partition == self.first).then_some(Position {
+                partition,
+                epoch,
+                offset: progress.next,
+            })
+        });
+        let positions = positions.collect();
+        let (min_bytes, max_bytes) = match cx.plain {
+            true => (1, 200_000),
+            false => *cx
+                .rng
+                .pick(&[(1, 200_000), (1, 200_000), (1, 1_000), (10_000, 200_000)]),
+        };
+        Some(Call::Fetch {
+            positions,
+            min_bytes,
+            max_bytes,
+        })
+    }
+
+    fn on_reply(&mut self, cx: &mut Context<'_>, reply: Reply) -> Result<Next, Violation> {
+        let mut next = Next::Continue;
+        match (reply, self.resetting.take()) {
+            (Reply::Fetched(parts), _) => {
+                for (at, part) in parts {
+                    match part {
+                        Ok(fetched) => self.consume(cx, at, &fetched)?,
+                        // The records were deleted, or a deposed leader lacks the newest ones.
+                        Err(WireError::OffsetOutOfRange) => {
+                            (self.resetting, next) = (Some(at), Next::Reconnect);
+                        }
+                        Err(error) => next = retry(cx, "a consumer", at, &Reply::Failed(error))?,
+                    }
+                }
+            }
+            (Reply::LogStart(start), Some(at)) => {
+                let progress = self.assignment.entry(at).or_default();
+                progress.next = progress.next.max(start);
+            }
+            (other, _) => next = retry(cx, "a consumer", self.first, &other)?,
+        }
+        Ok(next)
+    }
+
+    fn unfinished(&self) -> Option<String> {
+        None
+    }
+
+    fn writes(&self) -> bool {
+        false
+    }
+}

@@ -1,0 +1,224 @@
+//! Kafka's protocol for simulated clients, encoded by the `kafka-protocol` crate in a random version per request.
+//!
+//! To add an API, add a [`Call`], a [`Reply`] and one function that passes both to [`Kafka::send`].
+
+use std::ops::RangeInclusive;
+
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
+use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
+use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use kafka_protocol::messages::{
+    DeleteRecordsRequest, FetchRequest, InitProducerIdRequest, ListOffsetsRequest, MetadataRequest,
+    ProduceRequest,
+};
+use kafka_protocol::protocol::Request;
+use ringfence_engine::io::rng::Rng;
+use ringfence_engine::types::{PartitionId, TopicId};
+
+use super::calls::{Call, Codec, FETCH_WAIT_MS, Fetched, Leader, PRODUCE_TIMEOUT_MS, Position, Reply};
+use crate::protocol::error::WireError;
+use crate::sim::kafka::{self, topic_name};
+
+/// The ListOffsets timestamp of the log start offset.
+const EARLIEST: i64 = -2;
+
+type Decoder = Box<dyn FnOnce(&[u8]) -> Result<Reply, String>>;
+
+pub(super) struct Kafka {
+    rng: Rng,
+    topic: String,
+    /// Batches may be compressed with zstd, which old versions of Produce and Fetch refuse.
+    has_zstd: bool,
+    correlation: i32,
+    decoder: Option<Decoder>,
+}
+
+/// Maps a Kafka error code. A code that [`WireError`] lacks keeps only whether it is retriable.
+fn error(code: i16) -> Option<WireError> {
+    let other = match ResponseError::try_from_code(code)?.is_retriable() {
+        true => WireError::RequestTimedOut,
+        false => WireError::UnknownServerError,
+    };
+    Some(WireError::from_code(code).unwrap_or(other))
+}
+
+impl Kafka {
+    pub(super) fn new(rng: Rng, topic: &str, has_zstd: bool) -> Kafka {
+        Kafka {
+            rng,
+            topic: topic.to_owned(),
+            has_zstd,
+            correlation: 0,
+            decoder: None,
+        }
+    }
+
+    /// Encodes a request; `read` converts its response.
+    fn send<R: Request + 'static>(
+        &mut self,
+        versions: RangeInclusive<u64>,
+        request: &R,
+        read: impl FnOnce(R::Response) -> Reply + 'static,
+    ) -> Vec<u8> {
+        let version = self.rng.between(*versions.start(), *versions.end()) as i16;
+        self.correlation += 1;
+        let sent = self.correlation;
+        self.decoder = Some(Box::new(move |frame| match kafka::decode::<R>(version, frame) {
+            Ok((received, response)) if received == sent => Ok(read(response)),
+            Ok((received, _)) => Err(format!("correlation id {received}, expected {sent}")),
+            Err(error) => Err(format!("API {} version {version}: {error}", R::KEY)),
+        }));
+        kafka::encode(sent, version, request).expect("all these versions can express it")
+    }
+
+    fn metadata(&mut self) -> Vec<u8> {
+        let topic = MetadataRequestTopic::default().with_name(Some(topic_name(&self.topic)));
+        let request = MetadataRequest::default()
+            .with_topics(Some(vec![topic]))
+            .with_allow_auto_topic_creation(false);
+        self.send(10..=13, &request, |response| {
+            let topic = &response.topics[0];
+            let leaders = topic.partitions.iter().filter_map(|part| {
+                Some(Leader {
+                    index: part.partition_index as u32,
+                    node: u32::try_from(part.leader_id.0).ok()?,
+                    epoch: part.leader_epoch as u32,
+                })
+            });
+            Reply::Metadata(TopicId(*topic.topic_id.as_bytes()), leaders.collect())
+                .unless(error(topic.error_code))
+        })
+    }
+
+    fn init_producer(&mut self) -> Vec<u8> {
+        let request = InitProducerIdRequest::default().with_transactional_id(None);
+        self.send(0..=5, &request, |response| {
+            Reply::ProducerId(response.producer_id.0).unless(error(response.error_code))
+        })
+    }
+
+    fn produce(&mut self, partition: PartitionId, batch: &[u8]) -> Vec<u8> {
+        let part = PartitionProduceData::default()
+            .with_index(partition.index as i32)
+            .with_records(Some(batch.to_vec().into()));
+        let topic = TopicProduceData::default()
+            .with_name(topic_name(&self.topic))
+            .with_topic_id(partition.topic.0.to_vec().try_into().expect("16 bytes"))
+            .with_partition_data(vec![part]);
+        let request = ProduceRequest::default()
+            .with_acks(-1)
+            .with_timeout_ms(PRODUCE_TIMEOUT_MS as i32)
+            .with_topic_data(vec![topic]);
+        let oldest = if self.has_zstd { 7 } else { 3 };
+        self.send(oldest..=13, &request, |response| {
+            let part = &response.responses[0].partition_responses[0];
+            Reply::Produced(part.base_offset as u64).unless(error(part.error_code))
+        })
+    }
+
+    fn fetch(&mut self, positions: Vec<Position>, min_bytes: u32, max_bytes: u32) -> Vec<u8> {
+        let parts = positions.iter().map(|at| {
+            FetchPartition::default()
+                .with_partition(at.partition.index as i32)
+                .with_current_leader_epoch(at.epoch.map_or(-1, |epoch| epoch as i32))
+                .with_fetch_offset(at.offset as i64)
+                .with_partition_max_bytes(1 << 20)
+        });
+        let id = positions[0].partition.topic;
+        let topic = FetchTopic::default()
+            .with_topic(topic_name(&self.topic))
+            .with_topic_id(id.0.to_vec().try_into().expect("16 bytes"))
+            .with_partitions(parts.collect());
+        let request = FetchRequest::default()
+            .with_max_wait_ms(FETCH_WAIT_MS as i32)
+            .with_min_bytes(min_bytes as i32)
+            .with_max_bytes(max_bytes as i32)
+            .with_topics(vec![topic]);
+        // From version 9 on, a response without an error proves the leader epoch.
+        let oldest = if self.has_zstd { 10 } else { 9 };
+        self.send(oldest..=18, &request, move |response| {
+            let parts = response.responses.iter().flat_map(|topic| &topic.partitions);
+            let parts = parts.zip(positions).map(|(part, at)| {
+                assert_eq!(
+                    part.partition_index as u32, at.partition.index,
+                    "the order of the request"
+                );
+                let fetched = Fetched {
+                    epoch: at.epoch,
+                    log_start: part.log_start_offset as u64,
+                    high_watermark: part.high_watermark as u64,
+                    batches: part.records.as_deref().unwrap_or_default().to_vec(),
+                };
+                (at.partition, error(part.error_code).map_or(Ok(fetched), Err))
+            });
+            Reply::Fetched(parts.collect()).unless(error(response.error_code))
+        })
+    }
+
+    fn log_start(&mut self, partition: PartitionId) -> Vec<u8> {
+        let part = ListOffsetsPartition::default()
+            .with_partition_index(partition.index as i32)
+            .with_timestamp(EARLIEST);
+        let topic = ListOffsetsTopic::default()
+            .with_name(topic_name(&self.topic))
+            .with_partitions(vec![part]);
+        let request = ListOffsetsRequest::default()
+            .with_replica_id((-1).into())
+            .with_topics(vec![topic]);
+        self.send(1..=10, &request, |response| {
+            let part = &response.topics[0].partitions[0];
+            Reply::LogStart(part.offset as u64).unless(error(part.error_code))
+        })
+    }
+
+    fn delete_records(&mut self, partition: PartitionId, before: Option<u64>, timeout_ms: u32) -> Vec<u8> {
+        let part = DeleteRecordsPartition::default()
+            .with_partition_index(partition.index as i32)
+            .with_offset(before.map_or(-1, |before| before as i64));
+        let topic = DeleteRecordsTopic::default()
+            .with_name(topic_name(&self.topic))
+            .with_partitions(vec![part]);
+        let request = DeleteRecordsRequest::default()
+            .with_topics(vec![topic])
+            .with_timeout_ms(timeout_ms as i32);
+        self.send(0..=2, &request, |response| {
+            let part = &response.topics[0].partitions[0];
+            Reply::Deleted(part.low_watermark as u64).unless(error(part.error_code))
+        })
+    }
+}
+
+impl Codec for Kafka {
+    fn encode(&mut self, call: Call) -> Vec<u8> {
+        match call {
+            Call::Metadata => self.metadata(),
+            Call::InitProducer => self.init_producer(),
+            Call::Produce { partition, batch, .. } => self.produce(partition, &batch),
+            Call::Fetch {
+                positions,
+                min_bytes,
+                max_bytes,
+            } => self.fetch(positions, min_bytes, max_bytes),
+            Call::LogStart(partition) => self.log_start(partition),
+            Call::DeleteRecords {
+                partition,
+                before,
+                timeout_ms,
+            } => self.delete_records(partition, before, timeout_ms),
+        }
+    }
+
+    fn decode(&mut self, inbox: &mut Vec<u8>) -> Result<Option<Reply>, String> {
+        let end = inbox
+            .first_chunk()
+            .map(|length| 4 + u32::from_be_bytes(*length) as usize);
+        let Some(end) = end.filter(|end| *end <= inbox.len()) else {
+            return Ok(None);
+        };
+        let decoder = self.decoder.take().ok_or("a response without a request")?;
+        decoder(&inbox.drain(..end).as_slice()[4..]).map(Some)
+    }
+}

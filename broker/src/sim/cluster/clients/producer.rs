@@ -1,0 +1,183 @@
+//! An idempotent producer that retries each batch until it is acknowledged, and its workload of numbered records.
+
+use ringfence_engine::batch::{BatchBuilder, NewRecord, field};
+use ringfence_engine::types::PartitionId;
+
+use super::calls::{Call, Reply};
+use super::role::{Context, Next, Role, Route, retry};
+use crate::protocol::error::WireError;
+use crate::sim::Violation;
+use crate::sim::cluster::EPOCH_MS;
+
+/// Derives a record's value, including its length, from its number.
+fn value(number: u64) -> Vec<u8> {
+    let len = 8 + (number * 2_654_435_761 % 1500) as usize;
+    let mut value = number.to_be_bytes().to_vec();
+    value.resize(len, number as u8);
+    value
+}
+
+/// Returns the number in a record's value, or `None` if the value differs from what was written.
+pub(in crate::sim::cluster) fn number(found: &[u8]) -> Option<u64> {
+    let number = u64::from_be_bytes(*found.first_chunk()?);
+    (value(number) == found).then_some(number)
+}
+
+/// What a producer needs to address and number its next batch.
+pub(super) struct Session {
+    pub(super) partition: PartitionId,
+    /// `None` makes the producer request an id.
+    pub(super) id: Option<i64>,
+    pub(super) sequence: i32,
+}
+
+/// The batches that a producer writes, one at a time.
+pub(super) trait Workload {
+    /// The batch that is not acknowledged yet: the number of its first record, and its bytes.
+    fn pending(&self) -> Option<(u64, &[u8])>;
+
+    fn begin(&mut self, cx: &mut Context<'_>, session: &Session, id: i64);
+
+    /// The pending batch was acknowledged at `base`.
+    fn acknowledged(
+        &mut self,
+        cx: &mut Context<'_>,
+        session: &mut Session,
+        base: u64,
+    ) -> Result<Next, Violation>;
+}
+
+pub(super) struct Producer<W> {
+    session: Session,
+    workload: W,
+}
+
+impl<W> Producer<W> {
+    pub(super) fn new(partition: PartitionId, id: Option<i64>, workload: W) -> Producer<W> {
+        let session = Session {
+            partition,
+            id,
+            sequence: 0,
+        };
+        Producer { session, workload }
+    }
+}
+
+impl<W: Workload> Role for Producer<W> {
+    fn route(&self) -> Route {
+        let Session { partition, id, .. } = self.session;
+        id.map_or(Route::AnyNode, |_| Route::LeaderOf(partition))
+    }
+
+    fn call(&mut self, cx: &mut Context<'_>) -> Option<Call> {
+        let Session {
+            partition,
+            id: Some(id),
+            ..
+        } = self.session
+        else {
+            return Some(Call::InitProducer);
+        };
+        if self.workload.pending().is_none() && cx.judge.deletions.of(partition).begin_produce() {
+            self.workload.begin(cx, &self.session, id);
+        }
+        Some(Call::Produce {
+            partition,
+            epoch: cx.epoch,
+            batch: self.workload.pending()?.1.to_vec(),
+        })
+    }
+
+    fn on_reply(&mut self, cx: &mut Context<'_>, reply: Reply) -> Result<Next, Violation> {
+        let partition = self.session.partition;
+        match reply {
+            Reply::ProducerId(id) => {
+                cx.judge.producer_id(id)?;
+                (self.session.id, self.session.sequence) = (Some(id), 0);
+                Ok(Next::Continue)
+            }
+            Reply::Produced(base) => self.workload.acknowledged(cx, &mut self.session, base),
+            // A replica that never had a record of this producer accepts the batch after a delay.
+            Reply::Failed(WireError::UnknownProducerId)
+                if cx.judge.deletions.of(partition).may_be_empty() =>
+            {
+                Ok(Next::Reconnect)
+            }
+            other => retry(cx, "the producer", partition, &other),
+        }
+    }
+
+    fn unfinished(&self) -> Option<String> {
+        let (first, _) = self.workload.pending()?;
+        Some(format!(
+            "record {first} of {} is not acknowledged",
+            self.session.partition
+        ))
+    }
+
+    fn writes(&self) -> bool {
+        true
+    }
+}
+
+struct Batch {
+    count: u64,
+    bytes: Vec<u8>,
+}
+
+/// Records that are numbered in the order of their offsets.
+pub(super) struct Numbered {
+    /// The number of the first record that is not acknowledged.
+    next: u64,
+    batch: Option<Batch>,
+}
+
+impl Numbered {
+    pub(super) fn starting_at(next: u64) -> Numbered {
+        Numbered { next, batch: None }
+    }
+}
+
+impl Workload for Numbered {
+    fn pending(&self) -> Option<(u64, &[u8])> {
+        Some((self.next, &self.batch.as_ref()?.bytes))
+    }
+
+    fn begin(&mut self, cx: &mut Context<'_>, session: &Session, id: i64) {
+        let count = cx.rng.between(1, 4) * (1 + cx.judge.extra_records);
+        let mut builder = BatchBuilder::new();
+        builder.producer(id, 0, session.sequence);
+        for value in (self.next..self.next + count).map(value) {
+            let record = NewRecord {
+                timestamp: EPOCH_MS,
+                value: Some(&value),
+                ..NewRecord::default()
+            };
+            builder.push(record).expect("the batch is small");
+        }
+        let mut bytes = builder.finish().expect("it has records");
+        // The leader must overwrite an epoch that a producer states. The CRC does not cover it.
+        bytes[field::LEADER_EPOCH..field::MAGIC].fill(0);
+        self.batch = Some(Batch { count, bytes });
+    }
+
+    fn acknowledged(
+        &mut self,
+        cx: &mut Context<'_>,
+        session: &mut Session,
+        base: u64,
+    ) -> Result<Next, Violation> {
+        let count = self.batch.take().expect("it waits for this response").count;
+        let (partition, first) = (session.partition, self.next);
+        tracing::debug!(from = cx.node, %partition, base, first, "acknowledged");
+        cx.judge.acknowledged(partition, base, first, count)?;
+        cx.judge.deletions.of(partition).produced(base + count);
+        cx.summary.acknowledged += count;
+        session.sequence += count as i32;
+        self.next += count;
+        if !cx.plain && cx.rng.odds(1, 60) {
+            session.id = None;
+        }
+        Ok(Next::Continue)
+    }
+}

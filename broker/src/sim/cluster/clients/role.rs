@@ -1,0 +1,82 @@
+//! What a simulated client does, apart from connections and protocols.
+
+use ringfence_engine::io::rng::Rng;
+use ringfence_engine::types::PartitionId;
+
+use super::calls::{Call, Leader, Reply};
+use crate::protocol::error::WireError;
+use crate::sim::Violation;
+use crate::sim::cluster::Summary;
+use crate::sim::cluster::judge::Judge;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Route {
+    AnyNode,
+    LeaderOf(PartitionId),
+}
+
+/// What a client does after a response.
+pub(super) enum Next {
+    Continue,
+    /// Continue after this many nanoseconds.
+    Sleep(u64),
+    Reconnect,
+}
+
+/// The part of the simulation that a role can access.
+pub(super) struct Context<'a> {
+    pub(super) rng: &'a mut Rng,
+    pub(super) judge: &'a mut Judge,
+    pub(super) summary: &'a mut Summary,
+    /// Simulated nanoseconds.
+    pub(super) now: u64,
+    /// See [`crate::sim::cluster::Plan::plain`].
+    pub(super) plain: bool,
+    /// The run injects bit rot.
+    pub(super) rots: bool,
+    /// The connected node, and the partitions that it leads according to its Metadata response, if any.
+    pub(super) node: u32,
+    pub(super) leads: &'a [Leader],
+    /// The latest leader epoch that clients know for the route's partition.
+    pub(super) epoch: Option<u32>,
+}
+
+/// The behaviour of a producer, a consumer or an administrator.
+pub(super) trait Role {
+    fn route(&self) -> Route;
+
+    /// Returns the next request, or `None` to be polled again later.
+    fn call(&mut self, cx: &mut Context<'_>) -> Option<Call>;
+
+    fn on_reply(&mut self, cx: &mut Context<'_>, reply: Reply) -> Result<Next, Violation>;
+
+    /// Describes an operation that the client must still finish, if there is one.
+    fn unfinished(&self) -> Option<String>;
+
+    /// Returns whether the client changes the log, and so stops when the run winds down.
+    fn writes(&self) -> bool;
+
+    fn deletes(&self) -> bool {
+        false
+    }
+}
+
+/// Retries a retriable error; any other response that a role did not expect is a violation.
+pub(super) fn retry(
+    cx: &Context<'_>,
+    who: &str,
+    partition: PartitionId,
+    reply: &Reply,
+) -> Result<Next, Violation> {
+    match reply {
+        // The replica with an intact copy may be down.
+        Reply::Failed(WireError::DamagedRange | WireError::CorruptMessage) if cx.rots => Ok(Next::Reconnect),
+        Reply::Failed(error) if error.retriable() && *error != WireError::CorruptMessage => {
+            Ok(Next::Reconnect)
+        }
+        other => Err(Violation(format!(
+            "{partition}: {who} gets {other:?} from node {}",
+            cx.node
+        ))),
+    }
+}

@@ -1,0 +1,80 @@
+//! Temporarily wrong wall clocks. The judge detects records, producers and offsets that expire because of them, and
+//! tombstones that expire too early or never.
+
+use std::collections::BTreeMap;
+
+use crate::sim::cluster::{Cluster, MS};
+
+const HOUR_MS: i64 = 3_600_000;
+const YEAR_MS: i64 = 365 * 24 * HOUR_MS;
+/// Also the default of `producer.id.expiration.ms`.
+pub(super) const RETENTION_MS: i64 = 24 * HOUR_MS;
+const STEPS_MS: [i64; 4] = [5_000, HOUR_MS, 30 * 24 * HOUR_MS, 20 * YEAR_MS];
+/// A broker cannot detect a wrong clock at startup, so this error stays well below the retention.
+const BOOT_ERROR_MS: i64 = 6 * HOUR_MS;
+
+struct Step {
+    error_ms: i64,
+    until: u64,
+}
+
+pub(in crate::sim::cluster) struct Clocks {
+    /// Node 0 is the controller.
+    wrong: BTreeMap<u32, Step>,
+    boots_wrong: bool,
+}
+
+impl Clocks {
+    pub(super) fn new(boots_wrong: bool) -> Clocks {
+        Clocks {
+            wrong: BTreeMap::new(),
+            boots_wrong,
+        }
+    }
+
+    pub(in crate::sim::cluster) fn error_ms(&self, node: u32) -> i64 {
+        self.wrong.get(&node).map_or(0, |step| step.error_ms)
+    }
+
+    pub(super) fn correct(&mut self, now: u64) {
+        self.wrong.retain(|_, step| step.until > now);
+    }
+}
+
+impl Cluster {
+    pub(super) fn step_clock(&mut self, node: u32, until: u64) {
+        let rng = &mut self.environment.rng;
+        let error_ms = *rng.pick(&STEPS_MS) * *rng.pick(&[1, -1]);
+        self.environment
+            .clocks
+            .wrong
+            .insert(node, Step { error_ms, until });
+        self.count(if error_ms > 0 {
+            "clock stepped forward"
+        } else {
+            "clock stepped back"
+        });
+    }
+
+    /// Sets the clock of a node whose broker is about to start.
+    pub(in crate::sim::cluster) fn set_boot_clock(&mut self, node: u32) {
+        if self.is_up(node) {
+            return;
+        }
+        let environment = &mut self.environment;
+        environment.clocks.wrong.remove(&node);
+        let has_faults = environment.next_fault_at < u64::MAX && !self.healed;
+        if !(has_faults && environment.clocks.boots_wrong && environment.rng.odds(1, 2)) {
+            return;
+        }
+        let step = Step {
+            error_ms: BOOT_ERROR_MS * *environment.rng.pick(&[1, -1]),
+            until: self.now + environment.rng.between(100, 4_000) * MS,
+        };
+        environment.clocks.wrong.insert(node, step);
+        self.count("start with a wrong clock");
+        if let Some(keyed) = &mut self.judge.keyed {
+            keyed.retention_ns = 0;
+        }
+    }
+}

@@ -1,0 +1,231 @@
+//! Consumer groups in a simulated cluster: acknowledged commits survive, and a partition has one owner at a time.
+
+mod members;
+mod stored;
+
+use ringfence_engine::io::fault::{Fault, FaultKind, When};
+use ringfence_engine::io::sim::Crash;
+use ringfence_engine::types::{PartitionId, TopicId};
+
+use super::{CONVERGENCE_NS, Cluster, MS, SECOND};
+use crate::core::frontend::KAFKA_LISTENER;
+use crate::protocol::native::{CreateTopic, Request, Setting};
+use crate::sim::Violation;
+use members::{Member, Next, Owners};
+
+/// The offsets topic has one partition here, so that every fault of its replicas hits every group.
+const OFFSETS: PartitionId = PartitionId {
+    topic: TopicId([99; 16]),
+    index: 0,
+};
+const STEP_NS: u64 = 5 * MS;
+const TIMEOUT_NS: u64 = 2 * SECOND;
+
+/// Short sessions and frequent snapshots.
+pub(super) const SETTINGS: [(&str, &str); 6] = [
+    ("group.min.session.timeout.ms", "100"),
+    ("group.initial.rebalance.delay.ms", "50"),
+    ("group.consumer.session.timeout.ms", "3000"),
+    ("offsets.commit.timeout.ms", "1000"),
+    ("offsets.retention.check.interval.ms", "200"),
+    ("offsets.snapshot.min.bytes", "1"),
+];
+
+struct Client {
+    member: Member,
+    wire: Option<u64>,
+    is_waiting: bool,
+    /// When the client sends its next request, or when the pending one times out.
+    due: u64,
+    succeeded_at: u64,
+}
+
+pub(super) struct GroupRun<'a> {
+    cluster: &'a mut Cluster,
+    clients: Vec<Client>,
+    owners: Owners,
+}
+
+impl GroupRun<'_> {
+    pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
+        let clients = Member::all().map(|member| Client {
+            member,
+            wire: None,
+            is_waiting: false,
+            due: 0,
+            succeeded_at: 0,
+        });
+        let mut run = GroupRun {
+            cluster,
+            clients: clients.collect(),
+            owners: Owners::default(),
+        };
+        run.create_offsets_topic()?;
+        run.begin_environment()?;
+        for _ in 0..run.cluster.plan.faults {
+            for _ in 0..run.cluster.rng.between(20, 300) {
+                run.step()?;
+            }
+            super::store::act(&mut run)?;
+            run.inject_random_fault();
+        }
+        run.cluster.heal();
+        let healed = run.cluster.now;
+        while let Some(stuck) = run
+            .clients
+            .iter()
+            .find(|client| client.succeeded_at < healed + SECOND)
+        {
+            if run.cluster.now > healed + CONVERGENCE_NS {
+                return Err(Violation(format!(
+                    "the healed cluster does not serve {:?}",
+                    stuck.member
+                )));
+            }
+            run.step()?;
+        }
+        Ok(())
+    }
+
+    fn create_offsets_topic(&mut self) -> Result<(), Violation> {
+        let topic = CreateTopic {
+            name: "__consumer_offsets".to_owned(),
+            partitions: 1,
+            replication_factor: 3,
+            assignment: Vec::new(),
+            settings: vec![Setting {
+                key: "segment.bytes".to_owned(),
+                value: "60000".to_owned(),
+            }],
+            validate_only: false,
+        };
+        while self.cluster.record(OFFSETS).is_none() {
+            if self.cluster.now > CONVERGENCE_NS {
+                return Err(Violation("the offsets topic is not created".to_owned()));
+            }
+            self.cluster.control.administer(
+                self.cluster.now_at(0),
+                Request::CreateTopic(topic.clone()),
+                OFFSETS.topic,
+            );
+            self.cluster.run_for(100 * MS)?;
+        }
+        Ok(())
+    }
+
+    fn coordinator(&self) -> Option<u32> {
+        self.cluster
+            .record(OFFSETS)?
+            .leader
+            .filter(|node| self.cluster.is_up(*node))
+    }
+
+    fn inject_random_fault(&mut self) {
+        let (coordinator, cluster) = (self.coordinator(), &mut *self.cluster);
+        let nodes: Vec<u32> = cluster.hosts.keys().copied().collect();
+        let other = *cluster.rng.pick(&nodes);
+        match (coordinator, cluster.rng.below(10)) {
+            (Some(node), 0..3) => {
+                cluster.count("coordinator crashed");
+                let kind = *cluster.rng.pick(&[Crash::Kill, Crash::Power]);
+                cluster.crash(node, kind);
+                cluster.start(node);
+            }
+            (Some(node), 3) => {
+                cluster.count("coordinator isolated");
+                nodes
+                    .iter()
+                    .for_each(|other| cluster.network.fail_link(node, *other));
+                cluster.isolated.insert(node);
+            }
+            (Some(node), 4) => {
+                cluster.count("coordinator stopped");
+                cluster.begin_shutdown(node);
+            }
+            (Some(_), 5) => {
+                cluster.count("hanging disk");
+                cluster.inject_journal_fault(
+                    other,
+                    Fault::new(FaultKind::Stall(1_500 * MS), When::From(0)).at_most(1),
+                );
+            }
+            (Some(_), 6) => {
+                cluster.count("member paused");
+                let number = cluster.rng.index(self.clients.len());
+                self.disconnect(number, 4 * SECOND);
+            }
+            _ => {
+                cluster.count("links healed");
+                cluster.network.heal(cluster.now);
+                cluster.isolated.clear();
+                nodes.iter().for_each(|node| cluster.start(*node));
+            }
+        }
+    }
+
+    fn step(&mut self) -> Result<(), Violation> {
+        self.cluster.run_for(STEP_NS)?;
+        for (wire, frame) in std::mem::take(&mut self.cluster.group_arrivals) {
+            let Some(number) = self.clients.iter().position(|client| client.wire == Some(wire)) else {
+                continue;
+            };
+            let client = &mut self.clients[number];
+            match frame
+                .map(|frame| client.member.receive(&frame[4..], &mut self.owners))
+                .transpose()?
+            {
+                None | Some(Next::FindCoordinator) => self.disconnect(number, 20 * MS),
+                Some(next) => {
+                    (client.is_waiting, client.due) =
+                        (false, self.cluster.now + self.cluster.rng.between(0, 40 * MS));
+                    client.succeeded_at = if next == Next::Served {
+                        self.cluster.now
+                    } else {
+                        client.succeeded_at
+                    };
+                    self.cluster.summary.acknowledged += u64::from(next == Next::Committed);
+                }
+            }
+        }
+        for number in 0..self.clients.len() {
+            let client = &mut self.clients[number];
+            let is_due = client.due <= self.cluster.now;
+            // A deposed coordinator cannot know that a member lost its partitions, so the member must ask the current
+            // one.
+            if client.member.notices_takeover(&self.owners) || (is_due && client.is_waiting) {
+                self.disconnect(number, 0);
+            } else if is_due {
+                self.send(number);
+            }
+        }
+        Ok(())
+    }
+
+    fn disconnect(&mut self, number: usize, pause: u64) {
+        let client = &mut self.clients[number];
+        if let Some(wire) = client.wire.take() {
+            self.cluster.network.lose_from_client(wire);
+            self.cluster.network.close_from_client(self.cluster.now, wire);
+        }
+        client.member.disconnected();
+        (client.is_waiting, client.due) = (false, self.cluster.now + pause);
+    }
+
+    fn send(&mut self, number: usize) {
+        let Some(wire) = self.clients[number].wire.or_else(|| self.connect()) else {
+            return self.disconnect(number, 50 * MS);
+        };
+        let (client, now) = (&mut self.clients[number], self.cluster.now);
+        let frame = client.member.request(&mut self.cluster.rng, &mut self.owners);
+        self.cluster.network.send_from_client(now, wire, frame);
+        (client.wire, client.is_waiting, client.due) = (Some(wire), true, now + TIMEOUT_NS);
+    }
+
+    fn connect(&mut self) -> Option<u64> {
+        let node = self.coordinator()?;
+        let conn = self.cluster.incoming_conn(node);
+        let wire = self.cluster.network.dial((node, conn));
+        self.cluster.accept(node, conn, KAFKA_LISTENER);
+        Some(wire)
+    }
+}

@@ -1,0 +1,117 @@
+//! Records that are written to the offsets topic before the members start, and must survive wrong clocks and lowered
+//! limits.
+
+use kafka_protocol::messages::OffsetCommitRequest;
+use kafka_protocol::messages::offset_commit_request::{
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use ringfence_engine::types::TopicId;
+
+use super::{GroupRun, OFFSETS, STEP_NS};
+use crate::protocol::native::{AlterTopic, Request, Setting};
+use crate::sim::Violation;
+use crate::sim::cluster::environment::{self, Drill, Workload};
+use crate::sim::cluster::{CONVERGENCE_NS, Cluster, SECOND};
+use crate::sim::kafka::{self, text, topic_name};
+
+const METADATA_BYTES: usize = 4_000;
+const LOWERED_BYTES: usize = 3_000;
+
+impl Workload for GroupRun<'_> {
+    fn cluster(&mut self) -> &mut Cluster {
+        self.cluster
+    }
+
+    fn step(&mut self) -> Result<(), Violation> {
+        GroupRun::step(self)
+    }
+}
+
+impl GroupRun<'_> {
+    pub(super) fn begin_environment(&mut self) -> Result<(), Violation> {
+        // A group without offsets would expire when it is empty, and count its generations from 1 again.
+        self.commit_once("classic", 0)?;
+        self.commit_once("consumer", 0)?;
+        if self.cluster.environment.drill == Some(Drill::LoweredLimits) {
+            self.lower_limit()?;
+        }
+        environment::begin(self, OFFSETS)
+    }
+
+    /// Lowers `max.message.bytes` below a stored record, which every later snapshot must repeat.
+    fn lower_limit(&mut self) -> Result<(), Violation> {
+        self.cluster.count("lowered limits");
+        self.commit_once("large", METADATA_BYTES)?;
+        let request = Request::AlterTopic(AlterTopic {
+            name: "__consumer_offsets".to_owned(),
+            set: vec![Setting {
+                key: "max.message.bytes".to_owned(),
+                value: LOWERED_BYTES.to_string(),
+            }],
+            unset: Vec::new(),
+        });
+        let is_lowered = |cluster: &Cluster| {
+            cluster
+                .topics()
+                .iter()
+                .any(|topic| topic.settings.max_message_bytes == LOWERED_BYTES)
+        };
+        while !is_lowered(self.cluster) {
+            self.cluster
+                .control
+                .administer(self.cluster.now_at(0), request.clone(), TopicId::default());
+            self.cluster.run_for(SECOND / 2)?;
+        }
+        let end = self.cluster.leader_view(OFFSETS).map_or(0, |view| view.log_end.0);
+        self.expect(
+            "a snapshot repeats the records that are above the lowered limit",
+            |cluster| {
+                cluster
+                    .leader_view(OFFSETS)
+                    .is_some_and(|view| view.log_start.0 > end)
+            },
+        )
+    }
+
+    fn commit_once(&mut self, group: &str, metadata_bytes: usize) -> Result<(), Violation> {
+        let partition = OffsetCommitRequestPartition::default()
+            .with_committed_metadata(Some(text(&"m".repeat(metadata_bytes))));
+        let topic = OffsetCommitRequestTopic::default()
+            .with_name(topic_name("simulated"))
+            .with_partitions(vec![partition]);
+        let request = OffsetCommitRequest::default()
+            .with_group_id(text(group).into())
+            .with_topics(vec![topic]);
+        let frame = kafka::encode(0, 8, &request).expect("the version has these fields");
+        while self.cluster.now < CONVERGENCE_NS {
+            let response = self.exchange(frame.clone())?;
+            let response =
+                response.and_then(|frame| kafka::decode::<OffsetCommitRequest>(8, &frame[4..]).ok());
+            if response.is_some_and(|(_, response)| response.topics[0].partitions[0].error_code == 0) {
+                return Ok(());
+            }
+            self.cluster.run_for(10 * STEP_NS)?;
+        }
+        Err(Violation(format!(
+            "the first commit of group {group} is never acknowledged"
+        )))
+    }
+
+    /// Sends one request to the coordinator on a new connection, and waits for the response.
+    fn exchange(&mut self, frame: Vec<u8>) -> Result<Option<Vec<u8>>, Violation> {
+        let Some(wire) = self.connect() else {
+            return Ok(None);
+        };
+        self.cluster
+            .network
+            .send_from_client(self.cluster.now, wire, frame);
+        self.cluster.wait(super::TIMEOUT_NS, |cluster| {
+            cluster.group_arrivals.iter().any(|(from, _)| *from == wire)
+        })?;
+        self.cluster.network.close_from_client(self.cluster.now, wire);
+        let mut arrivals = std::mem::take(&mut self.cluster.group_arrivals).into_iter();
+        Ok(arrivals
+            .find(|(from, _)| *from == wire)
+            .and_then(|(_, frame)| frame))
+    }
+}

@@ -1,0 +1,794 @@
+//! The cluster simulator. It runs several brokers on disks that lose unsynced writes, over a network that delays,
+//! partitions and resets connections, with controller failovers, a slow metadata store and clients that retry. A
+//! checker, the judge, watches for violations.
+//!
+//! Only threads, sockets and clocks are simulated; the broker code is real. A run injects random faults, heals them,
+//! and then requires the cluster to converge: every partition has a leader, and all replicas are in sync, identical,
+//! and hold every acknowledged record. The seed determines the whole run.
+
+mod broker_session;
+mod clients;
+mod compaction;
+mod control;
+mod control_thread;
+mod environment;
+mod faults;
+mod groups;
+mod judge;
+mod mailbox;
+mod network;
+mod operator;
+mod persisted;
+mod plan;
+mod process;
+mod recovered;
+mod rot;
+mod scenarios;
+mod settings;
+mod stale;
+mod store;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use ringfence_engine::config::StoreConfig;
+use ringfence_engine::io::rng::Rng;
+use ringfence_engine::io::sim::{Crash, SimConfig, SimDisk};
+use ringfence_engine::io::{ConnId, NetEvent, Socket};
+use ringfence_engine::recovery::RecoverError;
+use ringfence_engine::types::{Now, PartitionId, ShardId, TopicId};
+
+pub use compaction::{Compaction, EXERCISED};
+#[cfg(feature = "canary")]
+pub use plan::Canary;
+pub use plan::{Plan, Summary};
+pub use scenarios::Scenario;
+
+use broker_session::{BrokerSession, HeartbeatId};
+use clients::Clients;
+use control::{Control, ControllerOutput};
+use environment::Environment;
+use judge::Judge;
+use mailbox::Delivery;
+use network::Network;
+use persisted::PersistedState;
+use process::Process;
+use settings::{NodeSettings, Variety};
+use store::StoreOperator;
+
+use crate::core::controller::Event as ControlEvent;
+use crate::core::event::Event;
+use crate::core::metadata::Transaction;
+use crate::core::metadata::records::PartitionRecord;
+use crate::core::metadata::topic::Topic;
+use crate::core::metadata_cache::NodeInfo;
+use crate::core::stats::TruncationKind;
+use crate::protocol::native::{
+    BrokerInfo, ClusterId, CreateTopic, NodeId, Request, SessionRequest, SessionResponse,
+};
+use crate::settings::HostPort;
+use crate::sim::Violation;
+use crate::sim::shared_disk;
+
+const MS: u64 = 1_000_000;
+const SECOND: u64 = 1_000 * MS;
+/// Wall clock at simulated time 0, milliseconds since 1970.
+const EPOCH_MS: i64 = 1_700_000_000_000;
+/// The tick interval of the controller and the control threads.
+const TICK_NS: u64 = 20 * MS;
+/// The controller expires a broker's session after this long without a heartbeat.
+const SESSION_MS: u64 = 1_000;
+const KAFKA_PORT: u16 = 9092;
+/// The clients' first topic.
+const TOPIC: TopicId = TopicId([7; 16]);
+/// The maximum number of messages per second between all nodes of an idle cluster.
+const MAX_IDLE_MESSAGES: u64 = 150;
+/// How often the judge reads the disks of the ISR members.
+const INSPECTION_NS: u64 = 3 * SECOND;
+/// The time that a healed cluster has to converge. Replicas that only a restart repairs are restarted after half of it,
+/// and a replica that left the ISR often must then keep up for 30 s.
+const CONVERGENCE_NS: u64 = 90 * SECOND;
+
+/// `retention.bytes` in runs with retention.
+const RETENTION_BYTES: &str = "130000";
+
+/// A simulated machine, which outlives its broker processes.
+struct Host {
+    generation: u64,
+    /// `None` while the process is down.
+    process: Option<Process>,
+    /// The settings of the last start.
+    settings: NodeSettings,
+    disk: Option<SimDisk>,
+    /// Changes when the disk is replaced.
+    disk_id: u64,
+    /// The offset of the wall clock.
+    skew_ms: i64,
+    /// The offset of the monotonic clock from simulated time. A reboot restarts that clock at 0.
+    clock: i64,
+    persisted: PersistedState,
+    /// The session with the controller; `None` until the shards have recovered.
+    session: Option<BrokerSession>,
+}
+
+/// A scheduled event: a timer, or a message within a node or between a node and the controller.
+enum SimEvent {
+    /// A message between the threads of a process.
+    Message {
+        node: u32,
+        generation: u64,
+        delivery: Delivery,
+    },
+    Session {
+        sequence: u64,
+        request: Box<SessionRequest>,
+    },
+    Response {
+        to: HeartbeatId,
+        response: Box<SessionResponse>,
+    },
+    Commit {
+        term: u64,
+        write: u64,
+        transaction: Transaction,
+    },
+    Refused {
+        node: u32,
+        generation: u64,
+    },
+    /// The session connection of a process closed.
+    Hung {
+        node: u32,
+        generation: u64,
+    },
+    TakeOver,
+    /// The shards of a process have recovered.
+    Up {
+        node: u32,
+        generation: u64,
+    },
+    Tick,
+}
+
+struct Cluster {
+    #[cfg(feature = "canary")]
+    canary: Option<ringfence_engine::canary::Canary>,
+    plan: Plan,
+    rng: Rng,
+    now: u64,
+    variety: Variety,
+    environment: Environment,
+    hosts: BTreeMap<u32, Host>,
+    network: Network,
+    control: Control,
+    store_operator: StoreOperator,
+    /// The definition of the clients' topic.
+    wanted: CreateTopic,
+    /// The topic's current id, whether it existed at the last tick, and the number of its first record.
+    topic: TopicId,
+    topic_exists: bool,
+    first: u64,
+    /// When the judge next checks the partition records, and when it next reads the disks.
+    check_at: u64,
+    inspect_at: u64,
+    /// Nodes that lost durable records (a wiped, restored or lying disk) while the metadata still counts on them.
+    data_lost: BTreeSet<u32>,
+    /// Nodes that are partitioned from the controller.
+    isolated: BTreeSet<u32>,
+    queue: BTreeMap<(u64, u64), SimEvent>,
+    scheduled: u64,
+    clients: Clients,
+    group_arrivals: Vec<network::Arrival>,
+    judge: Judge,
+    summary: Summary,
+    healed: bool,
+    /// The node whose disk suffers bit rot.
+    rotting: Option<u32>,
+}
+
+/// Simulates a cluster.
+///
+/// # Errors
+/// Returns the first violation that the run finds.
+pub fn run(plan: Plan) -> Result<Summary, Violation> {
+    #[cfg(feature = "canary")]
+    Canary::set(plan.canary);
+    let mut cluster = Cluster::new(plan);
+    cluster.run_for(200 * MS)?;
+    if !plan.groups {
+        cluster.begin_environment()?;
+    }
+    if plan.groups {
+        groups::GroupRun::run(&mut cluster)?;
+    } else if let Some(compaction) = plan.compaction {
+        cluster.run_compaction(compaction)?;
+    } else {
+        cluster.run_replication()?;
+    }
+    cluster.summary.simulated_ns = cluster.now;
+    Ok(cluster.summary)
+}
+
+impl Cluster {
+    fn run_replication(&mut self) -> Result<(), Violation> {
+        match self.plan.scenario {
+            Some(scenario) => self.run_scenario(scenario)?,
+            None => self.run_random_faults(self.plan.faults)?,
+        }
+        self.heal();
+        self.converge()?;
+        if let Some(node) = self.rotting {
+            self.await_repair(node)?;
+        }
+        self.compare_logs()
+    }
+
+    fn new(plan: Plan) -> Cluster {
+        let mut rng = Rng::new(plan.seed);
+        let mut variety = Variety::new(plan);
+        let count = *rng.pick(&[3, 3, 4, 5]);
+        let nodes: Vec<u32> = (1..=if plan.is_scripted() { 3 } else { count }).collect();
+        let (mut wanted, environment) = (settings::topic(&mut rng, plan), Environment::new(plan));
+        environment.adapt(&mut wanted);
+        let partitions: Vec<PartitionId> = (0..wanted.partitions)
+            .map(|index| PartitionId { topic: TOPIC, index })
+            .collect();
+        let hosts = nodes.iter().map(|node| {
+            let host = Host {
+                generation: 0,
+                process: None,
+                settings: variety.settings(),
+                disk: Some(SimDisk::new(rng.bits(), SimConfig::default())),
+                disk_id: u64::from(*node),
+                skew_ms: plan
+                    .scenario
+                    .and_then(|scenario| scenario.skew(*node))
+                    .unwrap_or(rng.between(0, 20_000) as i64 - 10_000),
+                clock: u64::from(*node) as i64 * 7_000_000_001,
+                persisted: PersistedState::new(u64::from(*node)),
+                session: None,
+            };
+            (*node, host)
+        });
+        let hosts = hosts.collect();
+        let mut cluster = Cluster {
+            #[cfg(feature = "canary")]
+            canary: match plan.canary {
+                Some(Canary::Store(canary)) => Some(canary),
+                _ => None,
+            },
+            plan,
+            now: 0,
+            variety,
+            environment,
+            hosts,
+            network: Network::new(rng.fork()),
+            control: Control::new(),
+            store_operator: StoreOperator::new(plan),
+            wanted,
+            topic: TOPIC,
+            topic_exists: false,
+            first: 0,
+            check_at: 0,
+            // Scenarios may lose synced data on purpose, so their disks are not inspected.
+            inspect_at: plan.scenario.map_or(SECOND, |_| u64::MAX),
+            data_lost: BTreeSet::new(),
+            isolated: BTreeSet::new(),
+            queue: BTreeMap::new(),
+            scheduled: 0,
+            clients: Clients::new(rng.fork(), &partitions, 0, plan),
+            group_arrivals: Vec::new(),
+            judge: Judge::new(plan.scenario.is_some(), compaction::Keyed::new(plan)),
+            summary: Summary::default(),
+            healed: false,
+            rotting: plan
+                .has_rot()
+                .then(|| nodes[(plan.seed / 3) as usize % nodes.len()]),
+            rng,
+        };
+        nodes.iter().for_each(|node| cluster.start(*node));
+        cluster.schedule(0, SimEvent::TakeOver);
+        cluster.schedule(TICK_NS, SimEvent::Tick);
+        cluster
+    }
+
+    fn now_at(&self, node: u32) -> Now {
+        let skew = self.hosts.get(&node).map_or(0, |host| host.skew_ms);
+        Now {
+            mono: self.clock_of(node, self.now),
+            wall_ms: EPOCH_MS + skew + self.environment.clocks.error_ms(node) + (self.now / MS) as i64,
+        }
+    }
+
+    /// Converts the simulated time `at` to a node's monotonic clock.
+    fn clock_of(&self, node: u32, at: u64) -> u64 {
+        let clock = self.hosts.get(&node).map_or(0, |host| host.clock);
+        at.saturating_add_signed(clock)
+    }
+
+    fn schedule(&mut self, after: u64, event: SimEvent) {
+        self.scheduled += 1;
+        self.queue.insert((self.now + after, self.scheduled), event);
+    }
+
+    // Processes.
+
+    fn start(&mut self, node: u32) {
+        self.set_boot_clock(node);
+        let now = self.now_at(node);
+        let Some(host) = self.hosts.get_mut(&node) else {
+            return;
+        };
+        let Some(mut disk) = host.disk.take() else { return };
+        disk.clear_faults();
+        disk.set_capacity(None);
+        if disk.now() < self.now {
+            disk.pass_time(self.now);
+        }
+        self.variety.reconfigure(&mut host.settings);
+        let resize_journal = self.environment.limits.apply(node, &mut host.settings);
+        host.generation += 1;
+        let config = StoreConfig {
+            journal_file_bytes: host.settings.journal_file_bytes,
+            journal_files: 8,
+            resize_journal,
+            frame_bytes: 64 << 10,
+            checkpoint_bytes: 300 << 10,
+            memory_bytes: 8 << 20,
+            dirty_bytes: 1 << 20,
+            write_back_bytes: 16 << 10,
+            delete_delay_ms: 100,
+            stall_ns: 0,
+            scrub_bytes_per_second: if self.rotting.is_some() { 16 << 20 } else { 0 },
+            scrub_interval_ms: 400,
+            retention_check_ms: self.plan.compaction.map_or(5_000, |_| 100),
+            #[cfg(feature = "canary")]
+            canary: self.canary,
+            ..StoreConfig::new(node, ShardId(0))
+        };
+        let mut stores = match process::recover(&mut disk, &config, host.settings.shards, now) {
+            // Too much durable data is lost, so the operator gives the node an empty directory.
+            Err(RecoverError::Damaged { .. }) if self.data_lost.contains(&node) => {
+                self.wipe(node);
+                return self.start(node);
+            }
+            recovered => recovered.expect("a healthy disk"),
+        };
+        if let Some(keyed) = &self.judge.keyed {
+            stores
+                .iter_mut()
+                .for_each(|store| store.set_cleaner_memory(keyed.profile.map_bytes));
+        }
+        let info = NodeInfo {
+            cluster: ClusterId([3; 16]),
+            node: NodeId(node),
+            generation: host.generation,
+            host: format!("node-{node}"),
+            port: 9192,
+            shards: host.settings.shards,
+            kafka: Some(HostPort {
+                host: format!("node-{node}"),
+                port: KAFKA_PORT,
+            }),
+            settings: Arc::new(host.settings.config.given.clone()),
+            ..NodeInfo::default()
+        };
+        let ready = disk.now().saturating_sub(self.now);
+        let (config, generation) = (&host.settings.config, host.generation);
+        host.process = Some(Process::new(disk, stores, &info, config, &host.persisted));
+        self.schedule(ready, SimEvent::Up { node, generation });
+    }
+
+    fn crash(&mut self, node: u32, kind: Crash) {
+        tracing::debug!(us = self.now / 1000, node, ?kind, "crash");
+        let seed = self.rng.bits();
+        let Some(host) = self.hosts.get_mut(&node) else {
+            return;
+        };
+        host.session = None;
+        if let Some(mut process) = host.process.take() {
+            self.summary.cuts += process.total(|stats| stats.cuts[TruncationKind::Diverged as usize].get());
+            if self.plan.compaction.is_some() {
+                compaction::add_totals(&mut self.summary, &process);
+            }
+            if kind == Crash::Power {
+                host.persisted.machine += 1;
+                host.clock = -(self.now as i64);
+            }
+            if process.is_stopped() {
+                process.admin.shut_down();
+            }
+            let (closes, generation) = (kind == Crash::Kill || process.is_stopped(), host.generation);
+            host.disk = Some(process.disk.crash(kind, seed));
+            self.network.host_died(self.now, node);
+            // Sometimes the controller learns of the crash only from the session timeout. That is always so while a
+            // wiped node is in the ISR, which must not shrink to that node alone.
+            if closes && self.data_lost.is_empty() && !seed.is_multiple_of(3) {
+                self.schedule(10 * MS, SimEvent::Hung { node, generation });
+            }
+        }
+    }
+
+    fn is_up(&self, node: u32) -> bool {
+        self.hosts.get(&node).is_some_and(|host| host.process.is_some())
+    }
+
+    fn process(&mut self, node: u32) -> Option<&mut Process> {
+        self.hosts.get_mut(&node)?.process.as_mut()
+    }
+
+    fn shards(&self, node: u32) -> impl ExactSizeIterator<Item = ShardId> + use<> {
+        (0..self.hosts[&node].settings.shards).map(ShardId)
+    }
+
+    // The controller.
+
+    fn info(&self, node: u32) -> BrokerInfo {
+        BrokerInfo {
+            node: NodeId(node),
+            generation: self.hosts.get(&node).map_or(0, |host| host.generation),
+            host: format!("node-{node}"),
+            port: 9192,
+            shards: self.hosts[&node].settings.shards,
+            kafka_host: format!("node-{node}"),
+            kafka_port: KAFKA_PORT,
+            rack: String::new(),
+        }
+    }
+
+    fn topics(&self) -> Vec<Topic> {
+        self.control.topics(self.now_at(0))
+    }
+
+    fn record(&self, partition: PartitionId) -> Option<PartitionRecord> {
+        self.control.record(self.now_at(0), partition)
+    }
+
+    /// Draws whether a message between a node and the controller is lost. None is lost after healing.
+    fn is_lost(&mut self, one_in: u64) -> bool {
+        !self.healed && self.rng.odds(1, one_in)
+    }
+
+    fn tick(&mut self) {
+        self.vary_environment();
+        let now = self.now_at(0);
+        self.control.step(now, ControlEvent::Tick);
+        if self.now % (500 * MS) < TICK_NS {
+            self.control.check_store(now);
+        }
+        if !self.judge.is_suspended {
+            self.ensure_topic(now);
+        }
+        let nodes: Vec<u32> = self.hosts.keys().copied().collect();
+        for node in nodes {
+            self.send_heartbeat(node);
+            self.finish_shutdown(node);
+        }
+        self.flush_controller();
+    }
+
+    /// Creates the clients' topic, and recreates it after a deletion.
+    fn ensure_topic(&mut self, now: Now) {
+        let (topic, index) = (self.topic, 0);
+        let is_there = self.record(PartitionId { topic, index }).is_some();
+        // The topic may have been created and deleted between two ticks, and its id must not be reused.
+        if (self.topic_exists && !is_there) || self.control.is_deleted(topic) {
+            self.switch_topic();
+        }
+        self.topic_exists = is_there;
+        if !is_there {
+            let request = Request::CreateTopic(self.wanted.clone());
+            self.control.administer(now, request, self.topic);
+        }
+    }
+
+    /// Schedules the delivery of the controller's outgoing messages.
+    fn flush_controller(&mut self) {
+        for output in std::mem::take(&mut self.control.out) {
+            let delay = self.rng.between(50_000, 20 * MS);
+            match output {
+                ControllerOutput::Response { to, response } => {
+                    if !self.is_lost(20) {
+                        self.schedule(delay, SimEvent::Response { to, response });
+                    }
+                }
+                ControllerOutput::CopyWanted { node } => {
+                    if let Some(session) = self.hosts.get_mut(&node).and_then(|host| host.session.as_mut()) {
+                        session.is_copy_wanted = true;
+                    }
+                }
+                ControllerOutput::Commit {
+                    term,
+                    write,
+                    transaction,
+                } => self.schedule(
+                    delay,
+                    SimEvent::Commit {
+                        term,
+                        write,
+                        transaction,
+                    },
+                ),
+                ControllerOutput::Probe { broker } => {
+                    let (node, generation) = (broker.node.0, broker.generation);
+                    // A host without power does not refuse connections, so some probes get no result.
+                    if !self.is_running(node, generation) && self.rng.odds(2, 3) {
+                        self.schedule(delay, SimEvent::Refused { node, generation });
+                    }
+                }
+            }
+        }
+        if !self.control.is_there()
+            && !self
+                .queue
+                .values()
+                .any(|event| matches!(event, SimEvent::TakeOver))
+        {
+            let delay = self.rng.between(20, 800) * MS;
+            self.schedule(delay, SimEvent::TakeOver);
+        }
+    }
+
+    fn is_running(&self, node: u32, generation: u64) -> bool {
+        let host = self.hosts.get(&node);
+        host.is_some_and(|host| host.generation == generation && host.process.is_some())
+    }
+
+    fn tell_controller(&mut self, event: ControlEvent) {
+        self.control.step(self.now_at(0), event);
+        self.flush_controller();
+    }
+
+    fn on_event(&mut self, event: SimEvent) {
+        match event {
+            SimEvent::Up { node, generation } => {
+                if self.is_running(node, generation) {
+                    self.join(node);
+                }
+            }
+            SimEvent::Tick => {
+                self.tick();
+                self.schedule(TICK_NS, SimEvent::Tick);
+            }
+            SimEvent::TakeOver => {
+                let now = self.now_at(0);
+                self.control.take_over(now);
+                self.flush_controller();
+            }
+            SimEvent::Session { sequence, request } => {
+                let now = self.now_at(0);
+                if !self.isolated.contains(&request.broker.node.0) {
+                    self.control.on_heartbeat(now, sequence, request);
+                    self.flush_controller();
+                }
+            }
+            SimEvent::Response { to, response } => {
+                if !self.isolated.contains(&to.node) && self.is_running(to.node, to.generation) {
+                    self.on_heartbeat_response(to, *response);
+                }
+            }
+            SimEvent::Commit {
+                term,
+                write,
+                transaction,
+            } => {
+                let now = self.now_at(0);
+                let loss_rng = (!self.healed).then_some(&mut self.rng);
+                self.control.commit(now, term, write, transaction, loss_rng);
+                self.flush_controller();
+            }
+            SimEvent::Hung { node, generation } => {
+                self.tell_controller(ControlEvent::Hung { node, generation });
+            }
+            SimEvent::Refused { node, generation } => {
+                self.tell_controller(ControlEvent::Refused { node, generation });
+            }
+            SimEvent::Message {
+                node,
+                generation,
+                delivery,
+            } => {
+                if self.is_running(node, generation) {
+                    self.dispatch(node, delivery);
+                }
+            }
+        }
+    }
+
+    /// Opens a connection from a node's shard to another node.
+    fn dial(&mut self, from: u32, to: u32) -> Socket {
+        let conn = self.incoming_conn(to);
+        let socket = self.network.connect(from, (to, conn));
+        self.accept(to, conn, 0);
+        socket
+    }
+
+    /// Allocates the id of a new connection to a running node, on a random shard as the kernel would.
+    fn incoming_conn(&mut self, node: u32) -> ConnId {
+        let shards = self.shards(node).len();
+        let shard = ShardId(self.variety.rng().index(shards) as u16);
+        self.process(node)
+            .expect("the caller knows that it is up")
+            .next_conn(shard)
+    }
+
+    fn accept(&mut self, node: u32, conn: ConnId, listener: u16) {
+        let peer = "127.0.0.1:9".parse().expect("an address");
+        self.step_net(node, conn, NetEvent::Accepted { conn, listener, peer });
+    }
+
+    // Time.
+
+    fn step(&mut self, node: u32, shard: ShardId, event: Event<'_>) {
+        let now = self.now_at(node);
+        if let Some(process) = self.process(node) {
+            process.step(shard, now, event);
+            self.flush(node, shard);
+        }
+    }
+
+    fn step_net(&mut self, node: u32, conn: ConnId, event: NetEvent<'_>) {
+        self.step(node, process::shard_of(conn), Event::Net(event));
+    }
+
+    fn run_for(&mut self, nanos: u64) -> Result<(), Violation> {
+        let end = self.now + nanos;
+        while self.now < end {
+            let next = self.next_at().min(end);
+            self.now = next.max(self.now + 1);
+            self.advance()?;
+        }
+        Ok(())
+    }
+
+    fn next_at(&self) -> u64 {
+        let running = self
+            .hosts
+            .values()
+            .filter_map(|host| Some((host.clock, host.process.as_ref()?)));
+        let running = running.flat_map(|(clock, process)| {
+            let wake = process.next_wake();
+            [
+                process.disk.next_at(),
+                wake.map(|at| at.saturating_add_signed(-clock)),
+            ]
+        });
+        let queue = self.queue.keys().next().map(|(at, _)| *at);
+        let others = [
+            queue,
+            self.network.next_at(),
+            self.clients.next_at().filter(|_| !self.plan.groups),
+        ];
+        running.chain(others).flatten().min().unwrap_or(u64::MAX)
+    }
+
+    /// Processes all events that are due now.
+    fn advance(&mut self) -> Result<(), Violation> {
+        let nodes: Vec<u32> = self.hosts.keys().copied().collect();
+        for node in &nodes {
+            loop {
+                let now = self.now;
+                let process = self.hosts.get_mut(node).and_then(|host| host.process.as_mut());
+                let Some(process) = process.filter(|process| process.disk.now() <= now) else {
+                    break;
+                };
+                let Some(completion) = process.disk.step(now) else {
+                    break;
+                };
+                let (shard, completion) = shared_disk::route(completion);
+                self.step(*node, shard, Event::Disk(completion));
+            }
+            let clock = self.clock_of(*node, self.now);
+            for shard in self.shards(*node) {
+                if self
+                    .process(*node)
+                    .is_some_and(|process| process.is_due(shard, clock))
+                {
+                    self.step(*node, shard, Event::Tick);
+                }
+            }
+        }
+        while let Some((key, _)) = self
+            .queue
+            .first_key_value()
+            .filter(|((at, _), _)| *at <= self.now)
+        {
+            let key = *key;
+            if let Some(event) = self.queue.remove(&key) {
+                self.on_event(event);
+            }
+        }
+        self.note_watermarks();
+        self.deliver()?;
+        self.note_watermarks();
+        if !self.plan.groups {
+            self.drive_clients()?;
+        }
+        if !self.plan.groups && !self.judge.is_suspended && self.check_at <= self.now {
+            self.check_at = self.now + TICK_NS;
+            self.check_records()?;
+            if self.inspect_at <= self.now {
+                self.inspect_at = self.now + INSPECTION_NS;
+                match self.plan.compaction {
+                    Some(_) => self.inspect_tables()?,
+                    None => self.inspect()?,
+                }
+            }
+        }
+        for node in nodes {
+            let now = self.now_at(node);
+            for shard in self.shards(node) {
+                if self
+                    .process(node)
+                    .is_some_and(|process| process.turn_end(shard, now))
+                {
+                    self.note_repair(node, shard);
+                    self.flush(node, shard);
+                }
+            }
+            self.reap_if_stopped(node);
+        }
+        Ok(())
+    }
+
+    /// Checks that an idle cluster sends only the followers' periodic fetches.
+    fn check_idle_traffic(&mut self) -> Result<(), Violation> {
+        self.run_for(SECOND)?;
+        let before = self.network.between_nodes;
+        self.run_for(SECOND)?;
+        match self.network.between_nodes - before {
+            0..=MAX_IDLE_MESSAGES => Ok(()),
+            many => Err(Violation(format!(
+                "the nodes of an idle cluster send each other {many} messages in a second"
+            ))),
+        }
+    }
+
+    /// Waits until every partition has a leader and a full ISR, and the clients have no pending requests.
+    fn converge(&mut self) -> Result<(), Violation> {
+        let end = self.now + CONVERGENCE_NS;
+        let mut has_restarted = false;
+        self.clients.finish();
+        loop {
+            self.run_for(100 * MS)?;
+            if !has_restarted && self.now > end - CONVERGENCE_NS / 2 {
+                has_restarted = true;
+                self.restart_damaged();
+            }
+            let problem = self.topics().iter().find_map(|topic| {
+                let problem = topic.partitions.iter().position(|record| {
+                    record.leader.is_none()
+                        || record.isr.len() < record.replicas.len()
+                        || record.adding.len() + record.removing.len() + record.dropping.len() > 0
+                })?;
+                Some(format!("partition {problem}: {:?}", topic.partitions[problem]))
+            });
+            let problem =
+                problem.or_else(|| self.topics().is_empty().then(|| "there is no topic".to_owned()));
+            // The partition records look healthy until the controller learns of a restart.
+            let absent = self
+                .hosts
+                .keys()
+                .find(|node| !self.control.is_live(&self.info(**node)));
+            let problem = problem.or_else(|| absent.map(|node| format!("node {node} is not in session")));
+            let problem = problem.or_else(|| match self.control.deletions() {
+                0 => None,
+                count => Some(format!("{count} deletions are not over")),
+            });
+            match problem.or_else(|| self.clients.unfinished()) {
+                None if self.control.illegal() > 0 => {
+                    return Err(Violation(
+                        "the controller wanted an illegal transition".to_owned(),
+                    ));
+                }
+                None => return self.check_idle_traffic(),
+                Some(problem) if self.now > end => {
+                    return Err(Violation(format!(
+                        "the healed cluster does not come together: {problem}"
+                    )));
+                }
+                Some(_) => {}
+            }
+        }
+    }
+}

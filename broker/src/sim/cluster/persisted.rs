@@ -1,0 +1,83 @@
+//! What a node keeps outside its logs: its local metadata store, which survives restarts.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use crate::core::admin::AdminService;
+use crate::core::features::incarnation_id;
+use crate::core::metadata::boot::{Boot, Start, boot};
+use crate::core::metadata::catalog::{Catalog, PRODUCER_BLOCK};
+use crate::core::metadata::memory::Memory;
+use crate::core::metadata::records::{PRODUCER_IDS, ProducerIdRecord, encode};
+use crate::core::metadata::validation::TopicLimits;
+use crate::core::metadata::{Commit, MetadataError, MetadataStore, Transaction, Versioned};
+use crate::core::metadata_cache::NodeInfo;
+use crate::settings::Config;
+
+/// The admin service of a simulated broker.
+pub(super) type Admin = AdminService<LocalStore>;
+
+/// A running broker's handle to its store. Every commit is durable at once.
+pub(super) struct LocalStore(Rc<RefCell<Memory>>);
+
+impl MetadataStore for LocalStore {
+    fn read(&self, key: &str) -> Result<Option<Versioned>, MetadataError> {
+        self.0.borrow().read(key)
+    }
+
+    fn list(&self, prefix: &str) -> Result<Vec<(String, Versioned)>, MetadataError> {
+        self.0.borrow().list(prefix)
+    }
+
+    fn commit(&mut self, transaction: Transaction) -> Result<Commit, MetadataError> {
+        self.0.borrow_mut().commit(transaction)
+    }
+}
+
+pub(super) struct PersistedState {
+    store: Rc<RefCell<Memory>>,
+    /// Counts the reboots of the machine.
+    pub(super) machine: u64,
+}
+
+/// A clone is a backup, which later commits do not change.
+impl Clone for PersistedState {
+    fn clone(&self) -> PersistedState {
+        PersistedState {
+            store: Rc::new(RefCell::new(self.store.borrow().clone())),
+            machine: self.machine,
+        }
+    }
+}
+
+impl PersistedState {
+    /// The state of a new disk.
+    pub(super) fn new(disk_id: u64) -> PersistedState {
+        // Disks count producer ids from different numbers, so that only a restore exposes `ProducerIdsFromDisk`.
+        let next = (i64::from(disk_id as u32) << 16) * PRODUCER_BLOCK;
+        let mut transaction = Transaction::default();
+        transaction.put(PRODUCER_IDS, encode(ProducerIdRecord { next }));
+        let mut store = Memory::default();
+        let _applied = store.commit(transaction);
+        PersistedState {
+            store: Rc::new(RefCell::new(store)),
+            machine: 0,
+        }
+    }
+
+    /// Starts the incarnation `node.generation`.
+    pub(super) fn boot(&self, node: &NodeInfo, config: &Config) -> (Boot, Admin) {
+        let mut store = LocalStore(Rc::clone(&self.store));
+        let start = Start {
+            fresh_id: node.cluster.0,
+            life: incarnation_id(node.generation),
+            machine: &self.machine.to_string(),
+            now_ms: super::EPOCH_MS,
+        };
+        let boot = boot(&mut store, start).expect("memory does not fail");
+        let defaults = config.topic_defaults.clone();
+        let catalog = Catalog::new(store, node.node.0, boot.epoch, defaults, TopicLimits::default());
+        let admin = AdminService::new(catalog, node.clone(), boot.epoch, 1);
+        (boot, admin)
+    }
+}

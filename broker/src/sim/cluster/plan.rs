@@ -1,0 +1,139 @@
+//! The parameters and the results of a run.
+
+use std::collections::BTreeMap;
+
+use super::{Compaction, Scenario};
+
+/// What to simulate.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct Plan {
+    /// Determines every random choice.
+    pub seed: u64,
+    /// Faults before the cluster is healed.
+    pub faults: u64,
+    /// One node's disk suffers bit rot.
+    pub rots: bool,
+    /// One shard per node, equal settings, and only native producers and consumers.
+    pub plain: bool,
+    /// Consumer groups instead of producers and consumers.
+    pub groups: bool,
+    /// A compacted topic, and what happens to it.
+    pub compaction: Option<Compaction>,
+    /// A scripted timeline instead of random faults.
+    pub scenario: Option<Scenario>,
+    /// A deliberate bug of every node.
+    #[cfg(feature = "canary")]
+    pub canary: Option<Canary>,
+}
+
+impl Plan {
+    /// A run without deliberate bugs.
+    #[must_use]
+    pub const fn new(seed: u64, faults: u64) -> Plan {
+        Plan {
+            seed,
+            faults,
+            rots: false,
+            plain: false,
+            groups: false,
+            compaction: None,
+            scenario: None,
+            #[cfg(feature = "canary")]
+            canary: None,
+        }
+    }
+
+    setters! {
+        with_seed(seed: u64);
+        with_rot(rots: bool);
+        with_plain(plain: bool);
+        with_groups(groups: bool);
+        with_compaction(compaction: Option<Compaction>);
+        with_scenario(scenario: Option<Scenario>);
+    }
+
+    #[cfg(feature = "canary")]
+    setters! {
+        with_canary(canary: Option<Canary>);
+    }
+
+    /// Whether a script drives three nodes, instead of random faults.
+    pub(super) fn is_scripted(&self) -> bool {
+        self.scenario.is_some()
+            || self
+                .compaction
+                .is_some_and(|compaction| compaction != Compaction::Random)
+    }
+
+    pub(super) fn has_rot(&self) -> bool {
+        match self.compaction {
+            None | Some(Compaction::Random) => self.rots,
+            Some(script) => matches!(script, Compaction::Damage | Compaction::Splice),
+        }
+    }
+
+    /// Returns whether the topic has retention by size.
+    pub(super) fn retains(&self) -> bool {
+        // Cleaned replicas differ in size, so retention could take the only intact copy of a damaged range.
+        let needs_copies = self.compaction.is_some() && self.rots;
+        !self.is_scripted() && !needs_copies && self.seed % 5 == 2
+    }
+}
+
+/// A deliberate bug, of the store or of replication.
+#[cfg(feature = "canary")]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Canary {
+    /// A bug in the store.
+    Store(ringfence_engine::canary::Canary),
+    /// A bug elsewhere in the engine.
+    Engine(ringfence_engine::canary::Mutant),
+    /// A bug in replication.
+    Replica(crate::canary::Canary),
+    /// A bug elsewhere in the broker.
+    Mutant(crate::canary::Mutant),
+}
+
+#[cfg(feature = "canary")]
+impl Canary {
+    /// Enables this bug, and no other, on the current thread. A store's canary is passed in its configuration instead.
+    pub(super) fn set(canary: Option<Canary>) {
+        let (mut engine, mut replica, mut broker) = (None, None, None);
+        match canary {
+            Some(Canary::Engine(mutant)) => engine = Some(mutant),
+            Some(Canary::Replica(canary)) => replica = Some(canary),
+            Some(Canary::Mutant(mutant)) => broker = Some(mutant),
+            Some(Canary::Store(_)) | None => {}
+        }
+        ringfence_engine::canary::Mutant::set(engine);
+        crate::canary::set(replica);
+        crate::canary::Mutant::set(broker);
+    }
+}
+
+/// The counters of a run.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Summary {
+    /// Records acknowledged, and read by consumers.
+    pub acknowledged: u64,
+    pub consumed: u64,
+    /// Logs that were truncated.
+    pub cuts: u64,
+    /// Replicas that refused appends and were resynced.
+    pub renewed: u64,
+    /// Damaged ranges that the node with bit rot has repaired from other replicas since its last start.
+    pub restored: u64,
+    /// Records below the partitions' final log starts.
+    pub retired: u64,
+    /// Replicas that were inspected during the run.
+    pub inspected: u64,
+    /// Faults by kind.
+    pub faults: BTreeMap<&'static str, u64>,
+    /// Counters of the cleaners and of the resyncs, repairs and scans around them.
+    pub cleaning: BTreeMap<&'static str, u64>,
+    /// Simulated nanoseconds.
+    pub simulated_ns: u64,
+}

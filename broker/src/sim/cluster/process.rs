@@ -1,0 +1,196 @@
+//! A running broker process: its shards, the disk that they share, and its admin service.
+
+use std::cell::OnceCell;
+use std::sync::Arc;
+
+use ringfence_engine::config::StoreConfig;
+use ringfence_engine::io::ConnId;
+use ringfence_engine::io::sim::SimDisk;
+use ringfence_engine::recovery::{RecoverError, open_set};
+use ringfence_engine::store::{PartitionView, Store};
+use ringfence_engine::types::{Now, PartitionId, ShardId};
+
+use super::persisted::{Admin, PersistedState};
+use crate::core::event::{Event, Outbox};
+use crate::core::metadata::boot::Boot;
+use crate::core::metadata_cache::NodeInfo;
+use crate::core::shard::Shard;
+use crate::core::stats::ShardStats;
+use crate::settings::Config;
+use crate::sim::shared_disk::{self, ShardPort};
+
+/// Recovers one store per shard, however many shards the disk had before.
+pub(super) fn recover(
+    disk: &mut SimDisk,
+    config: &StoreConfig,
+    shards: u16,
+    now: Now,
+) -> Result<Vec<Store>, RecoverError> {
+    let set = open_set(disk, config, shards, now)?;
+    let store = |shard| {
+        let config = StoreConfig {
+            shard,
+            term: set.term,
+            generation: set.generation,
+            ..config.clone()
+        };
+        Ok(Store::recover(&mut ShardPort::new(disk, shard), config, now)?.0)
+    };
+    (0..shards).map(ShardId).map(store).collect()
+}
+
+/// Returns the shard that owns a connection from [`Process::next_conn`].
+pub(super) fn shard_of(conn: ConnId) -> ShardId {
+    ShardId((conn.generation - 1) as u16)
+}
+
+struct Core {
+    shard: Shard,
+    stats: Arc<ShardStats>,
+    out: Outbox,
+    /// The arrival time of the last message from another shard.
+    message_at: u64,
+    /// The ranges that the shard had repaired when it was last asked.
+    repairs: u64,
+    /// The shard has had an event since its last turn ended. A real shard turns only after an event.
+    is_turning: bool,
+    /// Caches `Shard::next_wake` until the shard changes, because every event of the cluster queries every shard.
+    wake: OnceCell<Option<u64>>,
+}
+
+impl Core {
+    fn next_wake(&self) -> Option<u64> {
+        *self.wake.get_or_init(|| self.shard.next_wake())
+    }
+}
+
+pub(super) struct Process {
+    pub(super) disk: SimDisk,
+    pub(super) boot: Boot,
+    pub(super) admin: Admin,
+    cores: Vec<Core>,
+    connections: u32,
+}
+
+impl Process {
+    pub(super) fn new(
+        disk: SimDisk,
+        stores: Vec<Store>,
+        info: &NodeInfo,
+        config: &Config,
+        persisted: &PersistedState,
+    ) -> Process {
+        let (boot, admin) = persisted.boot(info, config);
+        let cores = (0..).zip(stores).map(|(id, store)| {
+            let stats = Arc::new(ShardStats::default());
+            Core {
+                shard: Shard::new(
+                    ShardId(id),
+                    info.clone(),
+                    config.limits.clone(),
+                    store,
+                    Arc::clone(&stats),
+                ),
+                stats,
+                out: Outbox::default(),
+                message_at: 0,
+                repairs: 0,
+                is_turning: true,
+                wake: OnceCell::new(),
+            }
+        });
+        Process {
+            disk,
+            boot,
+            admin,
+            cores: cores.collect(),
+            connections: 0,
+        }
+    }
+
+    fn core(&mut self, shard: ShardId) -> &mut Core {
+        let core = &mut self.cores[usize::from(shard.0)];
+        core.wake.take();
+        core
+    }
+
+    pub(super) fn step(&mut self, shard: ShardId, now: Now, event: Event<'_>) {
+        let core = self.core(shard);
+        core.is_turning = true;
+        core.shard.step(now, event, &mut core.out);
+    }
+
+    /// Ends a shard's turn, if it is in one; returns whether it was.
+    pub(super) fn turn_end(&mut self, shard: ShardId, now: Now) -> bool {
+        let is_turning = std::mem::take(&mut self.cores[usize::from(shard.0)].is_turning);
+        if is_turning {
+            let core = self.core(shard);
+            core.shard.turn_end(now, &mut core.out);
+        }
+        is_turning
+    }
+
+    /// Whether a shard has repaired a damaged range since the last call.
+    pub(super) fn has_repaired(&mut self, shard: ShardId) -> bool {
+        let core = &mut self.cores[usize::from(shard.0)];
+        let repairs = core.shard.repaired_ranges();
+        std::mem::replace(&mut core.repairs, repairs) != repairs
+    }
+
+    /// Submits a shard's disk operations; returns its messages and network operations, if it has any.
+    pub(super) fn flush(&mut self, shard: ShardId) -> Option<Outbox> {
+        let out = &mut self.cores[usize::from(shard.0)].out;
+        assert!(out.disk.events.is_empty(), "the shard takes its store's events");
+        shared_disk::submit(&mut self.disk, shard, out.disk.ops.drain(..));
+        (!out.messages.is_empty() || !out.net.is_empty()).then(|| std::mem::take(out))
+    }
+
+    /// Returns the arrival time of a message that is due at `at`, delayed if needed to keep the mailbox in order.
+    pub(super) fn message_arrival(&mut self, to: ShardId, at: u64) -> u64 {
+        let core = self.core(to);
+        core.message_at = core.message_at.max(at);
+        core.message_at
+    }
+
+    /// Returns a connection id that is unique in the process and encodes its shard.
+    pub(super) fn next_conn(&mut self, shard: ShardId) -> ConnId {
+        self.connections += 1;
+        ConnId {
+            slot: self.connections,
+            generation: u32::from(shard.0) + 1,
+        }
+    }
+
+    pub(super) fn next_wake(&self) -> Option<u64> {
+        self.cores.iter().filter_map(Core::next_wake).min()
+    }
+
+    pub(super) fn is_due(&self, shard: ShardId, mono: u64) -> bool {
+        let wake = self.cores[usize::from(shard.0)].next_wake();
+        wake.is_some_and(|at| at <= mono)
+    }
+
+    pub(super) fn is_stopped(&self) -> bool {
+        self.cores.iter().all(|core| core.shard.is_stopped())
+    }
+
+    pub(super) fn view(&self, at: PartitionId) -> Option<PartitionView> {
+        self.cores.iter().find_map(|core| core.shard.view(at))
+    }
+
+    pub(super) fn suspects(&self) -> Vec<PartitionId> {
+        self.cores
+            .iter()
+            .flat_map(|core| core.shard.failed_replicas())
+            .collect()
+    }
+
+    pub(super) fn stats(&self) -> impl Iterator<Item = &ShardStats> {
+        self.cores.iter().map(|core| &*core.stats)
+    }
+
+    /// A metric, summed over the shards.
+    pub(super) fn total(&self, metric: impl Fn(&ShardStats) -> u64) -> u64 {
+        self.stats().map(metric).sum()
+    }
+}

@@ -1,0 +1,152 @@
+//! The settings of simulated brokers. They differ from node to node, and now and then a restart changes them.
+
+use std::collections::BTreeMap;
+
+use ringfence_engine::config::StoreConfig;
+use ringfence_engine::io::rng::Rng;
+use ringfence_engine::types::ShardId;
+
+use super::compaction::Profile;
+use super::{Plan, RETENTION_BYTES, Scenario};
+use crate::core::controller::defaults;
+use crate::protocol::native::{CreateTopic, ReplicaEnd, Setting};
+use crate::settings::{Config, Layer};
+
+/// Unusual settings, each of which one broker in three has. None may lose a record or keep a replica out of the ISR:
+/// the controllers run with stock defaults, which take precedence.
+const UNUSUAL: &[&[(&str, &str)]] = &[
+    &[("num.replica.fetchers", "3")],
+    &[("leader.replication.throttled.rate", "300000")],
+    &[("fetch.max.bytes", "8192")],
+    &[
+        ("message.max.bytes", "2000"),
+        // Just above the largest request of a client.
+        ("socket.request.max.bytes", "10240"),
+    ],
+    &[("log.retention.bytes", "1")],
+    &[("log.durability", "memory")],
+    &[("unclean.leader.election.enable", "true")],
+    &[("min.insync.replicas", "3")],
+    &[("log.message.timestamp.before.max.ms", "1")],
+];
+
+#[derive(Clone)]
+pub(super) struct NodeSettings {
+    pub(super) shards: u16,
+    pub(super) config: Config,
+    pub(super) journal_file_bytes: u64,
+    /// The settings as the broker's heartbeats report them.
+    pub(super) profile: Vec<ReplicaEnd>,
+}
+
+/// Draws the differences between brokers. It has its own generator, so that it does not affect which faults a seed
+/// draws.
+pub(super) struct Variety {
+    rng: Rng,
+    plan: Plan,
+}
+
+impl Variety {
+    pub(super) fn new(plan: Plan) -> Variety {
+        Variety {
+            rng: Rng::new(!plan.seed),
+            plan,
+        }
+    }
+
+    pub(super) fn rng(&mut self) -> &mut Rng {
+        &mut self.rng
+    }
+
+    pub(super) fn settings(&mut self) -> NodeSettings {
+        let seed = self.plan.seed as usize;
+        let mut flags = BTreeMap::from([
+            ("log.dirs", "unused"),
+            ("replica.lag.time.max.ms", "700"),
+            ("num.replica.fetchers", ["1", "1", "2"][seed % 3]),
+            ("leader.replication.throttled.rate", ["0", "100000"][seed % 2]),
+        ]);
+        flags.extend(super::groups::SETTINGS);
+        let (mut shards, mut journal_blocks) = (1, 129);
+        if !self.plan.plain {
+            shards = *self.rng.pick(&[1, 2, 2, 3]);
+            journal_blocks = *self.rng.pick(&[65, 129]);
+            flags.extend(
+                UNUSUAL
+                    .iter()
+                    .filter(|_| self.rng.odds(1, 3))
+                    .flat_map(|odd| odd.iter().copied()),
+            );
+            // Scenarios are timed for the usual lag; a shorter one is within the delays of a healthy network.
+            if !self.plan.is_scripted() {
+                flags.insert(
+                    "replica.lag.time.max.ms",
+                    *self.rng.pick(&["700", "1000", "2000"]),
+                );
+            }
+        }
+        let flags = flags
+            .into_iter()
+            .map(|(key, value)| (key.to_owned(), value.to_owned()));
+        let config = Config::from_layers(&[Layer::flags(flags.collect())]).expect("good settings");
+        let journal_file_bytes = journal_blocks * 4096;
+        let store = StoreConfig {
+            journal_file_bytes,
+            ..StoreConfig::new(0, ShardId(0))
+        };
+        NodeSettings {
+            shards,
+            journal_file_bytes,
+            profile: defaults::report(&config.topic_defaults, store.max_batch_bytes(4096)),
+            config,
+        }
+    }
+
+    /// Sometimes changes a broker's settings before it starts, as an operator might.
+    pub(super) fn reconfigure(&mut self, settings: &mut NodeSettings) {
+        if self.rng.odds(1, 4) {
+            *settings = self.settings();
+        }
+    }
+}
+
+pub(super) fn topic(rng: &mut Rng, plan: Plan) -> CreateTopic {
+    let min_isr = *rng.pick(&["1", "2", "2"]);
+    let copies = match (plan.seed % 7, min_isr) {
+        _ if plan.is_scripted() => 3,
+        (0, "1") => 1,
+        (0 | 3, _) => 2,
+        _ => 3,
+    };
+    let own = plan.scenario.map_or(
+        [("min.insync.replicas", min_isr), ("durability", "sync")],
+        Scenario::topic,
+    );
+    let kept = match plan.retains() {
+        true => RETENTION_BYTES,
+        false => "-1",
+    };
+    let pairs = own.into_iter().chain([
+        ("segment.bytes", "60000"),
+        ("retention.ms", "-1"),
+        ("retention.bytes", kept),
+    ]);
+    // These are left to the brokers' defaults.
+    let pairs = pairs.filter(|pair| !matches!(pair, ("durability", "sync") | ("retention.bytes", "-1")));
+    let settings = pairs.map(|(key, value)| Setting {
+        key: key.to_owned(),
+        value: value.to_owned(),
+    });
+    let mut topic = CreateTopic {
+        name: "simulated".to_owned(),
+        partitions: 2,
+        replication_factor: copies,
+        assignment: Vec::new(),
+        settings: settings.collect(),
+        validate_only: false,
+    };
+    if let Some(profile) = Profile::of(plan) {
+        profile.apply(plan, &mut topic);
+    }
+    topic
+}
