@@ -54,7 +54,7 @@ fn check_strings<'a>(mut strings: impl Iterator<Item = &'a str>) -> Result<(), C
     }
 }
 
-macro_rules! answer {
+macro_rules! call {
     ($client:ident, $request:expr, $pattern:pat => $value:expr) => {{
         match $client.ask(&$request).await? {
             $pattern => Ok($value),
@@ -82,7 +82,7 @@ impl Client {
             settings: settings(topic.settings),
             validate_only: false,
         });
-        answer!(self, request, Response::CreateTopic(created) => created.id)
+        call!(self, request, Response::CreateTopic(created) => created.id)
     }
 
     /// Deletes a topic and its records.
@@ -92,7 +92,7 @@ impl Client {
             name: name.to_owned(),
             id: TopicId::default(),
         });
-        answer!(self, request, Response::DeleteTopic => ())
+        call!(self, request, Response::DeleteTopic => ())
     }
 
     /// Changes settings of a topic: new values, and keys that go back to their defaults.
@@ -109,7 +109,7 @@ impl Client {
             set: settings(set),
             unset,
         });
-        answer!(self, request, Response::AlterTopic => ())
+        call!(self, request, Response::AlterTopic => ())
     }
 
     /// Raises the number of partitions to `total`.
@@ -121,7 +121,7 @@ impl Client {
             assignment: Vec::new(),
             validate_only: false,
         });
-        answer!(self, request, Response::AddPartitions => ())
+        call!(self, request, Response::AddPartitions => ())
     }
 
     /// Elects leaders for `partitions` of a topic (all if empty) and returns the result for each. Safe to retry.
@@ -137,7 +137,7 @@ impl Client {
             topic: topic.to_owned(),
             partitions,
         });
-        answer!(self, request, Response::Elect(results) => results)
+        call!(self, request, Response::Elect(results) => results)
     }
 
     /// Starts or cancels reassignments of a topic's partitions (see [`Move::replicas`]). Returns once they are stored
@@ -149,12 +149,12 @@ impl Client {
             topic: topic.to_owned(),
             moves,
         });
-        answer!(self, request, Response::Reassign => ())
+        call!(self, request, Response::Reassign => ())
     }
 
     /// All topics, sorted by name.
     pub async fn list_topics(&self) -> Result<Vec<TopicListed>, ClientError> {
-        answer!(self, Request::ListTopics, Response::ListTopics(topics) => topics)
+        call!(self, Request::ListTopics, Response::ListTopics(topics) => topics)
     }
 
     /// Settings and partitions of a topic.
@@ -163,7 +163,7 @@ impl Client {
         let request = Request::DescribeTopic(DescribeTopic {
             name: name.to_owned(),
         });
-        match answer!(self, request, Response::DescribeTopic(topic) => topic) {
+        match call!(self, request, Response::DescribeTopic(topic) => topic) {
             Err(error) if error.wire() == Some(WireError::UnknownTopicOrPartition) => {
                 Err(ClientError::UnknownTopic(name.to_owned()))
             }
@@ -173,25 +173,25 @@ impl Client {
 
     /// Topics that are being deleted, by id. The controller alone knows them.
     pub async fn deletions(&self) -> Result<Vec<TopicDeletion>, ClientError> {
-        answer!(self, Request::ListDeletions, Response::ListDeletions(deletions) => deletions)
+        call!(self, Request::ListDeletions, Response::ListDeletions(deletions) => deletions)
     }
 
     /// Unregisters a broker that is permanently gone. Refused while it is alive or has replicas. A retry after a lost
     /// response fails, because the broker is then unknown.
     pub async fn forget_broker(&self, node: NodeId) -> Result<(), ClientError> {
         let request = Request::ForgetBroker(ForgetBroker { node });
-        answer!(self, request, Response::ForgetBroker => ())
+        call!(self, request, Response::ForgetBroker => ())
     }
 
     /// Limits the rate at which each broker sends to replicas outside the ISR; 0 restores the brokers' own settings.
     pub async fn throttle(&self, bytes_per_second: u64) -> Result<(), ClientError> {
         let request = Request::Throttle(ThrottleRequest { bytes_per_second });
-        answer!(self, request, Response::Throttle => ())
+        call!(self, request, Response::Throttle => ())
     }
 
     /// One broker's view of brokers, shards and partitions. [`Client::look`] queries all brokers.
     pub async fn cluster_info(&self) -> Result<ClusterInfo, ClientError> {
-        answer!(self, Request::ClusterInfo, Response::ClusterInfo(info) => info)
+        call!(self, Request::ClusterInfo, Response::ClusterInfo(info) => info)
     }
 
     /// Adds rules to the fault plan and returns their ids. `seed` reseeds the shards' random streams. A retry after a
@@ -210,17 +210,17 @@ impl Client {
             seed: seed.unwrap_or(0),
             rules,
         });
-        answer!(self, request, Response::FaultAdd(added) => added.ids)
+        call!(self, request, Response::FaultAdd(added) => added.ids)
     }
 
     /// The fault plan and its hit counts.
     pub async fn faults(&self) -> Result<FaultPlanInfo, ClientError> {
-        answer!(self, Request::FaultList, Response::FaultList(info) => info)
+        call!(self, Request::FaultList, Response::FaultList(info) => info)
     }
 
     /// Removes rules from the fault plan (all if `ids` is empty) and returns how many.
     pub async fn clear_faults(&self, ids: Vec<u32>) -> Result<u32, ClientError> {
-        answer!(self, Request::FaultClear(FaultClear { ids }), Response::FaultClear(cleared) => cleared.rules)
+        call!(self, Request::FaultClear(FaultClear { ids }), Response::FaultClear(cleared) => cleared.rules)
     }
 
     /// Reports damage in partitions, with one result per partition in request order; see [`InspectRequest`].
@@ -235,13 +235,13 @@ impl Client {
             since_ms,
             partitions,
         });
-        answer!(self, request, Response::Inspect(responses) => responses)
+        call!(self, request, Response::Inspect(responses) => responses)
     }
 
     /// Skips lost offsets, or reports what that would skip. A retry after a lost response is refused as not damaged.
     pub async fn repair(&self, order: RepairCommand) -> Result<Repaired, ClientError> {
         let mut responses =
-            answer!(self, Request::Repair(vec![order]), Response::Repair(responses) => responses)?;
+            call!(self, Request::Repair(vec![order]), Response::Repair(responses) => responses)?;
         responses.pop().ok_or_else(|| ClientError::Protocol {
             address: self.config().bootstrap.join(","),
             cause: "no response to a repair request".to_owned(),
@@ -250,7 +250,7 @@ impl Client {
 
     /// A fresh producer id.
     pub async fn init_producer(&self) -> Result<ProducerAssigned, ClientError> {
-        answer!(self, Request::InitProducer, Response::InitProducer(assigned) => assigned)
+        call!(self, Request::InitProducer, Response::InitProducer(assigned) => assigned)
     }
 
     /// The offset for a timestamp (see [`OffsetLookup::timestamp`]); `None` when every record is older.

@@ -511,7 +511,7 @@ mod tests {
             }
         }
 
-        fn answer(&mut self, ticket: u64, outcome: Outcome) {
+        fn respond(&mut self, ticket: u64, outcome: Outcome) {
             self.lane.handle_outcome(Ticket(ticket), outcome);
         }
 
@@ -539,11 +539,11 @@ mod tests {
         for refused in [true, false] {
             let mut rig = Rig::new(2);
             assert_eq!(rig.send(), [0, 1]);
-            rig.answer(0, put_off());
-            rig.answer(1, stored(7));
+            rig.respond(0, put_off());
+            rig.respond(1, stored(7));
             assert_eq!(rig.send(), [0], "for its offset");
             match refused {
-                true => rig.answer(0, Outcome::Refused(refusal(WireError::MessageTooLarge))),
+                true => rig.respond(0, Outcome::Refused(refusal(WireError::MessageTooLarge))),
                 false => rig.now += too_late,
             }
             // The producer keeps its id: there is no gap in its sequences.
@@ -558,11 +558,11 @@ mod tests {
         let mut rig = Rig::new(9);
         assert_eq!(rig.send(), [0, 1, 2, 3, 4]);
         for _ in 0..3 {
-            rig.answer(0, put_off());
-            (1..5).for_each(|ticket| rig.answer(ticket, stored(ticket)));
+            rig.respond(0, put_off());
+            (1..5).for_each(|ticket| rig.respond(ticket, stored(ticket)));
             assert_eq!(rig.send(), [0]);
         }
-        rig.answer(0, stored(0));
+        rig.respond(0, stored(0));
         assert_eq!(rig.send(), [5, 6, 7, 8]);
         assert_eq!(rig.fate(0), Ok(Some(Offset(0))));
     }
@@ -575,12 +575,12 @@ mod tests {
             let mut rig = Rig::new(2);
             rig.send();
             if let Some(first) = first {
-                rig.answer(0, first);
-                rig.answer(1, Outcome::Gap(refusal(WireError::OutOfOrderSequenceNumber)));
+                rig.respond(0, first);
+                rig.respond(1, Outcome::Gap(refusal(WireError::OutOfOrderSequenceNumber)));
                 assert_eq!(rig.send(), [0, 1]);
             }
             rig.push();
-            rig.answer(0, Outcome::Refused(too_large()));
+            rig.respond(0, Outcome::Refused(too_large()));
             let reported = |error: ClientError| Err(if in_doubt { error.in_doubt() } else { error });
             assert_eq!(rig.fate(0), reported(too_large()));
             assert_eq!(rig.fate(1), reported(too_large().of_earlier()));

@@ -888,11 +888,11 @@ impl<S: MetadataStore> AdminService<S> {
                 .iter()
                 .map(|name| (name.clone(), 1))
                 .chain([unreconciled]);
-            let figures = problems
+            let metrics = problems
                 .filter(|(_, value)| *value > 0)
                 .map(|(name, value)| MetricValue { name, value });
             if let Some(first) = shards.first_mut() {
-                first.figures.extend(figures);
+                first.figures.extend(metrics);
             }
         }
         Response::ClusterInfo(ClusterInfo {

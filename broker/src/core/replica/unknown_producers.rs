@@ -88,13 +88,13 @@ mod tests {
     #[test]
     fn more_producers_than_are_tracked_all_get_their_turn() {
         let at = PartitionId::default();
-        let mut strangers = UnknownProducers::default();
+        let mut unknown = UnknownProducers::default();
         let mut waiting: Vec<i64> = (0..MAX_PRODUCERS as i64 + 10).collect();
         for now in (0..20).map(|second| second * REJECT_PERIOD_NS) {
-            waiting.retain(|id| !strangers.may_start_at(now, at, (*id, 5)));
+            waiting.retain(|id| !unknown.may_start_at(now, at, (*id, 5)));
             waiting
                 .iter()
-                .for_each(|id| strangers.on_rejected(now, at, (*id, 5)));
+                .for_each(|id| unknown.on_rejected(now, at, (*id, 5)));
         }
         assert_eq!(waiting, [0; 0]);
     }
@@ -102,10 +102,10 @@ mod tests {
     #[test]
     fn sequences_go_on_at_0() {
         let at = PartitionId::default();
-        let mut strangers = UnknownProducers::default();
-        strangers.on_rejected(1, at, (7, 3));
-        strangers.on_rejected(2, at, (7, i32::MAX - 1));
-        assert!(strangers.may_start_at(REJECT_PERIOD_NS + 1, at, (7, i32::MAX - 1)));
-        assert!(!strangers.may_start_at(REJECT_PERIOD_NS + 1, at, (7, 3)));
+        let mut unknown = UnknownProducers::default();
+        unknown.on_rejected(1, at, (7, 3));
+        unknown.on_rejected(2, at, (7, i32::MAX - 1));
+        assert!(unknown.may_start_at(REJECT_PERIOD_NS + 1, at, (7, i32::MAX - 1)));
+        assert!(!unknown.may_start_at(REJECT_PERIOD_NS + 1, at, (7, 3)));
     }
 }

@@ -67,12 +67,12 @@ impl Shard {
     /// Returns the followers' lag as report metrics named `name/node`.
     pub(super) fn follower_metrics(&self) -> Vec<MetricValue> {
         let lags = self.stats.followers.get();
-        let figures = lags.iter().flat_map(|lag| {
+        let metrics = lags.iter().flat_map(|lag| {
             FollowerLag::FIGURES.iter().map(|(name, _, read)| MetricValue {
                 name: format!("{name}/{}", lag.node),
                 value: read(lag),
             })
         });
-        figures.collect()
+        metrics.collect()
     }
 }

@@ -738,7 +738,7 @@ impl Shard {
                 true
             }
             other => {
-                tracing::warn!(node = link_id.node, answer = ?other, "the leader refused a fetch");
+                tracing::warn!(node = link_id.node, response = ?other, "the leader refused a fetch");
                 false
             }
         }

@@ -48,11 +48,11 @@ impl Shard {
 
     pub(super) fn report(&mut self, now: Now, token: u64, out: &mut Outbox) {
         self.publish(now);
-        let figures = METRICS.iter().map(|metric| native::MetricValue {
+        let metrics = METRICS.iter().map(|metric| native::MetricValue {
             name: metric.name.to_owned(),
             value: (metric.get)(&self.stats),
         });
-        let figures = figures.chain(self.follower_metrics()).collect();
+        let figures = metrics.chain(self.follower_metrics()).collect();
         let shard = ShardStatus {
             node: self.metadata.node().node,
             shard: self.id,

@@ -10,6 +10,7 @@ macro_rules! apis {
         /// A served API. Its debug form is its name in metrics.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         #[repr(i16)]
+        #[allow(clippy::enum_variant_names, reason = "these are Kafka's names")]
         pub(crate) enum Api {
             $($name = $key,)*
         }

@@ -78,7 +78,7 @@ pub(super) enum FaultEffect {
     /// Sends the command to every shard.
     ControlCommand { token: u64, order: FaultCommand },
     /// Responds to a request.
-    Answer {
+    Respond {
         origin: RequestOrigin,
         response: Box<Response<BufSlice>>,
     },
@@ -87,7 +87,7 @@ pub(super) enum FaultEffect {
 /// What to do when every shard has reported.
 #[derive(Debug)]
 enum Job {
-    Answer(Box<Response<BufSlice>>),
+    Respond(Box<Response<BufSlice>>),
     List,
 }
 
@@ -177,7 +177,7 @@ impl FaultService {
             }
             Err(refusal) => {
                 tracing::info!(why = %refusal.message, "fault request refused");
-                FaultEffect::Answer {
+                FaultEffect::Respond {
                     origin,
                     response: Box::new(Response::Refused(refusal)),
                 }
@@ -205,10 +205,10 @@ impl FaultService {
             origin, job, counts, ..
         } = self.open.remove(&token)?;
         let response = match job {
-            Job::Answer(response) => response,
+            Job::Respond(response) => response,
             Job::List => Box::new(Response::FaultList(self.plan.as_ref()?.info(counts))),
         };
-        Some(FaultEffect::Answer { origin, response })
+        Some(FaultEffect::Respond { origin, response })
     }
 }
 
@@ -238,9 +238,9 @@ impl ActivePlan {
         }
         self.next_id += faults.len() as u32;
         let ids = faults.iter().map(|(id, _)| *id).collect();
-        let answer = Job::Answer(Box::new(Response::FaultAdd(FaultAdded { ids })));
+        let job = Job::Respond(Box::new(Response::FaultAdd(FaultAdded { ids })));
         let seed = request.reseed.then_some(request.seed);
-        Ok((answer, FaultCommand::Add { seed, faults }))
+        Ok((job, FaultCommand::Add { seed, faults }))
     }
 
     fn clear(&mut self, request: &FaultClear) -> Result<(Job, FaultCommand), Refusal> {
@@ -259,8 +259,8 @@ impl ActivePlan {
         }
         tracing::warn!(rules = ?ids, "fault rules cleared");
         let rules = ids.len() as u32;
-        let answer = Job::Answer(Box::new(Response::FaultClear(FaultCleared { rules })));
-        Ok((answer, FaultCommand::Clear(ids.into())))
+        let job = Job::Respond(Box::new(Response::FaultClear(FaultCleared { rules })));
+        Ok((job, FaultCommand::Clear(ids.into())))
     }
 
     fn info(&self, mut counts: BTreeMap<u32, Vec<FaultCount>>) -> FaultPlanInfo {
@@ -326,12 +326,12 @@ mod tests {
             };
             let mut last = None;
             for (shard, injector) in (0..).map(ShardId).zip(&mut self.0) {
-                assert!(last.is_none(), "answered before every shard was done");
+                assert!(last.is_none(), "responded before every shard was done");
                 let counts = execute_fault_command(injector, shard, &order);
                 last = service.on_counts(shard, token, &counts);
             }
             match last {
-                Some(FaultEffect::Answer {
+                Some(FaultEffect::Respond {
                     origin: ORIGIN,
                     response,
                 }) => *response,
@@ -349,7 +349,7 @@ mod tests {
 
     fn refused(act: FaultEffect) -> Refusal {
         match act {
-            FaultEffect::Answer {
+            FaultEffect::Respond {
                 origin: ORIGIN,
                 response,
             } => match *response {

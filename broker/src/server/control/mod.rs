@@ -481,7 +481,7 @@ impl Control {
                         .send(&mut self.endpoint, shard, Post::Fault { token, command });
                 }
             }
-            FaultEffect::Answer { origin, response } => {
+            FaultEffect::Respond { origin, response } => {
                 let RequestOrigin { shard, call } = origin;
                 self.send(vec![(shard, ControlCommand::AdminResponse { call, response })]);
             }

@@ -286,13 +286,13 @@ impl Control {
 
     /// Returns the number of pending deletions, or 1 while there is no controller.
     pub(super) fn deletions(&self) -> u64 {
-        let figures = self.controller.as_ref().map(Controller::metrics);
-        figures.map_or(1, |figures| figures.deletions_pending)
+        let metrics = self.controller.as_ref().map(Controller::metrics);
+        metrics.map_or(1, |metrics| metrics.deletions_pending)
     }
 
     /// Returns the number of illegal state transitions, each of which is a controller bug.
     pub(super) fn illegal(&self) -> u64 {
-        let figures = self.controller.as_ref().map(Controller::metrics);
-        figures.map_or(0, |figures| figures.illegal_transitions)
+        let metrics = self.controller.as_ref().map(Controller::metrics);
+        metrics.map_or(0, |metrics| metrics.illegal_transitions)
     }
 }

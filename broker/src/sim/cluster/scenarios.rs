@@ -17,34 +17,33 @@ use super::recovered::Recovered;
 use super::{CONVERGENCE_NS, Cluster, MS, SECOND, SESSION_MS, environment, store};
 use crate::sim::Violation;
 
-/// What is told.
+/// A scripted timeline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 #[non_exhaustive]
 pub enum Scenario {
-    /// Power goes everywhere at once, under load, again and again.
+    /// All nodes lose power at once under load, repeatedly.
     Outage,
-    /// The same where an acknowledgement needs no disk: the newest records are gone on every replica, and the one that has most of
-    /// them has to lead.
+    /// The same with `durability=memory`: every replica loses its newest records, and the longest log must lead.
     LostTail,
-    /// Power goes everywhere, and one disk has lost the last records that it had promised to keep.
+    /// All nodes lose power, and one disk loses records that it had reported as synced.
     LyingDisk,
-    /// The disk of a follower keeps up only now and then: it must not leave and join for ever.
+    /// A follower's disk stalls repeatedly. Its ISR membership must not flap.
     Starved,
-    /// Followers hear of an election before the new leader does.
+    /// Followers learn of an election before the new leader does.
     AheadOfItsLeader,
     /// The wall clocks of two nodes are a day apart from the others'.
     WrongClocks,
-    /// The store is restored from a backup, and has forgotten who led and who was in sync since.
+    /// The store is restored from a backup, which lacks later leader and ISR changes.
     Restored,
-    /// The only node in sync loses its controller, and its disk takes longer than its session: what is on disk then is nobody's any more.
+    /// The only ISR member loses its controller, and a sync outlasts its session. Those records must not be acknowledged.
     PastSession,
-    /// With one node in sync the minimum is lowered: it commits alone, and dies. Who left the set before lacks that, and must not lead.
+    /// `min.insync.replicas` is lowered, and the only ISR member commits alone and dies. Earlier members must not lead.
     LoweredMinimum,
-    /// A leader that its followers do not reach writes on, dies, and loses the file in which its log parts from theirs.
+    /// An isolated leader keeps appending, dies, and loses the segment in which its log diverges from the followers'.
     DamagedFork,
     /// The same while the third replica is down: the old leader stays eligible, and writes wait for it to rejoin the ISR.
     DamagedEligible,
-    /// The host of the controller reaches the store, and nobody else. The others write on without it.
+    /// The controller's host reaches the store but no other node. The other brokers keep accepting writes.
     CutController,
     /// The last member of the ISR returns from a snapshot that ends in uncommitted records, before the other replicas do.
     StaleFork,

@@ -25,7 +25,7 @@ use crate::partition::task::{Job, Task};
 use crate::types::{LogNo, Now, Offset};
 
 /// After this long without a usable copy, the splice yields to other damage.
-const PATIENCE_MS: u64 = 5_000;
+const COPY_TIMEOUT_MS: u64 = 5_000;
 /// Copies are refused while this many bytes wait for the device.
 const MAX_QUEUED: usize = 8 << 20;
 
@@ -315,7 +315,7 @@ impl Splice {
         let at = self.input.position();
         let known = cx.log(self.log).and_then(|log| log.damage_at(at));
         let end = known.map_or(end.0, |damage| damage.offsets.end.min(end.0));
-        self.deadline = Some(now.after_ms(PATIENCE_MS));
+        self.deadline = Some(now.after_ms(COPY_TIMEOUT_MS));
         if let Some(state) = cx.compaction(self.log) {
             state.wanted = Some(at.0..end);
         }

@@ -69,16 +69,16 @@ fn a_new_disk_counts_though_its_lives_have_lower_numbers() {
     let settings = settings(Durability::Sync, 1);
     let leader = Leader::new(LeaderEpoch(3), Offset(10), Offset(10), &settings);
     let mut leader = leader.with_replicas(0, 1, &record, Offset(10));
-    let asker = |generation, session| FollowerIdentity {
+    let identity = |generation, session| FollowerIdentity {
         node: 2,
         generation,
         session,
     };
-    leader.fetched(1, asker(9, 1), Offset(10), Offset(10));
-    leader.fetched(2, asker(5, 2), Offset(10), Offset(10));
+    leader.fetched(1, identity(9, 1), Offset(10), Offset(10));
+    leader.fetched(2, identity(5, 2), Offset(10), Offset(10));
     assert_eq!(leader.generation(2), 9, "it may be a late word");
     assert!(leader.forget_replaced_disk(2, 5) && !leader.forget_replaced_disk(2, 5));
-    leader.fetched(3, asker(5, 2), Offset(10), Offset(10));
+    leader.fetched(3, identity(5, 2), Offset(10), Offset(10));
     assert_eq!(leader.generation(2), 5);
 }
 
@@ -122,7 +122,7 @@ fn record(partition_epoch: u32, isr: &[u32]) -> PartitionRecord {
     }
 }
 
-fn asker(node: u32) -> FollowerIdentity {
+fn identity(node: u32) -> FollowerIdentity {
     FollowerIdentity {
         node,
         generation: 1,
@@ -145,13 +145,13 @@ fn among_three(isr: &[u32]) -> Leader {
 fn the_watermark_waits_for_all_in_sync_replicas() {
     let mut leader = among_three(&[1, 2, 3]);
     assert_eq!(leader.high_watermark(), Offset(90));
-    assert!(!leader.fetched(1, asker(2), Offset(100), Offset(100)));
-    assert!(leader.fetched(1, asker(3), Offset(95), Offset(95)));
+    assert!(!leader.fetched(1, identity(2), Offset(100), Offset(100)));
+    assert!(leader.fetched(1, identity(3), Offset(95), Offset(95)));
     assert_eq!(leader.high_watermark(), Offset(95));
     // Sent records are not yet synced, and synced records count only as far as they were sent or matched.
-    leader.shipped(asker(3), Offset(98));
+    leader.shipped(identity(3), Offset(98));
     assert_eq!(leader.high_watermark(), Offset(95));
-    assert!(leader.acked(2, asker(3), LeaderEpoch(5), Offset(100)));
+    assert!(leader.acked(2, identity(3), LeaderEpoch(5), Offset(100)));
     assert_eq!(leader.high_watermark(), Offset(98));
 }
 
@@ -160,19 +160,19 @@ fn late_words_of_other_epochs_and_sessions_move_nothing() {
     let mut leader = among_three(&[1, 2]);
     let old = FollowerIdentity {
         session: 77,
-        ..asker(2)
+        ..identity(2)
     };
     assert!(!leader.acked(1, old, LeaderEpoch(5), Offset(100)));
     leader.fetched(1, old, Offset(92), Offset(92));
     assert!(!leader.acked(1, old, LeaderEpoch(4), Offset(100)));
     // On a new connection the log must be matched again.
-    assert!(!leader.fetched(2, asker(2), Offset(91), Offset(91)));
+    assert!(!leader.fetched(2, identity(2), Offset(91), Offset(91)));
     leader.shipped(old, Offset(100));
     assert!(!leader.acked(3, old, LeaderEpoch(5), Offset(100)));
     assert_eq!(leader.high_watermark(), Offset(92));
     let earlier = FollowerIdentity {
         generation: 0,
-        ..asker(2)
+        ..identity(2)
     };
     assert!(!leader.fetched(4, earlier, Offset(100), Offset(100)));
 }
@@ -180,25 +180,25 @@ fn late_words_of_other_epochs_and_sessions_move_nothing() {
 #[test]
 fn who_falls_behind_leaves_and_comes_back_only_with_everything() {
     let mut leader = among_three(&[1, 2, 3]);
-    leader.fetched(0, asker(2), Offset(100), Offset(100));
-    leader.fetched(0, asker(3), Offset(95), Offset(95));
+    leader.fetched(0, identity(2), Offset(100), Offset(100));
+    leader.fetched(0, identity(3), Offset(95), Offset(95));
     assert_eq!(leader.propose_isr(LAG, LAG), None);
-    leader.fetched(LAG, asker(2), Offset(100), Offset(100));
+    leader.fetched(LAG, identity(2), Offset(100), Offset(100));
     assert_eq!(leader.propose_isr(LAG + 1, LAG), Some(vec![1, 2]));
     assert_eq!(leader.propose_isr(LAG + 2, LAG), None, "it was just asked for");
     // The old ISR counts until the controller decides.
     leader.durable(Offset(110));
-    leader.fetched(LAG + 3, asker(2), Offset(110), Offset(110));
+    leader.fetched(LAG + 3, identity(2), Offset(110), Offset(110));
     assert_eq!(leader.high_watermark(), Offset(95));
     assert!(leader.update(LAG + 4, &record(2, &[1, 2])));
     assert_eq!(leader.high_watermark(), Offset(110));
     // The follower joins once it reaches the high watermark, and the proposed ISR counts at once.
-    leader.fetched(LAG + 5, asker(3), Offset(109), Offset(109));
+    leader.fetched(LAG + 5, identity(3), Offset(109), Offset(109));
     assert_eq!(leader.propose_isr(LAG + 6, LAG), None);
-    leader.fetched(LAG + 7, asker(3), Offset(110), Offset(110));
+    leader.fetched(LAG + 7, identity(3), Offset(110), Offset(110));
     assert_eq!(leader.propose_isr(LAG + 8, LAG), Some(vec![1, 2, 3]));
     leader.durable(Offset(120));
-    leader.fetched(LAG + 9, asker(2), Offset(120), Offset(120));
+    leader.fetched(LAG + 9, identity(2), Offset(120), Offset(120));
     assert_eq!(leader.high_watermark(), Offset(110));
 }
 
@@ -207,18 +207,18 @@ fn who_falls_behind_leaves_and_comes_back_only_with_everything() {
 fn who_is_refused_is_waited_for_no_more() {
     let mut leader = among_three(&[1, 2]);
     for node in [2, 3] {
-        leader.fetched(1, asker(node), Offset(100), Offset(100));
+        leader.fetched(1, identity(node), Offset(100), Offset(100));
     }
     assert_eq!(leader.propose_isr(2, LAG), Some(vec![1, 2, 3]));
     leader.durable(Offset(110));
-    assert!(!leader.fetched(3, asker(2), Offset(110), Offset(110)));
+    assert!(!leader.fetched(3, identity(2), Offset(110), Offset(110)));
     assert!(leader.update(4, &record(2, &[1, 2])), "node 3 is refused");
     assert_eq!(leader.high_watermark(), Offset(110));
-    leader.fetched(5, asker(3), Offset(110), Offset(110));
+    leader.fetched(5, identity(3), Offset(110), Offset(110));
     assert_eq!(leader.propose_isr(6, LAG), None);
     let next_life = FollowerIdentity {
         generation: 2,
-        ..asker(3)
+        ..identity(3)
     };
     leader.fetched(7, next_life, Offset(110), Offset(110));
     assert_eq!(leader.propose_isr(8, LAG), Some(vec![1, 2, 3]));
@@ -229,7 +229,7 @@ fn who_is_refused_is_waited_for_no_more() {
 fn who_left_joins_by_what_it_says_afterwards() {
     let mut leader = among_three(&[1, 2, 3]);
     for node in [2, 3] {
-        leader.fetched(1, asker(node), Offset(100), Offset(100));
+        leader.fetched(1, identity(node), Offset(100), Offset(100));
     }
     assert_eq!(leader.generation(2), 1);
     leader.update(2, &record(2, &[1, 3]));
@@ -237,7 +237,7 @@ fn who_left_joins_by_what_it_says_afterwards() {
     let wiped = FollowerIdentity {
         generation: 2,
         session: 9,
-        ..asker(2)
+        ..identity(2)
     };
     leader.fetched(4, wiped, Offset(0), Offset(0));
     assert_eq!(leader.propose_isr(5, LAG), None);
@@ -251,15 +251,15 @@ fn who_left_joins_by_what_it_says_afterwards() {
 fn a_copy_that_begins_anew_is_not_taken_for_the_last_one() {
     let mut leader = among_three(&[1, 2]);
     for node in [2, 3] {
-        leader.fetched(1, asker(node), Offset(100), Offset(100));
+        leader.fetched(1, identity(node), Offset(100), Offset(100));
     }
-    leader.fetched(2, asker(3), Offset(0), Offset(0));
+    leader.fetched(2, identity(3), Offset(0), Offset(0));
     assert_eq!(leader.propose_isr(3, LAG), None);
-    leader.shipped(asker(3), Offset(60));
-    leader.acked(4, asker(3), LeaderEpoch(5), Offset(60));
+    leader.shipped(identity(3), Offset(60));
+    leader.acked(4, identity(3), LeaderEpoch(5), Offset(60));
     assert_eq!(leader.propose_isr(5, LAG), None);
-    leader.shipped(asker(3), Offset(100));
-    leader.acked(6, asker(3), LeaderEpoch(5), Offset(100));
+    leader.shipped(identity(3), Offset(100));
+    leader.acked(6, identity(3), LeaderEpoch(5), Offset(100));
     assert_eq!(leader.propose_isr(7, LAG), Some(vec![1, 2, 3]));
 }
 
@@ -269,8 +269,8 @@ fn who_has_everything_stays_in_sync_while_nothing_is_written() {
     let mut leader = among_three(&[1, 2, 3]);
     for turn in 1..20 {
         let now = turn * LAG / 2;
-        leader.fetched(now, asker(2), Offset(100), Offset(100));
-        leader.fetched(now, asker(3), Offset(100), Offset(100));
+        leader.fetched(now, identity(2), Offset(100), Offset(100));
+        leader.fetched(now, identity(3), Offset(100), Offset(100));
         assert_eq!(leader.propose_isr(now + LAG / 4, LAG), None);
     }
     // The first record after the idle period does not shrink the ISR either.
@@ -281,8 +281,8 @@ fn who_has_everything_stays_in_sync_while_nothing_is_written() {
 #[test]
 fn who_is_behind_is_told_since_when() {
     let mut leader = among_three(&[1, 2, 3]);
-    leader.fetched(SECOND, asker(2), Offset(100), Offset(100));
-    leader.fetched(SECOND, asker(3), Offset(95), Offset(95));
+    leader.fetched(SECOND, identity(2), Offset(100), Offset(100));
+    leader.fetched(SECOND, identity(3), Offset(95), Offset(95));
     let behind = |leader: &Leader, second| {
         let all = leader.replica_lags(second * SECOND);
         all.map(|b| (b.node, b.end.0, b.lasts / SECOND))
@@ -294,9 +294,9 @@ fn who_is_behind_is_told_since_when() {
     // A removed follower keeps its lag metrics, and its later fetches do not make the lag older.
     leader.update(5 * SECOND, &record(2, &[1, 3]));
     assert_eq!(behind(&leader, 6)[0], (2, 100, 5));
-    leader.fetched(7 * SECOND, asker(2), Offset(50), Offset(50));
+    leader.fetched(7 * SECOND, identity(2), Offset(50), Offset(50));
     assert_eq!(behind(&leader, 8)[0], (2, 50, 7));
-    leader.fetched(9 * SECOND, asker(2), Offset(110), Offset(110));
+    leader.fetched(9 * SECOND, identity(2), Offset(110), Offset(110));
     assert_eq!(behind(&leader, 9), [(3, 95, 9)]);
 }
 
@@ -306,10 +306,10 @@ fn who_is_behind_is_told_since_when() {
 fn who_listens_stays_in_sync() {
     let mut leader = among_three(&[1, 2, 3]);
     for node in [2, 3] {
-        leader.fetched(1, asker(node), Offset(100), Offset(100));
+        leader.fetched(1, identity(node), Offset(100), Offset(100));
     }
     let later = 5 * LAG;
-    leader.record_idle_sessions(|asker| (asker.node == 2).then_some(later));
+    leader.record_idle_sessions(|identity| (identity.node == 2).then_some(later));
     assert_eq!(leader.clone().propose_isr(later + 1, LAG), Some(vec![1, 2]));
     leader.record_idle_sessions(|_| Some(later));
     leader.durable(Offset(101));
@@ -320,11 +320,11 @@ fn who_listens_stays_in_sync() {
 #[test]
 fn nobody_joins_below_the_start_of_the_epoch() {
     let mut leader = among_three(&[1, 2]);
-    leader.fetched(1, asker(2), Offset(95), Offset(95));
-    leader.fetched(1, asker(3), Offset(99), Offset(99));
+    leader.fetched(1, identity(2), Offset(95), Offset(95));
+    leader.fetched(1, identity(3), Offset(99), Offset(99));
     assert_eq!(leader.high_watermark(), Offset(95));
     assert_eq!(leader.propose_isr(2, LAG), None, "the epoch began at 100");
-    leader.fetched(3, asker(3), Offset(100), Offset(100));
+    leader.fetched(3, identity(3), Offset(100), Offset(100));
     assert_eq!(leader.propose_isr(4, LAG), Some(vec![1, 2, 3]));
 }
 
@@ -338,12 +338,12 @@ fn a_follower_that_flaps_has_to_keep_up_for_a_while() {
         leader.update(round, &record(version, &[1, 2, 3]));
     }
     leader.update(10, &record(version + 1, &[1, 2]));
-    leader.fetched(SECOND, asker(2), Offset(100), Offset(100));
-    leader.fetched(SECOND, asker(3), Offset(100), Offset(100));
+    leader.fetched(SECOND, identity(2), Offset(100), Offset(100));
+    leader.fetched(SECOND, identity(3), Offset(100), Offset(100));
     assert_eq!(leader.propose_isr(SECOND, LAG), None);
     for second in 2..=31 {
-        leader.fetched(second * SECOND, asker(2), Offset(100), Offset(100));
-        leader.fetched(second * SECOND, asker(3), Offset(100), Offset(100));
+        leader.fetched(second * SECOND, identity(2), Offset(100), Offset(100));
+        leader.fetched(second * SECOND, identity(3), Offset(100), Offset(100));
         let asked = leader.propose_isr(second * SECOND, LAG);
         assert_eq!(asked.is_some(), second == 31, "{second}");
     }
@@ -357,9 +357,9 @@ fn who_flaps_is_welcome_where_too_few_are_in_sync() {
         leader.update(round.into(), &record(2 * round + 3, &[1]));
     }
     assert!(!leader.has_min_isr());
-    leader.fetched(SECOND, asker(2), Offset(100), Offset(100));
+    leader.fetched(SECOND, identity(2), Offset(100), Offset(100));
     leader.propose_isr(SECOND, LAG);
-    leader.fetched(2 * SECOND, asker(2), Offset(100), Offset(100));
+    leader.fetched(2 * SECOND, identity(2), Offset(100), Offset(100));
     let asked = leader.proposals.last().cloned();
     assert_eq!(asked, Some(vec![1, 2]));
 }
@@ -372,6 +372,6 @@ fn below_the_minimum_the_watermark_is_frozen() {
     assert_eq!(leader.admit(Acks::All), Err(WireError::NotEnoughReplicas));
     assert_eq!(leader.admit(Acks::Leader), Ok(()));
     assert!(!leader.update(1, &record(2, &[1, 3])));
-    assert!(leader.fetched(2, asker(3), Offset(150), Offset(150)));
+    assert!(leader.fetched(2, identity(3), Offset(150), Offset(150)));
     assert_eq!(leader.high_watermark(), Offset(150));
 }
