@@ -257,7 +257,7 @@ impl<S: MetadataStore> AdminService<S> {
     /// # Errors
     /// When the controller epoch or the replicas' verification cannot be stored. The node must then stop: its
     /// heartbeats would get it elected leader of partitions that it never learns of.
-    pub(crate) fn on_records(
+    pub(crate) fn on_metadata_update(
         &mut self,
         controller: NodeId,
         mut response: SessionResponse,
@@ -340,7 +340,7 @@ impl<S: MetadataStore> AdminService<S> {
             let (topic, partitions) = (dropped.topic, dropped.partitions.clone());
             self.send_drop(Job::Clear(dropped), topic, partitions, commands);
         }
-        self.send_records(update.topics, commands);
+        self.send_metadata(update.topics, commands);
         for topic in update.forgotten {
             tracing::warn!(%topic, "topic is no longer in the cluster metadata; keeping its files");
             let partitions = Vec::new();
@@ -374,7 +374,7 @@ impl<S: MetadataStore> AdminService<S> {
         self.controller = None;
     }
 
-    fn send_records(&mut self, topics: Vec<Arc<Topic>>, commands: &mut Commands) {
+    fn send_metadata(&mut self, topics: Vec<Arc<Topic>>, commands: &mut Commands) {
         let token = self.open(Job::Records);
         // The epochs are in the records.
         let epoch = LeaderEpoch(0);
@@ -397,7 +397,7 @@ impl<S: MetadataStore> AdminService<S> {
             .as_ref()
             .and_then(|records| records.topic(dropped.topic));
         if let Some(topic) = topic.cloned() {
-            self.send_records(vec![topic], commands);
+            self.send_metadata(vec![topic], commands);
         }
         self.suspects.dropped(&dropped);
         self.dropped.push(dropped);

@@ -266,7 +266,7 @@ fn a_member_serves_what_its_controller_says_before_it_answers() {
     };
     bench
         .service
-        .on_records(NodeId(1), response, &mut commands)
+        .on_metadata_update(NodeId(1), response, &mut commands)
         .unwrap();
     let topics: Commands = commands.drain(4..).collect();
     assert!(

@@ -129,12 +129,12 @@ pub(super) fn next_record(
         begin_reassignment(&mut next, target);
     }
     let finished = finish_reassignment(&mut next);
-    let needs_new_epoch = finished || is_epoch_awaited(&next, at, brokers);
+    let needs_new_epoch = finished || needs_epoch_bump(&next, at, brokers);
     choose_leader(&mut next, at, brokers, inputs.requested, min_isr, needs_new_epoch);
     let withdrawal = inputs
         .isr_request
         .filter(|isr_request| isr_request.is_withdrawal(record));
-    super::exhaustion::relieve(
+    super::exhaustion::demote_exhausted(
         &mut next,
         at,
         brokers,
@@ -170,7 +170,7 @@ fn applies(verdict: &Verdict, record: &PartitionRecord, at: PartitionId, brokers
 
 /// Whether a replica needs a new leader epoch: to be resynced ([`crate::core::replica::failed`]), or to fence its previous
 /// incarnation.
-fn is_epoch_awaited(record: &PartitionRecord, at: PartitionId, brokers: &Brokers) -> bool {
+fn needs_epoch_bump(record: &PartitionRecord, at: PartitionId, brokers: &Brokers) -> bool {
     record.replicas.iter().any(|node| {
         let reported_epoch = brokers.last_reported_epoch(*node, at);
         brokers.awaits_epoch(*node, at)
@@ -235,7 +235,8 @@ fn remove_stopping_followers(record: &mut PartitionRecord, brokers: &Brokers, mi
     }
 }
 
-/// Replaces the ISR. While it is smaller than `min_isr` the high watermark stands still, so replicas that leave have
+/// Replaces the ISR and updates `eligible`, Kafka's eligible leader replicas (ELR, KIP-966). While it is smaller than
+/// `min_isr` the high watermark stands still, so replicas that leave have
 /// every committed record and become eligible.
 pub fn set_isr(record: &mut PartitionRecord, isr: Vec<u32>, min_isr: u32) {
     let old = std::mem::replace(&mut record.isr, isr);

@@ -28,7 +28,7 @@ pub(super) fn marked(shard: ShardId) -> ShardId {
 
 /// Moves leadership to an ISR member that can write. `withdrawing` is a replica that asks to leave the ISR, so that acknowledgements need
 /// not wait for `replica.lag.time.max.ms`.
-pub(super) fn relieve(
+pub(super) fn demote_exhausted(
     record: &mut PartitionRecord,
     at: PartitionId,
     brokers: &Brokers,

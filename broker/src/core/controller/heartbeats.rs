@@ -39,7 +39,8 @@ pub(super) struct Sessions {
     pub(super) stamped: BTreeSet<u32>,
     /// The revision at which each broker's last full update of this term began.
     full_update_at: BTreeMap<u32, u64>,
-    /// The revision for which each was last sent a full update. It names that again if the response was lost.
+    /// Per broker, the last reported revision that could not be updated incrementally. If the full update is lost, the
+    /// broker reports that revision again and needs another.
     outdated: BTreeMap<u32, u64>,
     /// The revision that each broker has acknowledged.
     acknowledged: BTreeMap<u32, u64>,
@@ -199,7 +200,8 @@ impl Controller {
         let mut revision = self.changes.last();
         let mut complete = true;
         for (count, (at, item)) in self.changes.since(known.unwrap_or(0)).enumerate() {
-            // A broker that named this revision would be sent back to the first page.
+            // Never end a page at the broker's `outdated` revision: its next heartbeat would report that revision and
+            // restart the full update.
             if count >= MAX_PAGE_RECORDS && self.sessions.outdated.get(&node) != Some(&revision) {
                 complete = false;
                 break;

@@ -251,7 +251,7 @@ impl Controller {
         self.requested_elections.retain(|at, _| at.topic != id);
         self.dropped.retain(|at, _| at.topic != id);
         self.moves.retain(|at, _| at.topic != id);
-        self.surveys.retain(|at, _| at.topic != id);
+        self.log_comparisons.retain(|at, _| at.topic != id);
         self.verdicts.retain(|at, _| at.topic != id);
         self.leaderless.retain(|at, _| at.topic != id);
         self.balance.forget(id);

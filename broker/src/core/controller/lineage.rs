@@ -1,4 +1,5 @@
-//! The terms that the metadata in etcd descends from. A broker's [`Stamp`] that they do not cover reveals a restore.
+//! The history of controller terms and their last etcd revisions, used to detect that etcd was restored from a backup. A
+//! broker's [`Stamp`] that they do not cover reveals a restore.
 //!
 //! Revisions alone cannot reveal it: a restored etcd catches up, or is told to skip ahead. But a term ends at the
 //! revision of its last write, which is part of every backup, and a term that the backup lacks has an id that no later

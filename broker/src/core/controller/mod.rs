@@ -1,10 +1,12 @@
 //! The cluster's controller: it alone decides the leader and ISR of each partition.
 //!
-//! The controller is sans-IO: [`Controller::step`] takes an [`Event`] and emits [`Effect`]s. During its term it is the
-//! only writer of the cluster's records. The term guards every transaction, so a deposed controller changes nothing.
+//! The controller is sans-IO: [`Controller::step`] takes an [`Event`] and emits [`Effect`]s. During its term (one
+//! controller epoch) it is the only writer of the cluster metadata in etcd, called the store here; a record is one metadata
+//! value, not a message. The term guards every transaction, so a deposed controller changes nothing.
 //!
-//! - An event only marks the affected chunks of partition records as dirty. [`election`] computes their new records,
-//!   which are then written. Events that arrive while a chunk is being written merge into its next write.
+//! - An event only marks the affected chunks as dirty; a chunk is one etcd value with the state of up to `CHUNK`
+//!   partitions. [`election`] computes their new records, which are then written. Events that arrive while a chunk is
+//!   being written merge into its next write.
 //! - Brokers receive only committed metadata, never a decision that could be lost.
 //! - A commit with an unknown outcome ends the term. The next controller starts from the store.
 
@@ -63,11 +65,12 @@ use heartbeats::Sessions;
 use lineage::Lineage;
 pub use metrics::{ControllerMetrics, ElectionCause};
 use restored::{Recovery, Restore};
-use unclean::Survey;
+use unclean::LogComparison;
 use writes::{Waiter, Writes};
 
 const MS: u64 = 1_000_000;
-/// How long a new controller waits for the previous controller's broker, and for brokers that could lead nothing.
+/// How long a new controller waits for a heartbeat from the previous controller's broker, and from brokers that are no
+/// partition's leader, ISR member or eligible replica.
 pub(crate) const SHORT_SESSION_NS: u64 = 500 * MS;
 /// A longer gap between steps means that the controller was paused and could not receive heartbeats.
 const MAX_STEP_GAP_NS: u64 = 500 * MS;
@@ -189,7 +192,7 @@ pub struct Controller {
     dropped: BTreeMap<PartitionId, Vec<u32>>,
     /// Requested reassignment targets. An empty target cancels the reassignment.
     moves: BTreeMap<PartitionId, Vec<u32>>,
-    surveys: BTreeMap<PartitionId, Survey>,
+    log_comparisons: BTreeMap<PartitionId, LogComparison>,
     /// Results of log comparisons that are not written yet.
     verdicts: BTreeMap<PartitionId, Verdict>,
     /// Leaderless partitions that may need a log comparison, and when the wait for missing replicas ends.
@@ -265,7 +268,7 @@ impl Controller {
             requested_elections: BTreeMap::new(),
             dropped: BTreeMap::new(),
             moves: BTreeMap::new(),
-            surveys: BTreeMap::new(),
+            log_comparisons: BTreeMap::new(),
             verdicts: BTreeMap::new(),
             leaderless: BTreeMap::new(),
             writes: Writes::new(lineage.term()),

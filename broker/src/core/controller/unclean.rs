@@ -31,7 +31,7 @@ pub(super) enum SurveyScope {
 
 /// A log comparison in progress.
 #[derive(Debug)]
-pub(super) struct Survey {
+pub(super) struct LogComparison {
     scope: SurveyScope,
     asked: Vec<u32>,
     /// The survey is void in any other epoch.
@@ -42,7 +42,7 @@ pub(super) struct Survey {
     demanded: Option<(u32, Offset)>,
 }
 
-impl Survey {
+impl LogComparison {
     fn missing(&self) -> impl Iterator<Item = u32> {
         self.asked
             .iter()
@@ -82,7 +82,7 @@ impl Controller {
         asked
             .iter()
             .for_each(|node| self.sessions.request_report(*node, at));
-        let survey = Survey {
+        let survey = LogComparison {
             scope,
             asked,
             leader_epoch,
@@ -90,10 +90,10 @@ impl Controller {
             until: now + SURVEY_TIMEOUT_NS,
             demanded: None,
         };
-        self.surveys.insert(at, survey);
+        self.log_comparisons.insert(at, survey);
     }
 
-    /// Starts surveys for leaderless partitions whose wait has expired or whose required replicas are available.
+    /// Starts log_comparisons for leaderless partitions whose wait has expired or whose required replicas are available.
     pub(super) fn survey_leaderless(&mut self, now: u64) {
         if !self.has_taken_over || self.leaderless.is_empty() {
             return;
@@ -160,7 +160,7 @@ impl Controller {
                 && record.replicas.iter().all(can_report));
         all_can
             && record.leader.is_none()
-            && !self.surveys.contains_key(&at)
+            && !self.log_comparisons.contains_key(&at)
             && !self.verdicts.contains_key(&at)
     }
 
@@ -176,11 +176,11 @@ impl Controller {
         for at in partitions {
             self.verdicts.remove(at);
             if self
-                .surveys
+                .log_comparisons
                 .get(at)
                 .is_some_and(|survey| survey.scope != SurveyScope::Responding)
             {
-                self.surveys.remove(at);
+                self.log_comparisons.remove(at);
             }
         }
     }
@@ -191,7 +191,7 @@ impl Controller {
             let at = report[0].partition;
             self.sessions.on_report(node, at);
             if let Some(survey) = self
-                .surveys
+                .log_comparisons
                 .get_mut(&at)
                 .filter(|survey| survey.asked.contains(&node))
             {
@@ -200,23 +200,23 @@ impl Controller {
         }
     }
 
-    /// Ends the surveys that are complete or have timed out.
+    /// Ends the log_comparisons that are complete or have timed out.
     pub(super) fn end_surveys(&mut self, now: u64) {
         let ended = self
-            .surveys
+            .log_comparisons
             .iter()
             .filter(|(_, survey)| survey.is_complete() || now >= survey.until);
         for at in ended.map(|(at, _)| *at).collect::<Vec<_>>() {
-            if let Some(mut survey) = self.surveys.remove(&at)
+            if let Some(mut survey) = self.log_comparisons.remove(&at)
                 && !self.conclude(now, at, &mut survey)
             {
-                self.surveys.insert(at, survey);
+                self.log_comparisons.insert(at, survey);
             }
         }
     }
 
     /// Acts on a survey's reports. Returns whether it is over, with or without a winner.
-    fn conclude(&mut self, now: u64, at: PartitionId, survey: &mut Survey) -> bool {
+    fn conclude(&mut self, now: u64, at: PartitionId, survey: &mut LogComparison) -> bool {
         let record = self
             .record(at)
             .filter(|record| record.leader_epoch == survey.leader_epoch);
@@ -251,7 +251,7 @@ impl Controller {
     }
 
     /// Whether the winner of a survey has every record that was acknowledged.
-    fn is_clean(&self, at: PartitionId, survey: &Survey) -> bool {
+    fn is_clean(&self, at: PartitionId, survey: &LogComparison) -> bool {
         let is_synced = || self.topics[&at.topic].topic.settings.durability == Durability::Sync;
         match survey.scope {
             SurveyScope::Electable => true,
@@ -265,7 +265,7 @@ impl Controller {
     /// Whether a survey of a chunk's partitions is under way.
     pub(super) fn is_surveyed(&self, (topic, chunk): ChunkId) -> bool {
         let index = chunk * CHUNK;
-        let next = self.surveys.range(PartitionId { topic, index }..).next();
+        let next = self.log_comparisons.range(PartitionId { topic, index }..).next();
         next.is_some_and(|(at, _)| chunk_of(*at) == (topic, chunk))
     }
 }

@@ -64,7 +64,8 @@ pub(super) enum Write {
     TombstoneRemoved(TopicId),
     /// Nothing: the write was only housekeeping.
     Sweep,
-    /// This term is in the [lineage](super::lineage). These orphaned chunks are removed next: an earlier write would extend the last term.
+    /// This term is in the [lineage](super::lineage). These orphaned chunks are removed only afterwards, because an earlier
+    /// write would advance `LAST_WRITE` and be attributed to the previous term.
     Lineage(Vec<ChunkId>),
     /// A step of the [reconciliation](super::restored) of restored metadata.
     Reconcile,
@@ -571,7 +572,7 @@ impl Controller {
             for at in &partitions {
                 self.moves.remove(at);
                 self.requested_elections.remove(at);
-                self.surveys.remove(at);
+                self.log_comparisons.remove(at);
             }
             let refusal = Refusal::because(WireError::StorageError, error.to_string());
             respond(call, Response::Refused(refusal), out);

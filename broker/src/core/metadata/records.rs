@@ -216,7 +216,7 @@ pub struct PartitionRecord {
     /// they have every committed record.
     #[serde(default)]
     pub eligible: Vec<u32>,
-    /// The leader won an unclean election. Only then may a follower truncate committed records.
+    /// The leader won an unclean election. Only then may an in-sync follower truncate committed records.
     #[serde(default)]
     pub unclean: bool,
     /// Replicas that a reassignment adds; they are among `replicas`.

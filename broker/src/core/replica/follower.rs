@@ -1,6 +1,7 @@
 //! The follower's state machine: decides how to apply each fetch response.
 //!
-//! The follower fetches from its log end and sends the epoch of its last record. If the leader reports a divergence,
+//! The follower fetches from its log end and sends the epoch of its last record, like Kafka's `lastFetchedEpoch` (KIP-595);
+//! it sends no OffsetsForLeaderEpoch request. If the leader reports a divergence,
 //! the follower truncates and fetches again until the logs agree. It truncates only as instructed by the leader of its
 //! current epoch, never to its high watermark (`docs/internals/replication.md`). An ISR member that is told to truncate
 //! committed records stops instead, unless the election was unclean.
@@ -32,8 +33,8 @@ pub enum Stage {
     Busy,
     /// Backing off until this monotonic time.
     Resting(u64),
-    /// Following would truncate committed records. Needs an operator, unless a newer partition record allows the
-    /// truncation.
+    /// Following would truncate committed records. Replication resumes, and truncates them, once the replica has left the
+    /// ISR or an election was unclean.
     Stopped,
 }
 

@@ -59,7 +59,7 @@ impl Shard {
         );
         match command {
             ControlCommand::Topics { token, epoch, topics } => {
-                self.serve_topics(now, token, epoch, topics, out);
+                self.apply_topic_metadata(now, token, epoch, topics, out);
             }
             ControlCommand::Drop {
                 token,

@@ -35,7 +35,7 @@ impl Shard {
             let is_dropping = self
                 .partitions
                 .get(&id)
-                .is_some_and(|state| state.role() == Role::Dropping);
+                .is_some_and(|state| state.role() == Role::Deleting);
             match has_failed && !is_dropping && !is_topic_gone {
                 true => self.resync_guard.defer(id, token),
                 false => self.begin_drop(now, token, id, out),
@@ -60,7 +60,7 @@ impl Shard {
             ResyncStep::Read { leader, offset } => {
                 if let Some(broker) = self.metadata.brokers().get(&leader) {
                     let link_id = LinkId::for_verification(id, leader, broker.shards.max(1));
-                    self.links.request_copy(link_id, id, Piece::from(offset));
+                    self.links.queue_repair_read(link_id, id, Piece::from(offset));
                 }
             }
             ResyncStep::Delete(commands) => {
@@ -86,7 +86,7 @@ impl Shard {
             None => self.add_partition(id),
         };
         if let Some(state) = self.partitions.get_mut(&id) {
-            state.enter(Role::Dropping);
+            state.enter(Role::Deleting);
         }
         self.wake(slot);
         self.drop_partition(now, command, id, out);

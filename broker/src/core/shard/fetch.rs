@@ -257,7 +257,7 @@ impl Shard {
     }
 
     /// Records a follower's progress. A fetch that failed validation or diverged is ignored.
-    pub(super) fn note_follower(
+    pub(super) fn update_follower_state(
         &mut self,
         now: Now,
         follower_id: FollowerIdentity,
@@ -274,7 +274,7 @@ impl Shard {
         let moved = leader
             .is_some_and(|leader| leader.fetched_with(now.mono, follower_id, part.next, synced, acceptance));
         if moved {
-            self.advanced(now, part.partition, moved, out);
+            self.complete_parked(now, part.partition, moved, out);
         }
     }
 

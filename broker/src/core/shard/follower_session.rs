@@ -122,7 +122,7 @@ struct FollowerSession {
     /// Fetches that are not parked because they get an error or a divergence.
     refused: Vec<FetchPart>,
     /// Slots to check again because their partition changed.
-    moved: Vec<u32>,
+    woken: Vec<u32>,
     /// Slots to check again, in order, when the response has room.
     no_room: Vec<u32>,
     buffered: BufferedBytes,
@@ -144,7 +144,7 @@ impl FollowerSession {
             comparing: BTreeMap::new(),
             ready: VecDeque::new(),
             refused: Vec::new(),
-            moved: Vec::new(),
+            woken: Vec::new(),
             no_room: Vec::new(),
             buffered: BufferedBytes::default(),
             reports_starts: false,
@@ -210,7 +210,7 @@ impl FollowerSession {
                 && parked.state == FetchState::NoRoom
             {
                 parked.state = FetchState::Parked;
-                self.moved.push(slot);
+                self.woken.push(slot);
             }
         }
     }
@@ -229,7 +229,7 @@ pub(super) struct FollowerSessions {
     /// The queue of throttled fetches, as (session, slot).
     throttled: VecDeque<(u64, u32)>,
     /// (partition, trim task, part) of deletions that wait for the followers' log starts.
-    pub(super) parked_trims: BTreeSet<(PartitionId, u64, u32)>,
+    pub(super) parked_deletions: BTreeSet<(PartitionId, u64, u32)>,
 }
 
 impl FollowerSessions {
@@ -239,7 +239,7 @@ impl FollowerSessions {
             by_session: BTreeMap::new(),
             throttle: Throttle::new(rate),
             throttled: VecDeque::new(),
-            parked_trims: BTreeSet::new(),
+            parked_deletions: BTreeSet::new(),
         }
     }
 
@@ -254,10 +254,10 @@ impl FollowerSessions {
     }
 
     /// Takes the (session, slot) of every fetch that needs another check.
-    fn take_moved(&mut self) -> Vec<(u64, u32)> {
+    fn take_woken(&mut self) -> Vec<(u64, u32)> {
         let mut all = Vec::new();
         for (session, fetch_session) in &mut self.by_session {
-            all.extend(fetch_session.moved.drain(..).map(|slot| (*session, slot)));
+            all.extend(fetch_session.woken.drain(..).map(|slot| (*session, slot)));
         }
         all
     }
@@ -308,10 +308,10 @@ impl FollowerSessions {
     }
 
     /// Schedules a check of every fetch that is parked on this partition.
-    pub(super) fn moved(&mut self, slot: u32) {
+    pub(super) fn wake(&mut self, slot: u32) {
         for fetch_session in self.by_session.values_mut() {
             if fetch_session.fetches.contains_key(&slot) {
-                fetch_session.moved.push(slot);
+                fetch_session.woken.push(slot);
             }
         }
     }
@@ -387,10 +387,10 @@ impl Shard {
             };
             if ack.epoch == REPORT_EPOCH {
                 leader.log_starts.reported(follower_id, ack.durable_end);
-                self.follower_sessions.moved(slot);
-                self.wake_trims(now, ack.partition, out);
+                self.follower_sessions.wake(slot);
+                self.wake_deletions(now, ack.partition, out);
             } else if leader.acked(now.mono, follower_id, ack.epoch, ack.durable_end) {
-                self.advanced(now, ack.partition, true, out);
+                self.complete_parked(now, ack.partition, true, out);
             }
         }
     }
@@ -431,7 +431,7 @@ impl Shard {
                 acceptance = leader.acceptance(requested);
             }
         }
-        self.note_follower(now, follower_id, &part, acceptance, out);
+        self.update_follower_state(now, follower_id, &part, acceptance, out);
         let Some(fetch_session) = self.follower_sessions.by_session.get_mut(&follower_id.session) else {
             return;
         };
@@ -445,7 +445,7 @@ impl Shard {
             buffered: BufferedBytes::default(),
         };
         fetch_session.fetches.insert(slot, parked);
-        fetch_session.moved.push(slot);
+        fetch_session.woken.push(slot);
     }
 
     /// Resumes a fetch after the store has read, or failed to read, the epochs for its divergence check.
@@ -519,7 +519,7 @@ impl Shard {
     /// Starts reads for followers and sends the responses that are due. Called at the end of each loop turn.
     pub(super) fn pump_follower_sessions(&mut self, now: Now, out: &mut Outbox) {
         loop {
-            let moved = self.follower_sessions.take_moved();
+            let moved = self.follower_sessions.take_woken();
             let mut busy = !moved.is_empty();
             for (session, slot) in moved {
                 self.check_fetch(now, (session, slot), false, out);
@@ -658,7 +658,7 @@ impl Shard {
             Err(error) => parked.part.error = Some(WireError::from(&error)),
             Ok(_) if bytes == 0 => return,
             // Read again: the batches may hold records whose tombstones have since been purged.
-            Ok(_) if horizon.purged != read.purged => return fetch_session.moved.push(read.slot),
+            Ok(_) if horizon.purged != read.purged => return fetch_session.woken.push(read.slot),
             Ok(read) => {
                 parked.part.horizon = horizon;
                 parked.part.next = read.next;
@@ -786,7 +786,7 @@ mod tests {
         assert_eq!(fetch_session.no_room, [3, 1]);
         fetch_session.make_room();
         assert_eq!(
-            (&fetch_session.no_room[..], &fetch_session.moved[..]),
+            (&fetch_session.no_room[..], &fetch_session.woken[..]),
             (&[][..], &[3, 1][..])
         );
         follower_sessions.enter(9, 3, FetchState::NoRoom);

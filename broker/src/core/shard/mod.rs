@@ -10,10 +10,12 @@
 
 mod commands;
 mod coordinator;
+mod delete_records;
 mod deletion;
 mod epochs;
 mod fetch;
 mod follower_session;
+mod isr;
 mod lag;
 mod log_ends;
 mod messages;
@@ -32,7 +34,6 @@ mod tasks;
 #[cfg(test)]
 pub(crate) mod tests;
 mod timeline;
-mod trim;
 mod watches;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -144,7 +145,7 @@ fn wake(
 ) {
     let waiting = waiters.range((slot, 0)..=(slot, u64::MAX));
     woken.extend(waiting.map(|(_, task)| (*task, slot)));
-    follower_sessions.moved(slot);
+    follower_sessions.wake(slot);
 }
 
 impl Shard {
@@ -395,7 +396,7 @@ impl Shard {
     }
 
     /// Sends the acknowledgements that are due, and wakes parked fetches if the high watermark moved.
-    fn advanced(&mut self, now: Now, id: PartitionId, watermark_moved: bool, out: &mut Outbox) {
+    fn complete_parked(&mut self, now: Now, id: PartitionId, watermark_moved: bool, out: &mut Outbox) {
         let Some(partition) = self.partitions.get_mut(&id) else {
             return;
         };

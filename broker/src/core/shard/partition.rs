@@ -11,12 +11,12 @@ use crate::protocol::native::Acks;
 
 /// The shard's role for a partition. Only [`Partition::enter`] changes it.
 ///
-/// `Opening` is the initial role, and follows any but `Dropping` when a newer epoch is assigned. `Leading` and `Failed`
-/// follow `Opening`. `Following` follows any but `Dropping`. `Dropping` follows any.
+/// `BecomingLeader` is the initial role, and follows any but `Deleting` when a newer epoch is assigned. `Leading` and `Failed`
+/// follow `BecomingLeader`. `Following` follows any but `Deleting`. `Deleting` follows any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
     /// Becoming the leader: the new epoch is being written to the journal.
-    Opening,
+    BecomingLeader,
     /// The leader epoch is durable, and the partition is served.
     Leading,
     /// The leader epoch could not be made durable.
@@ -24,7 +24,7 @@ pub(super) enum Role {
     /// Another node is the leader, or there is no leader.
     Following,
     /// The replica's deletion is being written to the journal.
-    Dropping,
+    Deleting,
 }
 
 /// Bounds of the exponential backoff after a rejected fetch. They are low because a new leader rejects fetches until
@@ -55,9 +55,9 @@ pub(super) struct Partition {
     /// The backoff after the next rejected fetch.
     backoff_ms: u64,
     /// Waiting for the leader's own counted end (acks=1), by end.
-    on_leader: VecDeque<Parked>,
+    parked_acks_one: VecDeque<Parked>,
     /// Waiting for the high watermark (acks=all), by end.
-    on_all: VecDeque<Parked>,
+    parked_acks_all: VecDeque<Parked>,
 }
 
 impl Partition {
@@ -65,7 +65,7 @@ impl Partition {
     pub(super) fn opening(slot: u32) -> Partition {
         Partition {
             slot,
-            role: Role::Opening,
+            role: Role::BecomingLeader,
             assigned_epoch: LeaderEpoch(0),
             leader: None,
             follower: None,
@@ -74,8 +74,8 @@ impl Partition {
             truncation_unreadable: false,
             last_report: LastReport::default(),
             backoff_ms: MIN_BACKOFF_MS,
-            on_leader: VecDeque::new(),
-            on_all: VecDeque::new(),
+            parked_acks_one: VecDeque::new(),
+            parked_acks_all: VecDeque::new(),
         }
     }
 
@@ -100,12 +100,12 @@ impl Partition {
     pub(super) fn enter(&mut self, role: Role) {
         let legal = matches!(
             (self.role, role),
-            (Role::Opening, Role::Leading | Role::Failed)
+            (Role::BecomingLeader, Role::Leading | Role::Failed)
                 | (
-                    Role::Opening | Role::Leading | Role::Failed | Role::Following,
-                    Role::Opening | Role::Following
+                    Role::BecomingLeader | Role::Leading | Role::Failed | Role::Following,
+                    Role::BecomingLeader | Role::Following
                 )
-                | (_, Role::Dropping)
+                | (_, Role::Deleting)
         );
         assert!(legal, "partition may not go from {:?} to {role:?}", self.role);
         self.role = role;
@@ -117,8 +117,8 @@ impl Partition {
     }
 
     /// Starts becoming the leader of `epoch`, which is not yet durable.
-    pub(super) fn open(&mut self, epoch: LeaderEpoch) {
-        self.enter(Role::Opening);
+    pub(super) fn begin_become_leader(&mut self, epoch: LeaderEpoch) {
+        self.enter(Role::BecomingLeader);
         self.assigned_epoch = epoch;
     }
 
@@ -140,14 +140,14 @@ impl Partition {
     }
 
     /// Returns the backoff in milliseconds after a rejected fetch, and doubles the next one.
-    pub(super) fn refused(&mut self) -> u64 {
+    pub(super) fn next_backoff_ms(&mut self) -> u64 {
         let pause = self.backoff_ms;
         self.backoff_ms = (2 * pause).min(MAX_BACKOFF_MS);
         pause
     }
 
     /// Resets the backoff after a successful fetch.
-    pub(super) fn served(&mut self) {
+    pub(super) fn reset_backoff(&mut self) {
         self.backoff_ms = MIN_BACKOFF_MS;
     }
 
@@ -161,7 +161,7 @@ impl Partition {
 
     /// Removes and returns every batch that waits for the high watermark.
     pub(super) fn take_uncommitted(&mut self) -> Vec<(u64, u32)> {
-        self.on_all
+        self.parked_acks_all
             .drain(..)
             .map(|(_, task, part)| (task, part))
             .collect()
@@ -170,8 +170,8 @@ impl Partition {
     /// Parks a batch that ends at `end` until it may be acknowledged.
     pub(super) fn park(&mut self, acks: Acks, end: Offset, task: u64, part: u32) {
         let queue = match acks {
-            Acks::All => &mut self.on_all,
-            Acks::Leader | Acks::None => &mut self.on_leader,
+            Acks::All => &mut self.parked_acks_all,
+            Acks::Leader | Acks::None => &mut self.parked_acks_one,
         };
         // End offsets arrive in order, except for retries of batches that are still parked.
         let at = queue.partition_point(|(other, ..)| *other <= end);
@@ -184,7 +184,10 @@ impl Partition {
             return Vec::new();
         };
         let mut due = Vec::new();
-        for (acks, queue) in [(Acks::Leader, &mut self.on_leader), (Acks::All, &mut self.on_all)] {
+        for (acks, queue) in [
+            (Acks::Leader, &mut self.parked_acks_one),
+            (Acks::All, &mut self.parked_acks_all),
+        ] {
             let end = leader.acknowledged(acks);
             let count = queue.partition_point(|(waiting, ..)| *waiting <= end);
             due.extend(queue.drain(..count).map(|(_, task, part)| (task, part)));
@@ -194,7 +197,10 @@ impl Partition {
 
     /// Removes and returns every parked batch.
     pub(super) fn take_parked(&mut self) -> Vec<(u64, u32)> {
-        let all = self.on_leader.drain(..).chain(self.on_all.drain(..));
+        let all = self
+            .parked_acks_one
+            .drain(..)
+            .chain(self.parked_acks_all.drain(..));
         all.map(|(_, task, part)| (task, part)).collect()
     }
 }
@@ -229,7 +235,7 @@ mod tests {
     #[should_panic(expected = "may not go")]
     fn a_dropped_partition_never_leads_again() {
         let mut partition = Partition::opening(0);
-        partition.enter(Role::Dropping);
+        partition.enter(Role::Deleting);
         partition.enter(Role::Leading);
     }
 }

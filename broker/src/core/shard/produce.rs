@@ -241,7 +241,7 @@ impl Shard {
     ) {
         let (task, part, epoch) = match self.store_calls.remove(token) {
             Some(StoreCall::Append { task, part, epoch }) => (task, part, epoch),
-            Some(StoreCall::Copy) => return self.on_copied(now, partition, &result, out),
+            Some(StoreCall::FollowerAppend) => return self.on_follower_append(now, partition, &result, out),
             _ => return,
         };
         let deposed = self.partitions.get_mut(&partition).is_some_and(|state| {
@@ -271,7 +271,7 @@ impl Shard {
             .is_some_and(|leader| leader.accepted(appended.end));
         self.count_append(task, part, appended);
         self.await_ack(now, task, part, partition, appended, out);
-        self.advanced(now, partition, moved, out);
+        self.complete_parked(now, partition, moved, out);
         self.wake_followers(partition);
     }
 

@@ -1,5 +1,5 @@
 //! The follower's side of replication: connections to leaders, and the fetches on them. [`apply`] handles the
-//! responses. This module also runs the leader's periodic ISR check.
+//! responses.
 //!
 //! A link is a connection to one shard of a leader, dialed by the control thread. There are `num.replica.fetchers`
 //! links per leader shard, and a fixed rule assigns partitions to them. A partition is requested once and stays
@@ -59,9 +59,6 @@ const REQUEST_BYTES: usize = 128;
 const PART_BYTES: usize = 64;
 /// The size limit of a response frame: effectively none.
 const MAX_RESPONSE_BYTES: usize = usize::MAX >> 1;
-/// The number of full ISR checks per `replica.lag.time.max.ms`, and the maximum nanoseconds between two.
-const ISR_CHECKS_PER_LAG: u64 = 20;
-const MAX_ISR_CHECK_INTERVAL_NS: u64 = 500_000_000;
 /// Backoff after the store rejected a replicated batch or a truncation.
 const STORE_ERROR_BACKOFF_MS: u64 = 100;
 
@@ -82,12 +79,12 @@ impl LinkId {
     pub(super) fn for_verification(id: PartitionId, node: u32, shards: u16) -> LinkId {
         LinkId {
             lane: LinkId::VERIFICATION_LANE,
-            ..LinkId::for_copies(id, node, shards)
+            ..LinkId::for_repair(id, node, shards)
         }
     }
 
     /// The link for a partition's repair reads from `node`, which has `shards` shards.
-    pub(super) fn for_copies(id: PartitionId, node: u32, shards: u16) -> LinkId {
+    pub(super) fn for_repair(id: PartitionId, node: u32, shards: u16) -> LinkId {
         LinkId {
             node,
             shard: id.shard(shards),
@@ -162,7 +159,7 @@ struct Link {
     registered: BTreeSet<PartitionId>,
     unacked: BTreeSet<PartitionId>,
     /// Repair reads that are not yet sent.
-    copies: BTreeMap<PartitionId, Piece>,
+    repair_reads: BTreeMap<PartitionId, Piece>,
 }
 
 /// The links of a shard.
@@ -186,20 +183,20 @@ impl Links {
             ready: BTreeSet::new(),
             registered: BTreeSet::new(),
             unacked: BTreeSet::new(),
-            copies: BTreeMap::new(),
+            repair_reads: BTreeMap::new(),
         })
     }
 
     /// Queues a repair read on a link.
-    pub(super) fn request_copy(&mut self, link_id: LinkId, id: PartitionId, piece: Piece) {
-        self.to(link_id).copies.insert(id, piece);
+    pub(super) fn queue_repair_read(&mut self, link_id: LinkId, id: PartitionId, piece: Piece) {
+        self.to(link_id).repair_reads.insert(id, piece);
     }
 
     /// Cancels a partition's queued repair reads.
-    pub(super) fn forget_copy(&mut self, id: PartitionId) {
+    pub(super) fn cancel_repair_reads(&mut self, id: PartitionId) {
         let links = self.by_peer.iter_mut();
         for (_, link) in links.filter(|(link_id, _)| link_id.lane == LinkId::REPAIR_LANE) {
-            link.copies.remove(&id);
+            link.repair_reads.remove(&id);
         }
     }
 
@@ -223,8 +220,14 @@ impl Links {
 
 impl Shard {
     /// Makes the replica a follower of the leader in `record`.
-    pub(super) fn follow(&mut self, now: Now, id: PartitionId, record: &PartitionRecord, out: &mut Outbox) {
-        self.forget_link(id);
+    pub(super) fn make_follower(
+        &mut self,
+        now: Now,
+        id: PartitionId,
+        record: &PartitionRecord,
+        out: &mut Outbox,
+    ) {
+        self.remove_from_fetchers(id);
         self.store.limit_purge(id, None);
         let (stored, start) = self.store.view(id).map_or((Offset(0), Offset(0)), |view| {
             (view.high_watermark, view.log_start)
@@ -277,7 +280,7 @@ impl Shard {
     }
 
     /// Removes the partition's fetches and acknowledgements from all links.
-    pub(super) fn forget_link(&mut self, id: PartitionId) {
+    pub(super) fn remove_from_fetchers(&mut self, id: PartitionId) {
         for link in self.links.by_peer.values_mut() {
             link.ready.remove(&id);
             link.registered.remove(&id);
@@ -303,7 +306,7 @@ impl Shard {
             for (node, broker) in self.metadata.brokers() {
                 if leader.forget_replaced_disk(*node, broker.generation) {
                     // The follower must fetch again to report its position.
-                    self.follower_sessions.moved(slot);
+                    self.follower_sessions.wake(slot);
                 }
             }
         }
@@ -317,12 +320,12 @@ impl Shard {
             let at = self.link_id(id);
             let mut links = self.links.by_peer.iter();
             if links.any(|(link_id, link)| Some(*link_id) != at && link.has(id)) {
-                self.forget_link(id);
+                self.remove_from_fetchers(id);
                 self.refetch(id);
             }
             self.queue_fetch(id);
             // Resend the acknowledgement, possibly on another link.
-            self.followed_is_durable(id);
+            self.queue_fetch_ack(id);
         }
     }
 
@@ -385,7 +388,7 @@ impl Shard {
                     self.send_fetch(now, link_id, conn, out);
                 }
                 self.send_acks(link_id, conn, out);
-                self.send_for_copies(now, link_id, conn, out);
+                self.send_repair_reads(now, link_id, conn, out);
                 let link = self.links.by_peer.get_mut(&link_id);
                 // Receive the rest of a large response directly into its buffer.
                 if let Some((buf, len)) = link.and_then(|link| link.assembler.lend()) {
@@ -460,7 +463,7 @@ impl Shard {
             ) {
                 let follower = self.partitions.get(&id).and_then(Partition::follower);
                 out.messages
-                    .extend(follower.and_then(|follower| apply::withdrawal(id, follower)));
+                    .extend(follower.and_then(|follower| apply::leave_eligible_request(id, follower)));
             }
             if view.fenced.is_some() {
                 // A fenced replica cannot append, so it must not appear caught up. Otherwise the leader would keep
@@ -521,10 +524,10 @@ impl Shard {
         }
     }
 
-    fn send_for_copies(&mut self, now: Now, link_id: LinkId, conn: ConnId, out: &mut Outbox) {
+    fn send_repair_reads(&mut self, now: Now, link_id: LinkId, conn: ConnId, out: &mut Outbox) {
         while let Some(link) = self.links.by_peer.get_mut(&link_id)
             && link.in_flight.len() < MAX_IN_FLIGHT
-            && let Some((id, piece)) = link.copies.pop_first()
+            && let Some((id, piece)) = link.repair_reads.pop_first()
         {
             let request = piece.request(id, self.metadata.node());
             let correlation = self.send(link_id, conn, [request], out);
@@ -558,7 +561,7 @@ impl Shard {
     }
 
     /// Queues an acknowledgement after more of a followed partition became durable.
-    pub(super) fn followed_is_durable(&mut self, id: PartitionId) {
+    pub(super) fn queue_fetch_ack(&mut self, id: PartitionId) {
         if let Some(link_id) = self.link_id(id)
             && let Some(link) = self.links.by_peer.get_mut(&link_id)
         {
@@ -611,7 +614,8 @@ impl Shard {
             shard: Some(link_id.shard),
             software: SOFTWARE.to_owned(),
         });
-        // The empty acknowledgement announces that this follower reports its log starts.
+        // Two FetchAcks announce capabilities: an empty one that this follower reports its log start offsets, and
+        // `ANNOUNCEMENT` that it persists the leader's epoch.
         let accepts = (!Mutant::FollowersSkipEmptyEpochs.is_on()).then(|| self.fetch_ack(vec![ANNOUNCEMENT]));
         let requests = [hello, self.fetch_ack(Vec::new())].into_iter().chain(accepts);
         let correlation = self.send(link_id, conn, requests, out);
@@ -764,73 +768,6 @@ impl Shard {
         }
     }
 
-    /// Proposes ISR shrinks and expansions to the controller, and starts repairs.
-    ///
-    /// Partitions whose ISR may change soon are checked on every call. The rest, and damaged logs, are checked less
-    /// often: there may be thousands, and a follower needs the whole `replica.lag.time.max.ms` to fall out of sync.
-    pub(super) fn check_isrs(&mut self, now: Now, out: &mut Outbox) {
-        self.review_trims(now, out);
-        let lag = self.limits.replica_lag_ms.saturating_mul(1_000_000);
-        let unstable_isrs = std::mem::take(&mut self.unstable_isrs);
-        if self.full_isr_check_at > now.mono {
-            for id in unstable_isrs {
-                self.check_isr(now, lag, id, out);
-            }
-            return;
-        }
-        let pause = (lag / ISR_CHECKS_PER_LAG).min(MAX_ISR_CHECK_INTERVAL_NS);
-        self.full_isr_check_at = now.mono.saturating_add(pause);
-        let led = |(id, state): (&PartitionId, &Partition)| (state.role() == Role::Leading).then_some(*id);
-        let led: Vec<PartitionId> = self.partitions.iter().filter_map(led).collect();
-        for id in led {
-            self.check_isr(now, lag, id, out);
-        }
-        if !self.unstable_isrs.is_empty() {
-            self.review_throttle();
-        }
-        self.repair_from_replicas(now, out);
-        self.review_resyncs(now, out);
-    }
-
-    fn check_isr(&mut self, now: Now, lag: u64, id: PartitionId, out: &mut Outbox) {
-        let state = self
-            .partitions
-            .get_mut(&id)
-            .filter(|state| state.role() == Role::Leading);
-        let Some(leader) = state.and_then(|state| state.leader_mut()) else {
-            return;
-        };
-        leader.record_idle_sessions(|follower_id| self.follower_sessions.heard_at(follower_id));
-        // Judge liveness by the session, because the throttle can delay a single partition for a long time.
-        let is_live = |follower_id| {
-            self.follower_sessions
-                .heard_at(follower_id)
-                .is_some_and(|at| now.mono.saturating_sub(at) <= lag)
-        };
-        self.store.limit_purge(id, leader.slowest_fetch(is_live));
-        if leader.is_under_replicated()
-            && let Some(view) = self.store.view(id)
-        {
-            leader.log_starts.require(view.log_start);
-        }
-        if let Some(isr) = leader.propose_isr(now.mono, lag) {
-            let isr = isr
-                .into_iter()
-                .map(|node| (node, leader.generation(node)))
-                .collect();
-            let event = ShardEvent::AlterIsr {
-                partition: id,
-                leader_epoch: leader.epoch(),
-                partition_epoch: leader.partition_epoch(),
-                isr,
-            };
-            out.send_event(event);
-        }
-        if leader.may_change_isr() {
-            self.unstable_isrs.insert(id);
-        }
-    }
-
     /// Wakes the followers' fetches after an append. Followers read records before they are committed.
     pub(super) fn wake_followers(&mut self, id: PartitionId) {
         let Some(state) = self.partitions.get(&id) else {
@@ -838,7 +775,7 @@ impl Shard {
         };
         if state.leader().is_some_and(|leader| leader.has_followers()) {
             let slot = state.slot();
-            self.follower_sessions.moved(slot);
+            self.follower_sessions.wake(slot);
         }
     }
 }
@@ -846,7 +783,7 @@ impl Shard {
 impl Link {
     /// Whether the link has anything to request.
     fn is_wanted(&self) -> bool {
-        !self.ready.is_empty() || !self.copies.is_empty()
+        !self.ready.is_empty() || !self.repair_reads.is_empty()
     }
 
     fn wants_fetch(&self) -> bool {
@@ -912,7 +849,7 @@ mod tests {
                 let link_id = LinkId::of(id, 7, shards, lanes);
                 assert_eq!(link_id.shard, id.shard(shards));
                 assert_eq!(LinkId::of_tag(link_id.tag()), Some(link_id));
-                assert_ne!(link_id, LinkId::for_copies(id, 7, shards));
+                assert_ne!(link_id, LinkId::for_repair(id, 7, shards));
                 used.insert(link_id);
             }
             let most = lanes.min(u16::MAX / shards);

@@ -181,7 +181,7 @@ impl Shard {
                 .get(&id)
                 .map(|attempt| attempt.stage);
             if stage.is_none_or(|stage| stage.is_due(now)) {
-                under_way += usize::from(self.request_copy(now, id, out));
+                under_way += usize::from(self.request_repair_read(now, id, out));
             }
         }
     }
@@ -228,7 +228,7 @@ impl Shard {
     }
 
     /// Requests the next piece of a damaged range. Returns false if there is no such range or no other live replica.
-    fn request_copy(&mut self, now: Now, id: PartitionId, out: &mut Outbox) -> bool {
+    fn request_repair_read(&mut self, now: Now, id: PartitionId, out: &mut Outbox) -> bool {
         let sources = self.sources(id);
         let Some(damage) = self.next_damage(id).filter(|_| !sources.is_empty()) else {
             return false;
@@ -267,8 +267,8 @@ impl Shard {
         let until = now.after_ms(REQUEST_TIMEOUT_MS);
         attempt.stage = RepairState::Fetching { node, until };
         if let Some(broker) = self.metadata.brokers().get(&node) {
-            let link_id = LinkId::for_copies(id, node, broker.shards.max(1));
-            self.links.request_copy(link_id, id, piece);
+            let link_id = LinkId::for_repair(id, node, broker.shards.max(1));
+            self.links.queue_repair_read(link_id, id, piece);
         }
         true
     }
@@ -341,7 +341,7 @@ impl Shard {
 
     /// Moves on to the next replica, with a backoff after each full round.
     pub(super) fn on_repair_failed(&mut self, now: Now, id: PartitionId) {
-        self.links.forget_copy(id);
+        self.links.cancel_repair_reads(id);
         let sources = self.sources(id).len().max(1);
         if let Some(attempt) = self.replica_repairs.attempts.get_mut(&id) {
             attempt.failed += 1;

@@ -43,17 +43,17 @@ impl Shard {
         };
         match partition.role() {
             Role::Leading => {}
-            Role::Opening => return Err(WireError::LeaderNotAvailable),
+            Role::BecomingLeader => return Err(WireError::LeaderNotAvailable),
             Role::Failed => return Err(WireError::StorageError),
             Role::Following => return Err(WireError::NotLeaderOrFollower),
-            Role::Dropping => return Err(WireError::UnknownTopicId),
+            Role::Deleting => return Err(WireError::UnknownTopicId),
         }
         let leader = partition.leader().ok_or(WireError::LeaderNotAvailable)?;
         leader.check_epoch(epoch)?;
         Ok(partition)
     }
 
-    pub(super) fn serve_topics(
+    pub(super) fn apply_topic_metadata(
         &mut self,
         now: Now,
         token: u64,
@@ -80,7 +80,7 @@ impl Shard {
                 let same = |known: &Arc<Topic>| known.partitions.get(at) == topic.partitions.get(at);
                 if !(known.as_ref().is_some_and(same) && self.is_up_to_date(id, epoch, &topic.partitions[at]))
                 {
-                    self.serve_partition(now, token, epoch, id, &topic, out);
+                    self.apply_leader_and_isr(now, token, epoch, id, &topic, out);
                 }
             }
         }
@@ -110,7 +110,7 @@ impl Shard {
         state.is_some_and(|state| (state.role(), state.assigned_epoch()) == (role, epoch))
     }
 
-    fn serve_partition(
+    fn apply_leader_and_isr(
         &mut self,
         now: Now,
         token: u64,
@@ -124,7 +124,7 @@ impl Shard {
         let Some(record) = record.filter(|record| record.replicas.contains(&me)) else {
             return;
         };
-        // On a single node the boot counter is the epoch.
+        // `epoch` is the boot counter on a standalone node and 0 in a cluster, where the record's leader epoch applies.
         let epoch = epoch.max(LeaderEpoch(record.leader_epoch));
         let role = self
             .partitions
@@ -133,7 +133,7 @@ impl Shard {
         match role {
             // A stale update, from a deposed controller or a slow network.
             Some((_, assigned_epoch)) if assigned_epoch > epoch => return,
-            Some((Role::Dropping, _)) => return,
+            Some((Role::Deleting, _)) => return,
             Some((Role::Leading, assigned_epoch)) if assigned_epoch == epoch => {
                 self.configure_log(id, topic);
                 self.update_leader(now, id, record, topic, out);
@@ -151,7 +151,7 @@ impl Shard {
                     follower.update(me, record);
                     if self.in_controlled_shutdown && !record.isr.contains(&me) {
                         // Controlled shutdown: stop fetching once out of the ISR, and ignore responses still in flight.
-                        self.forget_link(id);
+                        self.remove_from_fetchers(id);
                         self.refetch(id);
                     }
                     self.queue_fetch(id);
@@ -165,12 +165,12 @@ impl Shard {
         }
         self.configure_log(id, topic);
         if record.leader != Some(me) {
-            self.follow(now, id, record, out);
+            self.make_follower(now, id, record, out);
             return;
         }
-        self.forget_link(id);
+        self.remove_from_fetchers(id);
         if let Some(state) = self.partitions.get_mut(&id) {
-            state.open(epoch);
+            state.begin_become_leader(epoch);
         }
         let call = self.store_calls.insert(StoreCall::Epoch {
             command: token,
@@ -226,8 +226,8 @@ impl Shard {
             self.unstable_isrs.insert(id);
         }
         // Wake the followers' fetches: one that left the ISR must fetch again before it can rejoin.
-        self.follower_sessions.moved(state.slot());
-        self.advanced(now, id, moved, out);
+        self.follower_sessions.wake(state.slot());
+        self.complete_parked(now, id, moved, out);
         if short {
             self.fail_uncommitted(now, id, WireError::NotEnoughReplicasAfterAppend, out);
         }
@@ -237,10 +237,10 @@ impl Shard {
     pub(super) fn retry_epochs(&mut self, now: Now, out: &mut Outbox) {
         for (command, epoch, id) in std::mem::take(&mut self.epochs_to_retry) {
             let is_wanted =
-                |state: &Partition| state.role() == Role::Opening && state.assigned_epoch() == epoch;
+                |state: &Partition| state.role() == Role::BecomingLeader && state.assigned_epoch() == epoch;
             if !self.partitions.get(&id).is_some_and(is_wanted) {
                 // A later control command has superseded this epoch.
-                self.on_epoch(now, command, epoch, id, Ok(()), out);
+                self.complete_become_leader(now, command, epoch, id, Ok(()), out);
                 continue;
             }
             let call = self.store_calls.insert(StoreCall::Epoch { command, epoch });
@@ -248,7 +248,7 @@ impl Shard {
         }
     }
 
-    pub(super) fn on_epoch(
+    pub(super) fn complete_become_leader(
         &mut self,
         now: Now,
         command: u64,
@@ -268,7 +268,7 @@ impl Shard {
         if let Some(state) = self
             .partitions
             .get_mut(&id)
-            .filter(|state| state.role() == Role::Opening && state.assigned_epoch() == epoch)
+            .filter(|state| state.role() == Role::BecomingLeader && state.assigned_epoch() == epoch)
         {
             match (&result, view, topic, record) {
                 (Ok(()), Some(view), Some(topic), Some(record)) => {
@@ -291,7 +291,7 @@ impl Shard {
         }
         self.commands.finish_effect(command, id, result);
         self.roles_changed = true;
-        self.advanced(now, id, true, out);
+        self.complete_parked(now, id, true, out);
         self.commands.report_if_done(command, out);
     }
 }

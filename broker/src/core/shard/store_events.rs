@@ -49,9 +49,9 @@ pub(super) enum StoreCall {
     /// A write that replaces damaged records with a copy.
     Restore,
     /// A new log start, of a trim task's part.
-    Trim { task: u64, part: u32 },
+    DeleteRecords { task: u64, part: u32 },
     /// An append of a batch replicated from the leader.
-    Copy,
+    FollowerAppend,
     /// A truncation, a log start or an epoch that a leader's response demands.
     LogChange,
     /// A log start that the controller demands before an election.
@@ -91,15 +91,15 @@ impl Shard {
             StoreEvent::Durable { partition, end } => {
                 if let Some(state) = self.partitions.get_mut(&partition) {
                     let moved = state.leader_mut().is_some_and(|leader| leader.durable(end));
-                    self.advanced(now, partition, moved, out);
+                    self.complete_parked(now, partition, moved, out);
                 }
-                self.followed_is_durable(partition);
+                self.queue_fetch_ack(partition);
             }
             // Responses read the log start when they are built, so only watches and followers need waking.
             StoreEvent::LogStart { partition, .. } => {
                 self.watches.touch(partition);
                 if let Some(state) = self.partitions.get(&partition) {
-                    self.follower_sessions.moved(state.slot());
+                    self.follower_sessions.wake(state.slot());
                 }
             }
             StoreEvent::PartitionFenced { partition, reason } => {
@@ -127,12 +127,16 @@ impl Shard {
         out: &mut Outbox,
     ) {
         match self.store_calls.remove(token) {
-            Some(StoreCall::Epoch { command, epoch }) => self.on_epoch(now, command, epoch, id, result, out),
+            Some(StoreCall::Epoch { command, epoch }) => {
+                self.complete_become_leader(now, command, epoch, id, result, out);
+            }
             Some(StoreCall::Drop { command }) => self.on_dropped(command, id, result, out),
             Some(StoreCall::Repair { task, part }) => self.on_repaired(now, task, part, result, out),
             Some(StoreCall::AdoptStart) if result.is_ok() => self.report_log_ends(now, &[id], out),
             Some(StoreCall::Restore) => self.on_restored(now, id, &result, out),
-            Some(StoreCall::Trim { task, part }) => self.on_trimmed(now, (task, part), result, out),
+            Some(StoreCall::DeleteRecords { task, part }) => {
+                self.on_records_deleted(now, (task, part), result, out);
+            }
             Some(StoreCall::LogChange) => {
                 self.on_log_changed(now, id, &result, out);
                 self.retry_epochs(now, out);

@@ -3,11 +3,11 @@
 use ringfence_engine::types::Now;
 
 use super::Shard;
+use super::delete_records::DeleteRecordsTask;
 use super::fetch::FetchTask;
 use super::offsets::LookupTask;
 use super::produce::ProduceTask;
 use super::repair::RepairTask;
-use super::trim::TrimTask;
 use crate::core::call::CallRef;
 use crate::core::event::Outbox;
 use crate::core::message::Message;
@@ -20,7 +20,7 @@ pub(super) enum Task {
     Fetch(FetchTask),
     Lookup(LookupTask),
     Repair(RepairTask),
-    Trim(TrimTask),
+    DeleteRecords(DeleteRecordsTask),
 }
 
 impl Shard {
@@ -50,7 +50,9 @@ impl Shard {
                 parts,
             } => self.inspect_partitions(now, call, inspection, since_ms, parts, out),
             WorkKind::Repair(commands) => self.begin_repair(now, call, commands, out),
-            WorkKind::DeleteRecords(deletions) => self.begin_trim(now, call, deadline, deletions, out),
+            WorkKind::DeleteRecords(deletions) => {
+                self.begin_delete_records(now, call, deadline, deletions, out);
+            }
             WorkKind::Producers(partitions) => self.describe_producers(now, call, partitions, out),
         }
     }
@@ -62,7 +64,7 @@ impl Shard {
                 task.stop_waiting();
                 self.pump_fetch(now, key, None, out);
             }
-            Some(Task::Trim(_)) => self.finish_trim(now, key, out),
+            Some(Task::DeleteRecords(_)) => self.finish_delete_records(now, key, out),
             // These tasks wait only for the disk, which always completes.
             Some(Task::Lookup(_) | Task::Repair(_)) | None => {}
         }

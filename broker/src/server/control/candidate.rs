@@ -433,7 +433,7 @@ impl Term {
 
     fn event(&mut self, port_event: PortEvent) -> std::io::Result<Event> {
         Ok(match port_event {
-            PortEvent::Hung { node, generation } => Event::Hung { node, generation },
+            PortEvent::Disconnected { node, generation } => Event::Hung { node, generation },
             PortEvent::Request { request, reply } => {
                 self.next_call += 1;
                 self.calls.insert(self.next_call, reply);

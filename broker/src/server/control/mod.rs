@@ -654,7 +654,7 @@ impl Control {
                     member.set_brokers(&response.brokers);
                 }
                 self.admin_service
-                    .on_records(controller, response, &mut commands)?;
+                    .on_metadata_update(controller, response, &mut commands)?;
             }
             SessionEvent::SessionEnded => self.admin_service.on_session_ended(),
             SessionEvent::Waiting(why) if self.phase == Phase::Joining => {

@@ -48,7 +48,7 @@ pub(super) enum PortEvent {
         reply: oneshot::Sender<Response<BufSlice>>,
     },
     /// The connection of a broker's session ended.
-    Hung { node: u32, generation: u64 },
+    Disconnected { node: u32, generation: u64 },
 }
 
 /// The channel to the controller, while this node is the controller.
@@ -123,7 +123,7 @@ impl Port {
         let ended = self.forward_requests(&hello, &mut incoming, &responses).await;
         if let (Role::Broker, Some(node), Some(inbox)) = (hello.role, hello.node, &*self.inbox.borrow()) {
             // Fails if the term has just ended.
-            let _ = inbox.send(PortEvent::Hung {
+            let _ = inbox.send(PortEvent::Disconnected {
                 node: node.0,
                 generation: hello.generation,
             });

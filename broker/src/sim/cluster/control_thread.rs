@@ -148,7 +148,7 @@ impl Cluster {
         let (session, admin) = self.joined(node).expect("it has a response");
         let mut commands = Commands::new();
         admin
-            .on_records(NodeId(0), response, &mut commands)
+            .on_metadata_update(NodeId(0), response, &mut commands)
             .expect("memory does not fail");
         // The admin service holds back incomplete updates, and ignores stale controllers.
         if commands

@@ -73,7 +73,7 @@ impl Leader {
             && self.proposals.is_empty()
         {
             for progress in self.followers.values_mut() {
-                progress.steady_since = progress.steady_since.or(Some(now));
+                progress.within_lag_since = progress.within_lag_since.or(Some(now));
             }
             return None;
         }
@@ -85,9 +85,9 @@ impl Leader {
     /// Like [`Leader::propose_isr`], with the lagging followers given in `late`.
     pub(crate) fn propose_isr_without(&mut self, now: u64, late: &[u32]) -> Option<Vec<u32>> {
         for (node, progress) in &mut self.followers {
-            progress.steady_since = match late.contains(node) {
+            progress.within_lag_since = match late.contains(node) {
                 true => None,
-                false => progress.steady_since.or(Some(now)),
+                false => progress.within_lag_since.or(Some(now)),
             };
         }
         let new_isr: Vec<u32> = self
@@ -135,7 +135,9 @@ impl Leader {
         let Some(progress) = self.followers.get(&node) else {
             return false;
         };
-        let steady = progress.steady_since.map_or(0, |since| now.saturating_sub(since));
+        let steady = progress
+            .within_lag_since
+            .map_or(0, |since| now.saturating_sub(since));
         let is_flapping = self.isr_removals.get(&node).is_some_and(|times| {
             let recent = times
                 .iter()
@@ -146,7 +148,7 @@ impl Leader {
             true => self.high_watermark,
             false => self.high_watermark.max(self.epoch_start),
         };
-        progress.steady_since.is_some()
+        progress.within_lag_since.is_some()
             && progress
                 .refused_at
                 .is_none_or(|at| now >= at + REJECTION_BACKOFF_NS)

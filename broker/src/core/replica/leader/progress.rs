@@ -29,7 +29,7 @@ pub(super) struct Progress {
     /// Samples of (time, leader log end) that the follower has not reached yet.
     log_end_samples: VecDeque<(u64, Offset)>,
     /// Since when the follower has stayed within the lag limit.
-    pub(super) steady_since: Option<u64>,
+    pub(super) within_lag_since: Option<u64>,
     /// The high watermark last sent to the follower.
     sent_high_watermark: Offset,
     /// When the controller refused to add this incarnation to the ISR.
@@ -164,7 +164,7 @@ impl Leader {
                 seen_at: now,
                 caught_up_at: since,
                 log_end_samples: VecDeque::new(),
-                steady_since: None,
+                within_lag_since: None,
                 sent_high_watermark: Offset(0),
                 refused_at: None,
                 acceptance,

@@ -24,14 +24,14 @@ use crate::protocol::timeline::TruncationCause;
 
 /// The request with which an eligible replica gives up its eligibility, so that it may truncate below damage or be
 /// resynced.
-pub(super) fn withdrawal(partition: PartitionId, follower: &Follower) -> Option<(Peer, Message)> {
+pub(super) fn leave_eligible_request(partition: PartitionId, follower: &Follower) -> Option<(Peer, Message)> {
     let is_needed = follower.is_eligible() && !Mutant::DamagedStaysEligible.is_on();
-    is_needed.then(|| step_down(partition, follower))
+    is_needed.then(|| leave_isr_request(partition, follower))
 }
 
 /// Builds an `AlterIsr` with an empty ISR. From a follower, that removes it from the ISR, or else from the eligible
 /// set.
-fn step_down(partition: PartitionId, follower: &Follower) -> (Peer, Message) {
+fn leave_isr_request(partition: PartitionId, follower: &Follower) -> (Peer, Message) {
     let request = ShardEvent::AlterIsr {
         partition,
         leader_epoch: follower.epoch(),
@@ -115,8 +115,8 @@ impl Shard {
         }
     }
 
-    /// Returns whether the log needs a full resync because it cannot continue with batches that the leader read at
-    /// horizon `source`. If so, clears the log once no clean election can choose this replica.
+    /// Returns whether the log needs a full resync, for example because the leader's compaction (`source`) has purged
+    /// tombstones that this replica never fetched. If so, clears the log once no clean election can choose this replica.
     pub(super) fn must_resync(
         &mut self,
         now: Now,
@@ -134,7 +134,7 @@ impl Shard {
             Ok(()) => return false,
         };
         if !follower.may_truncate_further() || !matches!(follower.stage(), Stage::Ready | Stage::Asking(_)) {
-            out.messages.extend(withdrawal(id, follower));
+            out.messages.extend(leave_eligible_request(id, follower));
             self.fetch_later(now, id);
             return true;
         }
@@ -185,7 +185,7 @@ impl Shard {
                 follower.on_leader_high_watermark(part.high_watermark.unwrap_or(Offset(0)), view.log_end);
                 let high_watermark = follower.high_watermark();
                 follower.enter(Stage::Busy);
-                state.served();
+                state.reset_backoff();
                 self.store.set_high_watermark(id, high_watermark);
                 self.append_fetched(now, id, part, out);
             }
@@ -193,7 +193,7 @@ impl Shard {
                 let (epoch, common) = (follower.epoch().0, part.diverging_epoch.map(|epoch| epoch.0));
                 follower.begin_truncation(offset);
                 let may_go_deeper = follower.may_truncate_further();
-                let withdrawal = withdrawal(id, follower);
+                let withdrawal = leave_eligible_request(id, follower);
                 let is_unreadable = std::mem::take(&mut state.truncation_unreadable);
                 let goes_deeper = is_unreadable && may_go_deeper;
                 out.messages.extend(withdrawal.filter(|_| is_unreadable));
@@ -244,7 +244,7 @@ impl Shard {
                 self.queue_fetch(id);
             }
             Step::Rest => {
-                let pause = state.refused();
+                let pause = state.next_backoff_ms();
                 self.back_off(now, id, pause);
             }
             Step::Stop => {
@@ -341,7 +341,7 @@ impl Shard {
                 if let Some(batch) = batch {
                     taken = true;
                     self.count_pending(id);
-                    let token = self.store_calls.insert(StoreCall::Copy);
+                    let token = self.store_calls.insert(StoreCall::FollowerAppend);
                     self.store.copy(now, token, id, batch, is_awaited, &mut out.disk);
                 }
                 at = end;
@@ -361,7 +361,7 @@ impl Shard {
     }
 
     /// Handles the result of appending a replicated batch.
-    pub(in crate::core::shard) fn on_copied(
+    pub(in crate::core::shard) fn on_follower_append(
         &mut self,
         now: Now,
         id: PartitionId,
@@ -384,7 +384,7 @@ impl Shard {
                 if matches!(error, AppendError::NoSpace | AppendError::Place(_)) && !state.failed {
                     let in_sync = state.follower().filter(|follower| follower.is_in_sync());
                     out.messages
-                        .extend(in_sync.map(|follower| step_down(id, follower)));
+                        .extend(in_sync.map(|follower| leave_isr_request(id, follower)));
                 }
                 // Log only the first failure: the batches after it fail because of the gap.
                 if !state.failed {
@@ -411,7 +411,7 @@ impl Shard {
         if *result == Err(CommandError::NoSpace) {
             let in_sync = state.follower().filter(|follower| follower.is_in_sync());
             out.messages
-                .extend(in_sync.map(|follower| step_down(id, follower)));
+                .extend(in_sync.map(|follower| leave_isr_request(id, follower)));
         }
         state.failed |= result.is_err();
         state.truncation_unreadable = matches!(result, Err(CommandError::Unreadable(_)));

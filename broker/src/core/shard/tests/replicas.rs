@@ -30,7 +30,7 @@ use crate::protocol::native::{
 
 const STEP: u64 = 100_000;
 /// The home shard of the test's requests. No node has such a shard.
-const ASKER: ShardId = ShardId(99);
+const HOME: ShardId = ShardId(99);
 
 struct Node {
     disk: SimDisk,
@@ -214,11 +214,11 @@ impl Nodes {
     /// Starts a task on a node, with a timeout of one second.
     pub(super) fn begin(&mut self, node: u32, kind: WorkKind) {
         let work = Work {
-            call: CallRef { home: ASKER, call: 1 },
+            call: CallRef { home: HOME, call: 1 },
             deadline: self.time + 1_000 * MS,
             kind,
         };
-        let from = Peer::Shard(ASKER);
+        let from = Peer::Shard(HOME);
         let message = Message::Work(Box::new(work));
         self.step(node, Event::Message { from, message });
     }

@@ -17,15 +17,15 @@ use crate::protocol::native::{PartitionProducers, ProducerStatus, RecordDeletion
 
 /// The deletions of one request.
 #[derive(Debug)]
-pub(super) struct TrimTask {
+pub(super) struct DeleteRecordsTask {
     call: CallRef,
     deadline: u64,
     left: usize,
-    parts: Vec<TrimPart>,
+    parts: Vec<DeleteRecordsPart>,
 }
 
 #[derive(Debug)]
-struct TrimPart {
+struct DeleteRecordsPart {
     /// Index in the request.
     index: u32,
     /// The low watermark to wait for.
@@ -35,7 +35,7 @@ struct TrimPart {
 }
 
 impl Shard {
-    pub(super) fn begin_trim(
+    pub(super) fn begin_delete_records(
         &mut self,
         now: Now,
         call: CallRef,
@@ -45,17 +45,17 @@ impl Shard {
     ) {
         let targets: Vec<_> = deletions
             .iter()
-            .map(|(_, deletion)| self.trim_target(deletion))
+            .map(|(_, deletion)| self.deletion_target(deletion))
             .collect();
         let parts = deletions
             .iter()
             .zip(&targets)
-            .map(|((index, deletion), target)| TrimPart {
+            .map(|((index, deletion), target)| DeleteRecordsPart {
                 index: *index,
                 target: target.unwrap_or_default(),
                 result: RecordsDeleted::failed(deletion.partition, WireError::RequestTimedOut),
             });
-        let task = self.tasks.insert(Task::Trim(TrimTask {
+        let task = self.tasks.insert(Task::DeleteRecords(DeleteRecordsTask {
             call,
             deadline,
             left: deletions.len(),
@@ -65,30 +65,30 @@ impl Shard {
         for (part, ((_, deletion), target)) in (0u32..).zip(deletions.into_iter().zip(targets)) {
             match target {
                 Ok(target) => {
-                    let token = self.store_calls.insert(StoreCall::Trim { task, part });
+                    let token = self.store_calls.insert(StoreCall::DeleteRecords { task, part });
                     self.store
                         .set_log_start(now, token, deletion.partition, target, &mut out.disk);
                 }
-                Err(error) => self.settle_trim(now, task, part, Err(error), out),
+                Err(error) => self.settle_deletion(now, task, part, Err(error), out),
             }
         }
     }
 
-    fn trim_target(&self, deletion: &RecordDeletion) -> Result<Offset, WireError> {
+    fn deletion_target(&self, deletion: &RecordDeletion) -> Result<Offset, WireError> {
         let state = self.leading(deletion.partition, None)?;
         let leader = state.leader().ok_or(WireError::LeaderNotAvailable)?;
         Ok(deletion.before.unwrap_or(leader.high_watermark()))
     }
 
-    fn trim_part(&self, task: u64, part: u32) -> Option<&TrimPart> {
+    fn delete_from_partition(&self, task: u64, part: u32) -> Option<&DeleteRecordsPart> {
         match self.tasks.get(task)? {
-            Task::Trim(task) => task.parts.get(part as usize),
+            Task::DeleteRecords(task) => task.parts.get(part as usize),
             _ => None,
         }
     }
 
     /// Handles the result of raising the leader's own log start.
-    pub(super) fn on_trimmed(
+    pub(super) fn on_records_deleted(
         &mut self,
         now: Now,
         (task, part): (u64, u32),
@@ -96,35 +96,43 @@ impl Shard {
         out: &mut Outbox,
     ) {
         if let Err(error) = result {
-            return self.settle_trim(now, task, part, Err(WireError::from(&error)), out);
+            return self.settle_deletion(now, task, part, Err(WireError::from(&error)), out);
         }
-        if let Some(id) = self.trim_part(task, part).map(|part| part.result.partition) {
-            self.follower_sessions.parked_trims.insert((id, task, part));
-            self.check_trim(now, (id, task, part), out);
+        if let Some(id) = self
+            .delete_from_partition(task, part)
+            .map(|part| part.result.partition)
+        {
+            self.follower_sessions.parked_deletions.insert((id, task, part));
+            self.check_delete_records(now, (id, task, part), out);
         }
     }
 
     /// Checks a partition's parked deletions after a follower reported its log start.
-    pub(super) fn wake_trims(&mut self, now: Now, id: PartitionId, out: &mut Outbox) {
+    pub(super) fn wake_deletions(&mut self, now: Now, id: PartitionId, out: &mut Outbox) {
         let parked = self
             .follower_sessions
-            .parked_trims
+            .parked_deletions
             .range((id, 0, 0)..=(id, u64::MAX, u32::MAX));
         for parked in parked.copied().collect::<Vec<_>>() {
-            self.check_trim(now, parked, out);
+            self.check_delete_records(now, parked, out);
         }
     }
 
     /// Checks all parked deletions for other ends of their wait: a dead follower, a leader change, a deleted topic, a
     /// shutdown.
-    pub(super) fn review_trims(&mut self, now: Now, out: &mut Outbox) {
-        for parked in self.follower_sessions.parked_trims.clone() {
-            self.check_trim(now, parked, out);
+    pub(super) fn review_deletions(&mut self, now: Now, out: &mut Outbox) {
+        for parked in self.follower_sessions.parked_deletions.clone() {
+            self.check_delete_records(now, parked, out);
         }
     }
 
-    fn check_trim(&mut self, now: Now, (id, task, part): (PartitionId, u64, u32), out: &mut Outbox) {
-        let Some(target) = self.trim_part(task, part).map(|part| part.target) else {
+    fn check_delete_records(
+        &mut self,
+        now: Now,
+        (id, task, part): (PartitionId, u64, u32),
+        out: &mut Outbox,
+    ) {
+        let Some(target) = self.delete_from_partition(task, part).map(|part| part.target) else {
             return;
         };
         let result = match self.low_watermark(id) {
@@ -133,8 +141,8 @@ impl Shard {
             Ok(low) if low < target => return,
             result => result,
         };
-        if self.follower_sessions.parked_trims.remove(&(id, task, part)) {
-            self.settle_trim(now, task, part, result, out);
+        if self.follower_sessions.parked_deletions.remove(&(id, task, part)) {
+            self.settle_deletion(now, task, part, result, out);
         }
     }
 
@@ -165,7 +173,7 @@ impl Shard {
         Ok(starts.fold(own, Offset::min))
     }
 
-    fn settle_trim(
+    fn settle_deletion(
         &mut self,
         now: Now,
         key: u64,
@@ -173,29 +181,29 @@ impl Shard {
         low: Result<Offset, WireError>,
         out: &mut Outbox,
     ) {
-        let Some(Task::Trim(task)) = self.tasks.get_mut(key) else {
+        let Some(Task::DeleteRecords(task)) = self.tasks.get_mut(key) else {
             return;
         };
-        let Some(TrimPart { result, .. }) = task.parts.get_mut(part as usize) else {
+        let Some(DeleteRecordsPart { result, .. }) = task.parts.get_mut(part as usize) else {
             return;
         };
         let own = self.store.view(result.partition).map(|view| view.log_start);
         (result.error, result.log_start) = (low.err(), low.ok().or(own));
         task.left -= 1;
         if task.left == 0 {
-            self.finish_trim(now, key, out);
+            self.finish_delete_records(now, key, out);
         }
     }
 
     /// Responds; partitions without a result have timed out.
-    pub(super) fn finish_trim(&mut self, now: Now, key: u64, out: &mut Outbox) {
-        let Some(Task::Trim(task)) = self.tasks.remove(key) else {
+    pub(super) fn finish_delete_records(&mut self, now: Now, key: u64, out: &mut Outbox) {
+        let Some(Task::DeleteRecords(task)) = self.tasks.remove(key) else {
             return;
         };
         self.deadlines.remove(&(task.deadline, key));
         for (number, part) in (0u32..).zip(&task.parts) {
             self.follower_sessions
-                .parked_trims
+                .parked_deletions
                 .remove(&(part.result.partition, key, number));
         }
         let results = task.parts.into_iter().map(|part| (part.index, part.result));
