@@ -39,6 +39,7 @@ fn simulated(canary: Canary) -> Option<String> {
         Canary::Replica(Replica::DecidesAlone) => Some(Scenario::CutController),
         Canary::Mutant(Mutant::DamagedStaysEligible) => Some(Scenario::DamagedEligible),
         Canary::Mutant(Mutant::ResyncTrustsLoneLeader) => Some(Scenario::FailedSource),
+        Canary::Mutant(Mutant::NewLeaderKeepsFetching) => Some(Scenario::ElectedInBackoff),
         _ => None,
     };
     (1..=SEEDS).find_map(|seed| {
@@ -367,6 +368,11 @@ fn a_damaged_replica_that_stays_eligible_is_noticed() {
 #[test]
 fn a_resync_that_deletes_the_only_intact_copy_is_noticed() {
     assert_caught(Mutant::ResyncTrustsLoneLeader);
+}
+
+#[test]
+fn a_new_leader_that_keeps_fetching_is_noticed() {
+    assert_caught(Mutant::NewLeaderKeepsFetching);
 }
 
 #[test]

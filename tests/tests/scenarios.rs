@@ -89,6 +89,11 @@ fn a_failed_replica_repairs_its_lone_leader_before_it_resyncs() {
 }
 
 #[test]
+fn a_follower_that_is_elected_during_a_backoff_keeps_its_epoch() {
+    told(Scenario::ElectedInBackoff, 6);
+}
+
+#[test]
 fn a_controller_that_is_cut_off_leaves_the_office_to_others() {
     told(Scenario::CutController, 20);
 }

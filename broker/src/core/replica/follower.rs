@@ -97,6 +97,11 @@ impl Follower {
         self.leader
     }
 
+    /// Ends replication: without a leader, no fetch is sent and no response is applied.
+    pub(crate) fn forget_leader(&mut self) {
+        self.leader = None;
+    }
+
     /// The leader epoch.
     #[must_use]
     pub fn epoch(&self) -> LeaderEpoch {

@@ -5,7 +5,7 @@ use ringfence_engine::store::Unread;
 use ringfence_engine::types::{Now, Offset, PartitionId};
 
 use super::epochs::EpochLookupWaiter;
-use super::partition::Partition;
+use super::partition::{Partition, Role};
 use super::{Shard, StoreCall};
 use crate::core::command::ShardEvent;
 use crate::core::controller::history;
@@ -21,7 +21,11 @@ impl Shard {
 
     /// Raises the log start of a replica that is about to be elected. Another replica has that start, so all below it is committed.
     fn adopt_start(&mut self, now: Now, id: PartitionId, start: Offset, out: &mut Outbox) {
-        let follower = self.partitions.get(&id).and_then(Partition::follower);
+        let follower = self
+            .partitions
+            .get(&id)
+            .filter(|state| state.role() == Role::Following)
+            .and_then(Partition::follower);
         if follower.is_some_and(|follower| follower.leader().is_none())
             && self.store.view(id).is_some_and(|view| view.log_start < start)
         {

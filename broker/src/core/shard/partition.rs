@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use ringfence_engine::types::{LeaderEpoch, Offset};
 
+use crate::canary::Mutant;
 use crate::core::replica::follower::Follower;
 use crate::core::replica::leader::Leader;
 use crate::core::replica::log_start::LastReport;
@@ -109,6 +110,12 @@ impl Partition {
         );
         assert!(legal, "partition may not go from {:?} to {role:?}", self.role);
         self.role = role;
+        // The follower stays for its high watermark. A response of the old leader could truncate the new epoch.
+        if let Some(follower) = &mut self.follower
+            && !Mutant::NewLeaderKeepsFetching.is_on()
+        {
+            follower.forget_leader();
+        }
     }
 
     /// The newest leader epoch assigned by the controller.

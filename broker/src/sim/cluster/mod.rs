@@ -27,6 +27,7 @@ mod scenarios;
 mod settings;
 mod stale;
 mod store;
+mod succession;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -53,6 +53,8 @@ pub enum Scenario {
     StaleRetention,
     /// Of two live replicas, one has damage that nobody has noticed, and the other fails a segment write.
     FailedSource,
+    /// A follower is elected while it backs off from a leader that is still writing its epoch.
+    ElectedInBackoff,
 }
 
 /// How long a starved follower's disk stalls, and how long it works between stalls.
@@ -81,6 +83,7 @@ impl Cluster {
             Scenario::StaleStart => self.restore_start(),
             Scenario::StaleRetention => self.restore_retention(),
             Scenario::FailedSource => self.fail_source(),
+            Scenario::ElectedInBackoff => (0..3).try_for_each(|_| self.elect_in_backoff()),
         }
     }
 

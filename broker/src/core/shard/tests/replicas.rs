@@ -524,6 +524,24 @@ fn ends(nodes: &mut Nodes, node: u32) -> Vec<Option<(u32, u64)>> {
 /// The follower's epoch table is `0@0 1@100 2@250` and the leader's `0@0 1@100 2@250 3@280`; both logs end at 300. The
 /// follower learns that they diverge at 280, truncates there, and fetches the rest in epoch 3.
 #[test]
+fn a_replica_that_is_becoming_leader_stops_fetching_from_the_old_one() {
+    let mut nodes = Nodes::new(2);
+    // Node 1 learns of its epoch late, so node 2 backs off.
+    nodes.lead(1, 1, &[1, 2], &[2]);
+    nodes.run(250 * MS);
+    nodes.tell(1);
+    nodes.run(3 * MS);
+    nodes.write(1, 3, 100);
+    let view = |nodes: &mut Nodes| nodes.store(2).view(partition()).map(|it| (it.epoch, it.log_end));
+    assert_eq!(view(&mut nodes), Some((LeaderEpoch(0), Offset(0))));
+
+    nodes.disk(2).add_fault(super::stall_journal(200 * MS));
+    nodes.lead(2, 2, &[2], &[2]);
+    nodes.run(2_000 * MS);
+    assert_eq!(view(&mut nodes), Some((LeaderEpoch(2), Offset(0))));
+}
+
+#[test]
 fn a_follower_cuts_where_its_leader_began_anew() {
     let mut nodes = Nodes::new(2);
     for (epoch, leader, end) in [(0, 1, 100), (1, 1, 250), (2, 2, 280)] {
