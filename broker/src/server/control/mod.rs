@@ -350,7 +350,7 @@ impl Control {
                 }
                 Post::Message(Message::SecurityAdmin(call)) => self.on_security_call(shard, call),
                 Post::Message(message) => {
-                    tracing::error!(mail = ?message, "the control thread received a message meant for a shard");
+                    tracing::error!(received = ?message, "the control thread received a message meant for a shard");
                 }
                 Post::FaultCounts { token, counts } => {
                     if let Some(effect) = self.faults.on_counts(shard, token, &counts) {

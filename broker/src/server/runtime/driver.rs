@@ -225,6 +225,7 @@ impl Driver {
         for op in self.tls.flush() {
             self.reactor.submit_net(op);
         }
+        self.tls.turn_end();
     }
 
     fn deliver(&mut self, from: Peer, message: Message) {
@@ -251,7 +252,6 @@ impl Driver {
             self.outgoing
                 .send(&mut self.endpoint, to, Post::with_tls(message, tls));
         }
-        self.tls.turn_end();
     }
 
     /// Notifies the control thread of this thread's exit, after all other messages.
