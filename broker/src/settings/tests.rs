@@ -1,3 +1,5 @@
+//! Tests of how settings are read, layered and refused.
+
 use std::path::PathBuf;
 
 use super::*;

@@ -186,10 +186,17 @@ impl Cluster {
         self.healed = true;
         self.await_isr(3)?;
         self.crash(3, Crash::Kill);
-        self.set_minimum(1);
         self.await_isr(2)?;
         self.run_for(3 * SECOND)?;
-        // Node 2 does not scrub before it restarts.
+        // A restart empties node 2's cache, which would hide the damage.
+        self.crash(2, Crash::Kill);
+        self.await_isr(1)?;
+        self.start(2);
+        self.await_isr(2)?;
+        // The ISR has just grown, so there is a controller to take the request.
+        self.set_minimum(1);
+        self.run_for(500 * MS)?;
+        // Node 2 does not scrub before it restarts again.
         self.rotting = Some(2);
         (0..4).for_each(|_| self.rot(2));
         for id in self.partitions() {
