@@ -1,5 +1,5 @@
-//! Looks for missing segment files after a start. It runs in the background with one operation in flight, so that the time
-//! to restart does not depend on the number of segments.
+//! Looks for missing and leftover files after a start. It runs in the background with one operation in flight, so that the
+//! time to restart does not depend on the number of segments.
 //!
 //! It lists each partition's directory, and reads the last index block of each sealed segment, which gives the next
 //! segment's base. It records no damage itself: it has the store open or load a suspicious segment as for a read, which
@@ -8,9 +8,9 @@
 use std::collections::VecDeque;
 
 use crate::formats::index::{SegmentKey, decode_seal};
-use crate::io::{DiskError, DiskOp, Done, FileClass, FileId, FileIds, OpenHow};
+use crate::io::{DirEntry, DiskError, DiskOp, Done, FileClass, FileId, FileIds, OpenHow};
 use crate::limits::BLOCK;
-use crate::names::SegmentName;
+use crate::names::{SegmentName, deleted_from};
 use crate::partition::log::{Listing, Log, LogState};
 use crate::partition::segment::{FileState, IndexState, Segment, SegmentState};
 use crate::partition::task::{Purpose, Task};
@@ -57,9 +57,9 @@ impl Inventory {
         self.is_enabled = true;
     }
 
-    /// Queues a partition when it is first served, if it should have files.
+    /// Queues a partition when it is first served, if it may have files.
     pub(crate) fn add(&mut self, no: LogNo, log: &Log) {
-        if self.is_enabled && log.expects_dir {
+        if self.is_enabled && (log.expects_dir || log.listing == Listing::Unknown) {
             self.queue.push_back(no);
         }
     }
@@ -99,7 +99,7 @@ impl Inventory {
                 Step::Listed,
                 vec![Task::Disk(Purpose::Inventory, DiskOp::List { path: log.dir() })],
             ),
-            (Step::Listed, listing) => (Step::Discover, unlisted(log, listing)),
+            (Step::Listed, listing) => (Step::Discover, compare(log, listing)),
             (Step::Discover, _) if log.oldest < log.segments[0].base => {
                 (Step::Next(Offset(0)), vec![Task::ListSegments])
             }
@@ -140,22 +140,25 @@ impl Inventory {
     }
 }
 
-/// Returns tasks that open the files missing from `listing`, so that the store records the damage.
-fn unlisted(log: &Log, listing: Option<Result<Done, DiskError>>) -> Vec<Task> {
+/// Returns tasks that open the files missing from `listing`, so that the store records the damage, and one that removes
+/// what a crash left behind. An idle partition would keep such files, because nothing else lists it.
+fn compare(log: &Log, listing: Option<Result<Done, DiskError>>) -> Vec<Task> {
     let entries = match listing.filter(|_| log.fenced.is_none()) {
         Some(Ok(Done::Listed(entries))) => entries,
-        Some(Err(DiskError::NotFound)) => return vec![Task::OpenDirectory],
+        Some(Err(DiskError::NotFound)) if log.expects_dir => return vec![Task::OpenDirectory],
         _ => return Vec::new(),
     };
     let listed: Vec<Offset> = entries
         .iter()
         .filter_map(|entry| SegmentName::parse(&entry.name, "log").map(SegmentName::base))
         .collect();
+    let is_leftover = |entry: &DirEntry| log.is_leftover(&entry.name) || deleted_from(&entry.name).is_some();
     log.segments
         .iter()
         .filter(|segment| segment.written > Pos(0) && segment.file == FileState::Closed)
         .filter(|segment| listed.binary_search(&segment.base).is_err())
         .map(|segment| Task::OpenSegment(segment.base))
+        .chain(entries.iter().any(is_leftover).then_some(Task::ListSegments))
         .collect()
 }
 

@@ -15,7 +15,7 @@ use crate::formats::index::SegmentKey;
 use crate::formats::producers::ProducerTable;
 use crate::io::DiskError;
 use crate::limits::BLOCK;
-use crate::names::SegmentName;
+use crate::names::{CLEANING, REFILL, SegmentName, segment_base};
 use crate::partition::append_times::AppendTimes;
 use crate::partition::compaction::Compaction;
 use crate::partition::damage::{Damage, GivenUp};
@@ -366,6 +366,17 @@ impl Log {
         self.trusted_producers
             .retain(|base| *base == offsets.start || !offsets.contains(base));
         replaced
+    }
+
+    /// Whether `file` is a temporary file, or a segment file that belongs to none of the known segments.
+    pub(crate) fn is_leftover(&self, file: &str) -> bool {
+        let is_known = |name: SegmentName| self.segment(name.base()).is_some_and(|s| s.file_name() == name);
+        SegmentName::parse(file, "log").is_some_and(|name| !is_known(name))
+            || SegmentName::parse(file, "index")
+                .is_some_and(|name| !is_known(name) || self.stale_indexes.contains(&name.base()))
+            || segment_base(file, "producers").is_some_and(|base| self.segment(base).is_none())
+            || segment_base(file, REFILL).is_some()
+            || SegmentName::parse(file, CLEANING).is_some()
     }
 
     /// Whether a repair is writing to one of the log's files.

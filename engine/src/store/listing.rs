@@ -10,7 +10,7 @@ use std::cmp::Reverse;
 
 use crate::error::FenceReason;
 use crate::io::{DirEntry, DiskError, DiskOp, Done};
-use crate::names::{CLEANING, REFILL, SegmentName, deleted_from, is_partition_file, segment_base};
+use crate::names::{SegmentName, deleted_from, is_partition_file};
 use crate::partition::damage::{Cause, Damage};
 use crate::partition::log::{Listing, Log};
 use crate::partition::segment::Segment;
@@ -131,19 +131,11 @@ fn adopt_segments(log: &mut Log, names: &[DirEntry]) -> Vec<SegmentName> {
 
 /// Returns the files that belong to no segment, such as those whose rename the last crash undid.
 fn leftovers(log: &Log, names: &[DirEntry], superseded: &[SegmentName]) -> Vec<String> {
-    let is_known = |name: SegmentName| log.segment(name.base()).is_some_and(|s| s.file_name() == name);
-    let is_leftover = |name: &&String| {
-        SegmentName::parse(name, "log").is_some_and(|name| !is_known(name) && !superseded.contains(&name))
-            || SegmentName::parse(name, "index")
-                .is_some_and(|name| !is_known(name) || log.stale_indexes.contains(&name.base()))
-            || segment_base(name, "producers").is_some_and(|base| log.segment(base).is_none())
-            || segment_base(name, REFILL).is_some()
-            || SegmentName::parse(name, CLEANING).is_some()
-    };
+    let is_superseded =
+        |name: &str| SegmentName::parse(name, "log").is_some_and(|it| superseded.contains(&it));
+    let names = names.iter().map(|entry| &entry.name);
     names
-        .iter()
-        .map(|entry| &entry.name)
-        .filter(is_leftover)
+        .filter(|name| log.is_leftover(name) && !is_superseded(name))
         .cloned()
         .collect()
 }

@@ -299,8 +299,9 @@ impl Store {
         }
     }
 
-    /// Enables a background check for missing segment files, which covers each recovered partition once it is served.
-    /// Missing files are reported as damage. Without this call, only a read or the scrub detects them.
+    /// Enables a background check of each recovered partition's directory, once the partition is served. Missing segment
+    /// files are reported as damage, and the leftovers of a crash are removed. Without this call, both wait until the
+    /// partition is used.
     pub fn check_files(&mut self) {
         self.inventory.enable();
         for (log, no) in self.logs.iter().zip(0..) {

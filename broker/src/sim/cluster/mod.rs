@@ -37,6 +37,7 @@ use ringfence_engine::io::rng::Rng;
 use ringfence_engine::io::sim::{Crash, SimConfig, SimDisk};
 use ringfence_engine::io::{ConnId, NetEvent, Socket};
 use ringfence_engine::recovery::RecoverError;
+use ringfence_engine::store::Store;
 use ringfence_engine::types::{Now, PartitionId, ShardId, TopicId};
 
 pub use compaction::{Compaction, EXERCISED};
@@ -355,6 +356,11 @@ impl Cluster {
             }
             recovered => recovered.expect("a healthy disk"),
         };
+        // As the server does. Half of the seeds stand for a broker with so many partitions that the check comes too late;
+        // not with compaction, whose judge looks for leftover files.
+        if self.plan.seed.is_multiple_of(2) || self.plan.compaction.is_some() {
+            stores.iter_mut().for_each(Store::check_files);
+        }
         if let Some(keyed) = &self.judge.keyed {
             stores
                 .iter_mut()

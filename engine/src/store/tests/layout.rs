@@ -55,6 +55,53 @@ fn every_missing_segment_is_noticed_without_a_reader() {
 }
 
 #[test]
+fn the_leftovers_of_a_crash_are_removed_from_an_idle_partition() {
+    let zero = format!("{:020}", 0);
+    let leftovers = [
+        format!("{zero}.{:020}.3.cleaning", 6),
+        format!("{zero}.refill"),
+        format!("{zero}.log.1.7-delete"),
+        format!("{:020}.log", 9_000),
+    ];
+    for (name, records) in leftovers.iter().flat_map(|name| [(name, 0), (name, 1)]) {
+        let mut rig = Rig::with(
+            SimDisk::new(1, SimConfig::default()),
+            1,
+            config(),
+            LogSettings::default(),
+        )
+        .unwrap();
+        (0..records).for_each(|i| rig.append_durably(&value(i)));
+        rig.checkpoint();
+        let mut rig = checked(rig, |disk| {
+            let path = format!("logs/{P}");
+            if disk.names(&path).is_none() {
+                disk.run(vec![DiskOp::MakeDir { path }]).unwrap();
+            }
+            create(disk, name);
+        });
+        for _ in 0..3 {
+            rig.pass(60_000);
+            rig.checkpoint();
+        }
+        let names = rig.disk.names(&format!("logs/{P}")).unwrap();
+        assert!(!names.iter().any(|it| it.name.starts_with(name)), "{names:?}");
+        assert_eq!(rig.view(P).fenced, None);
+    }
+}
+
+fn create(disk: &mut SimDisk, name: &str) {
+    let (file, path) = (FileId(0), format!("logs/{P}/{name}"));
+    let how = OpenHow {
+        class: FileClass::Meta,
+        create: true,
+        write: true,
+    };
+    disk.run(vec![DiskOp::Open { file, path, how }]).unwrap();
+    disk.run(vec![DiskOp::Close { file }]).unwrap();
+}
+
+#[test]
 fn a_missing_directory_is_noticed_without_a_writer() {
     let rig = checked(filled().0, |disk| {
         let (from, to) = (format!("logs/{P}"), "elsewhere".to_owned());
@@ -86,16 +133,7 @@ fn a_deleted_partition_leaves_only_foreign_files() {
     let rig = filled().0;
     let foreign = ["00000000000000000000.log~", "do-not-delete"];
     let mut rig = checked(rig, |disk| {
-        for name in foreign {
-            let (file, path) = (FileId(0), format!("logs/{P}/{name}"));
-            let how = OpenHow {
-                class: FileClass::Meta,
-                create: true,
-                write: true,
-            };
-            disk.run(vec![DiskOp::Open { file, path, how }]).unwrap();
-            disk.run(vec![DiskOp::Close { file }]).unwrap();
-        }
+        foreign.iter().for_each(|name| create(disk, name));
     });
     rig.pass(3_000);
     rig.call(|store, now, out| store.drop_partition(now, 77, P, out));
