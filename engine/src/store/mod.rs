@@ -664,6 +664,7 @@ impl Store {
     pub fn turn_end(&mut self, now: Now, out: &mut Outbox) {
         self.io.advance(now.mono, self.write_back_share());
         self.pump_searches(now, out);
+        self.pump_read_ahead(now, out);
         self.refuse_for_space(now, out);
         self.drain_admission(now, out);
         self.watch_for_stalls(now, out);

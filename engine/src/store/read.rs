@@ -10,7 +10,7 @@ mod plan;
 mod search;
 mod times;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::task::Poll;
 
 use crate::error::ReadError;
@@ -149,6 +149,8 @@ pub(crate) struct Reads {
     open_sealed: VecDeque<(LogNo, Offset)>,
     searches: Scheduler<Search>,
     ahead: ahead::ReadAhead,
+    /// The last requests of sequential readers, for which read-ahead starts at the end of the turn.
+    due_ahead: BTreeMap<LogNo, (IoClass, ReadRequest)>,
 }
 
 impl Reads {
@@ -173,6 +175,12 @@ impl Reads {
             .copied()
             .filter(|id| wanted(self.jobs[id].blocked))
             .collect()
+    }
+
+    /// Whether a read or a read-ahead is under way for this offset.
+    fn is_reading_at(&self, no: LogNo, offset: Offset) -> bool {
+        let is_it = |id| matches!(&self.jobs[id].kind, JobKind::Bytes(it) | JobKind::Ahead(it) if it.offset == offset);
+        self.by_log.get(&no).is_some_and(|ids| ids.iter().any(is_it))
     }
 
     /// The read-ahead that is under way for this offset.
@@ -249,7 +257,7 @@ impl Store {
         }
     }
 
-    /// Finishes a job whose bytes came from disk, and starts read-ahead for a sequential reader.
+    /// Finishes a job whose bytes came from disk, and schedules read-ahead for a sequential reader.
     fn finish_and_read_ahead(&mut self, now: Now, job: &Job, outcome: JobResult, out: &mut Outbox) {
         let budget = (self.cfg.memory_bytes / 24) as usize;
         let ahead = &mut self.reads.ahead;
@@ -273,19 +281,23 @@ impl Store {
             _ => None,
         };
         self.finish_job(now, job, outcome, out);
-        if let Some(request) = goes_on.filter(|request| request.max_bytes.min(MAX_READ as usize) <= budget)
-            && !(self.io.is_contended() && self.io.is_queued(job.class))
-            && self.log(job.log).is_some_and(|log| log.state == LogState::Open)
-            && let Some(offset) = self.reads.ahead.wanted(job.log)
-            && self.reads.ahead_at(job.log, offset).is_none()
-        {
-            self.start_job_as(
-                now,
-                job.class,
-                job.partition,
-                JobKind::Ahead(ReadRequest { offset, ..*request }),
-                out,
-            );
+        if let Some(request) = goes_on.filter(|request| request.max_bytes.min(MAX_READ as usize) <= budget) {
+            self.reads.due_ahead.insert(job.log, (job.class, request.clone()));
+        }
+    }
+
+    /// Starts the read-ahead that is due. It waits for the end of the turn, so that a read's result comes without disk
+    /// operations: a caller that only reads need not submit any once it has the result.
+    pub(crate) fn pump_read_ahead(&mut self, now: Now, out: &mut Outbox) {
+        while let Some((no, (class, request))) = self.reads.due_ahead.pop_first() {
+            if !(self.io.is_contended() && self.io.is_queued(class))
+                && self.log(no).is_some_and(|log| log.state == LogState::Open)
+                && let Some(offset) = self.reads.ahead.wanted(no)
+                && !self.reads.is_reading_at(no, offset)
+            {
+                let kind = JobKind::Ahead(ReadRequest { offset, ..request });
+                self.start_job_as(now, class, request.partition, kind, out);
+            }
         }
     }
 
