@@ -155,6 +155,8 @@ pub enum Mutant {
     RetentionBeforeReconciliation,
     /// A failed replica is deleted although the only other copy, the leader's, may be damaged.
     ResyncTrustsLoneLeader,
+    /// A failed replica is deleted after the leader has served its records from memory, although they are damaged on disk.
+    ResyncTrustsLeaderCache,
     /// A replica keeps fetching from the old leader while its own leader epoch is being written.
     NewLeaderKeepsFetching,
 }

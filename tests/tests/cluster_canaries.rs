@@ -39,6 +39,7 @@ fn simulated(canary: Canary) -> Option<String> {
         Canary::Replica(Replica::DecidesAlone) => Some(Scenario::CutController),
         Canary::Mutant(Mutant::DamagedStaysEligible) => Some(Scenario::DamagedEligible),
         Canary::Mutant(Mutant::ResyncTrustsLoneLeader) => Some(Scenario::FailedSource),
+        Canary::Mutant(Mutant::ResyncTrustsLeaderCache) => Some(Scenario::CachedSource),
         Canary::Mutant(Mutant::NewLeaderKeepsFetching) => Some(Scenario::ElectedInBackoff),
         _ => None,
     };
@@ -368,6 +369,7 @@ fn a_damaged_replica_that_stays_eligible_is_noticed() {
 #[test]
 fn a_resync_that_deletes_the_only_intact_copy_is_noticed() {
     assert_caught(Mutant::ResyncTrustsLoneLeader);
+    assert_caught(Mutant::ResyncTrustsLeaderCache);
 }
 
 #[test]

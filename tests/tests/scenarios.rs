@@ -86,6 +86,7 @@ fn an_eligible_replica_damaged_where_it_diverges_rejoins_the_isr() {
 #[test]
 fn a_failed_replica_repairs_its_lone_leader_before_it_resyncs() {
     told(Scenario::FailedSource, 6);
+    told(Scenario::CachedSource, 6);
 }
 
 #[test]

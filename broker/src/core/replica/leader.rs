@@ -73,6 +73,8 @@ pub struct Leader {
     since: u64,
     followers: BTreeMap<u32, Progress>,
     pub(crate) log_starts: LogStarts,
+    /// When a failed replica requested the scrub that its resync waits for.
+    pub(crate) scrub_since_ms: Option<i64>,
     /// When each node recently left the ISR.
     isr_removals: BTreeMap<u32, Vec<u64>>,
     /// For lag metrics: each removed follower's counted end at its removal, and when it was last caught up.
@@ -100,6 +102,7 @@ impl Leader {
             since: 0,
             followers: BTreeMap::new(),
             log_starts: LogStarts::default(),
+            scrub_since_ms: None,
             isr_removals: BTreeMap::new(),
             at_removal: BTreeMap::new(),
         };

@@ -2,7 +2,8 @@
 //!
 //! A failed replica still serves repair reads, and the leader may have damage that nobody has found yet. If the leader
 //! is alone in the ISR, deleting the replica could therefore destroy the only intact copy of committed records. The
-//! replica first reads those records from the leader. That makes the leader find its damage and repair it.
+//! replica first reads those records from the leader. That makes the leader find its damage and repair it. The leader's
+//! cache could hide damage from those reads, so the first one makes the leader scrub its log.
 //!
 //! A failed replica does not fetch, so no leader learns its offset while it waits.
 
@@ -31,6 +32,8 @@ pub(crate) enum ResyncStep {
     Read {
         leader: u32,
         offset: Offset,
+        /// The end of the failed replica, in the read that the leader must scrub for.
+        scrub_to: Option<Offset>,
     },
     /// Delete the replica for these control commands.
     Delete(Vec<u64>),
@@ -46,6 +49,7 @@ struct Verification {
     /// Monotonic time of the next read.
     due: u64,
     has_failed: bool,
+    is_scrubbed: bool,
 }
 
 #[derive(Debug, Default)]
@@ -107,6 +111,7 @@ impl ResyncGuard {
         };
         if let Some(next) = verified_end(part, verification.next) {
             (verification.next, verification.due) = (next, 0);
+            verification.is_scrubbed = true;
             return;
         }
         verification.due = now.after_ms(BACKOFF_MS);
@@ -149,6 +154,7 @@ impl Deferred {
             next: view.log_start,
             due: 0,
             has_failed: false,
+            is_scrubbed: Mutant::ResyncTrustsLeaderCache.is_on(),
         }));
         let is_needed = record.isr.len() < 2 && verification.next < view.log_end;
         if !is_needed || Mutant::ResyncTrustsLoneLeader.is_on() {
@@ -158,8 +164,11 @@ impl Deferred {
             return ResyncStep::Wait;
         }
         verification.due = now.after_ms(REQUEST_TIMEOUT_MS);
-        let offset = verification.next;
-        ResyncStep::Read { leader, offset }
+        ResyncStep::Read {
+            leader,
+            offset: verification.next,
+            scrub_to: (!verification.is_scrubbed).then_some(view.log_end),
+        }
     }
 }
 
@@ -232,8 +241,11 @@ mod tests {
     }
 
     fn read(leader: u32, offset: u64) -> ResyncStep {
-        let offset = Offset(offset);
-        ResyncStep::Read { leader, offset }
+        ResyncStep::Read {
+            leader,
+            offset: Offset(offset),
+            scrub_to: (offset == FAILED.log_start.0).then_some(FAILED.log_end),
+        }
     }
 
     fn out_of_range(start: u64, committed: u64) -> FetchedPartition<BufSlice> {

@@ -57,10 +57,15 @@ impl Shard {
         let record = topic.and_then(|topic| topic.partitions.get(id.index as usize));
         match self.resync_guard.poll(now, (id, me), record, self.store.view(id)) {
             ResyncStep::Wait => {}
-            ResyncStep::Read { leader, offset } => {
+            ResyncStep::Read {
+                leader,
+                offset,
+                scrub_to,
+            } => {
                 if let Some(broker) = self.metadata.brokers().get(&leader) {
                     let link_id = LinkId::for_verification(id, leader, broker.shards.max(1));
-                    self.links.queue_repair_read(link_id, id, Piece::from(offset));
+                    self.links
+                        .queue_repair_read(link_id, id, Piece::for_verification(offset, scrub_to));
                 }
             }
             ResyncStep::Delete(commands) => {

@@ -118,16 +118,20 @@ pub(super) struct ReplicaRepairs {
 pub(super) struct Piece {
     first: Offset,
     bytes: u32,
-}
-
-impl From<Offset> for Piece {
-    fn from(first: Offset) -> Piece {
-        let bytes = PIECE as u32;
-        Piece { first, bytes }
-    }
+    scrub_to: Option<Offset>,
 }
 
 impl Piece {
+    /// A read that checks the leader's log before a failed replica is deleted.
+    pub(super) fn for_verification(first: Offset, scrub_to: Option<Offset>) -> Piece {
+        let bytes = PIECE as u32;
+        Piece {
+            first,
+            bytes,
+            scrub_to,
+        }
+    }
+
     /// Builds the fetch request for the piece.
     pub(super) fn request(self, partition: PartitionId, me: &NodeInfo) -> Request<BufSlice> {
         Request::Fetch(FetchRequest {
@@ -143,7 +147,7 @@ impl Piece {
                 offset: self.first,
                 max_bytes: self.bytes,
                 last_fetched_epoch: None,
-                durable_end: None,
+                durable_end: self.scrub_to,
             }],
         })
     }
@@ -250,6 +254,7 @@ impl Shard {
         let piece = Piece {
             first: attempt.gathered.as_ref().map_or(attempt.first, |(_, next)| *next),
             bytes: damage.bytes.unwrap_or(PIECE).min(PIECE) as u32,
+            scrub_to: None,
         };
         if damage.ask_yourself && !attempt.tried_local {
             attempt.stage = RepairState::Reading;
@@ -475,6 +480,9 @@ impl Shard {
         let partition = asked.partition;
         let limit = match (self.committed(partition), self.store.view(partition)) {
             (None, _) | (_, None) => Err(WireError::NotLeaderOrFollower),
+            _ if asked.durable_end.is_some() && !self.scrub_for_resync(now, partition) => {
+                Err(WireError::Overloaded)
+            }
             (Some(limit), Some(view)) if (view.log_start..limit).contains(&asked.offset) => Ok(limit),
             _ => Err(WireError::OffsetOutOfRange),
         };
@@ -496,6 +504,17 @@ impl Shard {
             }
             Err(error) => self.respond_to_repair_read(now, call, index, partition, Err(error), out),
         }
+    }
+
+    /// Scrubs a partition whose other copy is about to be deleted. Returns whether the scrub is complete.
+    fn scrub_for_resync(&mut self, now: Now, id: PartitionId) -> bool {
+        let Some(leader) = self.partitions.get_mut(&id).and_then(Partition::leader_mut) else {
+            return false;
+        };
+        let now_ms = self.store.wall_time(now).steady();
+        let since_ms = *leader.scrub_since_ms.get_or_insert(now_ms);
+        let is_done = self.store.scrub(id, since_ms).is_some_and(|scrub| scrub.done);
+        leader.scrub_since_ms.take_if(|_| is_done).is_some()
     }
 
     pub(super) fn on_repair_read(

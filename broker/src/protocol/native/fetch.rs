@@ -55,7 +55,8 @@ layout! {
         pub max_bytes: u32,
         /// Epoch of the follower's last record, for the divergence check; `None` for a consumer.
         pub last_fetched_epoch: Option<LeaderEpoch>,
-        /// Exclusive end of what the follower has synced; `None` for a consumer.
+        /// Exclusive end of what the follower has synced; `None` for a consumer. In a repair fetch, it makes the
+        /// leader scrub the partition first.
         pub durable_end: Option<Offset>,
     }
 }

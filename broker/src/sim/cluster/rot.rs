@@ -183,20 +183,42 @@ impl Cluster {
 
     /// Runs [`super::Scenario::FailedSource`].
     pub(super) fn fail_source(&mut self) -> Result<(), Violation> {
-        self.healed = true;
-        self.await_isr(3)?;
-        self.crash(3, Crash::Kill);
-        self.await_isr(2)?;
-        self.run_for(3 * SECOND)?;
+        self.leave_two_replicas()?;
         // A restart empties node 2's cache, which would hide the damage.
         self.crash(2, Crash::Kill);
         self.await_isr(1)?;
         self.start(2);
         self.await_isr(2)?;
-        // The ISR has just grown, so there is a controller to take the request.
+        self.damage_one_and_fail_other(2)?;
+        // This pauses the producers, which could outrun a throttled resync.
+        self.set_minimum(2);
+        self.await_isr(2)?;
+        self.crash(2, Crash::Kill);
+        Ok(())
+    }
+
+    /// Runs [`super::Scenario::CachedSource`].
+    pub(super) fn fail_cached_source(&mut self) -> Result<(), Violation> {
+        self.leave_two_replicas()?;
+        self.damage_one_and_fail_other(1)?;
+        self.crash(2, Crash::Kill);
+        self.set_minimum(2);
+        Ok(())
+    }
+
+    fn leave_two_replicas(&mut self) -> Result<(), Violation> {
+        self.healed = true;
+        self.await_isr(3)?;
+        self.crash(3, Crash::Kill);
+        self.await_isr(2)?;
+        self.run_for(3 * SECOND)
+    }
+
+    /// Damages node 2 unnoticed, fails node 1's writes, and waits until `resyncs` of node 1's replicas are deleted.
+    fn damage_one_and_fail_other(&mut self, resyncs: u64) -> Result<(), Violation> {
         self.set_minimum(1);
         self.run_for(500 * MS)?;
-        // Node 2 does not scrub before it restarts again.
+        // Node 2 does not scrub by itself before it restarts again.
         self.rotting = Some(2);
         (0..4).for_each(|_| self.rot(2));
         for id in self.partitions() {
@@ -204,14 +226,10 @@ impl Cluster {
             let fault = fault.class(FileClass::Segment).kind(OpKind::Write);
             self.inject_fault(1, fault.path(&id.dir_name()));
         }
-        if !self.wait(CONVERGENCE_NS, |cluster| cluster.summary.renewed >= 2)? {
-            return Err(Violation("node 1 is never resynced".to_owned()));
+        match self.wait(CONVERGENCE_NS, |cluster| cluster.summary.renewed >= resyncs)? {
+            true => Ok(()),
+            false => Err(Violation("node 1 is never resynced".to_owned())),
         }
-        // This pauses the producers, which could outrun a throttled resync.
-        self.set_minimum(2);
-        self.await_isr(2)?;
-        self.crash(2, Crash::Kill);
-        Ok(())
     }
 
     /// Runs [`super::Scenario::DamagedEligible`].

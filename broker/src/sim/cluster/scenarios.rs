@@ -55,6 +55,8 @@ pub enum Scenario {
     FailedSource,
     /// A follower is elected while it backs off from a leader that is still writing its epoch.
     ElectedInBackoff,
+    /// As `failed-source`, but the damaged records are in the replica's cache until it crashes during the other's resync.
+    CachedSource,
 }
 
 /// How long a starved follower's disk stalls, and how long it works between stalls.
@@ -83,6 +85,7 @@ impl Cluster {
             Scenario::StaleStart => self.restore_start(),
             Scenario::StaleRetention => self.restore_retention(),
             Scenario::FailedSource => self.fail_source(),
+            Scenario::CachedSource => self.fail_cached_source(),
             Scenario::ElectedInBackoff => (0..3).try_for_each(|_| self.elect_in_backoff()),
         }
     }
